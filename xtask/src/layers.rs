@@ -73,17 +73,19 @@ const LAYERS: &[Layer] = &[
         uses: &["replica", "machine", "mvcc", "raft", "wal", "backend", "v2store", "vfs", "proto"],
         kind: Kind::Pure,
     },
+    // The memory limit and its pools. Pure crates get their caps as plain numbers.
+    Layer { name: "memory", uses: &[], kind: Kind::Shell },
     // TLS connections for servers and clients.
     Layer { name: "tls", uses: &["dial", "gotext"], kind: Kind::Shell },
     // The common part of the server and the proxy: accepting connections.
-    Layer { name: "serving", uses: &["dial", "http2", "tls"], kind: Kind::Shell },
+    Layer { name: "serving", uses: &["dial", "http2", "memory", "tls"], kind: Kind::Shell },
     Layer { name: "http2", uses: &[], kind: Kind::Pure },
     // Separate from `server`, so that the code that reads what other members send cannot use the rest of the server.
     Layer {
         name: "peer",
         uses: &[
-            "address", "dial", "serving", "tls", "machine", "backend", "raft", "vfs", "gotext",
-            "proto",
+            "address", "dial", "memory", "serving", "tls", "machine", "backend", "raft", "vfs",
+            "gotext", "proto",
         ],
         kind: Kind::Shell,
     },
@@ -108,6 +110,7 @@ const LAYERS: &[Layer] = &[
             "peer",
             "address",
             "dial",
+            "memory",
             "serving",
             "tls",
             "otlp",
@@ -122,13 +125,13 @@ const LAYERS: &[Layer] = &[
     // Runs in front of a cluster and uses it like any other client, so it does not use the server.
     Layer {
         name: "proxy",
-        uses: &["client", "dial", "rpc", "serving", "tls", "proto"],
+        uses: &["client", "dial", "memory", "rpc", "serving", "tls", "proto"],
         kind: Kind::Shell,
     },
     // Uses `client` for v3 discovery, whose registry is another etcd cluster.
     Layer {
         name: "etcd",
-        uses: &["server", "proxy", "client", "dial", "tls", "gotext", "pflag", "proto"],
+        uses: &["server", "proxy", "client", "dial", "memory", "tls", "gotext", "pflag", "proto"],
         kind: Kind::Shell,
     },
     // Uses `rpc` for the catalogue of errors, whose texts it prints, and `etcdutl` for the commands that both tools have.

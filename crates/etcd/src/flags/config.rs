@@ -13,7 +13,7 @@ use super::gates::Gates;
 use super::parse::{Source, Values};
 use super::security::IsSecure;
 use super::table::{Support, find};
-use super::{Notice, advertised_host, discovery, go, security};
+use super::{Notice, advertised_host, discovery, go, security, suggest};
 use crate::discovery::{Discovery, V2Discovery};
 
 /// The default of `--name`.
@@ -310,6 +310,7 @@ pub(super) fn build(
         max_txn_ops: get.count("max-txn-ops")?,
         max_concurrent_streams: get.integer("max-concurrent-streams")?,
         quota_backend_bytes: get.integer("quota-backend-bytes")?,
+        memory_limit: memory_limit(&get.text("memory-limit"))?,
         backend_batch_interval: get
             .duration_or("backend-batch-interval", Duration::from_millis(100))?,
         backend_batch_limit: match get.integer::<i64>("backend-batch-limit")? {
@@ -496,6 +497,23 @@ fn warn_about_deprecated_flags(
                 given.value
             )));
         }
+    }
+}
+
+/// Returns the bytes that `--memory-limit` stands for.
+fn memory_limit(text: &str) -> Result<u64, String> {
+    if text.is_empty() || text == "auto" {
+        return Ok(memory::detect());
+    }
+    match text.parse().ok().or_else(|| suggest::size(text)) {
+        Some(bytes) if bytes >= memory::LIMIT_MIN_BYTES => Ok(bytes),
+        Some(_) => Err(format!(
+            "--memory-limit={text} is too low: the minimum is {}MiB",
+            memory::LIMIT_MIN_BYTES >> 20
+        )),
+        None => Err(format!(
+            "invalid value {text:?} for --memory-limit: use auto, a number of bytes, or a size such as 512MiB or 2GiB"
+        )),
     }
 }
 

@@ -229,8 +229,8 @@ fn text_of(flag: &Flag, node: &Node) -> Option<String> {
     let scalar = node.resolve();
     match flag.kind {
         Kind::Text if flag.name == "emulated-version" => version_text(node),
-        // Hours or revisions. etcd refuses a number without quotes.
-        Kind::Text if flag.name == "auto-compaction-retention" => {
+        // Hours or revisions, and bytes. etcd refuses a number without quotes.
+        Kind::Text if matches!(flag.name, "auto-compaction-retention" | "memory-limit") => {
             text(node).or_else(|| whole(&scalar?).map(|n| n.to_string()))
         }
         Kind::Text | Kind::Urls | Kind::OneOf(_) => text(node),

@@ -122,7 +122,7 @@ fn converted(flag: &Flag, text: &str) -> Option<String> {
 }
 
 /// The bytes in a size such as `8G`, `8GB` or `8 GiB`, all with units of 1024.
-fn size(text: &str) -> Option<u64> {
+pub(super) fn size(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
     let unit = unit.trim().to_ascii_lowercase();
     let exponent = match unit.as_str() {

@@ -204,6 +204,13 @@ pub(super) const FLAGS: &[Flag] = &[
         "Size of the database that raises the NOSPACE alarm (0: 2 GiB, negative: none).",
     ),
     flag(
+        "memory-limit",
+        Text,
+        "auto",
+        Full,
+        "Memory that the member plans with, such as 512MiB (auto: the cgroup's limit, else the machine's memory).",
+    ),
+    flag(
         "backend-batch-interval",
         Duration,
         "0",

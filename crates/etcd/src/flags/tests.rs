@@ -616,6 +616,18 @@ fn flag_value_in_quotes_gets_a_message_with_the_right_form() {
 }
 
 #[test]
+fn memory_limit_is_a_size_or_detected() {
+    let limit = |text: &str| run(&[&format!("--memory-limit={text}")]).unwrap().config.memory_limit;
+    assert_eq!(["512MiB", "512Mi", "536870912"].map(limit), [512 << 20; 3]);
+    assert_eq!(limit("auto"), memory::detect());
+    assert_eq!(run(&[]).unwrap().config.memory_limit, memory::detect());
+    assert_eq!(file("memory-limit: 536870912").unwrap().config.memory_limit, 512 << 20);
+    assert_eq!(file("memory-limit: 2GiB").unwrap().config.memory_limit, 2 << 30);
+    assert!(refused(&["--memory-limit=512"]).contains("the minimum is 128MiB"));
+    assert!(refused(&["--memory-limit=1.5G"]).contains("such as 512MiB"));
+}
+
+#[test]
 fn log_files_are_private_from_3_6_on() {
     let is_private = |version: &str| {
         let flags = ["--log-outputs=/tmp/unused", "--enable-log-rotation", version];

@@ -163,6 +163,8 @@ pub struct Config {
     pub max_concurrent_streams: u32,
     /// Size of the database at which writes stop; 0 for the default, negative for no limit.
     pub quota_backend_bytes: i64,
+    /// Limit of the member's anonymous memory in bytes. All caps on queues and buffers are derived from it.
+    pub memory_limit: u64,
     /// Maximum time that a change waits for a commit of the database.
     pub backend_batch_interval: Duration,
     /// Maximum number of operations that wait for a commit of the database.

@@ -77,6 +77,7 @@ impl Member {
             origin: _,
         } = parts;
         let config = Arc::new(config);
+        let memory = memory::Budget::new(config.memory_limit);
         let (node_sender, node_inbox) = mailbox(INBOX_CAPACITY);
         // These capacities have no effect: the senders use `send_all`, and limit the number of items themselves.
         let (commit_sender, commit_inbox) = mailbox(usize::MAX);
@@ -111,6 +112,7 @@ impl Member {
             cluster_id,
             member_id,
             version,
+            memory: memory.clone(),
             raft_status: Arc::clone(&raft_status),
             cluster: Arc::clone(&cluster),
             access: Arc::clone(&access),

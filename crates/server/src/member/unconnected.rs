@@ -87,6 +87,7 @@ pub(crate) fn config(data_dir: &Path) -> Config {
         max_request_bytes: 1_572_864,
         max_txn_ops: 128,
         max_concurrent_streams: u32::MAX,
+        memory_limit: 4 * 1024 * 1024 * 1024,
         quota_backend_bytes: 0,
         backend_batch_interval: Duration::from_millis(100),
         backend_batch_limit: 10_000,

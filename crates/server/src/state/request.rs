@@ -142,6 +142,7 @@ pub(crate) struct Requests {
     /// The etcd version that this member emulates.
     pub(crate) version: Version,
     pub(crate) config: Arc<Config>,
+    pub(crate) memory: memory::Budget,
     pub(crate) raft_status: Arc<RaftStatus>,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) access: Arc<Access>,
