@@ -279,7 +279,7 @@ impl Member {
             stages,
             failures: failed,
             tasks,
-            stopping: watch::channel(false).0,
+            stopping: Default::default(),
             listeners: JoinSet::new(),
             signals,
             exporter,
