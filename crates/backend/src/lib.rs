@@ -48,6 +48,7 @@
 
 mod commit;
 mod defrag;
+mod download;
 mod error;
 mod hash;
 mod open;
@@ -63,6 +64,7 @@ mod writer;
 
 pub use commit::{CommitJob, CommitStats};
 pub use defrag::{DefragJob, DefragStats};
+pub use download::{Download, Downloaded};
 pub use error::Error;
 pub use hash::HashRule;
 pub use open::{DB_FILE, Options, check_received, exists, open, open_view, snapshot_db_name};

@@ -234,6 +234,32 @@ fn snapshot_install_replaces_all_content() {
     check_image(&disk, &BTreeMap::from([(91, model)]), 91, "reopened");
 }
 
+/// The second copy of a snapshot is complete while the first one is being installed.
+#[test]
+fn snapshot_that_arrives_again_during_its_install_does_not_replace_the_open_file() {
+    let (bytes, mut model) = sent_database(90);
+    let disk = SimDisk::new();
+    let download = |number| {
+        let mut download = backend::Download::create(&disk.dir(), 80, number).unwrap();
+        download.write(&bytes).unwrap();
+        download.sync().unwrap();
+        download.check().unwrap();
+        download.keep().unwrap()
+    };
+    let (mut writer, reader) = backend::open(&disk.dir(), &options()).unwrap();
+    download(1);
+    let received = writer.open_received(80).unwrap();
+    download(2);
+    download(3).withdraw();
+    drop(writer.adopt(received).unwrap().swap());
+    assert_eq!(disk.dir().list().unwrap().len(), 1, "only db is left");
+
+    apply(&mut writer, &mut model, 91, &mut Seeded::new(3));
+    writer.take_commit().unwrap().run().unwrap();
+    drop((writer, reader));
+    check_image(&disk, &BTreeMap::from([(91, model)]), 91, "reopened");
+}
+
 /// The old database stays in use until the new one has been opened.
 #[test]
 fn snapshot_install_of_damaged_or_old_database_changes_nothing() {

@@ -4,29 +4,25 @@
 //!  socket ──► a few pieces ──► a blocking thread: tmp-… ── sync ── check ── rename ── sync folder ── deliver
 //! ```
 //!
-//! The file gets its final name only when it is durable, and only then does raft get the snapshot. Any earlier failure removes
-//! the file; a file left by a crash is recognised by its name and removed at the next start.
+//! [`backend::Download`] handles the file, also if the same snapshot arrives several times. Raft gets the snapshot only when the
+//! file is durable under its final name. Any earlier failure removes the file.
 //!
 //! Once raft has accepted the snapshot, the member's log is gone and there is no way back. So every page and row of the
 //! database is checked first. An invalid database is refused with the reason, and this member keeps its own.
-//!
-//! Several snapshots of the same index may arrive at once, from successive leaders. Each has a separate file until the end;
-//! the last to finish is kept.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use backend::Download;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use raft::{LogIndex, Message};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
-use vfs::{Dir, File, OpenMode};
 
 use super::codec::{SnapshotHead, decode_snapshot_head};
-use super::metrics::Histogram;
 use super::{Delivery, Shared};
 
 /// Limit on incoming snapshots. A leader sends one at a time, so there are more only while the leader changes.
@@ -193,84 +189,45 @@ fn store(
 ) -> Result<u64, ReceiveError> {
     // Relaxed, because the numbers only have to differ.
     let number = shared.receiving.count.fetch_add(1, Ordering::Relaxed);
-    let dir = &shared.options.snap_dir;
-    // Files that begin with `tmp` are removed at start.
-    let unfinished = format!("tmp-{:016x}-{number}.snap.db", index.0);
-    let fsync = &shared.options.metrics.snap_db_fsync;
-    let save = |error: &dyn std::fmt::Display| ReceiveError::Save(error.to_string());
-    let kept =
-        write(dir, &unfinished, arriving, fsync).map_err(|error| save(&error)).and_then(|bytes| {
-            check(dir, &unfinished, index).map_err(|error| save(&error))?;
-            finish(shared, message, index, &unfinished)?;
-            Ok(bytes)
-        });
-    if kept.is_err() {
-        // Fails if the file was already renamed, or never created.
-        let _ = dir.remove(&unfinished);
+    let mut download = Download::create(&shared.options.snap_dir, index.0, number).map_err(save)?;
+    if let Err(error) = write_and_check(shared, &mut download, arriving) {
+        download.discard();
+        return Err(error);
     }
-    kept
+    let len_bytes = download.len_bytes();
+    let _finishing = shared.receiving.finishing.lock().unwrap_or_else(PoisonError::into_inner);
+    let downloaded = download.keep().map_err(save)?;
+    let refusal = match shared.accept_snapshot(message) {
+        Ok(Delivery::Taken) => return Ok(len_bytes),
+        Ok(Delivery::Full) => "the queue is full".to_owned(),
+        Ok(Delivery::Stopped) => "the member is stopping".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    downloaded.withdraw();
+    Err(ReceiveError::Process(refusal))
 }
 
-fn write(
-    dir: &Arc<dyn Dir>,
-    name: &str,
+fn write_and_check(
+    shared: &Shared,
+    download: &mut Download,
     mut arriving: mpsc::Receiver<Arrived>,
-    fsync: &Histogram,
-) -> io::Result<u64> {
-    let file: Arc<dyn File> = dir.open(name, OpenMode::Truncate)?;
-    let mut written = 0;
+) -> Result<(), ReceiveError> {
     loop {
         match arriving.blocking_recv() {
-            Some(Arrived::Piece(bytes)) => {
-                file.write_at(&bytes, written)?;
-                written += bytes.len() as u64;
-            }
+            Some(Arrived::Piece(bytes)) => download.write(&bytes).map_err(save)?,
             Some(Arrived::End) => break,
-            None => return Err(io::ErrorKind::UnexpectedEof.into()),
+            None => return Err(save(io::Error::from(io::ErrorKind::UnexpectedEof))),
         }
     }
-    if written == 0 {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "no database came with it"));
-    }
     let start = Instant::now();
-    file.sync_all()?;
-    fsync.observe(start.elapsed());
-    Ok(written)
+    download.sync().map_err(save)?;
+    shared.options.metrics.snap_db_fsync.observe(start.elapsed());
+    // Takes a few seconds per gigabyte; the sender waits for minutes.
+    machine::check_rows(&download.check().map_err(save)?).map_err(save)
 }
 
-/// Checks the received database before this member depends on it. Takes a few seconds per gigabyte; the sender waits for
-/// minutes.
-fn check(dir: &Arc<dyn Dir>, name: &str, index: LogIndex) -> Result<(), machine::OpenError> {
-    machine::check_rows(&backend::check_received(dir, name, index.0)?)
-}
-
-fn finish(
-    shared: &Shared,
-    message: Message,
-    index: LogIndex,
-    unfinished: &str,
-) -> Result<(), ReceiveError> {
-    let dir = &shared.options.snap_dir;
-    let name = backend::snapshot_db_name(index.0);
-    let save = |error: io::Error| ReceiveError::Save(error.to_string());
-    let finishing = shared.receiving.finishing.lock().unwrap_or_else(PoisonError::into_inner);
-    let was_there = dir.open(&name, OpenMode::Read).is_ok();
-    dir.rename(unfinished, &name).map_err(save)?;
-    let refusal = match dir.sync() {
-        Err(error) => ReceiveError::Save(error.to_string()),
-        Ok(()) => match shared.accept_snapshot(message) {
-            Ok(Delivery::Taken) => return Ok(()),
-            Ok(Delivery::Full) => ReceiveError::Process("the queue is full".to_owned()),
-            Ok(Delivery::Stopped) => ReceiveError::Process("the member is stopping".to_owned()),
-            Err(error) => ReceiveError::Process(error.to_string()),
-        },
-    };
-    if !was_there {
-        // Raft does not know this file. If removing it fails, the cleanup after a later snapshot deletes it.
-        let _ = dir.remove(&name);
-    }
-    drop(finishing);
-    Err(refusal)
+fn save(error: impl std::fmt::Display) -> ReceiveError {
+    ReceiveError::Save(error.to_string())
 }
 
 /// A request body, read first by length and then piece by piece.

@@ -8,6 +8,8 @@
 //!   drop of Replaced        frees the old file's map, buffers and lock
 //! ```
 //!
+//! The rename goes by name, so no other file may take the name `INDEX.snap.db` meanwhile ([`crate::Download::keep`]).
+//!
 //! After a crash before the rename, both files exist, and the next start repeats these steps ([`Writer::complete_install`]).
 
 use std::io;
