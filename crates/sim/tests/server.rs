@@ -154,10 +154,9 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
             &["everything can be read", "no stage fails", "equal hashes", "reads equal the model"]
         }
         PlantedBug::ReadWithoutRound => &["linearizable reads"],
+        PlantedBug::SnapshotDataStale => &["received databases pass their check", "no stage fails"],
         // Members refuse to start or to go on if their database does not fit their log.
-        PlantedBug::SnapshotDataStale
-        | PlantedBug::SnapshotBeforeCommit
-        | PlantedBug::ReceivedGoesEarly => &["no stage fails"],
+        PlantedBug::SnapshotBeforeCommit | PlantedBug::ReceivedGoesEarly => &["no stage fails"],
         PlantedBug::LeasesKeptAtInstall => &["equal leases"],
         PlantedBug::DivergentApply => {
             &["events are the model's", "all answer what the model answers", "equal hashes"]

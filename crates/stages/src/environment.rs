@@ -110,6 +110,9 @@ pub trait Environment {
     /// The state that a leader sent is about to be read. The old state is served meanwhile.
     fn install_begins(&mut self, _index: LogIndex, _machine: &Machine) {}
 
+    /// The received database is open and has been read. It does not have the name `db` yet.
+    fn install_prepared(&mut self) {}
+
     /// The state that a leader sent is about to take the place of the old one, with these rights.
     fn permissions_received(&mut self, _rights: &auth::Snapshot) {}
 

@@ -9,6 +9,7 @@ use super::client::{Answer, Op};
 use super::marks::{Mark, Marks};
 use super::plant::PlantedBug;
 use super::swarm::Swarm;
+use super::transfer::SecondCopy;
 use super::witness::Witness;
 use crate::net::Net;
 use crate::queue::Queue;
@@ -144,6 +145,8 @@ pub(super) struct Env {
     pub(super) flags: Stream,
     /// Numbers of the members, by their ids in the cluster.
     pub(super) routes: BTreeMap<u64, u64>,
+    /// Snapshots that are about to arrive a second time, by the number of their transfer.
+    pub(super) second_copies: BTreeMap<u64, SecondCopy>,
     next_name: u64,
     pub(super) ops: u64,
     pub(super) faults: u64,
@@ -177,6 +180,7 @@ impl Env {
             transfers: Stream::new(seed, "fates of transfers"),
             flags: Stream::new(seed, "flags"),
             routes: BTreeMap::new(),
+            second_copies: BTreeMap::new(),
             next_name: 0,
             ops: 0,
             faults: 0,

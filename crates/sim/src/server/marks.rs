@@ -52,6 +52,7 @@ marks! {
     SnapshotSent: "a database was sent to another member",
     SnapshotOutlastedLog: "writes went on for longer than the log reaches while a database was on its way",
     SnapshotAnswerLost: "a database was taken, and its sender did not hear of it",
+    SnapshotRepeatedDuringInstall: "the second copy of a database arrived during an installation",
     SnapshotCut: "the sending of a database was cut off",
     SnapshotInstalled: "a database of another member was installed",
     SnapshotInstalledAtStart: "a database that was received before a crash was installed at the start",

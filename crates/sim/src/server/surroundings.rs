@@ -201,6 +201,10 @@ impl Environment for Surroundings<'_> {
         }
     }
 
+    fn install_prepared(&mut self) {
+        super::transfer::keep_second_copies(self.env, self.life);
+    }
+
     fn installed(&mut self, machine: &Machine) {
         if let Some(kept) = self.seen.kept_leases.take() {
             *lock(&machine.lessor()) = kept;

@@ -1,21 +1,25 @@
 //! Databases on their way from one member to another.
 //!
-//! The sender reads its database in pieces while it goes on with other work. The receiver writes them to a temporary file,
-//! which gets its final name when it is durable. As in the server, raft gets the snapshot only then.
+//! The sender reads its database in pieces while it goes on with other work. The receiver stores them with the
+//! server's code, [`Download`], and raft gets the snapshot when the file is durable.
+//!
+//! Some snapshots arrive twice, as after a broken connection. The second copy is complete a little later, or in the middle of the
+//! first one's installation.
 //!
 //! A member that has received a database must be able to catch up from the log. The leader keeps the entries for that,
 //! however long the transfer took and however much was written meanwhile.
 
-use std::sync::Arc;
+use std::error::Error as _;
+use std::io;
 
+use backend::Download;
 use raft::{Body, Message, Term};
 use replica::Input;
-use vfs::{File, OpenMode};
 
-use super::env::{Event, Life, Step};
+use super::env::{Env, Event, Life, Step};
 use super::marks::Mark;
 use super::world::World;
-use crate::violation::broken;
+use crate::violation::{Violation, broken};
 
 /// Minimum time between two pieces.
 const PIECE_US: u64 = 3_000;
@@ -31,6 +35,12 @@ const TAKEN_MAX: u32 = 2;
 
 /// Such answers are on their way for less than this. Databases that follow each other faster count as one.
 const LATE_ANSWERS_US: u64 = 500_000;
+
+/// Share of the snapshots that arrive twice.
+const REPEATED_PERCENT: u64 = 30;
+
+/// The second copy of a snapshot arrives at most this long after the first.
+const REPEATED_AFTER_US: u64 = 400_000;
 
 /// Databases that a member has received from a leader.
 #[derive(Debug, Clone, Copy)]
@@ -48,10 +58,31 @@ pub(super) struct Transfer {
     to: Life,
     message: Message,
     database: backend::Snapshot,
-    file: Arc<dyn File>,
-    unfinished: String,
-    written: u64,
+    download: Download,
+    /// The second copy, if this snapshot arrives twice.
+    repeated: Option<Download>,
     piece_us: u64,
+}
+
+/// The second copy of a snapshot, written and checked. Raft has the first copy.
+pub(super) struct SecondCopy {
+    to: Life,
+    message: Message,
+    /// `None` once the file is kept.
+    download: Option<Download>,
+}
+
+/// Keeps the files of a member's second copies, while its apply stage has a received database open. Raft gets their messages later.
+pub(super) fn keep_second_copies(env: &mut Env, life: Life) {
+    let mut has_kept = false;
+    env.second_copies.retain(|_, copy| {
+        let Some(download) = copy.download.take_if(|_| copy.to == life) else { return true };
+        has_kept = true;
+        download.keep().is_ok()
+    });
+    if has_kept {
+        env.mark(Mark::SnapshotRepeatedDuringInstall);
+    }
 }
 
 impl World {
@@ -63,16 +94,21 @@ impl World {
         let life = live.life;
         for (message, database) in std::mem::take(&mut live.outgoing) {
             let number = self.env.name();
-            let unfinished = format!("tmp-{number}.snap.db");
+            let Body::Snapshot(snapshot) = &message.body else { continue };
+            let index = snapshot.metadata.index.0;
             let to = self.env.routes.get(&message.to.0).copied();
             let receiver = to.and_then(|to| self.nodes.get(&to)?.live.as_ref());
-            let file = receiver
-                .and_then(|receiver| receiver.snap.open(&unfinished, OpenMode::Truncate).ok());
-            let (Some(receiver), Some(file)) = (receiver, file) else {
+            let download =
+                receiver.and_then(|receiver| Download::create(&receiver.snap, index, number).ok());
+            let (Some(receiver), Some(download)) = (receiver, download) else {
                 self.report(life, &message, false);
                 continue;
             };
             let to = receiver.life;
+            let repeated = match self.env.transfers.percent(REPEATED_PERCENT) {
+                true => Download::create(&receiver.snap, index, self.env.name()).ok(),
+                false => None,
+            };
             if let Some(taken) = self.recently_taken(life, to, message.term)
                 && taken.count >= TAKEN_MAX
                 // A leader that stood still finds old answers when it goes on.
@@ -84,9 +120,8 @@ impl World {
             }
             let pieces = database.remaining_bytes() / self.env.swarm.piece_bytes as u64 + 1;
             let piece_us = PIECE_US.max(self.env.swarm.transfer_us / pieces);
-            let written = 0;
             let transfer =
-                Transfer { from: life, to, message, database, file, unfinished, written, piece_us };
+                Transfer { from: life, to, message, database, download, repeated, piece_us };
             self.transfers.insert(number, transfer);
             self.env.after(piece_us, Event::Piece(number));
         }
@@ -99,25 +134,24 @@ impl World {
     }
 
     /// Delivers the next piece of a database, and the snapshot message after the last one.
-    pub(super) fn piece(&mut self, number: u64) {
-        let Some(mut transfer) = self.transfers.remove(&number) else { return };
+    pub(super) fn piece(&mut self, number: u64) -> Step {
+        let Some(mut transfer) = self.transfers.remove(&number) else {
+            self.deliver_second_copy(number);
+            return Ok(());
+        };
         let now = self.env.now_us();
         let (from, to) = (transfer.from, transfer.to);
-        let is_alive = |life: Life| {
-            let node = self.nodes.get(&life.node).and_then(|node| node.live.as_ref());
-            node.is_some_and(|live| live.life == life)
-        };
         let paused_until =
             |life: Life| self.nodes.get(&life.node).map_or(0, |node| node.paused_until_us);
         let paused_until = paused_until(from).max(paused_until(to));
-        let is_broken = !is_alive(from)
-            || !is_alive(to)
+        let is_broken = !self.is_alive(from)
+            || !self.is_alive(to)
             || self.env.net.is_blocked(from.node, to.node)
             || (!self.env.is_calm && self.env.workload.percent(1));
         if !is_broken && paused_until > now {
             self.transfers.insert(number, transfer);
             self.env.queue.at(paused_until, Event::Piece(number));
-            return;
+            return Ok(());
         }
         let mut piece = vec![0; self.env.swarm.piece_bytes];
         let outcome = if is_broken { Err(()) } else { transfer.advance(&mut piece) };
@@ -127,29 +161,32 @@ impl World {
                 self.transfers.insert(number, transfer);
                 self.env.after(span, Event::Piece(number));
             }
-            Ok(false) => self.finish_transfer(transfer),
-            Err(()) => self.fail_transfer(&transfer),
+            Ok(false) if sync_and_check(&transfer)? => self.finish_transfer(number, transfer),
+            Ok(false) | Err(()) => self.cut_transfer(transfer),
         }
+        Ok(())
     }
 
-    fn finish_transfer(&mut self, transfer: Transfer) {
+    fn finish_transfer(&mut self, number: u64, transfer: Transfer) {
         let Body::Snapshot(snapshot) = &transfer.message.body else { return };
         let index = snapshot.metadata.index.0;
-        let env = &mut self.env;
-        let receiver = self.nodes.get_mut(&transfer.to.node).and_then(|node| node.live.as_mut());
-        let Some(receiver) = receiver else { return };
-        let snap = &receiver.snap;
-        let kept = transfer
-            .file
-            .sync_all()
-            .and_then(|()| snap.rename(&transfer.unfinished, &backend::snapshot_db_name(index)))
-            .and_then(|()| snap.sync());
-        if kept.is_err() {
-            return self.fail_transfer(&transfer);
+        let Transfer { from, to, message, download, repeated, .. } = transfer;
+        let len_bytes = download.len_bytes();
+        if download.keep().is_err() {
+            repeated.into_iter().for_each(Download::discard);
+            return self.fail_transfer(from, &message);
         }
-        env.trace(transfer.to.node, "received", [index, transfer.written, 0]);
-        let Transfer { from, to, message, .. } = transfer;
+        let env = &mut self.env;
+        let receiver = self.nodes.get_mut(&to.node).and_then(|node| node.live.as_mut());
+        let Some(receiver) = receiver else { return };
+        env.trace(to.node, "received", [index, len_bytes, 0]);
         receiver.push_raft_input(Input::Received(message.clone()), env);
+        if repeated.is_some() {
+            let copy = SecondCopy { to, message: message.clone(), download: repeated };
+            env.second_copies.insert(number, copy);
+            let span = env.transfers.below(REPEATED_AFTER_US);
+            env.after(span, Event::Piece(number));
+        }
         if let Some(sender) = self.nodes.get(&from.node).and_then(|node| node.live.as_ref())
             && sender.machine().applied()
                 > index + sender.flags.snapshot_count + sender.flags.catch_up
@@ -170,14 +207,36 @@ impl World {
         self.report(from, &message, true);
     }
 
-    fn fail_transfer(&mut self, transfer: &Transfer) {
-        self.env.mark(Mark::SnapshotCut);
-        let receiver = self.nodes.get(&transfer.to.node).and_then(|node| node.live.as_ref());
-        if let Some(receiver) = receiver.filter(|live| live.life == transfer.to) {
-            // The file may not exist.
-            let _ = receiver.snap.remove(&transfer.unfinished);
+    fn deliver_second_copy(&mut self, number: u64) {
+        let Some(SecondCopy { to, message, download }) = self.env.second_copies.remove(&number)
+        else {
+            return;
+        };
+        let receiver = self.nodes.get_mut(&to.node).and_then(|node| node.live.as_mut());
+        if let Some(receiver) = receiver.filter(|live| live.life == to)
+            && download.is_none_or(|download| download.keep().is_ok())
+        {
+            receiver.push_raft_input(Input::Received(message), &mut self.env);
         }
-        self.report(transfer.from, &transfer.message, false);
+    }
+
+    fn cut_transfer(&mut self, transfer: Transfer) {
+        // A receiver that has crashed leaves its file behind.
+        if self.is_alive(transfer.to) {
+            transfer.download.discard();
+            transfer.repeated.into_iter().for_each(Download::discard);
+        }
+        self.fail_transfer(transfer.from, &transfer.message);
+    }
+
+    fn fail_transfer(&mut self, from: Life, message: &Message) {
+        self.env.mark(Mark::SnapshotCut);
+        self.report(from, message, false);
+    }
+
+    fn is_alive(&self, life: Life) -> bool {
+        let live = self.nodes.get(&life.node).and_then(|node| node.live.as_ref());
+        live.is_some_and(|live| live.life == life)
     }
 
     /// Reports the result of a transfer to its sender.
@@ -192,12 +251,29 @@ impl World {
     }
 }
 
+/// Syncs and checks the complete files, as the server does before it keeps them. Returns false if the disk fails.
+fn sync_and_check(transfer: &Transfer) -> Result<bool, Violation> {
+    let mut downloads = std::iter::once(&transfer.download).chain(&transfer.repeated);
+    if downloads.any(|download| download.sync().is_err()) {
+        return Ok(false);
+    }
+    let checked = match transfer.download.check() {
+        Ok(view) => machine::check_rows(&view).map_err(|error| error.to_string()),
+        Err(error) if error.source().is_some_and(|source| source.is::<io::Error>()) => {
+            return Ok(false);
+        }
+        Err(error) => Err(error.to_string()),
+    };
+    checked.or_else(|why| broken("received databases pass their check", why)).map(|()| true)
+}
+
 impl Transfer {
     /// Copies one piece. Returns whether there are more.
     fn advance(&mut self, piece: &mut [u8]) -> Result<bool, ()> {
         let count = self.database.read(piece).map_err(drop)?;
-        self.file.write_at(&piece[..count], self.written).map_err(drop)?;
-        self.written += count as u64;
+        for download in std::iter::once(&mut self.download).chain(&mut self.repeated) {
+            download.write(&piece[..count]).map_err(drop)?;
+        }
         Ok(self.database.remaining_bytes() > 0)
     }
 }

@@ -133,7 +133,7 @@ impl World {
                     node.state = State::Gone;
                 }
             }
-            Event::Piece(number) => self.piece(number),
+            Event::Piece(number) => self.piece(number)?,
             Event::BeginOperation(client) => self.begin_operation(client),
             Event::Arrive { client, number, at, op } => {
                 let step = self.arrive(client, number, at, *op);

@@ -18,6 +18,7 @@ impl<W> ApplyStage<W> {
         let index = snapshot.metadata.index;
         env.install_begins(index, &self.machine);
         let received = self.machine.receive(&raft::codec::snapshot_to_proto(snapshot))?;
+        env.install_prepared();
         env.permissions_received(received.auth());
         let mut replaced =
             self.machine.take_over(received, |rights| env.publish_permissions(rights))?;
