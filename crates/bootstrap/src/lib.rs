@@ -442,7 +442,7 @@ fn assemble(
     let (mut machine, compaction) = Machine::open(machine_options, writer, &snapshot)?;
     for entry in replayed {
         // Nobody waits for an outcome, and the server starts from the members that result.
-        machine.apply(&Committed::from_entry(entry)?, Duration::ZERO)?;
+        machine.apply_metered(&Committed::from_entry(entry)?, Duration::ZERO, &|_, _| false)?;
     }
     if !setup.snapshot.is_empty() {
         let conf_state = machine.conf_state().clone();

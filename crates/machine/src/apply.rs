@@ -24,6 +24,7 @@ mod kv;
 
 pub use cluster::StorageMigration;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use auth::Caller;
@@ -40,6 +41,9 @@ use crate::{
     Answer, Applied, Committed, Effect, Fatal, Machine, Outcome, Payload, RequestError, Response,
     Version,
 };
+
+/// Decides whether the response to the request with this id may take this many bytes; see [`mvcc::Meter`].
+pub type ResponseMeter<'m> = &'m dyn Fn(u64, usize) -> bool;
 
 /// The entry being applied.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +66,20 @@ impl Machine {
     /// # Errors
     /// [`Fatal`]: the member must stop. The entry may be partly applied, but is not committed to the backend.
     pub fn apply(&mut self, committed: &Committed, now: Duration) -> Result<Applied, Fatal> {
+        self.apply_metered(committed, now, &|_, _| true)
+    }
+
+    /// Like [`Machine::apply`], but reads the ranges and previous pairs of a response only as far as `meter` allows. The rows and
+    /// the outcome do not depend on it; see [`Applied::is_response_cut`].
+    ///
+    /// # Errors
+    /// Those of [`Machine::apply`].
+    pub fn apply_metered(
+        &mut self,
+        committed: &Committed,
+        now: Duration,
+        meter: ResponseMeter<'_>,
+    ) -> Result<Applied, Fatal> {
         let &Committed { index, term, ref payload } = committed;
         if index != self.applied + 1 {
             return Err(Fatal::OutOfOrder { applied: self.applied, got: index });
@@ -70,12 +88,12 @@ impl Machine {
         let mut applied = Applied::default();
         match payload {
             Payload::Empty => applied.effects.push(Effect::EmptyEntry),
-            Payload::Request(request) => self.apply_request(entry, request, &mut applied)?,
+            Payload::Request(request) => self.apply_request(entry, request, meter, &mut applied)?,
             // After a restart there may be gigabytes of these, and decoding them takes long.
             Payload::Raw(bytes) if !entry.is_new && is_key_change(bytes) => {}
             Payload::Raw(bytes) => match decode_request(index, bytes.clone())? {
                 DecodedRequest::Request(request) => {
-                    self.apply_request(entry, &request, &mut applied)?
+                    self.apply_request(entry, &request, meter, &mut applied)?
                 }
                 DecodedRequest::V2(request) => self.apply_v2(entry, &request, &mut applied)?,
             },
@@ -112,6 +130,7 @@ impl Machine {
         &mut self,
         entry: Entry,
         request: &InternalRaftRequest,
+        meter: ResponseMeter<'_>,
         applied: &mut Applied,
     ) -> Result<(), Fatal> {
         applied.request_id = match (request.id, &request.header) {
@@ -131,10 +150,16 @@ impl Machine {
                 revision: header.auth_revision,
             });
             let admitted = self.check_alarms(op).and_then(|()| Ok(self.check_rights(caller, op)?));
+            let (request_id, is_cut) = (applied.request_id, Cell::new(false));
+            let meter = |bytes| {
+                is_cut.set(is_cut.get() || !meter(request_id, bytes));
+                !is_cut.get()
+            };
             applied.outcome = Some(match admitted {
-                Ok(()) => self.execute(entry, op, caller, applied)?,
+                Ok(()) => self.execute(entry, op, caller, &meter, applied)?,
                 Err(refused) => Err(refused),
             });
+            applied.is_response_cut = is_cut.get();
         }
         Ok(())
     }
@@ -190,6 +215,7 @@ impl Machine {
         entry: Entry,
         op: &Op,
         caller: Caller<'_>,
+        meter: mvcc::Meter<'_>,
         applied: &mut Applied,
     ) -> Result<Outcome, Fatal> {
         let rules = self.options.version.auth_rules();
@@ -199,9 +225,9 @@ impl Machine {
             return Ok(answered.map_err(RequestError::from));
         }
         let outcome = match op {
-            Op::Put(request) => self.put(request, applied)?,
-            Op::DeleteRange(request) => self.delete_range(request, applied)?,
-            Op::Txn(request) => self.txn(request, applied)?,
+            Op::Put(request) => self.put(request, meter, applied)?,
+            Op::DeleteRange(request) => self.delete_range(request, meter, applied)?,
+            Op::Txn(request) => self.txn(request, meter, applied)?,
             Op::Compaction(request) => self.compact(request, applied)?,
             Op::LeaseGrant(request) => self.lease_grant(entry, request, applied),
             Op::LeaseRevoke(request) => self.lease_revoke(request, applied),

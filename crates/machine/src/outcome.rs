@@ -21,6 +21,8 @@ pub struct Applied {
     /// The answer. All members have the same one, except for [`RequestError::OverQuota`]. `None` if there is nothing to
     /// answer: for an empty entry, or one whose effects were in the database already.
     pub outcome: Option<Outcome>,
+    /// Whether the response lacks ranges or previous pairs, because the meter refused them. It must not reach a client then.
+    pub is_response_cut: bool,
     /// Events for watchers: one batch, with the changes of one revision.
     pub events: Option<Arc<mvcc::EventBatch>>,
     /// Effects to carry out, in this order.
@@ -103,7 +105,8 @@ pub enum Effect {
     Snapshot,
 }
 
-/// Reasons for refusing a request. Nothing was written, except for [`RequestError::OverQuota`].
+/// Reasons for refusing a request. Nothing was written, except for [`RequestError::OverQuota`] and
+/// [`RequestError::ResponseTooLarge`].
 ///
 /// Codes and texts for clients are in `rpc::errors`, under the same name or the one in parentheses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,6 +120,14 @@ pub enum RequestError {
     /// The request **was executed**, but this member's backend exceeds its quota (`NoSpace`). Other members may answer otherwise.
     #[error("executed, but this member's backend is over its quota")]
     OverQuota,
+    /// The request **was executed**, but its response does not fit this member's memory limit.
+    #[error(
+        "the request was applied (revision {revision}), but its response does not fit into --memory-limit"
+    )]
+    ResponseTooLarge {
+        /// The revision of the store after the request.
+        revision: i64,
+    },
     /// A CORRUPT alarm is active (`Corrupt`).
     #[error("corrupt cluster")]
     Corrupt,

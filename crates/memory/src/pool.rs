@@ -183,6 +183,21 @@ impl Reservation {
         fits
     }
 
+    /// Reserves `more` bytes beyond the capacity, for a caller that cannot wait. The pool may be overdrawn by the size of the
+    /// largest reservation.
+    #[must_use]
+    pub fn try_overdraw(&mut self, more: usize) -> bool {
+        let Shared { capacity, reservation_max, .. } = *self.pool.0;
+        let mut state = self.pool.lock();
+        let fits = self.bytes.saturating_add(more) <= reservation_max
+            && state.used.saturating_add(more) <= capacity.saturating_add(reservation_max);
+        if fits {
+            state.used += more;
+            self.bytes += more;
+        }
+        fits
+    }
+
     /// Returns `data`, not copied. The reservation lasts until all clones and slices of the result are dropped.
     #[must_use]
     pub fn attach(self, data: Bytes) -> Bytes {

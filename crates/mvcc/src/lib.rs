@@ -13,6 +13,7 @@
 //! - [`Store`] is owned by the state machine and is the only writer. [`Store::put`], [`Store::delete_range`] and
 //!   [`Store::txn`] execute etcd's requests. [`Store::begin`] makes single changes, for example to revoke a lease.
 //! - [`Reader`] answers range and read-only txn requests from any thread, without waiting for commits or compactions.
+//!   A [`Meter`] limits the memory of a response, and [`RangeChunks`] sends a range of any size in bounded memory.
 //! - [`check`] refuses malformed requests before they are proposed.
 //! - [`Compaction`] removes obsolete rows in batches. A crash in between repeats work.
 //! - [`watch::Hub`] delivers events to watchers, both new ones and those from history.
@@ -24,6 +25,7 @@
 //!
 //! Not in this crate: permissions (`auth`), leases (`lease`), quota and alarms (`machine`), waiting, threads and clocks.
 
+mod allowance;
 pub mod check;
 mod compaction;
 mod error;
@@ -42,11 +44,12 @@ mod txn;
 pub mod watch;
 mod write;
 
+pub use allowance::Meter;
 pub use compaction::{Compaction, CompactionStep};
 pub use error::{Error, RequestError, StorageError};
 pub use hash::{HashKv, RevisionHash, hash_database};
 pub use key_range::KeyRange;
-pub use range::{EncodedRange, KeyValues};
+pub use range::{EncodedRange, KeyValues, RangeChunks, Retention, SelectedRange};
 pub use reader::Reader;
 pub use restore::{Loaded, REVISION_MAX, Replaced, Restored, check_rows};
 pub use rules::Rules;

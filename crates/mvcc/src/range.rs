@@ -1,13 +1,21 @@
 //! Range requests: selects and sorts the rows, and encodes the answer.
 //!
 //! Filters, limits and all sort orders except by value use the index alone. So only rows of the answer are read, and
-//! their bytes are copied into it unchanged. From 3.7 on, requests for keys only need no rows at all.
+//! their bytes are copied into it unchanged. From 3.7 on, requests for keys only need no rows at all. Large responses are
+//! not built in memory: see [`chunks`].
 //!
 //! Visible quirks of etcd, all in [`RangePlan`]:
 //! - with a sort target other than the key but no order, the limit cuts the scan in *key order*, and sorting comes after that;
 //! - `count` ignores filters and limit, `more` does not;
 //! - with an unknown order, all pairs are fetched and none are sorted (3.5);
 //! - pairs with equal sort keys stay in key order (etcd does not promise this, and does it for up to 12 keys).
+
+mod chunks;
+mod retained;
+
+pub use chunks::{RangeChunks, SelectedRange};
+pub(crate) use retained::Retained;
+pub use retained::Retention;
 
 use backend::{View, schema::Revision};
 use bytes::{Buf, Bytes, BytesMut};
@@ -29,6 +37,13 @@ use crate::{
 
 /// Space for the header in front of the pairs: a tag, a length, and four numbers of up to 11 bytes each.
 const HEADROOM: usize = 2 + 4 * 11;
+
+/// Memory for each pair while a range is sorted: its entry, and half as much for the sort.
+const SORTED_BYTES: usize = size_of::<Found>() * 3 / 2;
+/// The same for sorting by value, which has two more lists.
+const SORTED_BY_VALUE_BYTES: usize = 6 * size_of::<Found>();
+/// Memory for each pair of a response from the index, besides two copies of its key: its entry and its encoded numbers.
+const KEY_ONLY_BYTES: usize = 2 * size_of::<Found>();
 
 /// Tag bytes of `RangeResponse`: `header`, `kvs`, `more`, `count`.
 const HEADER: u8 = 0x0a;
@@ -156,15 +171,17 @@ impl KeyValues {
             put_int_field(&mut self.buf, tag, number);
         }
     }
+}
 
-    fn push_without_value(&mut self, row: RowView<'_>) {
-        let kv = proto::mvccpb::KeyValue {
-            value: Bytes::new(),
-            ..RowView { value: &[], ..row }.to_message()
-        };
-        self.begin_pair(kv.encoded_len());
-        kv.encode(&mut self.buf).expect("a buffer grows");
-    }
+/// Encodes a pair without its value.
+fn without_value(row: RowView<'_>) -> BytesMut {
+    let mut pair = BytesMut::with_capacity(row.key.len() + 48);
+    put_bytes_field(&mut pair, tag::KEY, row.key);
+    put_int_field(&mut pair, tag::CREATE_REVISION, row.create_revision);
+    put_int_field(&mut pair, tag::MOD_REVISION, row.mod_revision);
+    put_int_field(&mut pair, tag::VERSION, row.version);
+    put_int_field(&mut pair, tag::LEASE, row.lease);
+    pair
 }
 
 /// Sort order of an answer.
@@ -309,6 +326,19 @@ impl RangePlan {
             return self.answer_from_index(source, range, at);
         }
         let mut kvs = KeyValues::with_capacity(0);
+        let (count, more) =
+            self.select(source, range, at, &mut |run| self.push_all(&mut kvs, source, run))?;
+        Ok(EncodedRange { revision: source.current, count, more, kvs })
+    }
+
+    /// Passes the pairs of the response to `each`, in order and in runs. Returns the response's `count` and `more`.
+    fn select(
+        &self,
+        source: &Source<'_>,
+        range: KeyRange<'_>,
+        at: i64,
+        each: &mut dyn FnMut(&[Found]) -> Result<(), Error>,
+    ) -> Result<(i64, bool), Error> {
         let mut taken = 0;
         let mut want = |_: &[u8], found: Found| {
             if self.count_only || taken == self.fetch {
@@ -321,25 +351,36 @@ impl RangePlan {
             }
         };
         if self.order == Order::Key {
-            let mut more = false;
+            let (mut room, mut more) = (self.limit, false);
             let count = source.scan(range, at, &mut want, &mut |run| {
-                let room = self.limit - kvs.len.min(self.limit);
                 more |= run.len() > room;
-                self.push_all(&mut kvs, source, &run[..run.len().min(room)])
+                let run = &run[..run.len().min(room)];
+                room -= run.len();
+                each(run)
             })?;
-            return Ok(EncodedRange { revision: source.current, count, more, kvs });
+            return Ok((count, more));
         }
         let mut all = Vec::new();
+        let bytes_each = if matches!(self.order, Order::Value(_)) {
+            SORTED_BY_VALUE_BYTES
+        } else {
+            SORTED_BYTES
+        };
         let count = source.scan(range, at, &mut want, &mut |run| {
-            all.extend_from_slice(run);
+            if source.fits((all.len() + run.len()) * bytes_each) {
+                all.extend_from_slice(run);
+            }
             Ok(())
         })?;
+        if !source.fits(0) {
+            return Ok((count, false));
+        }
         self.sort(&mut all, |found| *found);
         self.sort_by_value(&mut all, source)?;
         let more = all.len() > self.limit;
         all.truncate(self.limit);
-        self.push_all(&mut kvs, source, &all)?;
-        Ok(EncodedRange { revision: source.current, count, more, kvs })
+        each(&all)?;
+        Ok((count, more))
     }
 
     /// Answers a request without reading rows.
@@ -353,7 +394,8 @@ impl RangePlan {
         let mut keys = Vec::new();
         let mut all = Vec::new();
         let mut want = |key: &[u8], found: Found| {
-            if all.len() == self.fetch || source.exceeds_limit(keys.len()) {
+            if all.len() == self.fetch || !source.fits(2 * keys.len() + all.len() * KEY_ONLY_BYTES)
+            {
                 return Wanted::NoMore;
             }
             if self.passes(&found) {
@@ -363,6 +405,10 @@ impl RangePlan {
             Wanted::No
         };
         let count = source.scan(range, at, &mut want, &mut |_| Ok(()))?;
+        if !source.fits(0) {
+            all.clear();
+            keys.clear();
+        }
         self.sort(&mut all, |(found, ..)| *found);
         let more = all.len() > self.limit;
         all.truncate(self.limit);
@@ -393,11 +439,14 @@ impl RangePlan {
         let mut reader = source.rows()?;
         let mut rows = Vec::with_capacity(all.len());
         for found in &*all {
+            if rows.len() % 4096 == 4095 && !source.may_continue() {
+                return Ok(());
+            }
             rows.push((reader.row(found.modified)?, *found));
         }
         let mut keyed = Vec::with_capacity(all.len());
         for (row, found) in &rows {
-            keyed.push((parse(row, *found, &source.view)?.value, *found));
+            keyed.push((parse(row, found.modified, &source.view)?.value, *found));
         }
         match direction {
             Direction::Ascending => keyed.sort_by_key(|(value, _)| *value),
@@ -415,10 +464,10 @@ impl RangePlan {
     ) -> Result<(), Error> {
         let mut reader = source.rows()?;
         for (done, found) in run.iter().enumerate() {
-            if source.exceeds_limit(kvs.buf.len()) {
+            let row = reader.row(found.modified)?;
+            if !source.fits(kvs.buf.len() + if self.keys_only { 0 } else { row.len() }) {
                 break;
             }
-            let row = reader.row(found.modified)?;
             if kvs.buf.capacity() - kvs.buf.len() < row.len() + 16 {
                 // Reserve space for the remaining rows by the average so far, since rows of one range are mostly alike.
                 let so_far = kvs.buf.len() / (kvs.len + 1);
@@ -438,7 +487,7 @@ impl RangePlan {
         view: &View,
     ) -> Result<(), Error> {
         if self.keys_only {
-            kvs.push_without_value(parse(row, found, view)?);
+            kvs.push_row(&without_value(parse(row, found.modified, view)?));
         } else {
             kvs.push_row(row);
         }
@@ -449,11 +498,10 @@ impl RangePlan {
 /// Parses a row of `view`. An error names the row.
 pub(crate) fn parse<'r>(
     row: &'r [u8],
-    found: Found,
+    revision: Revision,
     view: &View,
 ) -> Result<RowView<'r>, StorageError> {
-    RowView::parse(row)
-        .map_err(|malformed| StorageError::row(found.modified, malformed.0).within(view))
+    RowView::parse(row).map_err(|malformed| StorageError::row(revision, malformed.0).within(view))
 }
 
 /// Decodes a row of `view` as a message.

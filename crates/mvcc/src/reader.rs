@@ -5,8 +5,8 @@ use std::sync::Arc;
 use proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 
 use crate::{
-    EncodedRange, Error, HashKv, KeyRange, RequestError, RevisionHash, StorageError, hash,
-    range::RangePlan, shared::Shared, txn,
+    EncodedRange, Error, HashKv, KeyRange, Meter, RequestError, RevisionHash, SelectedRange,
+    StorageError, allowance::Allowance, hash, range::RangePlan, shared::Shared, txn,
 };
 
 /// Handle for reading. Cheap to clone. It never waits for a commit, a compaction or another reader, and waits for the
@@ -60,7 +60,7 @@ impl Reader {
     }
 
     /// Like [`Reader::range`], but returns `None` if the request would take more than a moment. Then repeat it with
-    /// [`Reader::range`] on a thread that may be busy for longer.
+    /// [`Reader::select_range`] on a thread that may be busy for longer.
     ///
     /// # Errors
     /// Those of [`Reader::range`].
@@ -68,13 +68,33 @@ impl Reader {
         let plan = self.plan(request)?;
         let range = KeyRange::new(&request.key, &request.range_end);
         if let KeyRange::Single(key) = range {
-            return self.single(plan, key, request.revision).map(Some);
+            let single = self.single(plan, key, request.revision)?;
+            return Ok(Allowance::small().fits(single.kvs.encoded().len()).then_some(single));
         }
-        retry_if_replaced(|| {
-            let source = self.shared.source(request.revision)?.with_small_limit();
-            let answer = plan.answer(&source, range, source.at)?;
-            Ok((!source.is_limit_exceeded()).then_some(answer))
+        within(Allowance::small, |allowance| {
+            let source = self.shared.source(request.revision)?.within(allowance);
+            plan.answer(&source, range, source.at)
         })
+    }
+
+    /// Executes a range request whose response may be too large to build in memory. Returns `None` if `meter` stops it.
+    ///
+    /// # Errors
+    /// Those of [`Reader::range`].
+    pub fn select_range(
+        &self,
+        request: &RangeRequest,
+        meter: Meter<'_>,
+    ) -> Result<Option<SelectedRange>, Error> {
+        let plan = self.plan(request)?;
+        let range = KeyRange::new(&request.key, &request.range_end);
+        within(
+            || Allowance::metered(meter),
+            |allowance| {
+                let source = self.shared.source(request.revision)?.within(allowance);
+                SelectedRange::read(self, &source, &plan, range)
+            },
+        )
     }
 
     /// Like [`Reader::range`], but does not look at keys after the limit. So `count` is only correct if `more` is false:
@@ -89,6 +109,27 @@ impl Reader {
             let source = self.shared.source(request.revision)?.without_count();
             plan.answer(&source, range, source.at)
         })
+    }
+
+    /// Like [`Reader::range_page`], but returns `None` if `meter` stops it.
+    ///
+    /// # Errors
+    /// Those of [`Reader::range`].
+    pub fn range_page_metered(
+        &self,
+        request: &RangeRequest,
+        meter: Meter<'_>,
+    ) -> Result<Option<EncodedRange>, Error> {
+        let plan = self.plan(request)?;
+        let range = KeyRange::new(&request.key, &request.range_end);
+        within(
+            || Allowance::metered(meter),
+            |allowance| {
+                let source = self.shared.source(request.revision)?;
+                let source = source.without_count().within(allowance);
+                plan.answer(&source, range, source.at)
+            },
+        )
     }
 
     fn plan(&self, request: &RangeRequest) -> Result<RangePlan, Error> {
@@ -114,12 +155,24 @@ impl Reader {
     /// # Errors
     /// Those of [`Reader::txn`].
     pub fn txn_if_quick(&self, request: &TxnRequest) -> Result<Option<TxnResponse>, Error> {
-        retry_if_replaced(|| {
-            let source = self.shared.source_with_history().with_small_limit();
-            let response = txn::read(&source, request);
-            // An error may be the result of giving up.
-            if source.is_limit_exceeded() { Ok(None) } else { response.map(Some) }
+        within(Allowance::small, |allowance| {
+            txn::read(&self.shared.source_with_history().within(allowance), request)
         })
+    }
+
+    /// Like [`Reader::txn`], but returns `None` if `meter` stops it. The metered bytes include the encoded response.
+    ///
+    /// # Errors
+    /// Those of [`Reader::txn`].
+    pub fn txn_metered(
+        &self,
+        request: &TxnRequest,
+        meter: Meter<'_>,
+    ) -> Result<Option<TxnResponse>, Error> {
+        within(
+            || Allowance::metered(meter),
+            |allowance| txn::read(&self.shared.source_with_history().within(allowance), request),
+        )
     }
 
     /// Returns the hashes that the last compactions stored, newest first.
@@ -136,6 +189,19 @@ impl Reader {
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
         retry_if_replaced(|| hash::hash_kv(&self.shared, revision))
     }
+}
+
+/// Runs a read with an allowance. Returns `None` if that is exceeded.
+fn within<'m, T>(
+    allowance: impl Fn() -> Allowance<'m>,
+    read: impl Fn(&Allowance<'m>) -> Result<T, Error>,
+) -> Result<Option<T>, Error> {
+    retry_if_replaced(|| {
+        let allowance = allowance();
+        let result = read(&allowance);
+        // An error may be the result of giving up.
+        if allowance.is_exceeded() { Ok(None) } else { result.map(Some) }
+    })
 }
 
 /// Repeats a read if the content was replaced while it ran.

@@ -176,7 +176,8 @@ impl<'a> RowView<'a> {
     }
 
     /// Copies the row into a message.
-    pub(crate) fn to_message(self) -> proto::mvccpb::KeyValue {
+    #[cfg(test)]
+    fn to_message(self) -> proto::mvccpb::KeyValue {
         proto::mvccpb::KeyValue {
             key: Bytes::copy_from_slice(self.key),
             create_revision: self.create_revision,

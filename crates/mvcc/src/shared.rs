@@ -17,10 +17,9 @@
 //!
 //! The write lock is held for one entry, a few leaves, or a few pointer swaps. Indexes are built and freed without it.
 //!
-//! Lock order: index, then pins, then those of the backend. None is held while a row is read.
+//! Lock order: index, then pins or retained views, then those of the backend. None is held while a row is read.
 
 use std::{
-    cell::Cell,
     collections::BTreeMap,
     ops::ControlFlow,
     sync::{
@@ -36,15 +35,14 @@ use backend::{
 
 use crate::{
     Error, KeyRange, RequestError, Rules, StorageError,
+    allowance::Allowance,
     hash::HashCache,
     index::{Found, KeyIndex},
+    range::Retained,
 };
 
 /// Maximum number of keys visited under one lock: about 0.1 ms, which a put may have to wait.
 const KEYS_PER_LOCK: usize = 2048;
-
-/// Maximum size of a small answer: copying it takes about 0.1 ms, like visiting [`KEYS_PER_LOCK`] keys.
-const SMALL_ANSWER_BYTES: usize = 256 * 1024;
 
 /// Compact revision before the first compaction.
 pub(crate) const NEVER_COMPACTED: i64 = -1;
@@ -64,6 +62,7 @@ pub(crate) struct Shared {
     /// Revisions used by readers that work in several steps, with the number of these readers.
     pins: Mutex<BTreeMap<i64, usize>>,
     pub(crate) hashes: Mutex<HashCache>,
+    pub(crate) retained: Retained,
 }
 
 /// The state that changes as a whole when a raft snapshot is installed.
@@ -89,6 +88,7 @@ impl Shared {
             compacted: AtomicI64::new(compacted),
             pins: Mutex::default(),
             hashes: Mutex::default(),
+            retained: Retained::default(),
         }
     }
 
@@ -182,7 +182,7 @@ impl Shared {
             compacted: state.compacted,
             incarnation: state.content.incarnation,
             counts: true,
-            read_limit: Cell::new(ReadLimit::Everything),
+            allowance: None,
         }
     }
 
@@ -200,7 +200,7 @@ impl Shared {
             compacted,
             incarnation,
             counts: true,
-            read_limit: Cell::new(ReadLimit::Everything),
+            allowance: None,
             _pin: None,
         }
     }
@@ -276,29 +276,20 @@ pub(crate) struct Source<'s> {
     incarnation: u64,
     /// Whether scans count all keys of their range, even unwanted ones.
     counts: bool,
-    read_limit: Cell<ReadLimit>,
+    /// `None` for no limit.
+    allowance: Option<&'s Allowance<'s>>,
     _pin: Option<Pin<'s>>,
 }
 
-/// Limit of the amount to read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReadLimit {
-    Everything,
-    /// No more than [`Source::exceeds_limit`] allows.
-    Small,
-    /// The limit was exceeded, so the result must be discarded.
-    Exceeded,
-}
-
-impl Source<'_> {
+impl<'s> Source<'s> {
     /// The rules for answers.
     pub(crate) fn rules(&self) -> Rules {
         self.shared.rules
     }
 
-    /// Limits reading to about 0.1 ms of work. Check [`Source::is_limit_exceeded`] afterwards.
-    pub(crate) fn with_small_limit(mut self) -> Self {
-        self.read_limit = Cell::new(ReadLimit::Small);
+    /// Limits reading. Check [`Allowance::is_exceeded`] afterwards.
+    pub(crate) fn within(mut self, allowance: &'s Allowance<'s>) -> Self {
+        self.allowance = Some(allowance);
         self
     }
 
@@ -308,25 +299,24 @@ impl Source<'_> {
         self
     }
 
-    fn is_bounded(&self) -> bool {
-        self.read_limit.get() != ReadLimit::Everything
+    /// See [`Allowance::fits`].
+    pub(crate) fn fits(&self, bytes: usize) -> bool {
+        self.allowance.is_none_or(|allowance| allowance.fits(bytes))
     }
 
-    fn give_up(&self) {
-        self.read_limit.set(ReadLimit::Exceeded);
+    /// See [`Allowance::hold`].
+    pub(crate) fn hold(&self, bytes: usize) -> bool {
+        self.allowance.is_none_or(|allowance| allowance.hold(bytes))
     }
 
-    /// Whether an answer of this size exceeds the limit. If so, the whole answer is given up.
-    pub(crate) fn exceeds_limit(&self, bytes: usize) -> bool {
-        if self.is_bounded() && bytes > SMALL_ANSWER_BYTES {
-            self.give_up();
-        }
-        self.is_limit_exceeded()
+    /// See [`Allowance::may_continue`].
+    pub(crate) fn may_continue(&self) -> bool {
+        self.allowance.is_none_or(Allowance::may_continue)
     }
 
-    /// Whether the limit was exceeded.
-    pub(crate) fn is_limit_exceeded(&self) -> bool {
-        self.read_limit.get() == ReadLimit::Exceeded
+    /// Returns the compact revision of this moment. It may be above [`Source::at`].
+    pub(crate) fn compacted_now(&self) -> i64 {
+        self.shared.compacted()
     }
 
     /// Locks the index for reading, if it still belongs to the view.
@@ -393,12 +383,8 @@ impl Source<'_> {
                 run.clear();
             }
             match resume {
-                Some(_) if self.is_bounded() => {
-                    self.give_up();
-                    break;
-                }
-                Some(key) => next = Some(key),
-                None => break,
+                Some(key) if self.may_continue() => next = Some(key),
+                Some(_) | None => break,
             }
         }
         Ok(count)
@@ -411,7 +397,7 @@ impl Source<'_> {
 
     /// Returns a reader for many rows.
     pub(crate) fn rows(&self) -> Result<Rows<'_>, StorageError> {
-        Ok(Rows { view: &self.view, reader: self.view.row_reader()? })
+        Rows::new(&self.view)
     }
 }
 
@@ -422,6 +408,10 @@ pub(crate) struct Rows<'s> {
 }
 
 impl<'s> Rows<'s> {
+    pub(crate) fn new(view: &'s View) -> Result<Self, StorageError> {
+        Ok(Self { view, reader: view.row_reader()? })
+    }
+
     pub(crate) fn row(&mut self, revision: Revision) -> Result<Value<'s>, StorageError> {
         let found = self.reader.row(RowKey::put(revision))?;
         found.ok_or_else(|| missing_row(self.view, revision))

@@ -8,8 +8,8 @@ use proto::etcdserverpb::{
 };
 
 use crate::{
-    Changes, Compaction, Error, Loaded, Reader, Replaced, RequestError, Restored, Rules,
-    StorageError, WriteTxn, shared::Shared, txn,
+    Changes, Compaction, Error, Loaded, Meter, Reader, Replaced, RequestError, Restored, Rules,
+    StorageError, WriteTxn, allowance::Allowance, shared::Shared, txn,
 };
 
 /// The only writer of the store.
@@ -49,6 +49,7 @@ impl Store {
             loaded;
         {
             let mut content = self.shared.content_mut();
+            self.shared.retained.keep_below(compacted, || self.shared.backend.view());
             swap();
             std::mem::swap(&mut content.index, &mut index);
             content.incarnation += 1;
@@ -95,11 +96,25 @@ impl Store {
         request: &PutRequest,
         lease_exists: &dyn Fn(i64) -> bool,
     ) -> Result<(PutResponse, Changes), Error> {
+        self.put_metered(writer, request, lease_exists, &|_| true)
+    }
+
+    /// Like [`Store::put`]. If `meter` refuses, the put is executed all the same, but its response is incomplete.
+    ///
+    /// # Errors
+    /// Those of [`Store::put`].
+    pub fn put_metered(
+        &mut self,
+        writer: &mut backend::Writer,
+        request: &PutRequest,
+        lease_exists: &dyn Fn(i64) -> bool,
+        meter: Meter<'_>,
+    ) -> Result<(PutResponse, Changes), Error> {
         if request.lease != 0 && !lease_exists(request.lease) {
             return Err(RequestError::LeaseNotFound { lease: request.lease }.into());
         }
         let mut txn = self.begin(writer);
-        let response = txn::put(&mut txn, request)?;
+        let response = txn::put(&mut txn, request, &Allowance::metered(meter))?;
         Ok((response, txn.finish()))
     }
 
@@ -112,8 +127,21 @@ impl Store {
         writer: &mut backend::Writer,
         request: &DeleteRangeRequest,
     ) -> Result<(DeleteRangeResponse, Changes), Error> {
+        self.delete_range_metered(writer, request, &|_| true)
+    }
+
+    /// Like [`Store::delete_range`]. If `meter` refuses, the delete is executed all the same, but its response is incomplete.
+    ///
+    /// # Errors
+    /// Those of [`Store::delete_range`].
+    pub fn delete_range_metered(
+        &mut self,
+        writer: &mut backend::Writer,
+        request: &DeleteRangeRequest,
+        meter: Meter<'_>,
+    ) -> Result<(DeleteRangeResponse, Changes), Error> {
         let mut txn = self.begin(writer);
-        let response = txn::delete_range(&mut txn, request)?;
+        let response = txn::delete_range(&mut txn, request, &Allowance::metered(meter))?;
         Ok((response, txn.finish()))
     }
 
@@ -127,8 +155,22 @@ impl Store {
         request: &TxnRequest,
         lease_exists: &dyn Fn(i64) -> bool,
     ) -> Result<(TxnResponse, Changes), Error> {
+        self.txn_metered(writer, request, lease_exists, &|_| true)
+    }
+
+    /// Like [`Store::txn`]. If `meter` refuses, the txn is executed all the same, but its response is incomplete.
+    ///
+    /// # Errors
+    /// Those of [`Store::txn`].
+    pub fn txn_metered(
+        &mut self,
+        writer: &mut backend::Writer,
+        request: &TxnRequest,
+        lease_exists: &dyn Fn(i64) -> bool,
+        meter: Meter<'_>,
+    ) -> Result<(TxnResponse, Changes), Error> {
         let mut txn = self.begin(writer);
-        let response = txn::write(&mut txn, request, lease_exists)?;
+        let response = txn::write(&mut txn, request, lease_exists, &Allowance::metered(meter))?;
         Ok((response, txn.finish()))
     }
 
@@ -156,6 +198,7 @@ impl Store {
         meta::put_scheduled_compaction(writer, revision);
         writer.publish();
         self.shared.set_compacted(revision);
+        self.shared.retained.keep_below(revision, || self.shared.backend.view());
         Ok(Compaction::new(
             Arc::clone(&self.shared),
             revision,

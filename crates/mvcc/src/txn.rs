@@ -5,6 +5,7 @@
 //!   order of the operations. This only affects which error is returned. Every member makes these checks, even if it has no
 //!   client to answer: etcd up to 3.6 did not, and its members could diverge.
 //! - Then the operations run in order. They only fail if this member's disk is damaged, which is fatal.
+//! - Ranges and previous pairs are only read as far as the [`Allowance`] of the response goes. Compares and writes never depend on it.
 //!
 //! The decoder and [`proto::nested::TXN_LEVELS_MAX`] limit the nesting.
 
@@ -23,6 +24,7 @@ use proto::{
 
 use crate::{
     Error, KeyRange, RequestError, StorageError, WriteTxn,
+    allowance::Allowance,
     check::CheckError,
     index::Found,
     range::{RangePlan, message, parse},
@@ -31,8 +33,13 @@ use crate::{
 };
 
 /// Executes a put.
-pub(crate) fn put(txn: &mut WriteTxn<'_>, request: &PutRequest) -> Result<PutResponse, Error> {
-    let previous = if request.ignore_value || request.ignore_lease || request.prev_kv {
+pub(crate) fn put(
+    txn: &mut WriteTxn<'_>,
+    request: &PutRequest,
+    allowance: &Allowance<'_>,
+) -> Result<PutResponse, Error> {
+    let returns_previous = request.prev_kv && allowance.may_continue();
+    let previous = if request.ignore_value || request.ignore_lease || returns_previous {
         get(&txn.source(), &request.key)?
     } else {
         None
@@ -50,7 +57,9 @@ pub(crate) fn put(txn: &mut WriteTxn<'_>, request: &PutRequest) -> Result<PutRes
     txn.put(&request.key, &value, lease);
     Ok(PutResponse {
         header: header(txn.revision()),
-        prev_kv: previous.filter(|_| request.prev_kv),
+        prev_kv: previous.filter(|pair| {
+            returns_previous && allowance.hold(response_cost(pair.key.len() + pair.value.len(), 1))
+        }),
     })
 }
 
@@ -58,14 +67,19 @@ pub(crate) fn put(txn: &mut WriteTxn<'_>, request: &PutRequest) -> Result<PutRes
 pub(crate) fn delete_range(
     txn: &mut WriteTxn<'_>,
     request: &DeleteRangeRequest,
+    allowance: &Allowance<'_>,
 ) -> Result<DeleteRangeResponse, Error> {
     let range = KeyRange::new(&request.key, &request.range_end);
     let mut prev_kvs = Vec::new();
-    if request.prev_kv {
-        let source = txn.source();
+    if request.prev_kv && allowance.may_continue() {
+        let source = txn.source().within(allowance);
         source.scan(range, source.at, &mut |_, _| Wanted::Yes, &mut |run| {
             for found in run {
-                prev_kvs.push(message(&source.row(found.modified)?, *found, &source.view)?);
+                let row = source.row(found.modified)?;
+                if !allowance.hold(response_cost(row.len(), 1)) {
+                    break;
+                }
+                prev_kvs.push(message(&row, *found, &source.view)?);
             }
             Ok(())
         })?;
@@ -79,6 +93,7 @@ pub(crate) fn write(
     txn: &mut WriteTxn<'_>,
     request: &TxnRequest,
     lease_exists: &dyn Fn(i64) -> bool,
+    allowance: &Allowance<'_>,
 ) -> Result<TxnResponse, Error> {
     let selected = {
         let source = txn.source();
@@ -96,12 +111,13 @@ pub(crate) fn write(
         selected
     };
     let mut response = run(&selected, &mut |op| match op {
-        Request::RequestRange(request) => {
-            Ok(Response::ResponseRange(range(&txn.source(), request)?))
+        Request::RequestRange(request) if allowance.may_continue() => {
+            Ok(Response::ResponseRange(range(&txn.source().within(allowance), request)?))
         }
-        Request::RequestPut(request) => Ok(Response::ResponsePut(put(txn, request)?)),
+        Request::RequestRange(_) => Ok(Response::ResponseRange(RangeResponse::default())),
+        Request::RequestPut(request) => Ok(Response::ResponsePut(put(txn, request, allowance)?)),
         Request::RequestDeleteRange(request) => {
-            Ok(Response::ResponseDeleteRange(delete_range(txn, request)?))
+            Ok(Response::ResponseDeleteRange(delete_range(txn, request, allowance)?))
         }
         Request::RequestTxn(_) => Err(malformed()),
     })?;
@@ -193,10 +209,21 @@ fn run(
 
 /// Executes a range inside a txn. Its revision has been checked.
 fn range(source: &Source<'_>, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    if !source.fits(0) {
+        return Ok(RangeResponse::default());
+    }
     let plan = RangePlan::new(request, source.rules()).map_err(RequestError::Malformed)?;
     let at = if request.revision <= 0 { source.at } else { request.revision };
     let answer = plan.answer(source, KeyRange::new(&request.key, &request.range_end), at)?;
+    if !source.hold(response_cost(answer.kvs.encoded().len(), answer.kvs.len())) {
+        return Ok(RangeResponse::default());
+    }
     Ok(answer.into_response()?)
+}
+
+/// Returns the memory that pairs take in a response: as messages, and once more when the response is encoded.
+fn response_cost(bytes: usize, pairs: usize) -> usize {
+    2 * bytes + pairs * size_of::<KeyValue>()
 }
 
 /// Checks that the key and the lease required by a put exist, in the state before the txn. `deleted` collects the
@@ -299,7 +326,7 @@ fn pair(
     match target {
         Some(CompareTarget::Value | CompareTarget::Lease) => {
             let row = source.row(found.modified)?;
-            Ok(compare_pair(compare, target, &parse(&row, found, &source.view)?))
+            Ok(compare_pair(compare, target, &parse(&row, found.modified, &source.view)?))
         }
         Some(CompareTarget::Version | CompareTarget::Create | CompareTarget::Mod) | None => {
             let known = RowView {

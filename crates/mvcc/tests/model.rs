@@ -3,6 +3,7 @@
 
 mod common;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use common::{Fixture, Model, Refused, cases, refused};
 use mvcc::{LeaseChange, RevisionHash, Rules, check};
 use proptest::prelude::*;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
     compare::TargetUnion, request_op::Request,
 };
 use vfs::sim::SimDisk;
@@ -229,6 +230,14 @@ fn check_changes(model: &Model, before: i64, changes: &mvcc::Changes) -> Result<
     Ok(())
 }
 
+/// Reads all chunks, and checks their announced length.
+fn concat(chunks: mvcc::RangeChunks) -> Bytes {
+    let length = chunks.remaining();
+    let whole: Vec<u8> = chunks.flat_map(|chunk| chunk.expect("rows are there")).collect();
+    assert_eq!(whole.len(), length);
+    whole.into()
+}
+
 fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
     let mut fixture = Fixture::new();
     let mut model = Model::default();
@@ -240,6 +249,13 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
         match step {
             Step::Range(request) => {
                 let got = fixture.reader.range(&request).map_err(|error| refused(&error));
+                let chunks = fixture.reader.select_range(&request, &|_| true);
+                let header = ResponseHeader { member_id: 7, ..ResponseHeader::default() };
+                let chunks = chunks.map_err(|error| refused(&error));
+                prop_assert_eq!(
+                    chunks.map(|range| concat(range.expect("not stopped").encode(&header))),
+                    got.clone().map(|range| range.encode(&header))
+                );
                 let got = got.map(|range| range.into_response().expect("rows are sound"));
                 prop_assert_eq!(got, model.range(&request, model.current), "{:?}", request);
             }
@@ -269,11 +285,21 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                     continue;
                 }
                 let leases = model.leases.clone();
-                let got = fixture
-                    .store
-                    .txn(&mut fixture.writer, &request, &|lease| leases.contains(&lease));
+                // Rows and errors must not depend on whether the response is built, or on where it is cut.
+                let (calls_left, is_cut) = (Cell::new(before % 8), Cell::new(false));
+                let meter = |_| {
+                    is_cut.set(calls_left.replace(calls_left.get() - 1) <= 0);
+                    !is_cut.get()
+                };
+                let lease_exists = |lease| leases.contains(&lease);
+                let got =
+                    fixture.store.txn_metered(&mut fixture.writer, &request, &lease_exists, &meter);
                 let expected = model.txn(&request);
                 match got {
+                    Ok((response, changes)) if is_cut.get() => {
+                        prop_assert_eq!(Ok(response.succeeded), expected.map(|txn| txn.succeeded));
+                        check_changes(&model, before, &changes)?;
+                    }
                     Ok((response, changes)) => {
                         prop_assert_eq!(Ok(response), expected, "{:?}", request);
                         check_changes(&model, before, &changes)?;
@@ -541,6 +567,81 @@ fn range_if_little_gives_up_large_requests() {
     let ops = vec![op(Request::RequestRange(all(false, 1)))];
     let txn = TxnRequest { success: ops, ..TxnRequest::default() };
     assert_eq!(fixture.reader.txn_if_quick(&txn).unwrap(), None);
+}
+
+/// Returns a store whose pairs end at many places near the end of a chunk, and the request for all of them.
+fn store_with_large_pairs() -> (Fixture, RangeRequest) {
+    let mut fixture = Fixture::new();
+    for number in 0..24_usize {
+        let put = PutRequest {
+            key: format!("k{:02}{}", number * 7 % 24, "x".repeat(number % 2 * 70_000)).into(),
+            value: vec![b'v'; 65_500 + number].into(),
+            ..PutRequest::default()
+        };
+        fixture.put(&put, &BTreeSet::new()).unwrap();
+    }
+    (fixture, RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() })
+}
+
+fn chunks_of(fixture: &Fixture, request: &RangeRequest) -> mvcc::RangeChunks {
+    let selected = fixture.reader.select_range(request, &|bytes| bytes < 100_000).unwrap().unwrap();
+    assert!(selected.held_bytes() < 1000);
+    selected.encode(&ResponseHeader::default())
+}
+
+fn delete_and_compact(fixture: &mut Fixture) {
+    let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let (_, changes) = fixture.store.delete_range(&mut fixture.writer, &all).unwrap();
+    let compaction = fixture.store.compact(&mut fixture.writer, changes.revision).unwrap();
+    fixture.compactions.push(compaction);
+    fixture.finish_compactions();
+    fixture.commit();
+}
+
+#[test]
+fn large_range_is_encoded_in_small_chunks() {
+    let (fixture, all) = store_with_large_pairs();
+    for request in [RangeRequest { keys_only: true, ..all.clone() }, all] {
+        let whole = fixture.reader.range(&request).unwrap().encode(&ResponseHeader::default());
+        assert!(concat(chunks_of(&fixture, &request)) == whole);
+        assert!(chunks_of(&fixture, &request).all(|chunk| chunk.unwrap().len() < 66_000));
+    }
+}
+
+#[test]
+fn range_in_progress_survives_a_compaction_until_its_retention_ends() {
+    let (mut fixture, all) = store_with_large_pairs();
+    let whole = concat(chunks_of(&fixture, &all));
+    let (kept, mut expired) = (chunks_of(&fixture, &all), chunks_of(&fixture, &all));
+    let retention = expired.retention().unwrap();
+    assert!(retention.age() && retention.age(), "nothing is retained yet");
+    delete_and_compact(&mut fixture);
+    assert!(retention.age() && !retention.age());
+    assert!(concat(kept) == whole);
+    let error = expired.find_map(Result::err).unwrap();
+    assert!(matches!(error, mvcc::Error::Request(mvcc::RequestError::Compacted { .. })));
+}
+
+#[test]
+fn range_in_progress_survives_a_snapshot_without_its_rows() {
+    let ((mut follower, all), (mut leader, _)) =
+        (store_with_large_pairs(), store_with_large_pairs());
+    let whole = concat(chunks_of(&follower, &all));
+    let in_progress = chunks_of(&follower, &all);
+    delete_and_compact(&mut leader);
+    leader.send_database(&follower, 1);
+    drop(follower.install(1, || {}));
+    assert_eq!(follower.reader.key_count(), 0);
+    assert!(concat(in_progress) == whole);
+}
+
+#[test]
+fn ranges_of_one_txn_share_the_limit_of_a_quick_read() {
+    let (fixture, _) = store_with_large_pairs();
+    let get = op(Request::RequestRange(RangeRequest { key: "k00".into(), ..Default::default() }));
+    let txn = |count| TxnRequest { success: vec![get.clone(); count], ..TxnRequest::default() };
+    assert!(fixture.reader.txn_if_quick(&txn(1)).unwrap().is_some());
+    assert!(fixture.reader.txn_if_quick(&txn(5)).unwrap().is_none());
 }
 
 #[test]

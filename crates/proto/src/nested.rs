@@ -88,6 +88,48 @@ pub trait Nested: Message + Default + Sized {
     }
 }
 
+/// The number of compares and operations in an encoded [`TxnRequest`]. Two bytes of it can take over a hundred when decoded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TxnShape {
+    /// Compares and operations at all levels.
+    pub elements: usize,
+    /// Length of the longest list of compares or operations.
+    pub longest_list: usize,
+}
+
+impl TxnShape {
+    /// Counts without decoding. Counting stops where the decoder would fail.
+    #[must_use]
+    pub fn of(request: &Bytes) -> Self {
+        let mut shape = Self::default();
+        shape.add(request.clone(), TXN_LEVELS_MAX);
+        shape
+    }
+
+    fn add(&mut self, mut txn: Bytes, levels: usize) {
+        /// `RequestOp.request_txn`.
+        const NESTED: u32 = 4;
+        // The lists `compare`, `success` and `failure` are the fields 1 to 3.
+        let mut lengths = [0; 4];
+        while let Ok(Some(field)) = fields::take(&mut txn) {
+            let (list @ 1..=3, Some(mut element)) = (field.number as usize, field.content) else {
+                continue;
+            };
+            lengths[list] += 1;
+            self.elements += 1;
+            self.longest_list = self.longest_list.max(lengths[list]);
+            while list > 1
+                && levels > 1
+                && let Ok(Some(field)) = fields::take(&mut element)
+            {
+                if let (NESTED, Some(nested)) = (field.number, field.content) {
+                    self.add(nested, levels - 1);
+                }
+            }
+        }
+    }
+}
+
 fn merge<M: Nested>(message: &mut M, mut bytes: Bytes, levels: usize) -> Result<(), NestedError> {
     while let Some(field) = fields::take(&mut bytes)? {
         let is_nested = match &field.content {

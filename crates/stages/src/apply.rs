@@ -275,7 +275,8 @@ impl<W> ApplyStage<W> {
             let data = committed.entry.data.clone();
             let entry = to_machine(committed)?;
             env.entry_begins(&entry, &self.machine);
-            let applied = self.machine.apply(&entry, now)?;
+            let meter = |request_id, bytes| env.may_respond(request_id, bytes);
+            let applied = self.machine.apply_metered(&entry, now, &meter)?;
             let end = env.now();
             env.entry_applied(&entry, &applied, &self.machine, end.saturating_sub(begin));
             begin = end;
@@ -304,6 +305,12 @@ impl<W> ApplyStage<W> {
             }
             let request_id = applied.request_id;
             let outcome = applied.outcome.filter(|_| request_id != 0);
+            let outcome = outcome.map(|outcome| match outcome {
+                Ok(machine::Answer { revision, .. }) if applied.is_response_cut => {
+                    Err(machine::RequestError::ResponseTooLarge { revision })
+                }
+                outcome => outcome,
+            });
             let answer = outcome.map(|outcome| Answer { request_id, data, outcome });
             match alarm {
                 Some(alarm) => self.raise_alarm(alarm, answer, env, output),

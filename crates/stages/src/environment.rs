@@ -67,6 +67,12 @@ pub trait Environment {
     /// An entry is about to be applied.
     fn entry_begins(&mut self, _entry: &machine::Committed, _machine: &Machine) {}
 
+    /// Returns true if the response to the entry that is being applied may take this many bytes. Return false if no client of this
+    /// member waits for it: its ranges and previous pairs are then not read at all.
+    fn may_respond(&self, _request_id: u64, _bytes: usize) -> bool {
+        true
+    }
+
     /// An entry was applied. Its rows are visible when this returns; those of the next entry are not.
     fn entry_applied(
         &mut self,

@@ -295,7 +295,9 @@ fn replay(member: &mut Member, index: u64) -> Result<Option<Membership>, crate::
             for replica::Committed { entry, .. } in apply.entries {
                 let index = entry.index;
                 let entry = Committed::from_entry(raft::codec::entry_to_proto(&entry))?;
-                for effect in member.machine.apply(&entry, Duration::ZERO)?.effects {
+                for effect in
+                    member.machine.apply_metered(&entry, Duration::ZERO, &|_, _| false)?.effects
+                {
                     let machine::Effect::ConfChange(change) = effect else { continue };
                     let change =
                         raft::codec::decode_conf_change(Bytes::from(change.encode_to_vec()))

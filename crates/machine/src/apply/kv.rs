@@ -1,7 +1,7 @@
 //! Applies requests for keys and leases.
 
 use lease::{GrantError, LeaseId, Lessor};
-use mvcc::Changes;
+use mvcc::{Changes, Meter};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseCheckpointRequest,
@@ -20,12 +20,18 @@ impl Machine {
     pub(super) fn put(
         &mut self,
         request: &PutRequest,
+        meter: Meter<'_>,
         applied: &mut Applied,
     ) -> Result<Outcome, Fatal> {
         let cost = put_cost(request);
         let has_room = self.has_room(cost);
         let mut lessor = lock(&self.lessor);
-        let result = self.store.put(&mut self.writer, request, &|id| lessor.contains(LeaseId(id)));
+        let result = self.store.put_metered(
+            &mut self.writer,
+            request,
+            &|id| lessor.contains(LeaseId(id)),
+            meter,
+        );
         let (response, changes) = match reply_or_stop(result)? {
             Ok(done) => done,
             Err(refused) => return Ok(Err(refused)),
@@ -39,10 +45,12 @@ impl Machine {
     pub(super) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
+        meter: Meter<'_>,
         applied: &mut Applied,
     ) -> Result<Outcome, Fatal> {
         let (response, changes) =
-            match reply_or_stop(self.store.delete_range(&mut self.writer, request))? {
+            match reply_or_stop(self.store.delete_range_metered(&mut self.writer, request, meter))?
+            {
                 Ok(done) => done,
                 Err(refused) => return Ok(Err(refused)),
             };
@@ -53,12 +61,18 @@ impl Machine {
     pub(super) fn txn(
         &mut self,
         request: &TxnRequest,
+        meter: Meter<'_>,
         applied: &mut Applied,
     ) -> Result<Outcome, Fatal> {
         let cost = txn_cost(request);
         let has_room = self.has_room(cost);
         let mut lessor = lock(&self.lessor);
-        let result = self.store.txn(&mut self.writer, request, &|id| lessor.contains(LeaseId(id)));
+        let result = self.store.txn_metered(
+            &mut self.writer,
+            request,
+            &|id| lessor.contains(LeaseId(id)),
+            meter,
+        );
         let (response, changes) = match reply_or_stop(result)? {
             Ok(done) => done,
             Err(refused) => return Ok(Err(refused)),

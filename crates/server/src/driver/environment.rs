@@ -12,6 +12,7 @@ use stages::{CompactionDone, Environment, LogWrite};
 use tokio::sync::watch;
 
 use super::mailbox::Sender;
+use super::response_memory::ResponseMemory;
 use crate::access::Access;
 use crate::config::Config;
 use crate::observe::log_format;
@@ -49,6 +50,7 @@ pub(crate) struct MemberEnvironment {
     pub(crate) watch: Sender<Work>,
     /// The v2 store, whose watchers have to look for events; `None` from 3.6 on.
     pub(crate) v2: Option<Arc<V2State>>,
+    pub(crate) response_memory: ResponseMemory,
     pub(crate) callback_state: CallbackState,
 }
 
@@ -257,6 +259,10 @@ impl Environment for MemberEnvironment {
         }
     }
 
+    fn may_respond(&self, request_id: u64, bytes: usize) -> bool {
+        self.response_memory.allows(request_id, bytes)
+    }
+
     fn entry_applied(
         &mut self,
         entry: &machine::Committed,
@@ -264,6 +270,7 @@ impl Environment for MemberEnvironment {
         machine: &Machine,
         took: Duration,
     ) {
+        self.response_memory.end_entry(applied.is_response_cut);
         self.count(applied, took);
         if took > self.config.warning_apply_duration {
             let form = log_format::Form::of(self.apply_log.version);
@@ -274,6 +281,7 @@ impl Environment for MemberEnvironment {
     }
 
     fn batch_applied(&mut self, machine: &Machine) {
+        self.response_memory.end_batch();
         self.share_progress(machine);
     }
 

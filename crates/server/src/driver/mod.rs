@@ -29,6 +29,7 @@ pub(crate) mod environment;
 pub(crate) mod log_writer;
 pub(crate) mod mailbox;
 pub(crate) mod node_loop;
+pub(crate) mod response_memory;
 pub(crate) mod waking;
 pub(crate) mod watching;
 

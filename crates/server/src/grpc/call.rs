@@ -14,15 +14,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::{Buf as _, Bytes};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use http_body_util::{BodyExt as _, Full};
-use prost::Message;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, StatusCode};
+use http_body_util::Full;
 use serving::connection::{Reply, RequestBody};
-use tonic::Status;
 use tonic::body::Body;
 
 use super::deadline::{Deadline, deadline_error};
+use super::response;
 use crate::observe::slow::OtherCall;
 use crate::state::request::Requests;
 
@@ -120,47 +119,26 @@ pub(super) async fn answer(
     }
 }
 
-/// Decodes the only message of a request. Returns `None` if it is compressed, too large, incomplete or damaged: the generated
-/// servers handle such requests, and have the error texts.
-pub(super) fn decode<M: Message + Default>(
+/// Returns the only message of a request, if it has arrived whole, is not compressed and is not too large. For other requests use
+/// [`super::receive::message`], which has the error texts.
+pub(super) fn plain_message(
     headers: &HeaderMap,
     body: &CallBody,
     bytes_max: usize,
-) -> Option<M> {
+) -> Option<Bytes> {
     let CallBody::Whole(bytes) = body else { return None };
     let (&[0, ref length @ ..], message) = bytes.split_first_chunk::<PREFIX_BYTES>()? else {
         return None;
     };
     let is_whole = u32::from_be_bytes(*length) as usize == message.len();
-    if !is_whole || message.len() > bytes_max || headers.contains_key(ENCODING) {
-        return None;
-    }
-    let mut message = bytes.clone();
-    message.advance(PREFIX_BYTES);
-    M::decode(message).ok()
-}
-
-/// Encodes the result of a unary call.
-pub(super) fn reply(result: Result<impl Message, Status>) -> Reply<Body> {
-    match result {
-        Ok(message) => Reply::Message(message.encode_to_vec().into()),
-        Err(status) => Reply::Http(status.into_http()),
-    }
+    (is_whole && message.len() <= bytes_max && !headers.contains_key(ENCODING))
+        .then(|| bytes.slice(PREFIX_BYTES..))
 }
 
 /// Returns a reply as a response with headers and trailers, for callers in this process.
 pub(crate) fn into_http(reply: Reply<Body>) -> http::Response<Body> {
-    let message = match reply {
-        Reply::Http(response) => return response,
-        Reply::Message(message) => message,
-    };
-    let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
-    let framed = [&[0], &length[..], &message].concat();
-    let ok = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-    let body = Full::new(Bytes::from(framed)).with_trailers(async { Some(Ok(ok)) });
-    let mut response = http::Response::new(Body::new(body));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    response
+    match reply {
+        Reply::Http(response) => response,
+        Reply::Message(message) => response::in_chunks(message.len(), std::iter::once(Ok(message))),
+    }
 }

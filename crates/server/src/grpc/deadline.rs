@@ -1,6 +1,6 @@
 //! Deadlines of gRPC calls (`grpc-timeout`). When a deadline passes, its call ends, whatever it is doing: it is dropped as if its
 //! client had disconnected, which releases everything that it holds, and the answer is DeadlineExceeded: in the headers, or in the
-//! trailers if a stream has already begun. A message that is partly sent is completed before.
+//! trailers if a stream has already begun. A message that is partly sent is completed before, unless it is a large range.
 //!
 //! For calls without the header, the only cost is looking for it.
 //!

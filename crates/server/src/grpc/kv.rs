@@ -5,7 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use machine::{Answer, Response as Applied, quota};
+use memory::Reservation;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::request_op::Request as TxnOp;
 use proto::etcdserverpb::{
@@ -18,27 +20,24 @@ use rpc::raw::{
     self, DELETE_RANGE_PATH, PUT_PATH, RANGE_PATH, RANGE_STREAM_PATH, RawCodec, TXN_PATH,
 };
 use serving::connection::Reply;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tonic::body::Body;
-use tonic::metadata::MetadataMap;
 use tonic::server::{Grpc, NamedService, ServerStreamingService};
 use tonic::{Request, Response, Status};
 
 use super::call::{self, CallBody, Called};
 use super::deadline::Deadline;
+use super::large_reads::LargeReads;
 use super::limits::{self, LeaderGuard};
 use super::quota::QuotaCheck;
 use super::range_stream::{self, Pages};
-use super::status;
 use super::wording::{Generated, with_grpc_go_error};
+use super::{receive, response, status};
 use crate::access::Credentials;
 use crate::observe::slow;
 use crate::observe::traces;
 use crate::state::Core;
 use crate::state::request::{Proposal, Refusal, Requests};
-
-/// Large reads in progress at once. More of them would take CPU time from short requests, and would not finish sooner.
-const LARGE_READS_MAX: usize = 2;
 
 /// Executes the calls.
 #[derive(Debug, Clone)]
@@ -47,7 +46,7 @@ pub(crate) struct Service {
     quota: Arc<QuotaCheck>,
     /// Revision of the last compaction that has removed all its rows.
     compacted: watch::Sender<i64>,
-    large_reads: Arc<Semaphore>,
+    large_reads: LargeReads,
     /// Whether clients make the calls, so that slow ones are logged. False for calls of the lock and election services.
     is_for_clients: bool,
 }
@@ -58,7 +57,7 @@ impl Service {
             requests: Arc::clone(&core.requests),
             quota: Arc::new(QuotaCheck::new(core)),
             compacted: core.compacted.clone(),
-            large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
+            large_reads: LargeReads::new(&core.requests.memory),
             is_for_clients,
         }
     }
@@ -81,40 +80,33 @@ impl Service {
         mvcc::Rules::of_minor(self.requests.version.minor)
     }
 
-    /// Reads the store: directly if the read is short, otherwise on a thread that may block. `little` returns `None` for a
-    /// read that would take longer.
-    async fn read_store<R: Clone + Send + 'static, T: Send + 'static>(
+    /// Reads the store: directly if the read is short, otherwise as a large read, which reserves memory. `quick` returns `None` for
+    /// a read that would take longer.
+    async fn read_store<R: Clone + Send + Sync + 'static, Q: Into<T>, T: Send + 'static>(
         &self,
         request: &R,
-        little: fn(&mvcc::Reader, &R) -> Result<Option<T>, mvcc::Error>,
-        whole: fn(&mvcc::Reader, &R) -> Result<T, mvcc::Error>,
-    ) -> Result<T, Status> {
-        let read =
-            little(&self.requests.store, request).map_err(|error| status::of_read(&error))?;
+        quick: fn(&mvcc::Reader, &R) -> Result<Option<Q>, mvcc::Error>,
+        large: fn(&mvcc::Reader, &R, mvcc::Meter<'_>) -> Result<Option<T>, mvcc::Error>,
+    ) -> Result<(T, Option<Reservation>), Status> {
+        let read = quick(&self.requests.store, request).map_err(|error| status::of_read(&error))?;
         if let Some(read) = read {
-            return Ok(read);
+            return Ok((read.into(), None));
         }
-        let request = request.clone();
-        let permit = Arc::clone(&self.large_reads).acquire_owned().await;
-        let store = self.requests.store.clone();
-        let reading = tokio::task::spawn_blocking(move || {
-            let read = whole(&store, &request);
-            drop(permit);
-            read
-        });
-        let read = reading.await.map_err(|error| Status::internal(error.to_string()))?;
-        read.map_err(|error| status::of_read(&error))
+        let (store, request) = (self.requests.store.clone(), request.clone());
+        // Boxed, so that short reads do not pay for the size of this future.
+        let reading = Box::pin(self.large_reads.run(move |meter| large(&store, &request, meter)));
+        reading.await.map(|(read, reservation)| (read, Some(reservation)))
     }
 
     /// Executes a range request and returns the encoded response.
-    async fn read(&self, request: &Request<RangeRequest>) -> Result<bytes::Bytes, Status> {
+    async fn read(&self, request: &Request<RangeRequest>) -> Result<slow::Found, Status> {
         let asked = request.get_ref();
         let mut call = self.start_timing(RANGE_PATH, request);
         call.range = Some(asked);
         let answer = self.read_unlogged(request, &mut call.agreement).await;
         call.agreement.get_or_insert_default();
         call.end(|_, form| slow::Stats::of_range(asked, answer.as_ref().ok(), form));
-        answer.map(|found| found.encoded)
+        answer
     }
 
     /// Executes a range request without logging it. Sets `agreement` to the time that a linearizable read waited for the read
@@ -157,7 +149,8 @@ impl Service {
             self.requests.linearizable().await.map_err(|refusal| status::of(&refusal))?;
             *agreement = Some(begun.elapsed());
         }
-        let reading = self.read_store(request, mvcc::Reader::range_if_quick, mvcc::Reader::range);
+        let reading =
+            self.read_store(request, mvcc::Reader::range_if_quick, mvcc::Reader::select_range);
         let answer = self
             .requests
             .read(
@@ -169,10 +162,13 @@ impl Service {
             .map_err(status::of_auth)?;
         // A range whose revision is compacted counts too, as in etcd.
         self.requests.metrics.applying.ranges.count();
-        let answer = answer?;
-        let header = self.requests.header(answer.revision);
-        let (pairs, count, revision) = (answer.kvs.len(), answer.count, answer.revision);
-        Ok(slow::Found { encoded: answer.encode(&header), pairs, count, revision })
+        let (answer, mut reservation) = answer?;
+        if let Some(reservation) = &mut reservation {
+            reservation.shrink_to(answer.held_bytes());
+        }
+        let (pairs, count, revision) = (answer.pairs(), answer.count(), answer.revision());
+        let encoded = answer.encode(&self.requests.header(revision));
+        Ok(slow::Found { encoded, reservation, pairs, count, revision })
     }
 
     /// Serves a read-only transaction from one state of the store.
@@ -181,7 +177,7 @@ impl Service {
         credentials: &Credentials,
         request: &TxnRequest,
         deadline: Option<Deadline>,
-    ) -> Result<TxnResponse, Status> {
+    ) -> Result<(TxnResponse, Option<Reservation>), Status> {
         if !is_serializable(request) {
             self.requests.linearizable().await.map_err(|refusal| status::of(&refusal))?;
         }
@@ -189,7 +185,7 @@ impl Service {
         let reading = slow::Reading::begin(&self.requests, slow::Read::Txn(request), deadline);
         let answer = self.read_only_txn_now(credentials, request).await;
         match &answer {
-            Ok(answer) => reading.end(Ok(|| slow::txn_response(answer))),
+            Ok((answer, _)) => reading.end(Ok(|| slow::txn_response(answer))),
             Err(status) => reading.end(Err::<fn() -> String, _>(status)),
         }
         answer
@@ -199,9 +195,10 @@ impl Service {
         &self,
         credentials: &Credentials,
         request: &TxnRequest,
-    ) -> Result<TxnResponse, Status> {
-        let reading = self.read_store(request, mvcc::Reader::txn_if_quick, mvcc::Reader::txn);
-        let mut response = self
+    ) -> Result<(TxnResponse, Option<Reservation>), Status> {
+        let reading =
+            self.read_store(request, mvcc::Reader::txn_if_quick, mvcc::Reader::txn_metered);
+        let (mut response, reservation) = self
             .requests
             .read(
                 credentials,
@@ -214,7 +211,7 @@ impl Service {
         self.requests.metrics.applying.read_txn(&response.responses);
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         response.header = Some(self.requests.header(revision));
-        Ok(response)
+        Ok((response, reservation))
     }
 
     fn check_put(&self, request: &Request<PutRequest>) -> Result<(), Status> {
@@ -330,7 +327,11 @@ impl Service {
         answer
     }
 
-    async fn txn_timed(&self, request: Request<TxnRequest>) -> Result<TxnResponse, Status> {
+    /// A large response to a read-only transaction comes with the reservation of its memory.
+    async fn txn_timed(
+        &self,
+        request: Request<TxnRequest>,
+    ) -> Result<(TxnResponse, Option<Reservation>), Status> {
         let mut call = self.start_timing(TXN_PATH, &request);
         // If the request is refused here, dropping `call` writes the log line about a slow request, if one is due.
         self.check_txn(&request)?;
@@ -340,7 +341,8 @@ impl Service {
             let request = request.into_inner();
             let _span = traces::txn(&mut credentials, &request, true);
             let answer = self.read_only_txn(&credentials, &request, deadline).await;
-            call.end(|_, form| slow::Stats::of_txn(&request, answer.as_ref().ok(), form));
+            let response = answer.as_ref().ok().map(|(response, _)| response);
+            call.end(|_, form| slow::Stats::of_txn(&request, response, form));
             return answer;
         }
         let answer = self.txn_checked(request, &mut call).await;
@@ -348,21 +350,41 @@ impl Service {
             Some(Op::Txn(asked)) => slow::Stats::of_txn(asked, answer.as_ref().ok(), form),
             Some(_) | None => slow::Stats::NOTHING,
         });
-        answer
+        answer.map(|response| (response, None))
     }
 }
 
+/// The calls that [`KvEndpoint`] decodes itself, from the encoded request to the reply.
+impl Service {
+    async fn serve_range(&self, request: Request<Bytes>) -> Result<Reply<Body>, Status> {
+        let found = self.read(&receive::decode(request)?).await?;
+        response::of_range(found.encoded, found.reservation)
+    }
+
+    async fn serve_put(&self, request: Request<Bytes>) -> Result<Reply<Body>, Status> {
+        let _held = receive::count(&self.requests, request.get_ref());
+        let response = self.put_timed(receive::decode(request)?).await?;
+        response::of_message(&self.requests.memory, response, None).await
+    }
+
+    async fn serve_delete_range(&self, request: Request<Bytes>) -> Result<Reply<Body>, Status> {
+        let _held = receive::count(&self.requests, request.get_ref());
+        let response = self.delete_range_timed(receive::decode(request)?).await?;
+        response::of_message(&self.requests.memory, response, None).await
+    }
+
+    async fn serve_txn(&self, request: Request<Bytes>) -> Result<Reply<Body>, Status> {
+        let (request, _held) = receive::decode_txn(&self.requests, request).await?;
+        let (response, reservation) = self.txn_timed(request).await?;
+        response::of_message(&self.requests.memory, response, reservation).await
+    }
+}
+
+/// The generated server only gets compactions. [`KvEndpoint`] serves the other methods itself.
 #[tonic::async_trait]
 impl Kv for Service {
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
-        // [`KvEndpoint`] answers this method itself, without decoding the response. The trait requires an implementation.
-        let encoded = self.read(&request).await?;
-        let response =
-            prost::Message::decode(encoded).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(response))
+    async fn range(&self, _: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+        Err(unexpected())
     }
 
     type RangeStreamStream = tokio_stream::Empty<Result<RangeStreamResponse, Status>>;
@@ -371,23 +393,22 @@ impl Kv for Service {
         &self,
         _: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        // [`KvEndpoint`] answers this method itself.
         Err(unexpected())
     }
 
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.put_timed(request).await.map(Response::new)
+    async fn put(&self, _: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+        Err(unexpected())
     }
 
     async fn delete_range(
         &self,
-        request: Request<DeleteRangeRequest>,
+        _: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.delete_range_timed(request).await.map(Response::new)
+        Err(unexpected())
     }
 
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.txn_timed(request).await.map(Response::new)
+    async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        Err(unexpected())
     }
 
     async fn compact(
@@ -437,8 +458,8 @@ fn operations(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
 
 /// The KV service as it is called.
 ///
-/// Ranges, puts, deletions and transactions are nearly all calls that a cluster gets. If their request is an ordinary message, it
-/// is decoded here, and the encoded response of the store is sent as it is. The generated server handles all other calls.
+/// Ranges, puts, deletions and transactions are nearly all calls that a cluster gets. They are decoded here, and the
+/// encoded response of the store is sent as it is. The generated server handles compactions and unknown methods.
 #[derive(Debug, Clone)]
 pub(crate) struct KvEndpoint {
     generated: Generated<KvServer<Service>>,
@@ -466,35 +487,27 @@ pub(crate) fn is_unary_kv(path: &[u8]) -> bool {
     [RANGE_PATH, PUT_PATH, TXN_PATH, DELETE_RANGE_PATH].iter().any(|known| known.as_bytes() == path)
 }
 
-/// Returns a decoded message with the metadata and the extensions of its request.
-fn with_head<T>(request: http::Request<CallBody>, message: T) -> Request<T> {
-    let (head, _) = request.into_parts();
-    Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message)
-}
-
 impl Called for KvEndpoint {
     fn call(&self, request: http::Request<CallBody>) -> call::Answer {
-        /// Calls a method of the service, if the request is an ordinary message.
+        /// Receives the message of a unary call, and passes it to a method of the service.
         macro_rules! unary {
-            (|$service:ident, $request:ident| $reply:expr) => {{
-                let message = call::decode(request.headers(), request.body(), self.bytes_max);
-                if let Some(message) = message {
-                    let $request = with_head(request, message);
-                    let $service = Arc::clone(&self.service);
-                    return Box::pin(async move { $reply });
-                }
+            ($method:ident) => {{
+                let service = Arc::clone(&self.service);
+                let received = receive::message(request, self.bytes_max);
+                return Box::pin(async move {
+                    let reply = match received.await {
+                        Ok(request) => service.$method(request).await,
+                        Err(refusal) => return Reply::Http(*refusal),
+                    };
+                    reply.unwrap_or_else(|status| Reply::Http(status.into_http()))
+                });
             }};
         }
         match request.uri().path() {
-            RANGE_PATH => unary!(|service, request| match service.read(&request).await {
-                Ok(encoded) => Reply::Message(encoded),
-                Err(status) => Reply::Http(status.into_http()),
-            }),
-            PUT_PATH => unary!(|service, request| call::reply(service.put_timed(request).await)),
-            DELETE_RANGE_PATH => {
-                unary!(|service, request| call::reply(service.delete_range_timed(request).await));
-            }
-            TXN_PATH => unary!(|service, request| call::reply(service.txn_timed(request).await)),
+            RANGE_PATH => unary!(serve_range),
+            PUT_PATH => unary!(serve_put),
+            DELETE_RANGE_PATH => unary!(serve_delete_range),
+            TXN_PATH => unary!(serve_txn),
             RANGE_STREAM_PATH => {
                 let service = Arc::clone(&self.service);
                 let codec = RawCodec::<raw::Reply<RangeStreamResponse>, RangeRequest>::default();
@@ -535,3 +548,6 @@ impl ServerStreamingService<RangeRequest> for RangeStreamCall {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

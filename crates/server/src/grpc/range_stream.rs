@@ -36,6 +36,9 @@ use crate::state::request::Requests;
 /// Keys in the first page. Later pages are resized when the size of the pairs is known.
 const FIRST_KEYS: i64 = 10;
 
+/// Maximum size of a page with several pairs. Ten pairs of the default maximum size fit.
+const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// `RangeStreamResponse.range_response`.
 const RANGE_RESPONSE: u32 = 1;
 
@@ -162,13 +165,21 @@ impl Pages {
     }
 
     fn read_page(&mut self) -> Result<Bytes, mvcc::Error> {
-        self.rest.limit = self.wanted.map_or(self.page_keys, |wanted| wanted.min(self.page_keys));
         let requests = Arc::clone(&self.requests);
         let store = &requests.store;
-        let page = if self.rest.count_only {
-            store.range(&self.rest)?
-        } else {
-            store.range_page(&self.rest)?
+        let page = loop {
+            let limit = self.wanted.map_or(self.page_keys, |wanted| wanted.min(self.page_keys));
+            self.rest.limit = limit;
+            if self.rest.count_only {
+                break store.range(&self.rest)?;
+            }
+            // The number of keys follows the previous page, whose pairs may have been much smaller.
+            match store
+                .range_page_metered(&self.rest, &|bytes| limit == 1 || bytes <= PAGE_BYTES_MAX)?
+            {
+                Some(page) => break page,
+                None => self.page_keys = limit / 2,
+            }
         };
         let first_seen = *self.first_seen.get_or_insert(page.revision);
         if self.rest.revision <= 0 {

@@ -37,6 +37,9 @@ fn of_request(error: &RequestError) -> Status {
     match error {
         RequestError::Store(error) => of_store(error).into(),
         RequestError::NoSpace | RequestError::OverQuota => Error::NoSpace.into(),
+        RequestError::ResponseTooLarge { .. } => {
+            Status::resource_exhausted(format!("etcdserver: {error}"))
+        }
         RequestError::Corrupt => Error::Corrupt.into(),
         RequestError::LeaseNotFound => Error::LeaseNotFound.into(),
         RequestError::LeaseExists => Error::LeaseExist.into(),
@@ -116,6 +119,11 @@ pub(crate) fn of_check(error: &CheckError) -> Error {
         CheckError::NoOperation => Error::KeyNotFound,
         CheckError::InvalidSortOption => Error::InvalidSortOption,
     }
+}
+
+/// The status for a request that needs more memory than the limit allows. Clients do not retry it.
+pub(crate) fn of_too_large(error: memory::TooLarge) -> Status {
+    Status::resource_exhausted(format!("etcdserver: not enough memory for the request: {error}"))
 }
 
 /// The status for a failed read: the store refused the request, or could not read its data.

@@ -22,6 +22,7 @@ use crate::driver::apply::Recipients;
 use crate::driver::environment::{CallbackState, MemberEnvironment};
 use crate::driver::mailbox::{Receiver, Wait, mailbox};
 use crate::driver::node_loop::{INBOX_CAPACITY, NodeThread};
+use crate::driver::response_memory::ResponseMemory;
 use crate::driver::watching::Watching;
 use crate::driver::{Failure, Failures, committer};
 use crate::grpc;
@@ -152,6 +153,7 @@ impl Member {
             preallocate: preallocate_sender,
             watch: watch_sender,
             v2,
+            response_memory: ResponseMemory::new(&requests),
             callback_state: CallbackState::default(),
         };
         let log_files = LogFiles {

@@ -13,7 +13,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request};
 use prost::Message as _;
@@ -322,7 +321,7 @@ impl Stats {
             request_count: 0,
             request_bytes: bytes(asked.encoded_len()),
             response_count: answered.map_or(0, |answer| answer.count),
-            response_bytes: answered.map_or(0, |answer| bytes(answer.encoded.len())),
+            response_bytes: answered.map_or(0, |answer| bytes(answer.encoded.remaining())),
             content: log_format::range(asked, form),
         }
     }
@@ -389,7 +388,9 @@ fn bytes(count: usize) -> i64 {
 #[derive(Debug)]
 pub(crate) struct Found {
     /// An encoded `RangeResponse`.
-    pub(crate) encoded: Bytes,
+    pub(crate) encoded: mvcc::RangeChunks,
+    /// The memory that `encoded` holds, unless the response is small.
+    pub(crate) reservation: Option<memory::Reservation>,
     /// Key-value pairs in the response.
     pub(crate) pairs: usize,
     /// Keys in the requested range.
@@ -400,7 +401,7 @@ pub(crate) struct Found {
 impl Found {
     /// Formats the response for the log line about a slow read.
     pub(crate) fn shown(&self) -> String {
-        format!("range_response_count:{} size:{}", self.pairs, self.encoded.len())
+        format!("range_response_count:{} size:{}", self.pairs, self.encoded.remaining())
     }
 }
 

@@ -102,6 +102,11 @@ impl<T> Waiters<T> {
         }
     }
 
+    /// Returns true if a task of this member waits for a request with this id.
+    pub(crate) fn contains(&self, request_id: u64) -> bool {
+        self.shard(request_id).contains_key(&request_id)
+    }
+
     /// Returns the number of waiters.
     pub(crate) fn len(&self) -> usize {
         self.shards

@@ -1,0 +1,158 @@
+//! Receives and decodes the request of a unary KV call, and counts a large one against the memory budget while it is executed.
+
+use std::future::{Future, Ready, ready};
+
+use bytes::{Buf as _, Bytes};
+use futures_util::future::Either;
+use memory::Reservation;
+use prost::Message;
+use proto::etcdserverpb::{RequestOp, ResponseOp, TxnRequest};
+use proto::nested::{Nested as _, NestedError, TxnShape};
+use rpc::errors::Error;
+use rpc::raw::{RawCodec, RawEncoder, Reply};
+use tonic::body::Body;
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
+use tonic::metadata::MetadataMap;
+use tonic::server::{Grpc, UnaryService};
+use tonic::{Request, Response, Status};
+
+use super::call::{self, CallBody};
+use super::{limits, status, wording};
+use crate::state::request::Requests;
+
+/// Smaller requests are not counted.
+const LARGE_BYTES: usize = 32 * 1024;
+
+/// A transaction with more compares and operations than this takes over half a megabyte when it is decoded.
+const MANY_ELEMENTS: usize = 2048;
+
+/// Memory for a compare or an operation: its place in a list that may be half empty, and its response.
+const ELEMENT_BYTES: usize = 2 * size_of::<RequestOp>() + size_of::<ResponseOp>();
+
+/// The response to a request whose message cannot be received.
+type Refusal = Box<http::Response<Body>>;
+
+/// Returns the only message of a request, decompressed but not decoded, with the request's metadata and extensions.
+pub(super) fn message(
+    request: http::Request<CallBody>,
+    bytes_max: usize,
+) -> impl Future<Output = Result<Request<Bytes>, Refusal>> + Send {
+    match call::plain_message(request.headers(), request.body(), bytes_max) {
+        Some(message) => {
+            let (head, _) = request.into_parts();
+            let metadata = MetadataMap::from_headers(head.headers);
+            Either::Left(ready(Ok(Request::from_parts(metadata, head.extensions, message))))
+        }
+        // Boxed, so that ordinary calls do not pay for the size of this future.
+        None => Either::Right(Box::pin(through_tonic(request, bytes_max))),
+    }
+}
+
+/// Receives a message that is compressed, large, or still arriving.
+async fn through_tonic(
+    request: http::Request<CallBody>,
+    bytes_max: usize,
+) -> Result<Request<Bytes>, Refusal> {
+    let mut received = None;
+    let mut grpc =
+        Grpc::new(Undecoded).max_decoding_message_size(bytes_max).accept_compressed(super::GZIP);
+    let refusal = grpc.unary(Capture(&mut received), request.map(Body::from)).await;
+    received.ok_or_else(|| Box::new(wording::with_grpc_go_error(None, refusal)))
+}
+
+/// Counts a large message against the budget until the result is dropped. New requests wait while the pool is full.
+pub(super) fn count(requests: &Requests, message: &Bytes) -> Option<Reservation> {
+    (message.len() >= LARGE_BYTES).then(|| requests.memory.requests.force(message.len()))
+}
+
+/// Decodes a message.
+pub(super) fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
+    let (metadata, extensions, message) = request.into_parts();
+    let message = M::decode(message).map_err(|error| malformed(&error))?;
+    Ok(Request::from_parts(metadata, extensions, message))
+}
+
+/// Decodes a transaction. One with very many operations is refused, or waits for memory, before it is decoded.
+pub(super) async fn decode_txn(
+    requests: &Requests,
+    request: Request<Bytes>,
+) -> Result<(Request<TxnRequest>, Option<Reservation>), Status> {
+    let (metadata, extensions, message) = request.into_parts();
+    // An element takes at least two bytes.
+    let shape = (message.len() > 2 * MANY_ELEMENTS).then(|| TxnShape::of(&message));
+    let reservation = match shape.filter(|shape| shape.elements > MANY_ELEMENTS) {
+        None => count(requests, &message),
+        Some(shape) => {
+            limits::admit(requests, &metadata)?;
+            if shape.longest_list > requests.config.max_txn_ops as usize {
+                return Err(Error::TooManyOps.into());
+            }
+            Some(Box::pin(reserve(requests, message.len() + shape.elements * ELEMENT_BYTES)).await?)
+        }
+    };
+    match TxnRequest::decode_nested(message) {
+        Ok(txn) => Ok((Request::from_parts(metadata, extensions, txn), reservation)),
+        // Each level counts as an operation.
+        Err(NestedError::TooDeep) => Err(Error::TooManyOps.into()),
+        Err(NestedError::Malformed(error)) => Err(malformed(&error)),
+    }
+}
+
+async fn reserve(requests: &Requests, bytes: usize) -> Result<Reservation, Status> {
+    let reserving = requests.memory.requests.reserve(bytes);
+    match tokio::time::timeout(requests.config.request_timeout(), reserving).await {
+        Ok(reserved) => reserved.map_err(status::of_too_large),
+        Err(_) => Err(Status::unavailable(
+            "etcdserver: other requests use all the memory that --memory-limit allows; try again",
+        )),
+    }
+}
+
+fn malformed(error: &prost::DecodeError) -> Status {
+    wording::of_stream(Status::internal(error.to_string()))
+}
+
+/// A codec that leaves requests encoded. It never encodes a response.
+struct Undecoded;
+
+impl Codec for Undecoded {
+    type Encode = Reply<()>;
+    type Decode = Bytes;
+    type Encoder = RawEncoder<Reply<()>>;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        RawCodec::<Reply<()>, ()>::default().encoder()
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Decoder for Undecoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+
+    /// The message keeps its buffer alive, and tonic's default of 8 KiB is far more than most need.
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(512, 0)
+    }
+}
+
+/// A service that only stores its request. tonic has no other way to receive a message without sending the response too.
+struct Capture<'a>(&'a mut Option<Request<Bytes>>);
+
+impl UnaryService<Bytes> for Capture<'_> {
+    type Response = Reply<()>;
+    type Future = Ready<Result<Response<Reply<()>>, Status>>;
+
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        *self.0 = Some(request);
+        ready(Ok(Response::new(Reply::Message(()))))
+    }
+}

@@ -1,0 +1,160 @@
+//! Turns the result of a unary KV call into a reply, so that a large one neither blocks a worker thread nor escapes the memory budget.
+//!
+//! A small response is encoded at once. A large range is read in chunks as the client takes them. Any other large response is encoded
+//! on a blocking thread, and keeps its reservation until it is sent.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, header};
+use hyper::body::Frame;
+use memory::{Budget, Reservation};
+use prost::Message;
+use serving::connection::Reply;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::status;
+
+/// Encoding this much takes about 0.1 ms.
+const SMALL_BYTES: usize = 256 * 1024;
+
+/// A response that a compaction overtakes keeps its rows for one to two of these intervals. The database cannot reuse pages meanwhile.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Returns the reply with a message. `reservation` covers the message and its encoding, if the caller has reserved that.
+pub(super) async fn of_message(
+    budget: &Budget,
+    message: impl Message + 'static,
+    reservation: Option<Reservation>,
+) -> Result<Reply<Body>, Status> {
+    let bytes = message.encoded_len();
+    let encode = move || {
+        let mut encoded = Vec::with_capacity(bytes);
+        message.encode_raw(&mut encoded);
+        Bytes::from(encoded)
+    };
+    if bytes <= SMALL_BYTES {
+        return Ok(Reply::Message(encode()));
+    }
+    check_length(bytes)?;
+    let mut reservation = reservation.unwrap_or_else(|| budget.responses.force(2 * bytes));
+    let encoding = tokio::task::spawn_blocking(move || {
+        let encoded = encode();
+        reservation.shrink_to(bytes);
+        reservation.attach(encoded)
+    });
+    encoding.await.map(Reply::Message).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// Returns the reply with a range.
+pub(super) fn of_range(
+    chunks: mvcc::RangeChunks,
+    reservation: Option<Reservation>,
+) -> Result<Reply<Body>, Status> {
+    let bytes = chunks.remaining();
+    check_length(bytes)?;
+    let chunks = match (chunks.into_whole(), reservation) {
+        (Ok(whole), None) => return Ok(Reply::Message(whole)),
+        (Ok(whole), Some(reservation)) => return Ok(Reply::Message(reservation.attach(whole))),
+        (Err(chunks), reservation) => RangeInProgress::new(chunks, reservation),
+    };
+    Ok(Reply::Http(in_chunks(bytes, chunks)))
+}
+
+/// Refuses a message whose length gRPC cannot express, with grpc-go's text.
+fn check_length(bytes: usize) -> Result<(), Status> {
+    u32::try_from(bytes)
+        .map(drop)
+        .map_err(|_| Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)")))
+}
+
+/// The chunks of a range, with what they need until the response ends.
+struct RangeInProgress {
+    chunks: mvcc::RangeChunks,
+    _reservation: Option<Reservation>,
+    /// A task of its own, because the body of a stalled client is not polled.
+    aging: tokio::task::AbortHandle,
+}
+
+impl RangeInProgress {
+    fn new(chunks: mvcc::RangeChunks, reservation: Option<Reservation>) -> Self {
+        let retention = chunks.retention();
+        let aging = tokio::spawn(async move {
+            while retention.as_ref().is_some_and(mvcc::Retention::age) {
+                tokio::time::sleep(RETENTION_INTERVAL).await;
+            }
+        });
+        Self { chunks, _reservation: reservation, aging: aging.abort_handle() }
+    }
+}
+
+impl Iterator for RangeInProgress {
+    type Item = Result<Bytes, Status>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(self.chunks.next()?.map_err(|error| match error {
+            mvcc::Error::Request(_) => {
+                let text = "the client read its range response too slowly, and a compaction removed the rest";
+                tracing::warn!(%error, "{text}");
+                Status::unavailable(format!("etcdserver: {text}"))
+            }
+            mvcc::Error::Storage(_) => status::of_read(&error),
+        }))
+    }
+}
+
+impl Drop for RangeInProgress {
+    fn drop(&mut self) {
+        self.aging.abort();
+    }
+}
+
+/// Returns the response of a successful unary call whose message has this length and consists of these chunks.
+pub(super) fn in_chunks(
+    bytes: usize,
+    chunks: impl Iterator<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
+) -> http::Response<Body> {
+    let [a, b, c, d] = u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
+    // The first byte says that the message is not compressed.
+    let prefix = Bytes::copy_from_slice(&[0, a, b, c, d]);
+    let mut response = http::Response::new(Body::new(MessageBody { prefix, chunks: Some(chunks) }));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
+/// One gRPC message, and the trailers. An error resets the stream, since trailers cannot follow a part of a message.
+struct MessageBody<I> {
+    prefix: Bytes,
+    /// `None` after the end.
+    chunks: Option<I>,
+}
+
+impl<I: Iterator<Item = Result<Bytes, Status>> + Unpin> hyper::body::Body for MessageBody<I> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if !self.prefix.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.prefix)))));
+        }
+        let Some(chunks) = &mut self.chunks else { return Poll::Ready(None) };
+        let last = match chunks.next() {
+            Some(Ok(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
+            Some(Err(status)) => Err(status),
+            None => {
+                let ok = (Status::GRPC_STATUS, HeaderValue::from_static("0"));
+                Ok(Frame::trailers(HeaderMap::from_iter([ok])))
+            }
+        };
+        self.chunks = None;
+        Poll::Ready(Some(last))
+    }
+}
