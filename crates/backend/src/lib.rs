@@ -67,12 +67,15 @@ pub use defrag::{DefragJob, DefragStats};
 pub use download::{Download, Downloaded};
 pub use error::Error;
 pub use hash::HashRule;
-pub use open::{DB_FILE, Options, check_received, exists, open, open_view, snapshot_db_name};
+pub use open::{
+    DB_FILE, Options, check_received, exists, open, open_keeping_leftovers, open_view,
+    remove_leftovers, snapshot_db_name,
+};
 pub use scan::{Rows, Scan};
 pub use shared::{Reader, Size};
 pub use snapshot::Snapshot;
 pub use summary::Summary;
 pub use view::{Place, RowReader, Value, View};
-pub use writer::{Consistent, Received, Replaced, Replacement, Writer};
+pub use writer::{Consistent, Received, Replaced, Replacement, UnfinishedInstall, Writer};
 
 pub(crate) use open::TMP_PREFIX;

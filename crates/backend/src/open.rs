@@ -65,9 +65,17 @@ impl Options {
 ///
 /// A caller for whom a missing database is an error checks [`exists`] first.
 pub fn open(snap_dir: &Arc<dyn Dir>, options: &Options) -> Result<(Writer, Reader), Error> {
-    let db = open_db(snap_dir, DB_FILE, options)?;
-    // Only now: until the database is locked, another process may be defragmenting it.
+    let opened = open_keeping_leftovers(snap_dir, options)?;
     remove_leftovers(snap_dir)?;
+    Ok(opened)
+}
+
+/// Like [`open`], for a caller that may still refuse to start. It calls [`remove_leftovers`] later.
+pub fn open_keeping_leftovers(
+    snap_dir: &Arc<dyn Dir>,
+    options: &Options,
+) -> Result<(Writer, Reader), Error> {
+    let db = open_db(snap_dir, DB_FILE, options)?;
     let shared = Arc::new(Shared::new(Arc::clone(snap_dir), options.clone(), db));
     let writer = Writer::new(Arc::clone(&shared))?;
     Ok((writer, Reader { shared }))
@@ -137,7 +145,9 @@ pub(crate) fn open_db(
     Ok(db)
 }
 
-fn remove_leftovers(snap_dir: &Arc<dyn Dir>) -> Result<(), Error> {
+/// Removes the files of an interrupted defragmentation. The database must be open: until it is locked, another process may be
+/// defragmenting it.
+pub fn remove_leftovers(snap_dir: &Arc<dyn Dir>) -> Result<(), Error> {
     let entries = snap_dir.list().map_err(io_error("list folder of", snap_dir.path(), DB_FILE))?;
     for entry in entries {
         if entry.name.starts_with(TMP_PREFIX) && !entry.is_dir {

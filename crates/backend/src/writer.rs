@@ -14,7 +14,7 @@ use crate::schema::{Bucket, RowKey, meta};
 use crate::shared::{Reader, Shared};
 use crate::{Error, View};
 
-pub use install::{Received, Replaced, Replacement};
+pub use install::{Received, Replaced, Replacement, UnfinishedInstall};
 
 /// Memory used for a buffered row in addition to its value: one slot of the row log.
 const ROW_OVERHEAD_BYTES: usize = 64;

@@ -74,7 +74,7 @@ fn copy(
     let mut start = walpb::Snapshot::default();
     let mut old_conf_state = raftpb::ConfState::default();
     let valid = wal::valid_snapshots(&source.wal_parent, &source.wal_name)?;
-    if let Some(loaded) = wal::snap::load_newest(&source.snap, &valid)?.loaded {
+    if let Some(loaded) = wal::snap::find_newest(&source.snap, &valid)?.loaded {
         let mut snapshot = loaded.snapshot;
         let members = Membership::of([placeholder.clone()]);
         let data = snapshot.data.take().unwrap_or_default();

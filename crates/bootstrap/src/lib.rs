@@ -1,8 +1,9 @@
 //! Opens or creates a member from its directories: log, database, state machine and raft replica.
 //!
 //! ```text
-//! new:      database ─► create the log ─► state machine ─► bootstrap entries
-//! restart:  database ─► valid snapshots ─► newest .snap ─► database at least as new ─► log after it ─► state machine
+//!           prepare: reads and checks                                                            finish: writes
+//! new:      database ─► state machine ─► bootstrap entries                                       create the log
+//! restart:  database ─► newest valid .snap ─► database at least as new ─► log ─► state machine   repair the files
 //! ```
 //!
 //! An existing database comes first because its lock protects the whole directory: until another process releases it,
@@ -23,6 +24,8 @@
 //! - a member that has run before emulates the etcd version of its cluster, unless the operator asks for another (`version`);
 //! - if log, snapshot and database contradict each other, or are of different clusters, the member does not start, and the error
 //!   names the file;
+//! - a refused start changes no file, so the operator can still copy or repair them. It only creates an empty database, or empty
+//!   buckets, if they are missing;
 //! - a member that has run before does not start without its log: it could vote twice in a term, and its database would skip the
 //!   first entries of a new log as applied;
 //! - the last entry applied to the database is also the log's entry at that index, and raft starts with a commit index that
@@ -36,6 +39,7 @@ mod backup;
 pub mod check;
 mod error;
 mod migrate;
+mod prepared;
 mod restore;
 mod same_cluster;
 mod standalone;
@@ -59,9 +63,12 @@ use replica::{Replica, Setup};
 use vfs::Dir;
 use wal::{AppliedEntries, Batch, Wal};
 
+use self::prepared::{Changes, Repairs};
+
 pub use backup::{BackupOptions, backup};
 pub use error::Error;
 pub use migrate::{MigrateError, Migration, migrate};
+pub use prepared::Prepared;
 pub use restore::{RestoreError, RestoreOptions, RestoreTarget, Restored, is_free, restore};
 pub use standalone::Forced;
 pub use v2_content::{V2Content, find_v2_content};
@@ -170,7 +177,7 @@ pub enum Origin {
 pub struct Restart {
     /// Commit index in the log.
     pub commit_index: u64,
-    /// Set if an incomplete record was cut off at the end of the log.
+    /// Set if data was cut off at the end of the log.
     pub repair: Option<wal::Repair>,
     /// Snapshot files that could not be read, each with the reason. They were renamed.
     pub broken_snapshots: Vec<(String, String)>,
@@ -183,8 +190,16 @@ pub struct Restart {
 /// # Errors
 /// [`Error`]: the member must not start.
 pub fn open(dirs: Dirs, options: &Options) -> Result<Member, Error> {
+    prepare(dirs, options)?.finish()
+}
+
+/// The first half of [`open`]: reads and checks the files without changing them. The caller may still refuse to start.
+///
+/// # Errors
+/// [`Error`]: the member must not start.
+pub fn prepare(dirs: Dirs, options: &Options) -> Result<Prepared, Error> {
     let database = match backend::exists(&dirs.snap)? {
-        true => Some(backend::open(&dirs.snap, &options.backend)?),
+        true => Some(backend::open_keeping_leftovers(&dirs.snap, &options.backend)?),
         false => None,
     };
     if wal::exists(&dirs.wal_parent, &dirs.wal_name)? {
@@ -228,11 +243,11 @@ impl NewMember {
 }
 
 /// Creates a member that bootstraps or joins a cluster.
-fn create(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<Member, Error> {
+fn create(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<Prepared, Error> {
     let NewMember { metadata, bootstrap } = NewMember::new(options)?;
     let (writer, backend) = match database {
         Some(database) => database,
-        None => backend::open(&dirs.snap, &options.backend)?,
+        None => backend::open_keeping_leftovers(&dirs.snap, &options.backend)?,
     };
     let applied = writer.consistent().index;
     if applied > 0 && needs_log(options, metadata.node_id, &writer.view())? {
@@ -242,15 +257,10 @@ fn create(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<M
             applied,
         });
     }
-    let wal = Wal::create(
-        &dirs.wal_parent,
-        &dirs.wal_name,
-        Bytes::from(metadata.encode_to_vec()),
-        &options.wal,
-    )?;
+    let changes = Changes::Create(options.wal.clone());
     let setup = Setup { bootstrap, ..setup(options, metadata.node_id) };
     let start = Start { snapshot: raftpb::Snapshot::default(), replayed: Vec::new(), setup };
-    assemble(dirs, options, metadata, (writer, backend), wal, start, Origin::New)
+    assemble(dirs, options, metadata, (writer, backend), changes, start, Origin::New)
 }
 
 /// Whether a database with applied entries is useless without its log. Only a member that joins a cluster may begin with a copy of
@@ -266,38 +276,41 @@ fn needs_log(options: &Options, member_id: u64, view: &backend::View) -> Result<
 }
 
 /// Opens a member that has run before, as retcd or as etcd.
-fn restart(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<Member, Error> {
-    wal::snap::remove_leftovers(&dirs.snap)?;
+fn restart(
+    dirs: Dirs,
+    options: &Options,
+    mut database: Option<Database>,
+) -> Result<Prepared, Error> {
     // Only the whole log tells which snapshots are valid. Without snapshots, it is read once, below.
     let valid = match wal::snap::names(&dirs.snap)?.is_empty() {
         true => Vec::new(),
         false => wal::valid_snapshots(&dirs.wal_parent, &dirs.wal_name)?,
     };
-    let newest = wal::snap::load_newest(&dirs.snap, &valid)?;
+    let newest = wal::snap::find_newest(&dirs.snap, &valid)?;
     let snapshot = newest.loaded.map(|loaded| loaded.snapshot).unwrap_or_default();
     let index = snapshot.metadata.index;
-    let mut database = match database {
-        Some(database) => database,
+    let install = match &mut database {
+        Some((writer, _)) => writer.resume_install(index)?,
         None if index > 0 => {
             return Err(Error::DatabaseMissing { path: dirs.snap.path().to_owned() });
         }
-        None => backend::open(&dirs.snap, &options.backend)?,
+        None => None,
     };
-    database.0.complete_install(index)?;
 
     let start = walpb::Snapshot {
         index,
         term: snapshot.metadata.term,
         conf_state: (index > 0).then(|| snapshot.metadata.conf_state.clone()),
     };
-    let backend::Consistent { index: applied, term: applied_term } = database.0.consistent();
+    let backend::Consistent { index: applied, term: applied_term } =
+        database.as_ref().map(|(writer, _)| writer.consistent()).unwrap_or_default();
     let applied_entries = AppliedEntries {
         // The server has to see the last one again: it may have removed this member from the cluster.
         last: applied.saturating_sub(1),
         tail_bytes: options.catchup_bytes,
         needs_data,
     };
-    let (mut wal, mut recovered) = Wal::open_after(
+    let (mut wal, mut recovered) = Wal::read_locked(
         &dirs.wal_parent,
         &dirs.wal_name,
         &start,
@@ -306,6 +319,12 @@ fn restart(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<
     )?;
     let wal_path = || dirs.wal_parent.path().join(&dirs.wal_name);
     let metadata = log_metadata(&recovered.metadata, &dirs)?;
+    let database = match database {
+        Some(database) => database,
+        None => backend::open_keeping_leftovers(&dirs.snap, &options.backend)?,
+    };
+    let repair =
+        |wal| Changes::Repair(Box::new(Repairs { wal, broken_snapshots: newest.broken, install }));
     // The log has lost entries. New entries would reuse their indexes, and the database would skip them as applied. Only a
     // database received from another member may be ahead: the additional entries are committed, and the leader sends them again.
     let last = recovered.entries.last().map_or(index, |entry| entry.index);
@@ -344,7 +363,7 @@ fn restart(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<
         // Entries in a log without a hard state are a part of the bootstrap entries, and are overwritten.
         let setup = Setup { bootstrap, ..setup(options, metadata.node_id) };
         let start = Start { snapshot, replayed: Vec::new(), setup };
-        return assemble(dirs, options, metadata, database, wal, start, Origin::New);
+        return assemble(dirs, options, metadata, database, repair(wal), start, Origin::New);
     }
     let mut forced = None;
     if options.force_new_cluster {
@@ -373,8 +392,8 @@ fn restart(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<
     let hard_state = raft::codec::hard_state_from_proto(&recovered.hard_state);
     let origin = Origin::Restart(Restart {
         commit_index,
-        repair: recovered.repair,
-        broken_snapshots: newest.broken,
+        repair: None,
+        broken_snapshots: Vec::new(),
         forced,
     });
     let mut raft_snapshot = raft::codec::snapshot_from_proto(snapshot.clone());
@@ -390,7 +409,7 @@ fn restart(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<
         ..setup(options, metadata.node_id)
     };
     let start = Start { snapshot, replayed, setup };
-    assemble(dirs, options, metadata, database, wal, start, origin)
+    assemble(dirs, options, metadata, database, repair(wal), start, origin)
 }
 
 /// Whether an entry must be applied again although the database has its effects.
@@ -430,11 +449,11 @@ fn assemble(
     options: &Options,
     metadata: Metadata,
     (writer, backend): (backend::Writer, backend::Reader),
-    wal: Wal,
+    changes: Changes,
     Start { snapshot, replayed, mut setup }: Start,
     origin: Origin,
-) -> Result<Member, Error> {
-    let Metadata { node_id: member_id, cluster_id } = metadata;
+) -> Result<Prepared, Error> {
+    let member_id = metadata.node_id;
     let stored = version::read_versions(&writer, &snapshot, &setup.entries)?;
     let version = version::choose(stored, options.asked_version, options.machine.version)?;
     let machine_options = machine::Options { member_id, version, ..options.machine.clone() };
@@ -448,13 +467,12 @@ fn assemble(
         let conf_state = machine.conf_state().clone();
         setup.snapshot.metadata.conf_state = raft::codec::conf_state_from_proto(conf_state);
     }
-    Ok(Member {
-        cluster_id,
-        member_id,
+    Ok(Prepared {
+        metadata,
         replica: Replica::new(setup)?,
         machine,
         compaction,
-        wal,
+        changes,
         dirs,
         snapshot_index: snapshot.metadata.index,
         backend,

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use machine::{ConfChangeContext, Member};
 use prost::Message as _;
 use proto::raftpb::{self, ConfChange, ConfChangeType, EntryType};
-use wal::{Batch, Wal};
+use wal::{Batch, Unrepaired};
 
 use crate::Error;
 
@@ -30,10 +30,10 @@ pub struct Forced {
     pub discarded: usize,
 }
 
-/// Changes the log to that of a one-member cluster, in memory and on disk. `entries` and `hard_state` are the log after
-/// `snapshot`; `applied` is the last entry applied to the database.
+/// Changes the log to that of a one-member cluster, in memory, and stages the records; the caller syncs them. `entries` and
+/// `hard_state` are the log after `snapshot`; `applied` is the last entry applied to the database.
 pub(crate) fn rewrite_log(
-    wal: &mut Wal,
+    wal: &mut Unrepaired,
     own: u64,
     snapshot: &raftpb::SnapshotMetadata,
     entries: &mut Vec<raftpb::Entry>,
@@ -61,7 +61,6 @@ pub(crate) fn rewrite_log(
     hard_state.commit = last + appended.len() as u64;
     // A single write for entries and commit index: after a crash, the log is either that of a one-member cluster or unchanged.
     wal.stage(&Batch { entries: &appended, hard_state: Some(*hard_state) });
-    wal.sync()?;
     entries.extend(appended);
     Ok(Forced { commit_before, commit_index: hard_state.commit, discarded })
 }

@@ -50,6 +50,87 @@ fn wal_that_replaced_last_applied_entry_stops_start() {
     }
 }
 
+/// Returns name and content of each file in `snap` and `wal`.
+fn files(disk: &SimDisk) -> Vec<(String, Vec<u8>)> {
+    let mut files = Vec::new();
+    for dir in ["snap", "wal"].map(|name| disk.dir().subdir(name).unwrap()) {
+        for entry in dir.list().unwrap() {
+            let file = dir.open(&entry.name, OpenMode::Read).unwrap();
+            let mut bytes = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
+            file.read_at(&mut bytes, 0).unwrap();
+            files.push((entry.name, bytes));
+        }
+    }
+    files
+}
+
+const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
+
+fn overwrite(disk: &SimDisk, dir: &str, name: &str, bytes: &[u8], offset: u64) {
+    let file = disk.dir().subdir(dir).unwrap().open(name, OpenMode::Create).unwrap();
+    file.write_at(bytes, offset).unwrap();
+}
+
+/// Adds files that a successful start removes or renames.
+fn add_leftovers(disk: &SimDisk) {
+    for name in ["db.tmp.1", "tmp-1", &wal::snap::file_name(9, 999)] {
+        overwrite(disk, "snap", name, b"incomplete", 0);
+    }
+    overwrite(disk, "wal", "0.tmp", b"", 0);
+}
+
+#[test]
+fn start_that_is_refused_after_a_zeroed_sector_changes_no_file() {
+    let disk = SimDisk::new();
+    write_log(&disk, "a", 200, 200);
+    apply(&disk, &options(false), entries(200));
+    add_leftovers(&disk);
+    overwrite(&disk, "wal", FIRST_SEGMENT, &[0; 512], 2048);
+    let before = files(&disk);
+    let error = open(dirs(&disk), &options(false)).map(drop).unwrap_err();
+    assert!(matches!(error, Error::LogBehindDatabase { .. }), "{error}");
+    assert!(files(&disk) == before);
+}
+
+/// The server refuses `--enable-v2` when it knows the version, after all checks of this crate.
+#[test]
+fn start_changes_no_file_until_it_is_finished() {
+    let source = SimDisk::new();
+    write_log(&source, "b", 8, 8);
+    let mut member = open(dirs(&source), &options(false)).unwrap();
+    for entry in entries(8) {
+        member.machine.apply(&Committed::from_entry(entry).unwrap(), Duration::ZERO).unwrap();
+    }
+    member.machine.writer().take_commit().unwrap().run().unwrap();
+    let snapshot = member.machine.snapshot();
+    let (_, database) = files(&source).into_iter().find(|(name, _)| name == "db").unwrap();
+
+    // This member stopped before it installed the other one's snapshot, and in the middle of a write.
+    let disk = SimDisk::new();
+    write_log(&disk, "a", 5, 5);
+    let mut member = open(dirs(&disk), &options(false)).unwrap();
+    overwrite(&disk, "snap", &backend::snapshot_db_name(8), &database, 0);
+    wal::snap::save(&member.dirs.snap, &snapshot).unwrap();
+    let conf_state = Some(snapshot.metadata.conf_state);
+    member.wal.save_snapshot(&walpb::Snapshot { index: 8, term: 2, conf_state }).unwrap();
+    let hard_state = Some(raftpb::HardState { term: 3, vote: 0, commit: 8 });
+    member.wal.append(&Batch { entries: &[], hard_state }).unwrap();
+    drop(member);
+    overwrite(&disk, "wal", FIRST_SEGMENT, b"a later sector", 8192);
+    add_leftovers(&disk);
+
+    let before = files(&disk);
+    drop(prepare(dirs(&disk), &options(true)).unwrap());
+    assert!(files(&disk) == before);
+
+    let mut member = open(dirs(&disk), &options(true)).unwrap();
+    assert_eq!(member.machine.writer().consistent().index, 8);
+    let names: Vec<String> = files(&disk).into_iter().map(|(name, _)| name).collect();
+    let broken = |name: &str| format!("{name}.broken");
+    let (snap, unreadable) = (wal::snap::file_name(2, 8), broken(&wal::snap::file_name(9, 999)));
+    assert_eq!(names, [&snap, &unreadable, "db", FIRST_SEGMENT, &broken(FIRST_SEGMENT)]);
+}
+
 /// The operator forgot `--wal-dir`, or copied a backup to `member/snap/db`.
 #[test]
 fn wal_that_is_missing_stops_start() {

@@ -25,7 +25,7 @@ pub fn find_v2_content(dirs: &Dirs) -> Result<V2Content, Error> {
     let valid = wal::valid_snapshots(&dirs.wal_parent, &dirs.wal_name)?;
     let mut start = walpb::Snapshot::default();
     let mut found = V2Content { in_snapshot: false, in_log: false };
-    if let Some(loaded) = wal::snap::load_newest(&dirs.snap, &valid)?.loaded {
+    if let Some(loaded) = wal::snap::find_newest(&dirs.snap, &valid)?.loaded {
         let raftpb::SnapshotMetadata { index, term, conf_state } = loaded.snapshot.metadata;
         start = walpb::Snapshot { index, term, conf_state: Some(conf_state) };
         let document = loaded.snapshot.data.unwrap_or_default();

@@ -126,7 +126,7 @@ pub fn read_v2_keys(dirs: &Dirs, now: Duration) -> Result<V2Keys, V2KeysError> {
     let valid = wal::valid_snapshots(&dirs.wal_parent, &dirs.wal_name)?;
     let mut start = walpb::Snapshot::default();
     let mut store = Store::default();
-    if let Some(loaded) = wal::snap::load_newest(&dirs.snap, &valid)?.loaded {
+    if let Some(loaded) = wal::snap::find_newest(&dirs.snap, &valid)?.loaded {
         let raftpb::SnapshotMetadata { index, term, conf_state } = loaded.snapshot.metadata;
         start = walpb::Snapshot { index, term, conf_state: Some(conf_state) };
         store = Store::load(&loaded.snapshot.data.unwrap_or_default())?;

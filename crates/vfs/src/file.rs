@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use memmap2::UncheckedAdvice;
@@ -27,6 +28,12 @@ pub trait File: Send + Sync + fmt::Debug {
 
     /// Returns the length in bytes.
     fn len_bytes(&self) -> io::Result<u64>;
+
+    /// Returns the parts of the file from `offset` on that may contain other bytes than zeros. Holes and reserved space are left
+    /// out if the file system reports them (`SEEK_DATA`).
+    fn data_ranges(&self, offset: u64) -> io::Result<Vec<Range<u64>>> {
+        Ok(std::iter::once(offset..self.len_bytes()?).filter(|rest| !rest.is_empty()).collect())
+    }
 
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len_bytes: u64) -> io::Result<()>;

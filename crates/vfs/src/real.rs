@@ -7,13 +7,14 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags};
+use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
 use crate::file::MapInner;
@@ -246,6 +247,23 @@ impl File for RealFile {
 
     fn len_bytes(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn data_ranges(&self, mut offset: u64) -> io::Result<Vec<Range<u64>>> {
+        let len_bytes = self.len_bytes()?;
+        let mut ranges = Vec::new();
+        while offset < len_bytes {
+            let range = match rustix::fs::seek(&self.file, SeekFrom::Data(offset)) {
+                Ok(start) => start..rustix::fs::seek(&self.file, SeekFrom::Hole(start))?,
+                Err(Errno::NXIO) => break,
+                // The file system does not report holes.
+                Err(Errno::INVAL | Errno::NOTSUP) => offset..len_bytes,
+                Err(error) => return Err(error.into()),
+            };
+            offset = range.end.max(offset + 1);
+            ranges.push(range);
+        }
+        Ok(ranges)
     }
 
     fn set_len(&self, len_bytes: u64) -> io::Result<()> {

@@ -20,6 +20,7 @@ pub const CASES: &[(&str, Case)] = &[
     ("writes_grow_and_leave_zeros", writes_grow_and_leave_zeros),
     ("truncation_forgets", truncation_forgets),
     ("allocation_grows_and_never_shrinks", allocation_grows_and_never_shrinks),
+    ("data_ranges_cover_all_written_bytes", data_ranges_cover_all_written_bytes),
     ("handles_follow_renames", handles_follow_renames),
     ("rename_replaces_files_only", rename_replaces_files_only),
     ("removed_files_stay_open", removed_files_stay_open),
@@ -143,6 +144,21 @@ fn allocation_grows_and_never_shrinks(dir: &Arc<dyn Dir>) -> io::Result<()> {
     assert_eq!(&bytes[..3], b"abc");
     assert!(bytes[3..].iter().all(|&byte| byte == 0));
     file.allocate(0)?;
+    Ok(())
+}
+
+fn data_ranges_cover_all_written_bytes(dir: &Arc<dyn Dir>) -> io::Result<()> {
+    let file = dir.open("a", OpenMode::Create)?;
+    file.allocate(1 << 20)?;
+    file.write_at(b"x", 100_000)?;
+    file.sync_data()?;
+    file.write_at(b"not synced", 900_000)?;
+    let ranges = file.data_ranges(50_001)?;
+    for written in [100_000, 900_000, 900_009] {
+        assert!(ranges.iter().any(|range| range.contains(&written)), "{ranges:?}");
+    }
+    assert!(ranges.iter().all(|range| range.start >= 50_001 && range.end <= 1 << 20), "{ranges:?}");
+    assert_eq!(file.data_ranges(1 << 20)?, []);
     Ok(())
 }
 

@@ -8,7 +8,8 @@
 //!
 //! Starting a member: [`valid_snapshots`] returns the snapshots that the log has a record of, [`snap::load_newest`]
 //! loads the newest of them, and [`Wal::open`] reads all records after it ([`Wal::open_after`]: without keeping entries in memory
-//! that the caller has applied). Running: [`Wal::append`] for each batch,
+//! that the caller has applied). [`snap::find_newest`] and [`Wal::read_locked`] do the same without changing a file, for a caller
+//! that may still refuse to start. Running: [`Wal::append`] for each batch,
 //! [`Preallocator::run`] on another thread whenever a segment was cut, and after a snapshot [`Wal::save_snapshot`],
 //! [`Wal::release_to`] and, now and then, [`purge`].
 //!
@@ -37,8 +38,8 @@ pub mod snap;
 
 pub use error::Error;
 pub use log::{
-    Appended, AppliedEntries, Batch, Options, Recovered, Repair, Wal, exists, purge, read_only,
-    valid_snapshots,
+    Appended, AppliedEntries, Batch, Options, Recovered, Repair, Unrepaired, Wal, exists, purge,
+    read_only, valid_snapshots,
 };
 pub use prealloc::Preallocator;
 pub use records::{RecordContent, Records, Summary, metadata};

@@ -1,5 +1,7 @@
 //! The log's interface: create, open, append, cut, release, purge.
 
+mod repair;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -7,6 +9,7 @@ use bytes::Bytes;
 use proto::{raftpb, walpb};
 use vfs::{Dir, Lock, OpenMode};
 
+pub use self::repair::Unrepaired;
 use crate::frame::Encoder;
 use crate::prealloc::{Preallocator, Reserved};
 use crate::recover::{self, Content, LogReader, Stripping};
@@ -15,9 +18,6 @@ use crate::{Error, SEGMENT_BYTES};
 
 /// Staged bytes are written at this size even if no sync is needed. etcd's write buffer has the same size.
 const STAGED_BYTES_MAX: usize = 128 << 10;
-
-/// Size of the chunks in which a torn segment is copied.
-const COPY_BYTES: usize = 1 << 20;
 
 /// Settings of a log.
 #[derive(Debug, Clone)]
@@ -78,18 +78,18 @@ pub struct Recovered {
     /// Whether the start snapshot came from the leader, instead of being taken by this member from its own entries.
     /// The database that came with it may contain later changes than the snapshot's index.
     pub snapshot_from_leader: bool,
-    /// Set if an incomplete last record was cut off.
+    /// Set if data after the last valid record was cut off.
     pub repair: Option<Repair>,
 }
 
-/// An incomplete last record, which was cut off (or, in read-only mode, left out).
+/// Data after the last valid record, which was cut off. In read-only mode: an incomplete last record, which was left out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repair {
     /// The segment.
     pub file: String,
     /// Offset at which the log ends now.
     pub offset: u64,
-    /// Why the record at that offset is considered torn.
+    /// What was found at that offset.
     pub what: String,
     /// Name of the copy that was made before the repair; `None` in read-only mode.
     pub copy: Option<String>,
@@ -190,7 +190,7 @@ impl Wal {
     }
 
     /// Opens the log for appending and reads the records after `start` (the default value means from the
-    /// beginning). An incomplete last record is cut off, and reported in [`Recovered::repair`].
+    /// beginning). Data after the last valid record is cut off, and reported in [`Recovered::repair`].
     ///
     /// All records that were read are durable on return. If the previous process was killed, they may have been in
     /// the page cache only, and the caller is about to act on them.
@@ -212,6 +212,20 @@ impl Wal {
         options: &Options,
         applied: Option<&AppliedEntries>,
     ) -> Result<(Wal, Recovered), Error> {
+        let (unrepaired, recovered) = Wal::read_locked(parent, name, start, options, applied)?;
+        let (wal, repair) = unrepaired.repair()?;
+        Ok((wal, Recovered { repair, ..recovered }))
+    }
+
+    /// The first half of [`Wal::open_after`]: locks and reads the log, but changes no file. The caller checks the entries, and
+    /// then calls [`Unrepaired::repair`]. [`Recovered::repair`] is not set.
+    pub fn read_locked(
+        parent: &Arc<dyn Dir>,
+        name: &str,
+        start: &walpb::Snapshot,
+        options: &Options,
+        applied: Option<&AppliedEntries>,
+    ) -> Result<(Unrepaired, Recovered), Error> {
         let dir = open_dir(parent, name)?;
         let names = recover::select(&dir, &segment::list(&dir)?, start.index)?;
         let mut segments: VecDeque<Segment> =
@@ -236,27 +250,8 @@ impl Wal {
             });
         };
 
-        let repair = match torn {
-            None => None,
-            Some(torn) => {
-                let copy = format!("{}.broken", current.name);
-                copy_file(&dir, &current, &copy)?;
-                Some(Repair {
-                    file: current.path.clone(),
-                    offset,
-                    what: torn.what,
-                    copy: Some(copy),
-                })
-            }
-        };
-        clear_tail(&current, offset, options.segment_bytes)?;
-        current.file.sync_data().map_err(Error::io(&current.path, "sync"))?;
-        let preallocator = Preallocator::new(dir.clone(), options.segment_bytes);
-        preallocator.remove_leftovers()?;
-        dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))?;
-
         let wal = Wal {
-            preallocator,
+            preallocator: Preallocator::new(dir.clone(), options.segment_bytes),
             dir,
             options: options.clone(),
             metadata: metadata.clone(),
@@ -277,9 +272,9 @@ impl Wal {
             stripped: content.stripped,
             snapshot_found: content.snapshot_found,
             snapshot_from_leader: content.snapshot_from_leader,
-            repair,
+            repair: None,
         };
-        Ok((wal, recovered))
+        Ok((Unrepaired { wal, torn: torn.map(|torn| torn.what) }, recovered))
     }
 
     /// Encodes a batch after the records that are staged already, without writing to disk. Call [`Wal::commit`]
@@ -566,42 +561,5 @@ fn remove_subdir_if_exists(parent: &Arc<dyn Dir>, name: &str) -> Result<(), Erro
             Err(Error::io(parent.path().join(name).display(), "remove directory")(error))
         }
         Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-/// Copies the damaged segment, for an operator to examine. Zeros are not written, so the copy is sparse.
-fn copy_file(dir: &Arc<dyn Dir>, from: &Segment, to: &str) -> Result<(), Error> {
-    let path = dir.path().join(to).display().to_string();
-    let len_bytes = from.file.len_bytes().map_err(Error::io(&from.path, "read length"))?;
-    let copy = dir.open(to, OpenMode::Truncate).map_err(Error::io(&path, "create the copy"))?;
-    let mut piece = vec![0; COPY_BYTES];
-    let mut offset = 0;
-    while offset < len_bytes {
-        let count = from
-            .file
-            .read_at(&mut piece, offset)
-            .map_err(Error::io(&from.path, "read the torn segment"))?;
-        let Some(bytes) = piece.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
-        if bytes.iter().any(|&byte| byte != 0) {
-            copy.write_at(bytes, offset).map_err(Error::io(&path, "write the copy"))?;
-        }
-        offset += count as u64;
-    }
-    copy.set_len(len_bytes).map_err(Error::io(&path, "write the copy"))
-}
-
-/// Zeroes everything after the last record, which may be part of a batch, so that it cannot be mistaken for records later.
-fn clear_tail(segment: &Segment, end: u64, segment_bytes: u64) -> Result<(), Error> {
-    let len_bytes = segment.file.len_bytes().map_err(Error::io(&segment.path, "read length"))?;
-    if len_bytes > end {
-        segment
-            .file
-            .set_len(end)
-            .map_err(Error::io(&segment.path, "cut off what is behind the last record"))?;
-    }
-    match segment.file.allocate(len_bytes.max(segment_bytes)) {
-        // Without a reservation appends only take longer. A full disk must not prevent a member from starting.
-        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
-        reserved => reserved.map_err(Error::io(&segment.path, "reserve segment")),
     }
 }

@@ -36,12 +36,12 @@ pub struct Loaded {
     pub snapshot: raftpb::Snapshot,
 }
 
-/// The result of [`load_newest`].
+/// The result of [`load_newest`] and [`find_newest`].
 #[derive(Debug, Default)]
 pub struct Newest {
     /// The snapshot to start from. `None` if there is none, so that the log must start at index 1.
     pub loaded: Option<Loaded>,
-    /// Damaged files, each with the reason. They were renamed with the suffix `.broken`.
+    /// Damaged files, each with the reason. [`load_newest`] has renamed them with the suffix `.broken`.
     pub broken: Vec<(String, String)>,
 }
 
@@ -139,6 +139,13 @@ pub fn load(dir: &Arc<dyn Dir>, name: &str) -> Result<raftpb::Snapshot, Error> {
 /// Loads the newest intact snapshot that is in `valid` (from [`crate::valid_snapshots`]). Damaged files are renamed
 /// to `.broken`; a file that the system cannot read is an error.
 pub fn load_newest(dir: &Arc<dyn Dir>, valid: &[walpb::Snapshot]) -> Result<Newest, Error> {
+    let newest = find_newest(dir, valid)?;
+    rename_broken(dir, &newest.broken)?;
+    Ok(newest)
+}
+
+/// Like [`load_newest`], but changes no file.
+pub fn find_newest(dir: &Arc<dyn Dir>, valid: &[walpb::Snapshot]) -> Result<Newest, Error> {
     let mut newest = Newest::default();
     for name in names(dir)? {
         match load(dir, &name) {
@@ -152,16 +159,20 @@ pub fn load_newest(dir: &Arc<dyn Dir>, valid: &[walpb::Snapshot]) -> Result<Newe
                     break;
                 }
             }
-            Err(Error::Corrupt { what, .. }) => {
-                let path = path_of(dir, &name);
-                dir.rename(&name, &format!("{name}.broken"))
-                    .map_err(Error::io(path, "rename broken snapshot"))?;
-                newest.broken.push((name, what));
-            }
+            Err(Error::Corrupt { what, .. }) => newest.broken.push((name, what)),
             Err(error) => return Err(error),
         }
     }
     Ok(newest)
+}
+
+/// Renames the files of [`Newest::broken`] with the suffix `.broken`.
+pub fn rename_broken(dir: &Arc<dyn Dir>, broken: &[(String, String)]) -> Result<(), Error> {
+    for (name, _) in broken {
+        dir.rename(name, &format!("{name}.broken"))
+            .map_err(Error::io(path_of(dir, name), "rename broken snapshot"))?;
+    }
+    Ok(())
 }
 
 /// Returns the names of the snapshot files, newest first.

@@ -53,7 +53,7 @@ const EXPECTED: &[Expected] = &[
         end: 27712,
         is_torn: false,
     },
-    Expected { fixture: "torn-garbage-after-end-3.5.30", end: 27712, is_torn: false, ..TORN },
+    Expected { fixture: GARBAGE_AFTER_END, end: 27712, ..TORN },
     Expected { fixture: "torn-zerosector-3.5.30", ..TORN_LOST },
     Expected { fixture: "torn-zerorest-3.5.30", ..TORN_LOST },
     Expected { fixture: "torn-truncated-3.5.30", ..TORN_LOST },
@@ -67,6 +67,9 @@ const EXPECTED: &[Expected] = &[
         is_torn: false,
     },
 ];
+
+/// Has data after the zeros that end its records. etcd clears it without a copy.
+const GARBAGE_AFTER_END: &str = "torn-garbage-after-end-3.5.30";
 
 const KILLED_NODE: u64 = 0x33fd_f9f7_d59c_1eea;
 
@@ -117,7 +120,9 @@ fn wal_written_by_etcd_is_read_and_repaired_alike() {
         let snapshots: Vec<(u64, u64)> =
             snapshots.iter().map(|snapshot| (snapshot.index, snapshot.term)).collect();
         assert_eq!(snapshots, expected.snapshots, "{name}");
-        check(expected, &wal::read_only(&disk.dir(), "wal", &walpb::Snapshot::default()).unwrap());
+        let read = wal::read_only(&disk.dir(), "wal", &walpb::Snapshot::default()).unwrap();
+        let is_torn = expected.is_torn && name != GARBAGE_AFTER_END;
+        check(&Expected { is_torn, ..*expected }, &read);
         assert_eq!(
             names(&disk.dir().subdir("wal").unwrap()),
             before,

@@ -501,6 +501,31 @@ fn wal_torn_record_is_repaired_only_in_the_last_segment() {
 }
 
 #[test]
+fn wal_tail_after_a_zero_length_word_is_copied_before_it_is_cleared() {
+    let disk = SimDisk::new();
+    append(&mut create(&disk), 1..=2);
+    let segment = segments(&disk.dir()).remove(0);
+    assert_eq!(open(&disk).unwrap().1.repair, None, "zeros need no copy");
+    let wal_dir = || disk.dir().subdir("wal").unwrap();
+    let mut copies = Vec::new();
+    for (tail, suffix) in [(b"first", "broken"), (b"other", "1.broken")] {
+        wal_dir().open(&segment, OpenMode::ReadWrite).unwrap().write_at(tail, 1_536).unwrap();
+        let name = format!("{segment}.{suffix}");
+        copies.push((name.clone(), read_file(&wal_dir(), &segment)));
+        let recovered = open(&disk).unwrap().1;
+        assert_eq!(recovered.entries.len(), 2);
+        let repair = recovered.repair.unwrap();
+        assert_eq!(repair.copy, Some(name));
+        assert!(repair.what.ends_with("at offset 1536"), "{}", repair.what);
+        disk.crash(&mut LoseAll);
+    }
+    for (name, content) in copies {
+        assert!(read_file(&wal_dir(), &name) == content, "{name}");
+    }
+    assert_eq!(open(&disk).unwrap().1.repair, None);
+}
+
+#[test]
 fn wal_with_a_missing_segment_is_refused() {
     let disk = SimDisk::new();
     let mut log = create(&disk);

@@ -55,6 +55,33 @@ pub struct Replaced {
     _writer: Writer,
 }
 
+/// A received database that is in use under the name `INDEX.snap.db`. If this is dropped, both files stay as they are.
+#[derive(Debug)]
+#[must_use = "finish it before the first commit"]
+pub struct UnfinishedInstall {
+    shared: Arc<Shared>,
+    name: String,
+    /// Keeps `db` locked, and with it the directory.
+    _replaced: Replaced,
+}
+
+impl UnfinishedInstall {
+    /// Renames the received file to `db`. Fails like [`Writer::adopt`].
+    pub fn finish(self) -> Result<(), Error> {
+        rename_to_db(&self.shared, &self.name, &self.shared)
+    }
+}
+
+/// Renames the file of `received` to `db`. If the folder cannot be synced, `backend` gives out no more commits.
+fn rename_to_db(received: &Shared, name: &str, backend: &Shared) -> Result<(), Error> {
+    let dir = &backend.dir;
+    dir.rename(name, DB_FILE).map_err(io_error("rename", dir.path(), name))?;
+    received.lock().db.renamed(dir, DB_FILE);
+    dir.sync()
+        .map_err(io_error("sync folder of", dir.path(), DB_FILE))
+        .inspect_err(|error| backend.poison(error))
+}
+
 impl Writer {
     /// Opens the database received with the raft snapshot at `snapshot_index` (`INDEX.snap.db`).
     ///
@@ -90,11 +117,21 @@ impl Writer {
     /// If the database is behind the snapshot, the member stopped after receiving the snapshot and before installing its
     /// database: `INDEX.snap.db` is then installed now. If that file is missing, the member cannot start.
     pub fn complete_install(&mut self, snapshot_index: u64) -> Result<(), Error> {
-        if self.consistent.index < snapshot_index {
-            let received = self.open_received(snapshot_index)?;
-            drop(self.adopt(received)?.swap());
+        self.resume_install(snapshot_index)?.map_or(Ok(()), UnfinishedInstall::finish)
+    }
+
+    /// The first half of [`Writer::complete_install`]: switches to the content of `INDEX.snap.db`, but renames no file. Returns
+    /// `None` if the database is not behind the snapshot. Call it before the first job.
+    pub fn resume_install(
+        &mut self,
+        snapshot_index: u64,
+    ) -> Result<Option<UnfinishedInstall>, Error> {
+        if self.consistent.index >= snapshot_index {
+            return Ok(None);
         }
-        Ok(())
+        let Received { writer: received, name } = self.open_received(snapshot_index)?;
+        let replaced = Replacement { writer: self, received }.swap();
+        Ok(Some(UnfinishedInstall { shared: Arc::clone(&self.shared), name, _replaced: replaced }))
     }
 
     /// Renames the received file to `db`.
@@ -108,12 +145,7 @@ impl Writer {
         if self.is_busy() || received.is_busy() {
             return Err(Error::Busy);
         }
-        let dir = &self.shared.dir;
-        dir.rename(&name, DB_FILE).map_err(io_error("rename", dir.path(), &name))?;
-        received.shared.lock().db.renamed(dir, DB_FILE);
-        dir.sync()
-            .map_err(io_error("sync folder of", dir.path(), DB_FILE))
-            .inspect_err(|error| self.shared.poison(error))?;
+        rename_to_db(&received.shared, &name, &self.shared)?;
         Ok(Replacement { writer: self, received })
     }
 }

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::bootstrap::{Beginning, Dirs, FoundingOptions, Member, Options, Origin};
+use ::bootstrap::{Beginning, Dirs, FoundingOptions, Member, Options, Origin, Prepared};
 use machine::Quota;
 use vfs::Dir;
 use vfs::real::{RealDir, Syncs};
@@ -109,17 +109,18 @@ pub(crate) fn open(
 ) -> Result<Member, StartError> {
     let options = options(config, joining, seed);
     let begun = Instant::now();
-    let opened = check_joining(joining, &options)
+    let prepared = check_joining(joining, &options)
         .and_then(|()| open_dirs(config))
-        .and_then(|dirs| open_when_unlocked(&dirs, &options));
+        .and_then(|dirs| prepare_when_unlocked(&dirs, &options));
     let asked = options.asked_version.unwrap_or(options.machine.version);
     // The version of an existing directory is only known after it is open.
-    let version = opened.as_ref().map_or(asked, |member| member.machine.version());
+    let version = prepared.as_ref().map_or(asked, Prepared::version);
     log_format::start(config, version, has_begun);
-    let mut member = opened?;
+    let prepared = prepared?;
     if config.v2 == V2Api::Served && !version.has_v2() {
         return Err(StartError::NoV2(version));
     }
+    let mut member = prepared.finish()?;
     if config.unsafe_no_fsync {
         tracing::warn!(
             "--unsafe-no-fsync: nothing waits for the disk; acknowledged writes are lost if the machine stops"
@@ -135,12 +136,12 @@ pub(crate) fn open(
     Ok(member)
 }
 
-/// Opens the member. Waits while another process has locked the database: a tool that reads it, or the previous member.
-fn open_when_unlocked(dirs: &Dirs, options: &Options) -> Result<Member, StartError> {
+/// Reads and checks the member's files. Waits while another process has locked the database: a tool that reads it, or the previous member.
+fn prepare_when_unlocked(dirs: &Dirs, options: &Options) -> Result<Prepared, StartError> {
     loop {
-        match ::bootstrap::open(dirs.clone(), options) {
+        match ::bootstrap::prepare(dirs.clone(), options) {
             Err(error) if error.is_database_locked() => std::thread::sleep(LOCK_PAUSE),
-            opened => return Ok(opened?),
+            prepared => return Ok(prepared?),
         }
     }
 }

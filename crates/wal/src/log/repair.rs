@@ -1,0 +1,141 @@
+//! The changes to a log that was read, before it is appended to: everything after the last record is copied, then cleared.
+//!
+//! Reading ends at an incomplete record or at a length word of zeros. A crash can cause both, since the sectors of a write reach
+//! the disk in any order. But so can a disk that lost a sector, and then intact records follow. So the caller first checks the
+//! entries against its other files, and a tail with any byte other than zero is copied before it is cleared.
+//!
+//! Upstream: `ReadAll` in wal.go, and repair.go (3.5.30). Differs: etcd clears the tail while it reads, makes a copy only for an
+//! incomplete record, and overwrites an earlier copy.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use vfs::{Dir, OpenMode};
+
+use super::{Batch, Repair, Wal};
+use crate::Error;
+use crate::segment::Segment;
+
+/// Size of the chunks in which a segment is examined and copied.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// A log that was read and is locked. Its files are unchanged, and stay so if this is dropped.
+#[derive(Debug)]
+pub struct Unrepaired {
+    pub(super) wal: Wal,
+    /// Why the last record is considered torn, if it is.
+    pub(super) torn: Option<String>,
+}
+
+impl Unrepaired {
+    /// Like [`Wal::stage`]: keeps the batch in memory until the log's next write.
+    pub fn stage(&mut self, batch: &Batch<'_>) {
+        self.wal.stage(batch);
+    }
+
+    /// Clears everything after the last record, and makes all records durable. Returns the log, and a [`Repair`] if the cleared
+    /// part had any data.
+    pub fn repair(self) -> Result<(Wal, Option<Repair>), Error> {
+        let Self { wal, torn } = self;
+        let Wal { dir, current, offset, .. } = &wal;
+        let what = match torn {
+            Some(what) => Some(what),
+            None => first_data(current, *offset)?.map(|at| {
+                format!("zeros follow the last record, and more data follows at offset {at}")
+            }),
+        };
+        let repair = match what {
+            Some(what) => {
+                let copy = Some(copy_segment(dir, current)?);
+                Some(Repair { file: current.path.clone(), offset: *offset, what, copy })
+            }
+            None => None,
+        };
+        clear_tail(current, *offset, wal.options.segment_bytes)?;
+        current.file.sync_data().map_err(Error::io(&current.path, "sync"))?;
+        wal.preallocator.remove_leftovers()?;
+        dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))?;
+        Ok((wal, repair))
+    }
+}
+
+/// Returns the offset of the first byte from `offset` on that is not zero.
+fn first_data(segment: &Segment, offset: u64) -> Result<Option<u64>, Error> {
+    visit_data(segment, offset, |at, chunk| {
+        ControlFlow::Break(at + chunk.iter().take_while(|&&byte| byte == 0).count() as u64)
+    })
+}
+
+/// Makes a durable, sparse copy of the segment, for an operator to examine. Returns its name: `SEGMENT.broken`, or
+/// `SEGMENT.1.broken` and so on if there are earlier copies.
+fn copy_segment(dir: &Arc<dyn Dir>, from: &Segment) -> Result<String, Error> {
+    let entries = dir.list().map_err(Error::io(dir.path().display(), "list"))?;
+    let mut name = format!("{}.broken", from.name);
+    let mut number = 0;
+    while entries.iter().any(|entry| entry.name == name) {
+        number += 1;
+        name = format!("{}.{number}.broken", from.name);
+    }
+    let copied = write_copy(dir, from, &name);
+    if copied.is_err() {
+        // The disk may be full, and each further start would leave another part. The first error is the one to report.
+        let _ = dir.remove(&name);
+    }
+    copied.map(|()| name)
+}
+
+fn write_copy(dir: &Arc<dyn Dir>, from: &Segment, name: &str) -> Result<(), Error> {
+    let path = dir.path().join(name).display().to_string();
+    let len_bytes = from.file.len_bytes().map_err(Error::io(&from.path, "read length"))?;
+    let copy = dir.open(name, OpenMode::Truncate).map_err(Error::io(&path, "create the copy"))?;
+    let failure = visit_data(from, 0, |at, chunk| match copy.write_at(chunk, at) {
+        Ok(()) => ControlFlow::Continue(()),
+        Err(error) => ControlFlow::Break(error),
+    })?;
+    failure
+        .map_or_else(|| copy.set_len(len_bytes), Err)
+        .map_err(Error::io(&path, "write the copy"))?;
+    copy.sync_all().map_err(Error::io(&path, "sync the copy"))?;
+    dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))
+}
+
+/// Calls `visit` with the offset and the bytes of each chunk from `offset` on that is not all zeros, until it breaks.
+fn visit_data<T>(
+    segment: &Segment,
+    offset: u64,
+    mut visit: impl FnMut(u64, &[u8]) -> ControlFlow<T>,
+) -> Result<Option<T>, Error> {
+    let Segment { file, path, .. } = segment;
+    let zeros = vec![0; CHUNK_BYTES];
+    let mut buffer = vec![0; CHUNK_BYTES];
+    // Most of the last segment is reserved space, which a start need not read.
+    for Range { start, end } in file.data_ranges(offset).map_err(Error::io(path, "find data"))? {
+        for at in (start..end).step_by(CHUNK_BYTES) {
+            let wanted = usize::try_from(end - at).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
+            let count =
+                file.read_at(&mut buffer[..wanted], at).map_err(Error::io(path, "read segment"))?;
+            if buffer[..count] != zeros[..count]
+                && let ControlFlow::Break(result) = visit(at, &buffer[..count])
+            {
+                return Ok(Some(result));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Zeroes everything after the last record, which may be part of a batch, so that it cannot be mistaken for records later.
+fn clear_tail(segment: &Segment, end: u64, segment_bytes: u64) -> Result<(), Error> {
+    let len_bytes = segment.file.len_bytes().map_err(Error::io(&segment.path, "read length"))?;
+    if len_bytes > end {
+        segment
+            .file
+            .set_len(end)
+            .map_err(Error::io(&segment.path, "cut off what is behind the last record"))?;
+    }
+    match segment.file.allocate(len_bytes.max(segment_bytes)) {
+        // Without a reservation appends only take longer. A full disk must not prevent a member from starting.
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
+        reserved => reserved.map_err(Error::io(&segment.path, "reserve segment")),
+    }
+}
