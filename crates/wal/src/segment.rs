@@ -21,8 +21,8 @@ const CHUNK_BYTES_MIN: u64 = 64 << 10;
 /// keeps its whole chunk in memory.
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
 
-/// Largest record: far above any request that a server accepts, and small enough for memory.
-const RECORD_BYTES_MAX: u64 = 1 << 30;
+/// Largest record that any member can write: the length of a gRPC request has 32 bits, and the headers around it are short.
+const RECORD_BYTES_MAX: u64 = (1 << 32) + (1 << 20);
 
 /// Name of a segment: `SEQ-INDEX.wal`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,10 +11,12 @@
 //! Upstream: server/etcdserver/api/snap/snapshotter.go (3.5.30). Differs: a snapshot is written to a temporary file
 //! and renamed, so that saving the same snapshot again cannot damage it, and the directory is synced.
 
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{WireType, decode_key, decode_varint};
 use proto::{raftpb, snappb, walpb};
 use vfs::{Dir, OpenMode};
 
@@ -24,8 +26,9 @@ use crate::Error;
 const SNAP_SUFFIX: &str = ".snap";
 /// Suffix of databases that came from the leader.
 const DB_SUFFIX: &str = ".snap.db";
-/// Largest file read: a v2store document holds members only, a few hundred bytes each.
-const FILE_BYTES_MAX: u64 = 1 << 30;
+/// A file contains the whole v2 store, so its size has no limit. Above this size it is read only if its first bytes announce
+/// exactly its length, so that a huge damaged file takes no memory.
+const UNCHECKED_BYTES_MAX: u64 = 1 << 20;
 
 /// A snapshot and the name of its file.
 #[derive(Debug, Clone)]
@@ -127,13 +130,35 @@ pub fn load(dir: &Arc<dyn Dir>, name: &str) -> Result<raftpb::Snapshot, Error> {
     let file = dir.open(name, OpenMode::Read).map_err(Error::io(&path, "open snapshot"))?;
     let len_bytes = file.len_bytes().map_err(Error::io(&path, "read length"))?;
     let corrupt = |what| Error::Corrupt { file: path.clone(), offset: 0, what };
-    if len_bytes > FILE_BYTES_MAX {
-        return Err(corrupt(format!("{len_bytes} bytes are above the limit of {FILE_BYTES_MAX}")));
+    if len_bytes > UNCHECKED_BYTES_MAX {
+        // Two tags and two varints.
+        let mut head = [0; 22];
+        file.read_at(&mut head, 0).map_err(Error::io(&path, "read snapshot"))?;
+        if announced_bytes(&head) != Some(len_bytes) {
+            return Err(corrupt(format!("no snappb.Snapshot of {len_bytes} bytes begins here")));
+        }
     }
-    let mut bytes = vec![0; usize::try_from(len_bytes).unwrap_or(usize::MAX)];
+    let len_bytes = usize::try_from(len_bytes).unwrap_or(usize::MAX);
+    let mut bytes = Vec::new();
+    // Lack of memory is no damage: the file must not be renamed for it.
+    let reserved = bytes.try_reserve_exact(len_bytes).map_err(io::Error::from);
+    reserved.map_err(Error::io(&path, "read snapshot"))?;
+    bytes.resize(len_bytes, 0);
     let count = file.read_at(&mut bytes, 0).map_err(Error::io(&path, "read snapshot"))?;
     bytes.truncate(count);
     decode(Bytes::from(bytes)).map_err(corrupt)
+}
+
+/// Returns the length of the `snappb.Snapshot` that begins with these bytes: a checksum, then the length of the data.
+fn announced_bytes(head: &[u8]) -> Option<u64> {
+    let mut rest = head;
+    let mut field = |key| {
+        decode_key(&mut rest).ok().filter(|found| *found == key)?;
+        decode_varint(&mut rest).ok()
+    };
+    field((1, WireType::Varint))?;
+    let data_bytes = field((2, WireType::LengthDelimited))?;
+    data_bytes.checked_add((head.len() - rest.len()) as u64)
 }
 
 /// Loads the newest intact snapshot that is in `valid` (from [`crate::valid_snapshots`]). Damaged files are renamed
@@ -322,6 +347,28 @@ mod tests {
         assert!(newest.broken[2].1.contains("crc mismatch"), "{:?}", newest.broken);
         let broken = |name: &String| format!("{name}.broken");
         assert_eq!(list(&disk), [good, broken(&flipped), broken(&empty), broken(&nonsense)]);
+    }
+
+    #[test]
+    fn snapshot_file_of_any_size_is_read_if_it_announces_its_length() {
+        let disk = SimDisk::new();
+        let dir = disk.dir();
+        let large = raftpb::Snapshot { data: Some(vec![b' '; 2 << 20].into()), ..snapshot(1, 1) };
+        let name = save(&dir, &large).unwrap().unwrap();
+        assert!(load(&dir, &name).unwrap() == large);
+
+        // 512 TiB: too much for memory, so `load` fails just before it would read the file.
+        let file = dir.open(&name, OpenMode::ReadWrite).unwrap();
+        let mut head = vec![0x08, 0x01, 0x12];
+        prost::encoding::encode_varint(1 << 49, &mut head);
+        file.write_at(&head, 0).unwrap();
+        file.set_len((1 << 49) + head.len() as u64).unwrap();
+        let error = load(&dir, &name).unwrap_err();
+        assert!(error.to_string().contains("out of memory"), "{error}");
+
+        file.set_len(1 << 40).unwrap();
+        let error = load(&dir, &name).unwrap_err();
+        assert!(matches!(error, Error::Corrupt { .. }), "{error}");
     }
 
     #[test]

@@ -25,6 +25,8 @@ const RECOMMENDED_REQUEST_BYTES_MAX: u64 = 10 * 1024 * 1024;
 
 /// etcd raises a shorter interval to this.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
+/// The database cannot store a value of 2 GiB, so larger requests are refused whatever `--max-request-bytes` says.
+const REQUEST_BYTES_MAX: u64 = 2047 * 1024 * 1024;
 /// etcd raises shorter timeouts to this.
 const RAFT_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// Start of etcd's error for invalid URLs in a configuration file. Unlike other errors about values, it goes to stderr and not
@@ -303,7 +305,7 @@ pub(super) fn build(
         v2_over_v3: Some(get.text("experimental-enable-v2v3")).filter(|prefix| !prefix.is_empty()),
         downgrade_check_interval: get.duration("downgrade-check-time")?,
         auto_compaction: auto_compaction(&mode, &get.text("auto-compaction-retention"))?,
-        max_request_bytes,
+        max_request_bytes: max_request_bytes.min(REQUEST_BYTES_MAX),
         auth_token: get.text("auth-token"),
         auth_token_ttl: Duration::from_secs(get.count("auth-token-ttl")?),
         bcrypt_cost: get.count("bcrypt-cost")?,

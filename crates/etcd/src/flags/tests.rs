@@ -874,7 +874,8 @@ fn flag_values_accepted_by_go_are_accepted() {
         "--max-wals=99999999999",
         "--self-signed-cert-validity=99999999999",
     ]);
-    assert_eq!(large.unwrap().config.max_txn_ops, u32::MAX);
+    let large = large.unwrap().config;
+    assert_eq!((large.max_txn_ops, large.max_request_bytes), (u32::MAX, 2047 << 20));
     assert!(!run(&["--metrics=abc"]).unwrap().config.metrics_extensive);
     assert_eq!(run(&["--max-learners=0"]).unwrap().config.max_learners, 0);
     let told = run(&["--advertise-client-urls=http://127.0.0.1:99999"]).unwrap().config;
