@@ -43,6 +43,7 @@ mod channels;
 mod client;
 mod codec;
 mod dial;
+mod forwarded;
 pub mod fuzz;
 mod headers;
 mod incoming;
@@ -155,6 +156,8 @@ enum RejectReason {
     NotAddressee,
     #[error("a snapshot came without its database")]
     NoDatabase,
+    #[error("it proposes a user or role name that is too long for the database")]
+    LongName,
 }
 
 impl Shared {
@@ -173,6 +176,7 @@ impl Shared {
     fn accept(&self, message: Message) -> Result<Delivery, RejectReason> {
         let checked = match message.body.kind() == MessageKind::Snapshot {
             true => Err(RejectReason::NoDatabase),
+            false if forwarded::proposes_long_name(&message) => Err(RejectReason::LongName),
             false => self.check(&message),
         };
         self.deliver(message, checked)

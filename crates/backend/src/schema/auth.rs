@@ -1,7 +1,9 @@
 //! Buckets `auth`, `authUsers`, `authRoles`.
 //!
 //! etcd 3.5 and 3.6 also write names that are not UTF-8. They are read with invalid bytes escaped, as [`proto::text`]
-//! does. Writing a row under such a name deletes the row that etcd wrote.
+//! does. Writing a row under such a name deletes the row that etcd wrote, unless the escaped name is too long for a key.
+//!
+//! The name is the row's key, so callers check a new name with [`is_storable_name`].
 
 use std::borrow::Cow;
 
@@ -12,6 +14,9 @@ use proto::text;
 
 use super::Bucket;
 use crate::{Error, View, Writer};
+
+/// Longest name of a user or role: the longest key of the database.
+pub const NAME_BYTES_MAX: usize = bolt::KEY_BYTES_MAX;
 
 const ENABLED: &[u8] = b"authEnabled";
 const REVISION: &[u8] = b"authRevision";
@@ -82,40 +87,58 @@ fn rows<T: Message + Default>(
     Ok(found)
 }
 
+/// Returns true if a user or role of this name can be stored. Otherwise the commit of its row would fail.
+#[must_use]
+pub fn is_storable_name(name: &[u8]) -> bool {
+    name.len() <= NAME_BYTES_MAX
+        || text::unescape_non_utf8(name).is_some_and(|bytes| bytes.len() <= NAME_BYTES_MAX)
+}
+
 /// Adds or replaces a user.
 ///
 /// The options are always written, as an empty message if there are none. etcd does the same.
 pub fn put_user(writer: &mut Writer, user: &User) {
-    let mut bytes = user.encode_to_vec();
+    let name = key_for_write(writer, Bucket::AuthUsers, &user.name);
+    let mut bytes = match name == user.name {
+        true => user.encode_to_vec(),
+        false => User { name: name.clone(), ..user.clone() }.encode_to_vec(),
+    };
     if user.options.is_none() {
         // Field 4, length 0.
         bytes.put_slice(&[0x22, 0x00]);
     }
-    delete_unescaped_row(writer, Bucket::AuthUsers, &user.name);
-    writer.put(Bucket::AuthUsers, user.name.clone(), Bytes::from(bytes));
+    writer.put(Bucket::AuthUsers, name, Bytes::from(bytes));
 }
 
 /// Deletes a user.
 pub fn delete_user(writer: &mut Writer, name: &Bytes) {
-    delete_unescaped_row(writer, Bucket::AuthUsers, name);
-    writer.delete(Bucket::AuthUsers, name.clone());
+    let key = key_for_write(writer, Bucket::AuthUsers, name);
+    writer.delete(Bucket::AuthUsers, key);
 }
 
 /// Adds or replaces a role.
 pub fn put_role(writer: &mut Writer, role: &Role) {
-    delete_unescaped_row(writer, Bucket::AuthRoles, &role.name);
-    writer.put(Bucket::AuthRoles, role.name.clone(), Bytes::from(role.encode_to_vec()));
+    let name = key_for_write(writer, Bucket::AuthRoles, &role.name);
+    let bytes = match name == role.name {
+        true => role.encode_to_vec(),
+        false => Role { name: name.clone(), ..role.clone() }.encode_to_vec(),
+    };
+    writer.put(Bucket::AuthRoles, name, Bytes::from(bytes));
 }
 
 /// Deletes a role.
 pub fn delete_role(writer: &mut Writer, name: &Bytes) {
-    delete_unescaped_row(writer, Bucket::AuthRoles, name);
-    writer.delete(Bucket::AuthRoles, name.clone());
+    let key = key_for_write(writer, Bucket::AuthRoles, name);
+    writer.delete(Bucket::AuthRoles, key);
 }
 
-/// Deletes the row that etcd wrote under the unescaped bytes of a name.
-fn delete_unescaped_row(writer: &mut Writer, bucket: Bucket, name: &Bytes) {
-    if let Some(bytes) = text::unescape_non_utf8(name) {
-        writer.delete(bucket, bytes);
+/// Returns the key for a name, and deletes the row that etcd wrote under its unescaped bytes. If escaping has made the name too
+/// long, the key is the one that etcd uses.
+fn key_for_write(writer: &mut Writer, bucket: Bucket, name: &Bytes) -> Bytes {
+    match text::unescape_non_utf8(name) {
+        Some(bytes) if name.len() > NAME_BYTES_MAX => return bytes,
+        Some(bytes) => writer.delete(bucket, bytes),
+        None => {}
     }
+    name.clone()
 }

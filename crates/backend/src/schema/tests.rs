@@ -49,3 +49,31 @@ fn revision_key_order_matches_byte_order() {
         RowKey::put(Revision::new(2, 0))
     );
 }
+
+/// etcd 3.5 accepts 7,000 bytes that are not UTF-8 as a name. Escaped, they are too long for a key.
+#[test]
+fn auth_name_is_storable_if_etcd_can_store_it() {
+    use proto::authpb::{Role, User};
+
+    let escaped = |count| proto::text::escape_non_utf8(&vec![0xff; count]).into_owned();
+    assert!(!auth::is_storable_name("r".repeat(auth::NAME_BYTES_MAX + 1).as_bytes()));
+    assert!(!auth::is_storable_name(escaped(auth::NAME_BYTES_MAX + 1).as_bytes()));
+    let disk = vfs::sim::SimDisk::new();
+    let options = crate::Options { initial_map_bytes: 0, ..crate::Options::default() };
+    let (mut writer, reader) = crate::open(&disk.dir(), &options).unwrap();
+    for name in ["r".repeat(auth::NAME_BYTES_MAX), escaped(7_000)].map(bytes::Bytes::from) {
+        assert!(auth::is_storable_name(&name));
+        auth::put_role(&mut writer, &Role { name: name.clone(), ..Role::default() });
+        auth::put_user(&mut writer, &User { name: name.clone(), ..User::default() });
+        writer.publish();
+        writer.take_commit().unwrap().run().unwrap();
+        assert!(auth::roles(&reader.view()).unwrap()[0].name == name);
+        assert!(auth::users(&reader.view()).unwrap()[0].name == name);
+        auth::delete_role(&mut writer, &name);
+        auth::delete_user(&mut writer, &name);
+        writer.publish();
+        writer.take_commit().unwrap().run().unwrap();
+        assert!(auth::roles(&reader.view()).unwrap().is_empty());
+        assert!(auth::users(&reader.view()).unwrap().is_empty());
+    }
+}

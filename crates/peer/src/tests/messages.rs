@@ -371,3 +371,26 @@ fn heartbeat_overtakes_msgapp_in_a_shared_queue() {
     assert_eq!(queue.push(heartbeat(1, 2, 3)), Err(queue::Refused::Closed));
     assert!(queue.poll_batch(&context, usize::MAX, &mut Vec::new()).is_ready());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_proposal_of_a_name_too_long_for_the_database_is_dropped() {
+    use prost::Message as _;
+    use proto::etcdserverpb::internal_raft_request::Request as Op;
+    use proto::etcdserverpb::{AuthRoleAddRequest, AuthUserAddRequest, InternalRaftRequest};
+
+    let proposals = |name: String| {
+        let user = AuthUserAddRequest { name: name.clone(), ..Default::default() };
+        [Op::AuthUserAdd(user), Op::AuthRoleAdd(AuthRoleAddRequest { name })].map(|op| {
+            let data =
+                InternalRaftRequest { request: Some(op), ..Default::default() }.encode_to_vec();
+            let entry = raft::Entry { data: data.into(), ..raft::Entry::default() };
+            message(1, 2, 0, Body::Propose { entries: vec![entry] })
+        })
+    };
+    let mut members = connected([1, 2]).await;
+    members[0].transport.send(proposals("n".repeat(32_769)).into());
+    for longest in proposals("n".repeat(32_768)) {
+        members[0].transport.send(vec![longest.clone()]);
+        assert!(members[1].next().await == longest);
+    }
+}

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use auth::Answer;
+use backend::schema::auth::NAME_BYTES_MAX;
 use machine::Response as Applied;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{
@@ -116,6 +117,17 @@ impl Service {
     }
 }
 
+/// Refuses a new name that is too long for a key of the database. Go members would stop when they apply the request.
+fn check_name(kind: &str, name: &str) -> Result<(), Status> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Status::invalid_argument(format!(
+            "etcdserver: {kind} name is too long ({} bytes, the limit is {NAME_BYTES_MAX})",
+            name.len()
+        )));
+    }
+    Ok(())
+}
+
 fn refuse_login(user: &str, refused: auth::Error) -> Status {
     if refused != auth::Error::AuthNotEnabled {
         tracing::warn!(user, error = %refused, "invalid authentication was requested");
@@ -151,6 +163,7 @@ impl Auth for Service {
         limits::admit(&self.requests, request.metadata())?;
         let credentials = self.requests.credentials(&request);
         let mut user = request.into_inner();
+        check_name("user", &user.name)?;
         let password = std::mem::take(&mut user.password);
         user.hashed_password = match user.options {
             Some(options) if options.no_password => String::new(),
@@ -219,6 +232,7 @@ impl Auth for Service {
         &self,
         request: Request<AuthRoleAddRequest>,
     ) -> Result<Response<AuthRoleAddResponse>, Status> {
+        check_name("role", &request.get_ref().name)?;
         let (header, _) = self.propose_request(request, Op::AuthRoleAdd).await?;
         Ok(Response::new(AuthRoleAddResponse { header }))
     }
@@ -294,3 +308,6 @@ impl Auth for Service {
         Ok(Response::new(AuthRoleListResponse { header, roles }))
     }
 }
+
+#[cfg(test)]
+mod tests;
