@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{Url, UrlError};
+use super::{Timeouts, Url, UrlError};
 
 /// How long to wait for a closed connection to report why it ended. An orderly shutdown takes a moment.
 const CAUSE_LIMIT: Duration = Duration::from_secs(1);
@@ -77,19 +77,26 @@ pub struct Dialler {
     tls: Option<Connector>,
     /// Local address of outgoing connections; the system chooses it if `None`.
     from: Option<IpAddr>,
+    pub(crate) timeouts: Timeouts,
 }
 
 impl Dialler {
     /// `limit` is the time to look up a host and connect to it, without the TLS handshake.
     #[must_use]
     pub fn new(limit: Duration, tls: Option<Connector>) -> Self {
-        Self { limit, tls, from: None }
+        Self { limit, tls, from: None, timeouts: Timeouts::DEFAULT }
     }
 
     /// Sets the local address of outgoing connections.
     #[must_use]
     pub fn coming_from(self, from: Option<IpAddr>) -> Self {
         Self { from, ..self }
+    }
+
+    /// Sets the timeouts of outgoing connections.
+    #[must_use]
+    pub fn with_timeouts(self, timeouts: Timeouts) -> Self {
+        Self { timeouts, ..self }
     }
 
     async fn dial(&self, url: &Url) -> Result<Socket, DialError> {
@@ -111,9 +118,9 @@ impl Dialler {
         let Some(connector) = &self.tls else {
             return Err(DialError::NotSecured { address: address_of(url) });
         };
-        connector
-            .connect(socket, url.host())
+        timeout(self.timeouts.read, connector.connect(socket, url.host()))
             .await
+            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")))
             .map_err(|source| DialError::Handshake { address: address_of(url), source })
     }
 

@@ -21,8 +21,6 @@ use super::status::{LogThrottle, Status};
 use super::urls::Urls;
 use super::{Delivery, Shared, Url, client};
 
-/// Peers send at least a link heartbeat every 5/3 s, so a stream that is silent for this long is dead.
-const READ_LIMIT: Duration = Duration::from_secs(5);
 /// Shortest time between two attempts, as in etcd.
 const TRY_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many bytes the task yields, because it shares its thread with the node loop.
@@ -160,9 +158,10 @@ impl StreamReader {
             })
             .await
         };
-        let response = timeout(READ_LIMIT, answer).await.map_err(|_| AskError::TimedOut)??;
+        let read_timeout = self.shared.options.dialler.timeouts.read;
+        let response = timeout(read_timeout, answer).await.map_err(|_| AskError::TimedOut)??;
         let (head, body) = response.into_parts();
-        let stream = Stream::new(driver, body);
+        let stream = Stream::new(driver, body, read_timeout);
         if !self.shared.identity.is_streaming(&head.headers) {
             return Err(AskError::NoStreams);
         }
@@ -233,14 +232,17 @@ struct Stream {
     /// Reset only when it fires, not for each read, because most reads end long before.
     silence: Pin<Box<Sleep>>,
     last_read: Instant,
+    /// Peers send link heartbeats, so a stream that is silent for this long is dead.
+    read_timeout: Duration,
 }
 
 impl Stream {
-    fn new(driver: Driver, body: Incoming) -> Self {
+    fn new(driver: Driver, body: Incoming, read_timeout: Duration) -> Self {
         Self {
             driver: Some(driver),
             body,
-            silence: Box::pin(sleep(READ_LIMIT)),
+            silence: Box::pin(sleep(read_timeout)),
+            read_timeout,
             last_read: Instant::now(),
         }
     }
@@ -268,7 +270,7 @@ impl Stream {
             }
         }
         while self.silence.as_mut().poll(context).is_ready() {
-            let limit = self.last_read + READ_LIMIT;
+            let limit = self.last_read + self.read_timeout;
             if limit <= Instant::now() {
                 return Poll::Ready(Err(ReadError::TimedOut));
             }

@@ -61,6 +61,7 @@ mod snapshot_receive;
 mod snapshot_send;
 mod status;
 mod timely;
+mod timeouts;
 mod urls;
 
 use std::collections::BTreeMap;
@@ -79,8 +80,9 @@ pub use self::dial::{DialError, Dialler};
 pub use self::headers::Identity;
 pub use self::member_row::MemberRow;
 use self::metrics::PeerTable;
-pub use self::serve::serve;
+pub use self::serve::{serve, serve_with_timeouts};
 use self::status::LogThrottle;
+pub use self::timeouts::Timeouts;
 use self::urls::Urls;
 
 /// Limit on members known only from their requests. A cluster has a handful of members, so more than this are not genuine.

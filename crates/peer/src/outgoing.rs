@@ -24,7 +24,7 @@ use super::status::Status;
 const QUEUE_MESSAGES: usize = 4096;
 /// Approximate size limit of a chunk. A larger message makes a larger chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// The reader gives up after 5 s without data.
+/// A third of the shortest read timeout. etcd takes a third of its own, which is too long for a peer with a shorter one.
 const LINK_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(5_000 / 3);
 
 /// A stream to a peer, whether the peer has connected or not.

@@ -1,25 +1,21 @@
 //! Messages sent by POST: to peers without a stream, and to members that this one only knows from their requests.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::StatusCode;
 use raft::Message;
 use raft::codec::encode_message;
 
-use super::Shared;
 use super::client::{Answer, CallError, Question};
 use super::queue::Queue;
 use super::status::Status;
 use super::urls::Urls;
+use super::{Shared, Timeouts};
 
 /// Concurrent requests to a peer, as in etcd.
 pub(crate) const SENDERS: usize = 4;
 /// Messages that wait for a free sender, as in etcd.
 pub(crate) const QUEUE_MESSAGES: usize = 64;
-/// Messages have a few MiB at most, and a peer answers as soon as raft has the message. etcd sets no limit here, so it hangs
-/// until the operating system gives up a dead connection.
-const POST_LIMIT: Duration = Duration::from_secs(10);
 
 /// A task that posts messages; a peer has [`SENDERS`] of them.
 #[derive(Debug)]
@@ -75,7 +71,10 @@ impl Sender {
         let question = Question::post("/raft", encoded)
             .with_headers(self.shared.request_headers.clone())
             .protobuf();
-        check(&self.shared.client.call(url, question, POST_LIMIT).await?)
+        // Messages have a few MiB at most, and a peer answers as soon as raft has the message. etcd sets no limit here, so it
+        // hangs until the operating system gives up a dead connection.
+        let Timeouts { read, write } = self.shared.options.dialler.timeouts;
+        check(&self.shared.client.call(url, question, write + read).await?)
     }
 }
 

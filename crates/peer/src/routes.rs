@@ -16,12 +16,11 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 
 use super::codec::{MESSAGE_BYTES_MAX, StreamKind, decode_posted};
 use super::headers::{PEER_URLS, RAFT_TO, SERVER_FROM, parse_id, text};
 use super::metrics::PeerFigures;
-use super::snapshot_receive::{self, READ_LIMIT, ReceiveError};
+use super::snapshot_receive::{self, ReceiveError};
 use super::{Delivery, Transport, UNKNOWN_MEMBER, prober};
 
 /// Unit in which [`read_body`] reserves memory. Most messages need a single unit.
@@ -198,14 +197,8 @@ async fn read_body(mut body: Body, room: &Semaphore) -> Result<Bytes, String> {
     let mut taken = room.try_acquire_many(1).map_err(no_room)?;
     let mut first = Bytes::new();
     let mut gathered = BytesMut::new();
-    loop {
-        let frame = match timeout(READ_LIMIT, body.frame()).await {
-            Err(_) => return Err("i/o timeout".to_owned()),
-            Ok(None) => break,
-            Ok(Some(Err(error))) => return Err(error.to_string()),
-            Ok(Some(Ok(frame))) => frame,
-        };
-        let bytes = frame.into_data().unwrap_or_default();
+    while let Some(frame) = body.frame().await {
+        let bytes = frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default();
         let count = first.len() + gathered.len() + bytes.len();
         if count as u64 > MESSAGE_BYTES_MAX {
             return Err("it is too large".to_owned());

@@ -30,11 +30,10 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Sleep, sleep, timeout};
 use tower_service::Service as _;
 
+use super::Timeouts;
 use super::routes::ContinueOn;
 use super::timely::{BodyLimits, limit_time};
 
-/// Longest time for a single write. A peer that accepts no data for this long is gone.
-const WRITE_LIMIT: Duration = Duration::from_secs(5);
 /// Time for requests in progress to finish when the member stops.
 const GRACE: Duration = Duration::from_secs(2);
 /// Pause after a failed `accept`. The usual cause is too many open files, and an immediate retry would only waste CPU time.
@@ -53,20 +52,20 @@ pub(crate) struct Limits {
     pub(crate) connections: usize,
     /// Connections without a request so far.
     pub(crate) waiting: usize,
-    /// Time for the head of a request to arrive. Also limits the pause between two requests.
+    /// Time for the head of a request to arrive. Also limits the TLS handshake, and the pause between two requests.
     pub(crate) head: Duration,
     /// Time for the body of a request to arrive.
     pub(crate) body: BodyLimits,
+    /// Longest time for a single write. A peer that accepts no data for this long is gone.
+    pub(crate) write: Duration,
 }
 
 impl Limits {
-    /// Limits of a member's peer port. The times are etcd's; etcd has no limits on the number of connections.
-    pub(crate) const DEFAULT: Self = Self {
-        connections: 1024,
-        waiting: 256,
-        head: Duration::from_secs(5),
-        body: BodyLimits { pause: Duration::from_secs(5), bytes_per_second: 1024 },
-    };
+    /// Returns the limits of a member's peer port. etcd has no limits on the number of connections.
+    pub(crate) fn new(Timeouts { read, write }: Timeouts) -> Self {
+        let body = BodyLimits { pause: read, bytes_per_second: 1024 };
+        Self { connections: 1024, waiting: 256, head: read, body, write }
+    }
 }
 
 /// Serves the routes until `stopping` is true, then closes all connections. Without TLS, connections that begin with HTTP/2 go
@@ -78,7 +77,19 @@ pub async fn serve(
     http2: Option<mpsc::Sender<Socket>>,
     stopping: watch::Receiver<bool>,
 ) {
-    serve_within(Limits::DEFAULT, listener, tls, routes, http2, stopping).await;
+    serve_with_timeouts(Timeouts::DEFAULT, listener, tls, routes, http2, stopping).await;
+}
+
+/// Like [`serve`], with the given timeouts.
+pub async fn serve_with_timeouts(
+    timeouts: Timeouts,
+    listener: impl Into<BoundSocket>,
+    tls: Option<Acceptor>,
+    routes: Router,
+    http2: Option<mpsc::Sender<Socket>>,
+    stopping: watch::Receiver<bool>,
+) {
+    serve_within(Limits::new(timeouts), listener, tls, routes, http2, stopping).await;
 }
 
 /// Like [`serve`], with the given limits.
@@ -229,7 +240,7 @@ async fn connection(
         }
         Some(acceptor) => {
             let secured = tokio::select! {
-                secured = tls_handshake(acceptor, socket, "peer") => secured,
+                secured = handshake(acceptor, socket, limits.head) => secured,
                 () = stopped(&mut stopping) => return,
             };
             let Some(secured) = secured else { return };
@@ -259,7 +270,7 @@ async fn connection(
         .header_read_timeout(limits.head)
         .max_buf_size(READ_AHEAD_BYTES)
         .title_case_headers(true)
-        .serve_connection(TokioIo::new(WriteTimeout::new(socket, WRITE_LIMIT)), answer);
+        .serve_connection(TokioIo::new(WriteTimeout::new(socket, limits.write)), answer);
     let mut serving = Box::pin(serving);
     tokio::select! {
         ended = serving.as_mut() => tell_ended(ended),
@@ -276,6 +287,21 @@ async fn connection(
             while moved.join_next().await.is_some() {}
         }
     }
+}
+
+/// Performs the TLS handshake within the limit. Failures are logged.
+async fn handshake(acceptor: Acceptor, socket: Socket, limit: Duration) -> Option<tls::Stream> {
+    let remote = socket.peer_address();
+    timeout(limit, tls_handshake(acceptor, socket, "peer")).await.unwrap_or_else(|_| {
+        let remote_addr = remote.map(|address| address.to_string()).unwrap_or_default();
+        tracing::warn!(
+            remote_addr,
+            server_name = "",
+            error = "i/o timeout",
+            "rejected connection on peer endpoint"
+        );
+        None
+    })
 }
 
 /// Passes a connection on if it begins with HTTP/2. Returns any other connection, unless it sends nothing within the limit.

@@ -13,14 +13,13 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use backend::Download;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use raft::{LogIndex, Message};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::timeout;
 
 use super::codec::{SnapshotHead, decode_snapshot_head};
 use super::{Delivery, Shared};
@@ -29,8 +28,6 @@ use super::{Delivery, Shared};
 const AT_ONCE: usize = 4;
 /// Largest message before a database, as in etcd 3.6. It holds the membership, a few hundred bytes for each member.
 const HEAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Longest pause between two pieces of a body.
-pub(crate) const READ_LIMIT: Duration = Duration::from_secs(5);
 /// Pieces that wait to be written to disk. Each piece is the result of a single read from the socket.
 const PIECES_AHEAD: usize = 8;
 
@@ -230,7 +227,7 @@ fn save(error: impl std::fmt::Display) -> ReceiveError {
     ReceiveError::Save(error.to_string())
 }
 
-/// A request body, read first by length and then piece by piece.
+/// A request body, read first by length and then piece by piece. [`super::timely`] limits its time.
 struct Pieces {
     body: axum::body::Body,
     rest: Bytes,
@@ -242,18 +239,14 @@ impl Pieces {
         if !self.rest.is_empty() {
             return Ok(Some(std::mem::take(&mut self.rest)));
         }
-        loop {
-            match timeout(READ_LIMIT, self.body.frame()).await {
-                Err(_) => return Err("i/o timeout".to_owned()),
-                Ok(None) => return Ok(None),
-                Ok(Some(Err(error))) => return Err(error.to_string()),
-                Ok(Some(Ok(frame))) => match frame.into_data() {
-                    Ok(bytes) if !bytes.is_empty() => return Ok(Some(bytes)),
-                    // Ignore empty pieces and trailers.
-                    Ok(_) | Err(_) => {}
-                },
+        while let Some(frame) = self.body.frame().await {
+            match frame.map_err(|error| error.to_string())?.into_data() {
+                Ok(bytes) if !bytes.is_empty() => return Ok(Some(bytes)),
+                // Ignore empty pieces and trailers.
+                Ok(_) | Err(_) => {}
             }
         }
+        Ok(None)
     }
 
     async fn exactly(&mut self, count: usize) -> Result<Bytes, ReceiveError> {

@@ -29,7 +29,7 @@ pub(crate) const AT_ONCE: usize = 16;
 const BLOCK_BYTES: usize = 128 * 1024;
 /// Blocks that are read before the socket needs them.
 const BLOCKS_AHEAD: usize = 4;
-/// If the body makes no progress for this long, sending has failed.
+/// If the body makes no progress for this long, or for the write timeout if that is longer, sending has failed.
 const STALL_LIMIT: Duration = Duration::from_secs(30);
 /// Time for the response after the last byte. The peer first makes the database durable, which can take long for gigabytes.
 /// Meanwhile raft sends nothing to that peer.
@@ -142,9 +142,10 @@ impl Sending {
             client::request(Method::POST, url, "/raft/snapshot", headers, Body::new(body))
                 .map_err(CallError::from)?;
         let client = &self.shared.client;
+        let stall_limit = STALL_LIMIT.max(self.shared.options.dialler.timeouts.write);
         let (response, connection) = tokio::select! {
             sent = client.send(url, request) => sent?,
-            limit = stalled(progressed) => return Err(CallError::TimedOut(limit).into()),
+            limit = stalled(progressed, stall_limit) => return Err(CallError::TimedOut(limit).into()),
         };
         let read = timeout(ANSWER_BODY_LIMIT, client.read(url, response, connection)).await;
         check(&read.map_err(|_| CallError::TimedOut(ANSWER_BODY_LIMIT))??)
@@ -160,10 +161,10 @@ struct Progress {
 }
 
 /// Returns when there was no progress for too long; the result is the limit that was exceeded.
-async fn stalled(mut progressed: watch::Receiver<Progress>) -> Duration {
+async fn stalled(mut progressed: watch::Receiver<Progress>, stall_limit: Duration) -> Duration {
     loop {
         let Progress { at, is_read } = *progressed.borrow_and_update();
-        let limit = if is_read { ANSWER_LIMIT } else { STALL_LIMIT };
+        let limit = if is_read { ANSWER_LIMIT } else { stall_limit };
         tokio::select! {
             () = sleep_until(at + limit) => return limit,
             changed = progressed.changed() => if changed.is_err() {

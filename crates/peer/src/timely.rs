@@ -3,6 +3,7 @@
 //!
 //! Only the time that the reader waits for data counts, not the time that it spends writing data to disk.
 
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -68,7 +69,7 @@ impl hyper::body::Body for TimeLimitedBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             return self.poll_limit(context).map(|()| {
-                Some(Err(axum::Error::new(std::io::Error::from(std::io::ErrorKind::TimedOut))))
+                Some(Err(axum::Error::new(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"))))
             });
         };
         if let Some(since) = self.waiting_since.take() {

@@ -14,6 +14,7 @@ const LIMITS: serve::Limits = serve::Limits {
     waiting: 20,
     head: Duration::from_millis(1500),
     body: BodyLimits { pause: Duration::from_millis(500), bytes_per_second: 1024 },
+    write: Timeouts::DEFAULT.write,
 };
 /// Time limits that never end a connection within a test.
 const PATIENT: serve::Limits = serve::Limits {
@@ -185,6 +186,22 @@ async fn etcd_3_6_14_slow_peer_connections_end_at_the_limits() {
         port.serves().await;
         assert!(port.member.files().is_empty());
     }
+}
+
+/// The texts show which timeout it was: that of the `tls` crate says "TLS handshake timeout".
+#[tokio::test]
+async fn tls_handshake_that_stalls_ends_at_the_read_timeout_on_both_sides() {
+    let (lines, _told) = log_format::lines::Lines::gather();
+    let timeouts = Timeouts { read: Duration::from_millis(20), write: PATIENCE };
+    let port = Port::open(serve::Limits::new(timeouts), true).await;
+    assert_eq!(ended(port.connect().await).await, "");
+    assert_eq!(lines.with(&["WARN", "rejected connection on peer endpoint", "i/o timeout"]), 1);
+
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", silent.local_addr().unwrap());
+    let client = PeerClient::new(Dialler::new(PATIENCE, port.connector).with_timeouts(timeouts));
+    let error = client.call(&url, Question::get("/raft/probing"), PATIENCE).await.unwrap_err();
+    assert!(error.to_string().ends_with("TLS handshake: i/o timeout"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

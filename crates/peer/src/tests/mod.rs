@@ -91,7 +91,7 @@ impl Member {
     }
 
     async fn start_at(id: u64, address: SocketAddr, cluster_id: u64) -> Self {
-        let limits = serve::Limits::DEFAULT;
+        let limits = serve::Limits::new(Timeouts::DEFAULT);
         Self::start_within(id, address, cluster_id, limits, None, None).await
     }
 
