@@ -55,9 +55,10 @@ impl Channels {
     ) -> Self {
         let id = NodeId(id);
         let status = Arc::new(Status::new(id.0, shared.options.metrics.of(id.0)));
+        let queue_bytes = shared.sizes.queue_bytes;
         let outgoing = |kind| {
             let (host, status) = (Arc::clone(&shared.host), Arc::clone(&status));
-            Arc::new(Outgoing::new(kind, id, host, status))
+            Arc::new(Outgoing::new(kind, id, host, status, queue_bytes))
         };
         let urls = Arc::new(urls);
         let this = Self {
@@ -73,7 +74,7 @@ impl Channels {
             messages: outgoing(StreamKind::Message),
             status,
             shared,
-            posts: Arc::new(Queue::new(pipeline::QUEUE_MESSAGES)),
+            posts: Arc::new(Queue::new(pipeline::QUEUE_MESSAGES, queue_bytes)),
             runtime,
             tasks: Mutex::default(),
         };

@@ -27,10 +27,10 @@ use raft::codec::{
 };
 use raft::{Body, CodecError, Entry, EntryId, LogIndex, Message, MessageKind, NodeId, Term};
 
-/// Largest accepted message, as in etcd. Raft sends up to 1 MiB of entries at a time, unless a single entry is larger.
-pub(crate) const MESSAGE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// Buffer space reserved at first for a message that arrives in pieces. The buffer grows only as more bytes arrive.
 pub(crate) const GATHER_BYTES: usize = 1024 * 1024;
+/// A buffer that grew beyond this is freed with its message. Appends with the default `--max-request-bytes` are smaller.
+const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Limit on entries in a message. Each entry takes some 60 bytes of memory beside its own, however short it is; without this
 /// limit, a message of the largest size could take gigabytes. etcd sends 1 MiB at a time, in entries of at least 6 bytes.
@@ -83,11 +83,13 @@ impl fmt::Display for StreamKind {
 /// Reasons why a stream cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StreamError {
-    /// A length exceeds [`MESSAGE_BYTES_MAX`].
-    #[error("a message of {length} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
+    /// A length exceeds the limit on messages.
+    #[error("a message of {length} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// The announced length; for entries, the sum up to that point.
         length: u64,
+        /// The limit.
+        limit: u64,
     },
     /// An unknown type byte.
     #[error("unsupported type {kind} in the stream of appends")]
@@ -224,6 +226,8 @@ pub(crate) struct Decoder {
     /// Entries of an append that has not arrived completely, and their bytes.
     entries: Vec<Entry>,
     entries_bytes: u64,
+    /// Largest accepted message.
+    bytes_max: u64,
     input: Input,
 }
 
@@ -241,7 +245,7 @@ enum Step {
 
 impl Decoder {
     /// Creates a decoder for a new connection.
-    pub(crate) fn new(kind: StreamKind, local: NodeId, remote: NodeId) -> Self {
+    pub(crate) fn new(kind: StreamKind, local: NodeId, remote: NodeId, bytes_max: u64) -> Self {
         Self {
             kind,
             local,
@@ -250,6 +254,7 @@ impl Decoder {
             step: first_step(kind),
             entries: Vec::new(),
             entries_bytes: 0,
+            bytes_max,
             input: Input::default(),
         }
     }
@@ -296,7 +301,7 @@ impl Decoder {
                 }
                 Step::MessageLength => {
                     let Some(length) = self.input.take_u64() else { return Ok(None) };
-                    self.step = Step::Message { length: checked(length)? };
+                    self.step = Step::Message { length: self.checked(length)? };
                 }
                 Step::Message { length } => {
                     let Some(bytes) = self.input.take(length) else { return Ok(None) };
@@ -311,9 +316,9 @@ impl Decoder {
                     let Some(length) = self.input.take_u64() else { return Ok(None) };
                     // The length field itself counts too, otherwise a peer could send empty entries forever.
                     let so_far = self.entries_bytes.saturating_add(length).saturating_add(8);
-                    checked(so_far)?;
+                    self.checked(so_far)?;
                     self.entries_bytes = so_far;
-                    self.step = Step::Entry { left, length: checked(length)? };
+                    self.step = Step::Entry { left, length: self.checked(length)? };
                 }
                 Step::Entry { left, length } => {
                     let Some(bytes) = self.input.take(length) else { return Ok(None) };
@@ -332,6 +337,13 @@ impl Decoder {
                     return Ok(Some(self.continued_append(LogIndex(commit))));
                 }
             }
+        }
+    }
+
+    fn checked(&self, length: u64) -> Result<usize, StreamError> {
+        match usize::try_from(length) {
+            Ok(count) if length <= self.bytes_max => Ok(count),
+            Ok(_) | Err(_) => Err(StreamError::TooLarge { length, limit: self.bytes_max }),
         }
     }
 
@@ -364,11 +376,9 @@ fn first_step(kind: StreamKind) -> Step {
     }
 }
 
-fn checked(length: u64) -> Result<usize, StreamError> {
-    match usize::try_from(length) {
-        Ok(count) if length <= MESSAGE_BYTES_MAX => Ok(count),
-        Ok(_) | Err(_) => Err(StreamError::TooLarge { length }),
-    }
+/// Takes the content of a connection's buffer. The buffer keeps its memory for the next message, unless this one was large.
+pub(crate) fn take_filled(buffer: &mut BytesMut) -> Bytes {
+    if buffer.len() > KEPT_BYTES_MAX { std::mem::take(buffer) } else { buffer.split() }.freeze()
 }
 
 fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
@@ -403,7 +413,7 @@ impl Input {
         let missing = count.saturating_sub(self.gathered.len());
         let next = self.latest.split_to(missing.min(self.latest.len()));
         self.gathered.extend_from_slice(&next);
-        (self.gathered.len() >= count).then(|| self.gathered.split().freeze())
+        (self.gathered.len() >= count).then(|| take_filled(&mut self.gathered))
     }
 
     fn take_u64(&mut self) -> Option<u64> {

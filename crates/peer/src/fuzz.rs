@@ -23,6 +23,7 @@ use super::headers::{RAFT_TO, SERVER_FROM};
 use super::{
     Delivery, Dialler, Host, Identity, Options, REMOTES_MAX, Transport, answers, requests,
 };
+use crate::size_limits::MESSAGE_BYTES_DEFAULT;
 
 /// Id of the member under test.
 const LOCAL: NodeId = NodeId(0x1234);
@@ -63,7 +64,7 @@ fn stream(kind: StreamKind, bytes: &[u8]) {
 
 /// Returns the decoded messages, and whether the whole stream is valid.
 fn decode(kind: StreamKind, stream: &[u8], piece_bytes: usize) -> (Vec<Message>, bool) {
-    let mut decoder = Decoder::new(kind, LOCAL, PEER);
+    let mut decoder = Decoder::new(kind, LOCAL, PEER, MESSAGE_BYTES_DEFAULT);
     let mut messages = Vec::new();
     let mut arrived = 0;
     for piece in stream.chunks(piece_bytes) {

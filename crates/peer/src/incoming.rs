@@ -195,7 +195,8 @@ impl StreamReader {
 
     async fn deliver_all(&self, stream: &mut Stream) -> ReadError {
         let local = NodeId(self.shared.identity.member_id);
-        let mut decoder = Decoder::new(self.kind, local, self.peer);
+        let mut decoder =
+            Decoder::new(self.kind, local, self.peer, self.shared.sizes.message_bytes);
         let mut messages = Vec::new();
         let mut since_pause = 0;
         loop {

@@ -13,7 +13,8 @@
 //! - [`Transport`] knows the other members and picks the channel for each message. It makes no raft decisions.
 //! - It is enough if one of two members can dial the other: its own messages go by POST, and the other member's messages through
 //!   the streams that it has dialled. Only a database always needs a connection that its sender has opened.
-//! - Sending never waits. If a queue is full, the message is dropped and the peer reported unreachable; raft sends it again.
+//! - Sending never waits. If a queue is full ([`SizeLimits`]), the message is dropped and the peer reported unreachable; raft
+//!   sends it again.
 //! - Input from peers is checked before it is used: bytes by `codec`, the caller's identity by `headers`, requests by
 //!   `routes`, which makes etcd's checks in etcd's order and gives etcd's exact answers.
 //! - `prober` measures each peer's response time and clock, for the log and for metrics. `answers` decodes members' responses,
@@ -57,6 +58,7 @@ mod queue;
 pub mod requests;
 mod routes;
 mod serve;
+mod size_limits;
 mod snapshot_receive;
 mod snapshot_send;
 mod status;
@@ -81,6 +83,7 @@ pub use self::headers::Identity;
 pub use self::member_row::MemberRow;
 use self::metrics::PeerTable;
 pub use self::serve::{serve, serve_with_timeouts};
+pub use self::size_limits::SizeLimits;
 use self::status::LogThrottle;
 pub use self::timeouts::Timeouts;
 use self::urls::Urls;
@@ -136,6 +139,7 @@ struct Shared {
     /// Headers of every request, made from `identity`.
     request_headers: HeaderMap,
     options: Options,
+    sizes: SizeLimits,
     host: Arc<dyn Host>,
     client: PeerClient,
     /// Limits log lines about messages dropped because a queue was full, here or at the host.
@@ -145,8 +149,8 @@ struct Shared {
     /// Permits for outgoing snapshots.
     sending: Arc<Semaphore>,
     receiving: snapshot_receive::Receiving,
-    /// Memory for posted messages that are being read, in units of [`routes::ROOM_UNIT_BYTES`].
-    room: Semaphore,
+    /// Memory for posted messages that are being read.
+    room: routes::Room,
 }
 
 /// Reasons to reject a message before it reaches raft.
@@ -248,7 +252,20 @@ impl Transport {
         host: Arc<dyn Host>,
         runtime: Handle,
     ) -> Arc<Self> {
+        Self::with_limits(identity, options, SizeLimits::default(), host, runtime)
+    }
+
+    /// Like [`Transport::new`], with the given size limits.
+    #[must_use]
+    pub fn with_limits(
+        identity: Identity,
+        options: Options,
+        sizes: SizeLimits,
+        host: Arc<dyn Host>,
+        runtime: Handle,
+    ) -> Arc<Self> {
         let shared = Shared {
+            sizes,
             request_headers: identity.request_headers(),
             client: PeerClient::new(options.dialler.clone()),
             identity,
@@ -258,7 +275,7 @@ impl Transport {
             refused: LogThrottle::default(),
             sending: Arc::new(Semaphore::new(snapshot_send::AT_ONCE)),
             receiving: snapshot_receive::Receiving::default(),
-            room: Semaphore::new(routes::ROOM_UNITS),
+            room: routes::Room::new(sizes.posted_bytes),
         };
         Arc::new(Self { shared: Arc::new(shared), runtime, known: RwLock::default() })
     }

@@ -16,7 +16,7 @@ use raft::{Message, NodeId};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::Host;
-use super::codec::{Encoder, StreamKind};
+use super::codec::{Encoder, StreamKind, take_filled};
 use super::queue::{Queue, Refused};
 use super::status::Status;
 
@@ -34,6 +34,8 @@ pub(crate) struct Outgoing {
     peer: NodeId,
     host: Arc<dyn Host>,
     status: Arc<Status>,
+    /// Limit on the entries in the queue of a connection.
+    queue_bytes: usize,
     /// Locked to read or change the link. The queue's own lock is taken after this one, or without it.
     link: Mutex<Link>,
 }
@@ -61,8 +63,9 @@ impl Outgoing {
         peer: NodeId,
         host: Arc<dyn Host>,
         status: Arc<Status>,
+        queue_bytes: usize,
     ) -> Self {
-        Self { kind, peer, host, status, link: Mutex::default() }
+        Self { kind, peer, host, status, queue_bytes, link: Mutex::default() }
     }
 
     /// Queues a message. Returns it as an error if there is no connection.
@@ -87,7 +90,7 @@ impl Outgoing {
     /// Opens the stream for a new connection, closes the older one, and returns the response body. `None` if the stream is
     /// stopped.
     pub(crate) fn attach(self: &Arc<Self>) -> Option<StreamBody> {
-        let queue = Arc::new(Queue::new(QUEUE_MESSAGES));
+        let queue = Arc::new(Queue::new(QUEUE_MESSAGES, self.queue_bytes));
         let mut link = self.lock();
         if link.is_stopped {
             return None;
@@ -205,7 +208,7 @@ impl Body for StreamBody {
             }
             Poll::Pending => return Poll::Pending,
         }
-        let chunk = this.buffer.split().freeze();
+        let chunk = take_filled(&mut this.buffer);
         this.outgoing.status.figures().sent_bytes.add(chunk.len() as u64);
         Poll::Ready(Some(Ok(Frame::data(chunk))))
     }

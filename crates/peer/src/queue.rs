@@ -2,7 +2,7 @@
 //!
 //! The node loop adds messages and never waits: a full queue refuses them. A task removes them in batches. Appends have a
 //! separate lane that is emptied last, so that heartbeats and votes need not wait for entries when they share a connection.
-//! (Raft tolerates any order.)
+//! (Raft tolerates any order.) That lane is also limited in bytes, so a peer that does not read cannot fill the memory.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,6 +21,8 @@ const PROPOSALS_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct Queue {
     capacity: usize,
+    /// Limit on the bulk lane. An empty lane accepts a message of any size.
+    bulk_bytes_max: usize,
     /// Locked to add a message or take a batch, never while encoding.
     state: Mutex<State>,
 }
@@ -31,6 +33,8 @@ struct State {
     urgent: VecDeque<Message>,
     /// Appends and forwarded proposals.
     bulk: VecDeque<Message>,
+    /// Estimated size of `bulk`.
+    bulk_bytes: usize,
     is_closed: bool,
     /// Wakers of tasks that found the queue empty.
     waiting: Vec<Waker>,
@@ -46,9 +50,9 @@ pub(crate) enum Refused {
 }
 
 impl Queue {
-    /// Creates an empty queue for `capacity` messages.
-    pub(crate) fn new(capacity: usize) -> Self {
-        Self { capacity, state: Mutex::default() }
+    /// Creates an empty queue for `capacity` messages, with at most `bulk_bytes_max` in appends and proposals.
+    pub(crate) fn new(capacity: usize, bulk_bytes_max: usize) -> Self {
+        Self { capacity, bulk_bytes_max, state: Mutex::default() }
     }
 
     /// Queues the message.
@@ -62,9 +66,16 @@ impl Queue {
         if state.urgent.len() + state.bulk.len() >= capacity {
             return Err(Refused::Full);
         }
-        let is_bulk = is_proposal || matches!(message.body, Body::Append { .. });
-        let lane = if is_bulk { &mut state.bulk } else { &mut state.urgent };
-        lane.push_back(message);
+        if is_proposal || matches!(message.body, Body::Append { .. }) {
+            let bulk_bytes = state.bulk_bytes + estimated_bytes(&message);
+            if bulk_bytes > self.bulk_bytes_max && !state.bulk.is_empty() {
+                return Err(Refused::Full);
+            }
+            state.bulk_bytes = bulk_bytes;
+            state.bulk.push_back(message);
+        } else {
+            state.urgent.push_back(message);
+        }
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
         wake_all(waiting);
@@ -82,10 +93,15 @@ impl Queue {
         let mut state = self.lock();
         let mut bytes = 0;
         while bytes < bytes_max {
+            let is_bulk = state.urgent.is_empty();
             let Some(message) = state.urgent.pop_front().or_else(|| state.bulk.pop_front()) else {
                 break;
             };
-            bytes += estimated_bytes(&message);
+            let message_bytes = estimated_bytes(&message);
+            if is_bulk {
+                state.bulk_bytes -= message_bytes;
+            }
+            bytes += message_bytes;
             batch.push(message);
         }
         if bytes > 0 || state.is_closed {
@@ -139,9 +155,31 @@ mod tests {
         Message { to: NodeId(2), from: NodeId(1), term: Term::ZERO, body }
     }
 
+    #[tokio::test]
+    async fn queue_limits_the_bytes_of_entries_but_not_of_heartbeats() {
+        let queue = Queue::new(4096, 2_500);
+        let append = |bytes: usize| {
+            let entries = vec![Entry { data: vec![1; bytes].into(), ..Entry::default() }];
+            message(Body::Append {
+                prev: raft::EntryId::ZERO,
+                entries,
+                commit: raft::LogIndex::ZERO,
+            })
+        };
+        let heartbeat = message(Body::HeartbeatResponse { context: Bytes::new() });
+        assert_eq!(queue.push(append(10_000)), Ok(()), "an empty queue accepts any size");
+        assert_eq!(queue.push(append(1)), Err(Refused::Full));
+        assert_eq!(queue.push(heartbeat.clone()), Ok(()));
+        assert_eq!(queue.take_one().await, Some(heartbeat));
+        assert_eq!(queue.push(append(1)), Err(Refused::Full));
+        assert_eq!(queue.take_one().await, Some(append(10_000)));
+        let pushed = [1_000; 3].map(|bytes| queue.push(append(bytes)));
+        assert_eq!(pushed, [Ok(()), Ok(()), Err(Refused::Full)]);
+    }
+
     #[test]
     fn proposal_is_queued_where_other_messages_are_refused() {
-        let queue = Queue::new(2);
+        let queue = Queue::new(2, usize::MAX);
         let heartbeat = || message(Body::HeartbeatResponse { context: Bytes::new() });
         let proposal = || message(Body::Propose { entries: vec![Entry::default()] });
         assert_eq!([queue.push(heartbeat()), queue.push(heartbeat())], [Ok(()), Ok(())]);

@@ -17,18 +17,30 @@ use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::codec::{MESSAGE_BYTES_MAX, StreamKind, decode_posted};
+use super::codec::{StreamKind, decode_posted};
 use super::headers::{PEER_URLS, RAFT_TO, SERVER_FROM, parse_id, text};
 use super::metrics::PeerFigures;
 use super::snapshot_receive::{self, ReceiveError};
-use super::{Delivery, Transport, UNKNOWN_MEMBER, prober};
+use super::{Delivery, Shared, Transport, UNKNOWN_MEMBER, prober};
 
 /// Unit in which [`read_body`] reserves memory. Most messages need a single unit.
-pub(super) const ROOM_UNIT_BYTES: usize = 64 * 1024;
-/// All posted messages that are being read may together use as much memory as a single message of the largest size. Members
-/// post only small messages; even the large ones, sent while a stream is not open yet, have a few MiB.
-pub(super) const ROOM_UNITS: usize = 8 * 1024;
-const _: () = assert!((ROOM_UNITS * ROOM_UNIT_BYTES) as u64 == MESSAGE_BYTES_MAX);
+const ROOM_UNIT_BYTES: usize = 64 * 1024;
+
+/// Memory for all posted messages that are being read. A message that is larger must have it to itself. Members post only small
+/// messages; even the large ones, sent while a stream is not open yet, have a few MiB.
+#[derive(Debug)]
+pub(super) struct Room {
+    /// Capacity, in units of [`ROOM_UNIT_BYTES`].
+    units: usize,
+    free: Semaphore,
+}
+
+impl Room {
+    pub(super) fn new(bytes: usize) -> Self {
+        let units = bytes.div_ceil(ROOM_UNIT_BYTES);
+        Self { units, free: Semaphore::new(units) }
+    }
+}
 
 /// Builds the router for `/raft` and all paths below it.
 pub(super) fn routes(transport: &Arc<Transport>) -> Router {
@@ -169,12 +181,13 @@ async fn post(transport: &Transport, request: Request) -> Response {
 async fn post_checked(transport: &Transport, request: Request) -> Result<Response, Refusal> {
     transport.check_caller(request.headers())?;
     transport.note_caller(request.headers());
-    let room = &transport.shared.room;
-    let bytes = read_body(request.into_body(), room).await.map_err(|error| {
-        transport.count_unread();
-        tracing::warn!(error, "failed to read Raft message");
-        refuse(StatusCode::BAD_REQUEST, "error reading raft message")
-    })?;
+    let Shared { room, sizes, .. } = &*transport.shared;
+    let bytes =
+        read_body(request.into_body(), room, sizes.message_bytes).await.map_err(|error| {
+            transport.count_unread();
+            tracing::warn!(error, "failed to read Raft message");
+            refuse(StatusCode::BAD_REQUEST, "error reading raft message")
+        })?;
     let length = bytes.len() as u64;
     let message = decode_posted(bytes).map_err(|error| {
         transport.count_unread();
@@ -192,20 +205,21 @@ async fn post_checked(transport: &Transport, request: Request) -> Result<Respons
 }
 
 /// Reads a whole message. Its memory counts against `room` while it is being read.
-async fn read_body(mut body: Body, room: &Semaphore) -> Result<Bytes, String> {
+async fn read_body(mut body: Body, room: &Room, bytes_max: u64) -> Result<Bytes, String> {
     let no_room = |_| "there is no room for another message".to_owned();
-    let mut taken = room.try_acquire_many(1).map_err(no_room)?;
+    let mut taken = room.free.try_acquire_many(1).map_err(no_room)?;
     let mut first = Bytes::new();
     let mut gathered = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let bytes = frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default();
         let count = first.len() + gathered.len() + bytes.len();
-        if count as u64 > MESSAGE_BYTES_MAX {
+        if count as u64 > bytes_max {
             return Err("it is too large".to_owned());
         }
-        let missing = count.div_ceil(ROOM_UNIT_BYTES).saturating_sub(taken.num_permits());
+        let missing =
+            count.div_ceil(ROOM_UNIT_BYTES).min(room.units).saturating_sub(taken.num_permits());
         let missing = u32::try_from(missing).unwrap_or(u32::MAX);
-        taken.merge(room.try_acquire_many(missing).map_err(no_room)?);
+        taken.merge(room.free.try_acquire_many(missing).map_err(no_room)?);
         // Most messages arrive in a single piece, which need not be copied.
         if first.is_empty() && gathered.is_empty() {
             first = bytes;
@@ -310,16 +324,21 @@ mod tests {
 
     #[tokio::test]
     async fn raft_message_posts_share_a_memory_limit() {
-        let room = Semaphore::new(3);
-        let body = |units: usize| Body::from(vec![1; units * ROOM_UNIT_BYTES]);
-        assert_eq!(read_body(body(3), &room).await.map(|read| read.len()), Ok(3 * ROOM_UNIT_BYTES));
-        assert_eq!(room.available_permits(), 3, "it is given back");
-        assert!(read_body(body(4), &room).await.unwrap_err().contains("no room"));
-        let other = room.try_acquire_many(2).unwrap();
-        assert!(read_body(body(2), &room).await.is_err());
-        assert!(read_body(body(1), &room).await.is_ok());
+        let room = Room::new(3 * ROOM_UNIT_BYTES);
+        let read = async |units: usize| {
+            let body = Body::from(vec![1; units * ROOM_UNIT_BYTES]);
+            let read = read_body(body, &room, 5 * ROOM_UNIT_BYTES as u64).await;
+            read.map(|bytes| bytes.len() / ROOM_UNIT_BYTES)
+        };
+        assert_eq!(read(3).await, Ok(3));
+        assert_eq!(read(5).await, Ok(5), "a larger message has the room to itself");
+        assert!(read(6).await.unwrap_err().contains("too large"));
+        let other = room.free.try_acquire_many(2).unwrap();
+        assert!(read(2).await.unwrap_err().contains("no room"));
+        assert!(read(5).await.unwrap_err().contains("no room"));
+        assert_eq!(read(1).await, Ok(1));
         drop(other);
-        assert!(read_body(body(2), &room).await.is_ok());
-        assert_eq!(room.available_permits(), 3);
+        assert_eq!(read(2).await, Ok(2));
+        assert_eq!(room.free.available_permits(), 3);
     }
 }

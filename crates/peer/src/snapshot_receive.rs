@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use backend::Download;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use raft::{LogIndex, Message};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -26,8 +26,6 @@ use super::{Delivery, Shared};
 
 /// Limit on incoming snapshots. A leader sends one at a time, so there are more only while the leader changes.
 const AT_ONCE: usize = 4;
-/// Largest message before a database, as in etcd 3.6. It holds the membership, a few hundred bytes for each member.
-const HEAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Pieces that wait to be written to disk. Each piece is the result of a single read from the socket.
 const PIECES_AHEAD: usize = 8;
 
@@ -79,7 +77,7 @@ pub(crate) async fn receive(
     };
     let start = Instant::now();
     let mut pieces = Pieces { body, rest: Bytes::new() };
-    let (message, head_bytes) = read_head(&mut pieces).await?;
+    let (message, head_bytes) = read_head(&mut pieces, shared.sizes.snapshot_message_bytes).await?;
     shared.check(&message).map_err(|error| ReceiveError::Process(error.to_string()))?;
     let raft::Body::Snapshot(snapshot) = &message.body else {
         return Err(ReceiveError::WrongType);
@@ -156,11 +154,11 @@ pub(crate) async fn receive(
 }
 
 /// Returns the message and its encoded length.
-async fn read_head(pieces: &mut Pieces) -> Result<(Message, u64), ReceiveError> {
+async fn read_head(pieces: &mut Pieces, bytes_max: u64) -> Result<(Message, u64), ReceiveError> {
     let length = pieces.exactly(8).await?;
     let length = u64::from_be_bytes(length.as_ref().try_into().unwrap_or_default());
     let count = usize::try_from(length).unwrap_or(usize::MAX);
-    if length > HEAD_BYTES_MAX {
+    if length > bytes_max {
         return Err(ReceiveError::Decode("error limit exceeded".to_owned()));
     }
     match decode_snapshot_head(pieces.exactly(count).await?) {
@@ -249,8 +247,9 @@ impl Pieces {
         Ok(None)
     }
 
+    /// Returns the next `count` bytes. The buffer grows as they arrive, since the count comes from the sender.
     async fn exactly(&mut self, count: usize) -> Result<Bytes, ReceiveError> {
-        let mut gathered = BytesMut::new();
+        let mut gathered = Vec::new();
         while gathered.len() < count {
             let next = self.next().await.map_err(ReceiveError::Decode)?;
             let Some(mut bytes) = next else {
@@ -258,9 +257,14 @@ impl Pieces {
                 return Err(ReceiveError::Decode(what.to_owned()));
             };
             let part = bytes.split_to(bytes.len().min(count - gathered.len()));
+            if gathered.capacity() - gathered.len() < part.len() {
+                let more = gathered.len().max(part.len()).min(count - gathered.len());
+                let reserved = gathered.try_reserve_exact(more);
+                reserved.map_err(|error| ReceiveError::Decode(error.to_string()))?;
+            }
             gathered.extend_from_slice(&part);
             self.rest = bytes;
         }
-        Ok(gathered.freeze())
+        Ok(Bytes::from(gathered))
     }
 }

@@ -137,7 +137,7 @@ impl Sending {
         encode_sized(message, &mut head);
         let (progress, progressed) =
             watch::channel(Progress { at: Instant::now(), is_read: false });
-        let body = Blocks { head: Some(head.freeze()), blocks: read_ahead(db), progress };
+        let body = Blocks { head: head.freeze(), blocks: read_ahead(db), progress };
         let request =
             client::request(Method::POST, url, "/raft/snapshot", headers, Body::new(body))
                 .map_err(CallError::from)?;
@@ -205,7 +205,8 @@ fn read_ahead(mut db: backend::Snapshot) -> mpsc::Receiver<Result<Bytes, backend
 /// not mistake a partial database for a complete one.
 #[derive(Debug)]
 struct Blocks {
-    head: Option<Bytes>,
+    /// The rest of the message. It may contain a large v2 store, so it goes in blocks too: each block counts as progress.
+    head: Bytes,
     blocks: mpsc::Receiver<Result<Bytes, backend::Error>>,
     progress: watch::Sender<Progress>,
 }
@@ -218,9 +219,10 @@ impl hyper::body::Body for Blocks {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, backend::Error>>> {
-        let next = match self.head.take() {
-            Some(head) => Poll::Ready(Some(Ok(head))),
-            None => self.blocks.poll_recv(context),
+        let next = match self.head.len() {
+            0 => self.blocks.poll_recv(context),
+            1..=BLOCK_BYTES => Poll::Ready(Some(Ok(std::mem::take(&mut self.head)))),
+            _ => Poll::Ready(Some(Ok(self.head.split_to(BLOCK_BYTES)))),
         };
         next.map(|block| {
             self.progress.send_replace(Progress { at: Instant::now(), is_read: block.is_none() });

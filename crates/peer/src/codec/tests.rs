@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use raft::{Rejection, VoteRequest};
 
 use super::*;
+use crate::size_limits::MESSAGE_BYTES_DEFAULT;
 
 const APPENDS: &[u8] = include_bytes!("../../tests/fixtures/msgapp.bin");
 const OF_LEADER: &[u8] = include_bytes!("../../tests/fixtures/message-leader.bin");
@@ -16,7 +17,7 @@ const FOLLOWER: NodeId = NodeId(0x2242_c520_eba1_e5c2);
 
 /// Decodes a stream that arrives in pieces of `piece` bytes.
 fn decode_in_pieces(kind: StreamKind, stream: &[u8], piece: usize) -> Vec<Message> {
-    let mut decoder = Decoder::new(kind, FOLLOWER, LEADER);
+    let mut decoder = Decoder::new(kind, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
     let mut messages = Vec::new();
     for piece in stream.chunks(piece) {
         decoder.decode(Bytes::copy_from_slice(piece), &mut messages).unwrap();
@@ -35,7 +36,7 @@ fn kinds(messages: &[Message]) -> BTreeMap<String, usize> {
 /// Decodes a recorded stream and encodes its messages again. Except for link heartbeats, the bytes must be equal.
 fn check_round_trip(kind: StreamKind, stream: &[u8], link_heartbeats: usize) -> Vec<Message> {
     let mut encoder = Encoder::new(kind);
-    let mut decoder = Decoder::new(kind, FOLLOWER, LEADER);
+    let mut decoder = Decoder::new(kind, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
     let mut heartbeat = BytesMut::new();
     encoder.encode_link_heartbeat(&mut heartbeat);
     let (mut all, mut start, mut heartbeats) = (Vec::new(), 0, 0);
@@ -131,7 +132,9 @@ fn msgapp_payload_within_a_piece_is_not_copied() {
     let arrived = Bytes::copy_from_slice(APPENDS);
     let range = arrived.as_ptr_range();
     let mut messages = Vec::new();
-    Decoder::new(StreamKind::Append, FOLLOWER, LEADER).decode(arrived, &mut messages).unwrap();
+    Decoder::new(StreamKind::Append, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT)
+        .decode(arrived, &mut messages)
+        .unwrap();
     let payloads = messages.iter().flat_map(|message| {
         let Body::Append { entries, .. } = &message.body else { panic!("{message:?}") };
         entries.as_slice()
@@ -188,7 +191,7 @@ fn msgapp_that_does_not_continue_the_last_is_sent_whole() {
 }
 
 fn error_of(kind: StreamKind, stream: &[u8]) -> StreamError {
-    let mut decoder = Decoder::new(kind, FOLLOWER, LEADER);
+    let mut decoder = Decoder::new(kind, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
     decoder.decode(Bytes::copy_from_slice(stream), &mut Vec::new()).unwrap_err()
 }
 
@@ -203,13 +206,16 @@ fn peer_stream_with_invalid_data_is_refused() {
         StreamError::NotAnAppend { kind: MessageKind::Vote }
     );
     assert_eq!(error_of(StreamKind::Append, &[3]), StreamError::UnknownType { kind: 3 });
-    let too_large = (MESSAGE_BYTES_MAX + 1).to_be_bytes();
+    let too_large = (MESSAGE_BYTES_DEFAULT + 1).to_be_bytes();
     assert_eq!(
         error_of(StreamKind::Message, &too_large),
-        StreamError::TooLarge { length: MESSAGE_BYTES_MAX + 1 }
+        StreamError::TooLarge { length: MESSAGE_BYTES_DEFAULT + 1, limit: MESSAGE_BYTES_DEFAULT }
     );
     let endless = [&[ENTRIES][..], &[0xff; 8], &[0xff; 8]].concat();
-    assert_eq!(error_of(StreamKind::Append, &endless), StreamError::TooLarge { length: u64::MAX });
+    assert_eq!(
+        error_of(StreamKind::Append, &endless),
+        StreamError::TooLarge { length: u64::MAX, limit: MESSAGE_BYTES_DEFAULT }
+    );
     assert!(matches!(error_of(StreamKind::Message, &[0; 8]), StreamError::Codec(_)));
 }
 
@@ -220,14 +226,14 @@ fn peer_stream_memory_grows_only_with_received_bytes() {
             StreamKind::Append => vec![WHOLE_MESSAGE],
             StreamKind::Message => Vec::new(),
         };
-        stream.extend(MESSAGE_BYTES_MAX.to_be_bytes());
+        stream.extend(MESSAGE_BYTES_DEFAULT.to_be_bytes());
         stream.extend([1; 100]);
-        let mut decoder = Decoder::new(kind, FOLLOWER, LEADER);
+        let mut decoder = Decoder::new(kind, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
         decoder.decode(Bytes::from(stream), &mut Vec::new()).unwrap();
         assert!(decoder.input.gathered.capacity() <= 2 * GATHER_BYTES);
     }
     // An append that announces the largest possible number of entries.
-    let mut decoder = Decoder::new(StreamKind::Append, FOLLOWER, LEADER);
+    let mut decoder = Decoder::new(StreamKind::Append, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
     let endless = [&[ENTRIES][..], &[0xff; 8]].concat();
     decoder.decode(Bytes::from(endless), &mut Vec::new()).unwrap();
     assert_eq!(decoder.entries.capacity(), 0);
@@ -235,11 +241,14 @@ fn peer_stream_memory_grows_only_with_received_bytes() {
 
 #[test]
 fn msgapp_empty_entries_count_towards_the_size_limit() {
-    let mut decoder = Decoder::new(StreamKind::Append, FOLLOWER, LEADER);
-    decoder.entries_bytes = MESSAGE_BYTES_MAX - 8;
+    let mut decoder = Decoder::new(StreamKind::Append, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
+    decoder.entries_bytes = MESSAGE_BYTES_DEFAULT - 8;
     let stream = [&[ENTRIES][..], &[0xff; 8], &[0; 16]].concat();
     let refused = decoder.decode(Bytes::from(stream), &mut Vec::new()).unwrap_err();
-    assert_eq!(refused, StreamError::TooLarge { length: MESSAGE_BYTES_MAX + 8 });
+    assert_eq!(
+        refused,
+        StreamError::TooLarge { length: MESSAGE_BYTES_DEFAULT + 8, limit: MESSAGE_BYTES_DEFAULT }
+    );
 }
 
 fn any_append() -> impl Strategy<Value = Message> {
@@ -334,7 +343,7 @@ proptest! {
 
 /// Decodes untrusted bytes and checks that memory stays in proportion to the input.
 fn decode_hostile(kind: StreamKind, stream: &[u8], piece: usize) {
-    let mut decoder = Decoder::new(kind, FOLLOWER, LEADER);
+    let mut decoder = Decoder::new(kind, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
     let mut messages = Vec::new();
     for piece in stream.chunks(piece) {
         if decoder.decode(Bytes::copy_from_slice(piece), &mut messages).is_err() {
@@ -355,15 +364,25 @@ fn raft_message_entries_are_counted_before_decoding() {
     for refused in [of(entries, ENTRIES_MAX), of([0x72, 0], 40_000), of([0x72, 0], 1)] {
         assert!(decode_posted(Bytes::from(refused.clone())).is_err());
         let mut stream = Bytes::from((refused.len() as u64).to_be_bytes().to_vec());
-        let mut decoder = Decoder::new(StreamKind::Message, FOLLOWER, LEADER);
+        let mut decoder =
+            Decoder::new(StreamKind::Message, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
         decoder.decode(std::mem::take(&mut stream), &mut Vec::new()).unwrap();
         assert!(decoder.decode(refused.into(), &mut Vec::new()).is_err());
     }
-    let mut decoder = Decoder::new(StreamKind::Append, FOLLOWER, LEADER);
+    let mut decoder = Decoder::new(StreamKind::Append, FOLLOWER, LEADER, MESSAGE_BYTES_DEFAULT);
     let mut stream = BytesMut::new();
     stream.put_u8(ENTRIES);
     stream.put_u64(u64::MAX);
     stream.put_bytes(0, 8 * (ENTRIES_MAX + 1));
     let error = decoder.decode(stream.freeze(), &mut Vec::new()).unwrap_err();
     assert!(error.to_string().contains("more entries"), "{error}");
+}
+
+#[test]
+fn stream_buffer_is_freed_with_a_large_message() {
+    for (len, is_freed) in [(KEPT_BYTES_MAX, false), (KEPT_BYTES_MAX + 1, true)] {
+        let mut buffer = BytesMut::zeroed(len);
+        let message = take_filled(&mut buffer);
+        assert_eq!((message.len(), message.is_unique()), (len, is_freed));
+    }
 }

@@ -356,7 +356,7 @@ async fn transport_stop_ends_all_tasks_and_adds_no_peers() {
 
 #[test]
 fn heartbeat_overtakes_msgapp_in_a_shared_queue() {
-    let queue = queue::Queue::new(3);
+    let queue = queue::Queue::new(3, usize::MAX);
     queue.push(append(1, 2, 1, 10)).unwrap();
     queue.push(append(1, 2, 2, 10)).unwrap();
     queue.push(heartbeat(1, 2, 1)).unwrap();

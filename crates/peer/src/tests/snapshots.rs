@@ -72,6 +72,19 @@ async fn snapshot_arrives_with_its_database() {
     assert!(read_file(&members[1], &name) == bytes);
 }
 
+/// etcd 3.6 accepts 64 MiB before the database, but it has no v2 store.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_with_a_v2_store_above_64_mib_arrives() {
+    let mut members = connected([1, 2]).await;
+    let (reader, _writer, _) = database(0);
+    let mut message = snapshot_message(1, 2, 7);
+    let Body::Snapshot(snapshot) = &mut message.body else { unreachable!() };
+    snapshot.data = Bytes::from(vec![b' '; 65 << 20]);
+    members[0].transport.send_snapshot(message.clone(), reader.view().snapshot());
+    members[0].expect_call(HostCall::SnapshotSent(2, true)).await;
+    assert!(members[1].next().await == message);
+}
+
 /// Operators look for these lines at both ends; the fields are etcd's.
 #[tokio::test]
 async fn snapshot_transfer_is_logged_at_both_ends() {
