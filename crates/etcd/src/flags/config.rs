@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use server::config::{
-    AutoCompaction, ClusterState, Config, TRACES_PER_MILLION_MAX, Tracing, Url, V2Api,
-    parse_initial_cluster,
+    AutoCompaction, ClusterState, Config, PeerTimeouts, TRACES_PER_MILLION_MAX, Tracing, Url,
+    V2Api, parse_initial_cluster,
 };
 use server::version::Version;
 
@@ -334,6 +334,10 @@ pub(super) fn build(
         metrics_extensive: get.text("metrics") == "extensive",
         // Log level debug serves profiles too.
         enable_pprof: get.boolean("enable-pprof")? || get.text("log-level") == "debug",
+        peer_timeouts: PeerTimeouts {
+            read: get.duration("raft-read-timeout")?.max(RAFT_TIMEOUT_MIN),
+            write: get.duration("raft-write-timeout")?.max(RAFT_TIMEOUT_MIN),
+        },
         keepalive_min_time: get.duration("grpc-keepalive-min-time")?,
         initial_corrupt_check: gates.is_on("InitialCorruptCheck"),
         corrupt_check_time: get.duration("corrupt-check-time")?,
@@ -362,11 +366,6 @@ pub(super) fn build(
         if get.is_given(name) && get.duration(name)? < RAFT_TIMEOUT_MIN {
             notices.push(Notice::Information(format!(
                 "{name} increased to minimum value: {RAFT_TIMEOUT_MIN:?}"
-            )));
-        } else if get.duration(name)? > RAFT_TIMEOUT_MIN {
-            notices.push(Notice::Warning(format!(
-                "--{name}={} has no effect: retcd uses fixed timeouts between members",
-                get.text(name)
             )));
         }
     }

@@ -851,6 +851,17 @@ fn emulated_version_variable_works_next_to_a_config_file() {
 }
 
 #[test]
+fn raft_timeouts_are_used_and_raised_to_five_seconds() {
+    let seconds = |flags: &[&str]| {
+        let timeouts = run(flags).unwrap().config.peer_timeouts;
+        (timeouts.read.as_secs(), timeouts.write.as_secs())
+    };
+    assert_eq!(seconds(&[]), (5, 5));
+    assert_eq!(seconds(&["--raft-read-timeout=20s", "--raft-write-timeout=1s"]), (20, 5));
+    assert_eq!(seconds(&["--raft-read-timeout=0s", "--raft-write-timeout=1m"]), (5, 60));
+}
+
+#[test]
 fn flag_values_accepted_by_go_are_accepted() {
     let negative = run(&[
         "--backend-batch-interval=-1s",

@@ -13,6 +13,7 @@ use machine::Version;
 
 pub use address::{Url, UrlError, parse_initial_cluster};
 pub use otlp::PER_MILLION_MAX as TRACES_PER_MILLION_MAX;
+pub use peer::Timeouts as PeerTimeouts;
 
 /// Interval at which a leader checkpoints the remaining time of long leases, as in etcd.
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -203,6 +204,8 @@ pub struct Config {
     pub tracing: Option<Tracing>,
     /// Whether runtime profiles are served to HTTP clients.
     pub enable_pprof: bool,
+    /// Read and write timeouts of connections between members.
+    pub peer_timeouts: PeerTimeouts,
     /// Minimum interval between two pings of a client.
     pub keepalive_min_time: Duration,
     /// Time to apply an entry above which it is logged as slow.

@@ -164,9 +164,17 @@ impl Member {
             tracing::info!(address, "serving peer traffic");
             let (listener, tls) = listener.into_parts(secured.peers.as_ref());
             let (routes, http2) = (peer_routes.clone(), http2.clone());
+            let timeouts = member.core.requests.config.peer_timeouts;
             let mut stopping = member.stopping.subscribe();
             member.listeners.spawn(async move {
-                let serving = peer::serve(listener, tls, routes, http2, stopping.clone());
+                let serving = peer::serve_with_timeouts(
+                    timeouts,
+                    listener,
+                    tls,
+                    routes,
+                    http2,
+                    stopping.clone(),
+                );
                 let stopped = async {
                     // An error means that the member is gone, so it has stopped too.
                     let _ = stopping.wait_for(|is_stopping| *is_stopping).await;

@@ -70,6 +70,7 @@ impl Secured {
             clients: acceptor(Side::Clients, &client_urls(config), &clients, CLIENT_PROTOCOLS)?,
             peers: acceptor(Side::Peers, &config.listen_peer_urls, &peers, PEER_PROTOCOLS)?,
             dialler: Dialler::new(config.peer_dial_limit(), connector)
+                .with_timeouts(config.peer_timeouts)
                 .coming_from(config.local_address()),
         })
     }

@@ -168,7 +168,7 @@ impl Member {
             .enable_all()
             .build()
             .map_err(|source| StartError::System { what: "make an executor", source })?;
-        let transport = Transport::new(
+        let transport = Transport::with_limits(
             Identity {
                 cluster_id,
                 member_id,
@@ -186,6 +186,7 @@ impl Member {
                 metrics: Arc::clone(&metrics.peers),
                 streams: streams.handle().clone(),
             },
+            peer::SizeLimits::new(&requests.memory.limits, requests.config.max_request_bytes),
             peers.transport_host(cluster),
             tokio::runtime::Handle::current(),
         );

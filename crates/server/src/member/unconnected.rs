@@ -110,6 +110,7 @@ pub(crate) fn config(data_dir: &Path) -> Config {
         tracing: None,
         enable_pprof: false,
         command_line: Vec::new(),
+        peer_timeouts: peer::Timeouts::DEFAULT,
         keepalive_min_time: Duration::from_secs(5),
         warning_apply_duration: Duration::from_millis(100),
         warning_unary_request_duration: Duration::from_millis(300),
