@@ -2,15 +2,17 @@
 //!
 //! All members reach a member by the same URL, so the port does not tell which of them has connected. The proxy looks
 //! that up instead: `/proc/net/tcp` has the inode of the socket, and one of the members' processes has it open. So the
-//! proxy does not need to parse the traffic, and TLS passes through.
+//! proxy does not need to parse the traffic, and TLS passes through. Reading that table takes tens of milliseconds, so
+//! the lookup waits until a link has a fault, and connections share a reading.
 //!
 //! A link is one *direction* between two members: the bytes that a member sends to the other, on the connections that
 //! it has opened and on those that it has accepted. (etcd sends most of its messages on the latter.)
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -41,13 +43,20 @@ pub enum Link {
     Cut,
 }
 
-/// Sender and receiver, as indexes of nodes.
-type Direction = (usize, usize);
+/// A direction of a connection.
+#[derive(Clone, Copy, Debug)]
+enum Direction {
+    FromDialler,
+    ToDialler,
+}
 
 #[derive(Debug, Default)]
 struct State {
-    links: BTreeMap<Direction, Link>,
+    /// By sender and receiver, as indexes of nodes.
+    links: BTreeMap<(usize, usize), Link>,
     processes: BTreeMap<usize, u32>,
+    /// The text of `/proc/net/tcp`, and when reading it began.
+    sockets: Option<(Instant, String)>,
 }
 
 #[derive(Debug)]
@@ -56,15 +65,67 @@ struct Shared {
     state: Mutex<State>,
     /// Wakes the connections when a setting has changed.
     changed: watch::Sender<u64>,
+    /// Bytes read from all members. A statistic, so relaxed ordering is enough.
+    sent_bytes: AtomicU64,
 }
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
+/// A connection that the proxy has accepted for the node `target`.
+#[derive(Debug)]
+struct Accepted {
+    shared: Arc<Shared>,
+    from: SocketAddr,
+    front: SocketAddr,
+    target: usize,
+    time: Instant,
+    dialler: OnceLock<Option<usize>>,
+}
+
+impl Accepted {
     fn link(&self, direction: Direction) -> Link {
-        self.lock().links.get(&direction).copied().unwrap_or_default()
+        let mut state = self.shared.lock();
+        if state.links.is_empty() {
+            return Link::Pass;
+        }
+        // The connection is not from a member, or was closed already.
+        let Some(dialler) = *self.dialler.get_or_init(|| self.find_dialler(&mut state)) else {
+            return Link::Cut;
+        };
+        let nodes = match direction {
+            Direction::FromDialler => (dialler, self.target),
+            Direction::ToDialler => (self.target, dialler),
+        };
+        state.links.get(&nodes).copied().unwrap_or_default()
+    }
+
+    fn is_cut(&self) -> bool {
+        self.link(Direction::FromDialler) == Link::Cut
+            || self.link(Direction::ToDialler) == Link::Cut
+    }
+
+    /// Finds the node whose process has opened the connection.
+    fn find_dialler(&self, state: &mut State) -> Option<usize> {
+        let is_recent = state.sockets.as_ref().is_some_and(|(read, _)| *read > self.time);
+        if !is_recent {
+            state.sockets = Some((Instant::now(), std::fs::read_to_string("/proc/net/tcp").ok()?));
+        }
+        let (_, table) = state.sockets.as_ref()?;
+        let wanted = format!("socket:[{}]", inode_of(table, self.from, self.front)?);
+        let holds = |pid: u32| {
+            std::fs::read_dir(format!("/proc/{pid}/fd")).is_ok_and(|mut entries| {
+                entries.any(|entry| {
+                    entry
+                        .and_then(|entry| std::fs::read_link(entry.path()))
+                        .is_ok_and(|target| target.as_os_str() == wanted.as_str())
+                })
+            })
+        };
+        state.processes.iter().find(|(_, pid)| holds(**pid)).map(|(node, _)| *node)
     }
 }
 
@@ -79,7 +140,11 @@ impl Default for Proxy {
     fn default() -> Self {
         let (changed, _) = watch::channel(0);
         Self {
-            shared: Arc::new(Shared { state: Mutex::default(), changed }),
+            shared: Arc::new(Shared {
+                state: Mutex::default(),
+                changed,
+                sent_bytes: AtomicU64::new(0),
+            }),
             listeners: Vec::new(),
         }
     }
@@ -101,7 +166,10 @@ impl Proxy {
             // An error concerns a single connection only.
             loop {
                 if let Ok((stream, from)) = listener.accept().await {
-                    tokio::spawn(carry(Arc::clone(&shared), stream, from, front, target, back));
+                    let (shared, time, dialler) =
+                        (Arc::clone(&shared), Instant::now(), OnceLock::new());
+                    let accepted = Accepted { shared, from, front, target, time, dialler };
+                    tokio::spawn(carry(accepted, stream, back));
                 }
             }
         }));
@@ -129,6 +197,11 @@ impl Proxy {
         self.set(b, a, link);
     }
 
+    /// Bytes that the members have sent to each other, including those that a link has dropped.
+    pub fn sent_bytes(&self) -> u64 {
+        self.shared.sent_bytes.load(Ordering::Relaxed)
+    }
+
     /// Repairs all links.
     pub fn heal(&self) {
         self.shared.lock().links.clear();
@@ -145,20 +218,8 @@ impl Drop for Proxy {
 }
 
 /// Forwards a connection until either side or a fault ends it.
-async fn carry(
-    shared: Arc<Shared>,
-    stream: TcpStream,
-    from: SocketAddr,
-    front: SocketAddr,
-    target: usize,
-    back: SocketAddr,
-) {
-    // The connection is not from a member, or was closed already.
-    let Some(dialler) = dialler(&shared, from, front) else { return };
-    let is_cut = |shared: &Shared| {
-        shared.link((dialler, target)) == Link::Cut || shared.link((target, dialler)) == Link::Cut
-    };
-    if is_cut(&shared) {
+async fn carry(accepted: Accepted, stream: TcpStream, back: SocketAddr) {
+    if accepted.is_cut() {
         // A refused member connects again at once, and each search in `/proc/net/tcp` takes as long as many messages.
         tokio::time::sleep(REFUSE_AFTER).await;
         return;
@@ -168,28 +229,29 @@ async fn carry(
     let _ = (stream.set_nodelay(true), onward.set_nodelay(true));
     let (near_read, near_write) = stream.into_split();
     let (far_read, far_write) = onward.into_split();
-    let mut changed = shared.changed.subscribe();
+    let mut changed = accepted.shared.changed.subscribe();
     let cut = async {
-        while !is_cut(&shared) {
+        while !accepted.is_cut() {
             if changed.changed().await.is_err() {
                 return;
             }
         }
     };
     tokio::select! {
-        () = pump(&shared, (dialler, target), near_read, far_write) => {}
-        () = pump(&shared, (target, dialler), far_read, near_write) => {}
+        () = pump(&accepted, Direction::FromDialler, near_read, far_write) => {}
+        () = pump(&accepted, Direction::ToDialler, far_read, near_write) => {}
         () = cut => {}
     }
 }
 
 /// Forwards the bytes of one direction. Returns when the connection is to be closed.
 async fn pump(
-    shared: &Shared,
+    accepted: &Accepted,
     direction: Direction,
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
 ) {
+    let shared = &accepted.shared;
     let mut changed = shared.changed.subscribe();
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut is_broken = false;
@@ -199,7 +261,7 @@ async fn pump(
             // The receiver waits for the lost bytes and sends nothing, so the connection is closed as soon as the link
             // is repaired.
             _ = changed.changed(), if is_broken => {
-                if shared.link(direction) == Link::Drop {
+                if accepted.link(direction) == Link::Drop {
                     continue;
                 }
                 return;
@@ -209,8 +271,9 @@ async fn pump(
         if count == 0 {
             return;
         }
+        shared.sent_bytes.fetch_add(count as u64, Ordering::Relaxed);
         loop {
-            match shared.link(direction) {
+            match accepted.link(direction) {
                 Link::Stall => {
                     if changed.changed().await.is_err() {
                         return;
@@ -240,28 +303,9 @@ async fn pump(
     }
 }
 
-/// Finds the node whose process has opened a connection.
-fn dialler(shared: &Shared, from: SocketAddr, front: SocketAddr) -> Option<usize> {
-    let inode = inode_of(from, front)?;
-    let wanted = format!("socket:[{inode}]");
-    let processes: Vec<(usize, u32)> =
-        shared.lock().processes.iter().map(|(node, pid)| (*node, *pid)).collect();
-    let holds = |pid: u32| {
-        std::fs::read_dir(format!("/proc/{pid}/fd")).is_ok_and(|mut entries| {
-            entries.any(|entry| {
-                entry
-                    .and_then(|entry| std::fs::read_link(entry.path()))
-                    .is_ok_and(|target| target.as_os_str() == wanted.as_str())
-            })
-        })
-    };
-    processes.into_iter().find(|(_, pid)| holds(*pid)).map(|(node, _)| node)
-}
-
 /// Returns the inode of the socket with these local and remote addresses.
-fn inode_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
     let (local, remote) = (in_table(local), in_table(remote));
     table.lines().find_map(|line| {
         // sl, local_address, rem_address, st, queues, timer, retransmissions, uid, timeout, inode
