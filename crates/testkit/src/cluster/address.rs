@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Result, bail};
 
-/// Addresses to try. One may be taken because process ids are reused.
-const ATTEMPTS: u32 = 16;
+/// Addresses to try: all that this process can have. Other clusters may hold some of them.
+const ATTEMPTS: u32 = 32;
 
 /// The first port. It is below the ports that the kernel assigns (32768 and above).
 const FIRST_PORT: u16 = 20_000;
@@ -22,6 +22,8 @@ const FIRST_PORT: u16 = 20_000;
 pub(crate) struct Address {
     ip: Ipv4Addr,
     next_port: u16,
+    /// Keeps other clusters from choosing the same address.
+    _claim: TcpListener,
 }
 
 impl Address {
@@ -36,9 +38,8 @@ impl Address {
             // Other programs listen on 127.0.x.y. Addresses that end in .0 and .255 look like networks, and are not
             // used either.
             let ip = Ipv4Addr::new(127, a.clamp(1, 254), b, c.clamp(1, 254));
-            // Checks that the address can be used at all. The listener is closed at once.
-            if TcpListener::bind((ip, 1024)).is_ok() {
-                return Ok(Self { ip, next_port: FIRST_PORT });
+            if let Ok(claim) = TcpListener::bind((ip, 1024)) {
+                return Ok(Self { ip, next_port: FIRST_PORT, _claim: claim });
             }
         }
         bail!("no free loopback address")
