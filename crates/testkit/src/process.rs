@@ -2,7 +2,7 @@
 //!
 //! [`Process`] owns the child: dropping it kills and reaps it. If nothing is dropped (after an interrupt, an abort, or
 //! SIGKILL of the test), the kernel kills the child, because it was started with `setpriv --pdeathsig`. The kernel does
-//! so when the *thread* ends that has started the child. So a single thread, which never ends, starts all children.
+//! so when the *thread* ends that has started the child. So a [`Spawner`] thread that outlives them starts all children.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -57,7 +57,17 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts a command whose output is appended to a file. `what` is its name in errors.
-    pub(crate) fn spawn(mut command: Command, what: String, log_path: &Path) -> Result<Self> {
+    pub(crate) fn spawn(command: Command, what: String, log_path: &Path) -> Result<Self> {
+        Self::spawn_from(Spawner::global(), command, what, log_path)
+    }
+
+    /// Like [`Self::spawn`], from the given thread.
+    pub(crate) fn spawn_from(
+        spawner: &Spawner,
+        mut command: Command,
+        what: String,
+        log_path: &Path,
+    ) -> Result<Self> {
         let (reader, writer) = std::io::pipe().context("make a pipe for the log")?;
         command
             .stdin(Stdio::null())
@@ -71,7 +81,7 @@ impl Process {
         let file = File::options().create(true).append(true).open(log_path);
         let file = file.with_context(|| format!("open {}", log_path.display()))?;
         // This call drops the command and so our writing ends of the pipe: the log ends when the child exits, not when we do.
-        let child = spawn_from_lasting_thread(command).with_context(|| format!("start {what}"))?;
+        let child = spawner.spawn(command).with_context(|| format!("start {what}"))?;
         let log = Arc::new(Log::default());
         let sink = Arc::clone(&log);
         std::thread::Builder::new()
@@ -173,20 +183,35 @@ impl Drop for Process {
 /// A command to start, and the channel for its child.
 type SpawnRequest = (Command, mpsc::Sender<std::io::Result<Child>>);
 
-fn spawn_from_lasting_thread(command: Command) -> Result<Child> {
-    static SPAWNER: OnceLock<mpsc::Sender<SpawnRequest>> = OnceLock::new();
-    let spawner = SPAWNER.get_or_init(|| {
+/// A thread that starts children. It ends when this handle is dropped, and the kernel then kills them.
+#[derive(Debug)]
+pub(crate) struct Spawner(mpsc::Sender<SpawnRequest>);
+
+impl Spawner {
+    /// Starts the thread, which first calls `prepare` to set up what its children inherit.
+    pub(crate) fn new(prepare: impl FnOnce() + Send + 'static) -> Self {
         let (sender, receiver) = mpsc::channel::<SpawnRequest>();
         std::thread::spawn(move || {
+            prepare();
             for (mut command, reply) in receiver {
                 let _ = reply.send(command.spawn());
             }
         });
-        sender
-    });
-    let (reply, child) = mpsc::channel();
-    spawner.send((command, reply)).ok().context("the starting thread is gone")?;
-    Ok(child.recv().context("the starting thread is gone")??)
+        Self(sender)
+    }
+
+    /// The spawner that lasts as long as this process.
+    pub(crate) fn global() -> &'static Self {
+        static GLOBAL: OnceLock<Spawner> = OnceLock::new();
+        GLOBAL.get_or_init(|| Self::new(|| ()))
+    }
+
+    /// Starts a child.
+    pub(crate) fn spawn(&self, command: Command) -> Result<Child> {
+        let (reply, child) = mpsc::channel();
+        self.0.send((command, reply)).ok().context("the starting thread is gone")?;
+        Ok(child.recv().context("the starting thread is gone")??)
+    }
 }
 
 /// The file with everything that a member has printed: next to its data directory, with `.log` added.

@@ -2,7 +2,7 @@
 //!
 //! - [`Kind`] is the program that a member runs, and [`Cluster`] starts, stops, kills, pauses, replaces, adds and
 //!   removes members;
-//! - `disk` and `trace` make a member's writes fail;
+//! - `disk` and `trace` make a member's writes fail, and `sync_delay` makes its syncs slow;
 //! - [`proxy`] stands in front of each member's peer port and can delay, stall, drop or cut each direction of each link;
 //! - [`workload`] runs many clients that record their operations ([`history`]), and [`check`] verifies that record;
 //! - [`Trial`] combines these: load on a cluster, then a quiet phase with all checks;
@@ -28,8 +28,10 @@ pub mod pairs;
 pub mod proxy;
 pub mod restore;
 pub mod roll;
+mod seccomp;
 mod setup;
 pub mod snapshot;
+mod sync_delay;
 pub mod tokens;
 mod trace;
 mod trial;
@@ -39,4 +41,5 @@ pub mod workload;
 pub use kind::Kind;
 pub use members::{Cluster, Config, HashAt, Health, Node};
 pub use setup::Setup;
+pub use sync_delay::SyncDelays;
 pub use trial::Trial;

@@ -24,9 +24,10 @@ use super::address::Address;
 use super::disk::Disk;
 use super::kind::Kind;
 use super::proxy::Proxy;
+use super::sync_delay::{SyncDelayer, SyncDelays};
 use super::trace::{self, Tracer};
 use crate::api::Api;
-use crate::process::{self, Process, bound_command};
+use crate::process::{self, Process, Spawner, bound_command};
 
 /// Longest wait for the response of a member.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,6 +63,7 @@ pub struct Cluster {
     address: Address,
     nodes: Vec<Node>,
     proxy: Option<Proxy>,
+    has_sync_delays: bool,
     /// The nodes that were started since the last [`Self::take_starts`], and when.
     starts: Vec<(usize, Instant)>,
     /// Actions on nodes since the last [`Self::take_notes`], for reports.
@@ -71,6 +73,15 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a new cluster, and waits until it is healthy.
     pub async fn start(config: Config) -> Result<Self> {
+        Self::bootstrap(config, false).await
+    }
+
+    /// Like [`Self::start`], with members on which [`Self::delay_syncs`] works. Needs Linux 5.19.
+    pub async fn start_with_sync_delays(config: Config) -> Result<Self> {
+        Self::bootstrap(config, true).await
+    }
+
+    async fn bootstrap(config: Config, has_sync_delays: bool) -> Result<Self> {
         std::fs::create_dir_all(&config.folder).context("make the folder of the cluster")?;
         let address = Address::new()?;
         let proxy = config.is_proxied.then(Proxy::default);
@@ -80,6 +91,7 @@ impl Cluster {
             address,
             nodes: Vec::new(),
             proxy,
+            has_sync_delays,
             starts: Vec::new(),
             notes: Vec::new(),
         };
@@ -157,6 +169,7 @@ impl Cluster {
             initial_cluster: String::new(),
             is_initial: false,
             process: None,
+            sync_delayer: self.has_sync_delays.then(SyncDelayer::new).transpose()?,
             is_paused: false,
             api: Api::connect_lazily(&url(client))?,
             name,
@@ -183,7 +196,8 @@ impl Cluster {
             .args(node.kind.emulation_flag())
             .args(self.config.flags.iter().map(|flag| node.kind.flag(flag)));
         let what = format!("{} ({})", node.name, node.kind.label);
-        let process = Process::spawn(command, what, &node.log_path)?;
+        let spawner = node.sync_delayer.as_ref().map_or(Spawner::global(), SyncDelayer::spawner);
+        let process = Process::spawn_from(spawner, command, what, &node.log_path)?;
         if let Some(proxy) = &self.proxy {
             proxy.set_process(index, Some(process.pid()));
         }
@@ -257,6 +271,13 @@ impl Cluster {
         let node = &mut self.nodes[index];
         node.process.as_ref().context("nothing to resume")?.signal(Signal::CONT)?;
         node.is_paused = false;
+        Ok(())
+    }
+
+    /// Sets how long the syncs of a node wait. The delays stay when the node restarts.
+    pub fn delay_syncs(&self, index: usize, delays: SyncDelays) -> Result<()> {
+        let delayer = self.nodes[index].sync_delayer.as_ref();
+        delayer.context("the cluster was started without sync delays")?.set(delays);
         Ok(())
     }
 

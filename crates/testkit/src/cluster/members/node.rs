@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::super::disk::Disk;
 use super::super::kind::Kind;
+use super::super::sync_delay::SyncDelayer;
 use crate::api::Api;
 use crate::process::Process;
 
@@ -32,6 +33,7 @@ pub struct Node {
     /// Dropped before the process, because a process that waits for a frozen disk cannot be killed.
     pub(super) disk: Option<Disk>,
     pub(super) process: Option<Process>,
+    pub(super) sync_delayer: Option<SyncDelayer>,
     pub(super) is_paused: bool,
     pub(super) api: Api,
 }
@@ -40,6 +42,11 @@ impl Node {
     /// Returns true if the process exists and is not paused.
     pub fn is_running(&self) -> bool {
         self.process.is_some() && !self.is_paused
+    }
+
+    /// The process id, if there is a process.
+    pub fn pid(&self) -> Option<u32> {
+        self.process.as_ref().map(Process::pid)
     }
 
     /// The client for this member.
