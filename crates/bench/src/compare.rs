@@ -175,16 +175,7 @@ fn program(name: &str) -> Result<(String, PathBuf)> {
 }
 
 fn measure(arguments: &CompareArguments, row: &Row, program: &Path) -> Result<Figures> {
-    let folder = tempfile::Builder::new()
-        .prefix("bench-data-")
-        .tempdir_in(&arguments.folder)
-        .context("make a folder")?;
-    let measured = measure_in(folder.path(), arguments, row, program);
-    match measured {
-        Ok(figures) => Ok(figures),
-        // Keep the folder: the members' logs may show the cause.
-        Err(error) => Err(error.context(format!("kept {}", folder.keep().display()))),
-    }
+    crate::in_folder(&arguments.folder, false, |folder| measure_in(folder, arguments, row, program))
 }
 
 fn measure_in(
@@ -323,7 +314,8 @@ fn compare_row(row: &Row, figures: &[Vec<Figures>; 2]) -> ComparedRow {
     ComparedRow { row: row.name, command: row.command, figures: out }
 }
 
-fn median(values: &[f64]) -> Option<f64> {
+/// The median; `None` without values.
+pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;

@@ -4,22 +4,40 @@
 //! server. A tonic channel needs about as much CPU for a call as the server does. So calls are built by hand: one
 //! header block, one data frame, one request message, one response message. No retries, no deadlines, no compression.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 use prost::Message;
+use proto::etcdserverpb as pb;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::access::Access;
 
 /// A message is preceded by a flag byte (compressed or not) and its length in four bytes.
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// Windows large enough that a range of 100 values of 4 KiB arrives without a window update in between.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
+
+/// The stream window with which grpc-go starts.
+const SMALL_STREAM_WINDOW_BYTES: u32 = 65_535;
+
+/// The gRPC status code `Unavailable`.
+const UNAVAILABLE: u16 = 14;
+
+// Paths of methods.
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(crate) const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub(crate) const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(crate) const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Why a call returned no message.
 #[derive(Debug, thiserror::Error)]
@@ -30,9 +48,43 @@ pub(crate) enum CallError {
     /// The connection failed.
     #[error("connection: {0}")]
     Connection(#[from] h2::Error),
+    /// The connection was closed or closing, and the request was not sent.
+    #[error("not sent: {0}")]
+    NotSent(h2::Error),
     /// The response is not valid gRPC.
     #[error("malformed answer: {0}")]
     Malformed(&'static str),
+}
+
+impl CallError {
+    /// Returns true if the server has certainly not processed the request, so that even a write can be sent again.
+    pub(crate) fn is_unprocessed(&self) -> bool {
+        match self {
+            Self::NotSent(_) => true,
+            // A GOAWAY fails only the streams after the last one that the server has accepted.
+            Self::Connection(error) => {
+                error.is_remote()
+                    && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
+            }
+            Self::Status { .. } | Self::Malformed(_) => false,
+        }
+    }
+
+    /// Returns true if grpc-go reports this error as `Unavailable`, on which etcd's client retries reads.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        match self {
+            Self::Status { code, .. } => *code == UNAVAILABLE,
+            Self::Connection(error) => !error.is_reset() || self.is_unprocessed(),
+            Self::NotSent(_) => true,
+            Self::Malformed(_) => false,
+        }
+    }
+}
+
+/// Frames the request that creates a watch.
+pub(crate) fn frame_watch(create: pb::WatchCreateRequest) -> Bytes {
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    frame(&pb::WatchRequest { request_union })
 }
 
 /// Encodes a message with its prefix, ready to be sent.
@@ -50,6 +102,9 @@ pub(crate) fn frame(message: &impl Message) -> Bytes {
 #[derive(Clone, Debug)]
 pub(crate) struct Target(Uri);
 
+/// The future that reads and writes the socket of a connection. Dropping it closes the socket.
+pub(crate) type Driver<Socket = TcpStream> = h2::client::Connection<Socket, Bytes>;
+
 /// An HTTP/2 connection, shared by its clones.
 #[derive(Clone)]
 pub(crate) struct Connection {
@@ -62,9 +117,7 @@ impl Connection {
     /// Connects to `host:port`. Must be called inside a `LocalSet`: the connection is driven by a local task.
     pub(crate) async fn open(address: &str, access: &Access) -> anyhow::Result<Self> {
         use anyhow::Context;
-        let socket =
-            TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
-        socket.set_nodelay(true).context("set TCP_NODELAY")?;
+        let socket = connect(address).await?;
         if !access.tls {
             return Self::over(socket, address).await;
         }
@@ -76,27 +129,57 @@ impl Connection {
         Self::over(stream, address).await
     }
 
+    /// Connects without TLS. Calls make progress only while the caller polls the driver.
+    pub(crate) async fn open_undriven(address: &str) -> anyhow::Result<(Self, Driver)> {
+        Self::handshake(connect(address).await?, address, STREAM_WINDOW_BYTES).await
+    }
+
+    /// Like [`Self::open_undriven`], with small stream windows: responses that are not read stay in the server.
+    pub(crate) async fn open_with_small_windows(address: &str) -> anyhow::Result<(Self, Driver)> {
+        Self::handshake(connect(address).await?, address, SMALL_STREAM_WINDOW_BYTES).await
+    }
+
     async fn over(
         socket: impl AsyncRead + AsyncWrite + Unpin + 'static,
         address: &str,
     ) -> anyhow::Result<Self> {
+        let (connection, driver) = Self::handshake(socket, address, STREAM_WINDOW_BYTES).await?;
+        tokio::task::spawn_local(async move {
+            // An error also fails every call in progress, which reports it.
+            let _ = driver.await;
+        });
+        Ok(connection)
+    }
+
+    async fn handshake<Socket: AsyncRead + AsyncWrite + Unpin>(
+        socket: Socket,
+        address: &str,
+        stream_window_bytes: u32,
+    ) -> anyhow::Result<(Self, Driver<Socket>)> {
         use anyhow::Context;
-        let (sender, connection) = h2::client::Builder::new()
-            .initial_window_size(STREAM_WINDOW_BYTES)
+        let (sender, driver) = h2::client::Builder::new()
+            .initial_window_size(stream_window_bytes)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_header_list_size(64 << 10)
             .enable_push(false)
             .handshake(socket)
             .await
             .context("HTTP/2 handshake")?;
-        tokio::task::spawn_local(async move {
-            // An error also fails every call in progress, which reports it.
-            let _ = connection.await;
-        });
         let mut headers = HeaderMap::with_capacity(2);
         headers.insert("content-type", HeaderValue::from_static("application/grpc"));
         headers.insert("te", HeaderValue::from_static("trailers"));
-        Ok(Self { sender, authority: address.to_owned(), headers })
+        Ok((Self { sender, authority: address.to_owned(), headers }, driver))
+    }
+
+    /// Sends this deadline with all later calls. The caller enforces it on its own side.
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+        let value = HeaderValue::from_str(&format!("{}m", timeout.as_millis()));
+        self.headers.insert("grpc-timeout", value.expect("digits and a letter are valid"));
+    }
+
+    /// Asks the member to end all later calls when it has no leader, like `WithRequireLeader` of etcd's client.
+    pub(crate) fn require_leader(&mut self) {
+        self.headers.insert("hasleader", HeaderValue::from_static("true"));
     }
 
     /// Sends the token with all later calls.
@@ -126,27 +209,22 @@ impl Connection {
         *request.uri_mut() = method.0.clone();
         *request.headers_mut() = self.headers.clone();
         // Waits while the server's limit of concurrent streams is reached.
-        let mut sender = self.sender.clone().ready().await?;
-        Ok(sender.send_request(request, false)?)
+        let mut sender = self.sender.clone().ready().await.map_err(CallError::NotSent)?;
+        sender.send_request(request, false).map_err(CallError::NotSent)
+    }
+
+    /// Sends a framed request, and returns without waiting for the response.
+    pub(crate) async fn send(&self, method: &Target, framed: Bytes) -> Result<Pending, CallError> {
+        let (response, mut body) = self.start(method).await?;
+        body.send_data(framed, true)?;
+        Ok(Pending(response))
     }
 
     /// Sends a framed request and returns the bytes of the response message.
     pub(crate) async fn unary(&self, method: &Target, framed: Bytes) -> Result<Bytes, CallError> {
-        let (response, mut body) = self.start(method).await?;
-        body.send_data(framed, true)?;
-        let response = response.await?;
-        check_status(response.headers())?;
-        let mut incoming =
-            Incoming { body: response.into_body(), buffer: BytesMut::new(), frame_rest: None };
+        let mut incoming = self.send(method, framed).await?.response().await?;
         let message = incoming.next().await?;
-        // The status comes in the trailers, after the message.
-        while let Some(data) = incoming.body.data().await {
-            let data = data?;
-            incoming.body.flow_control().release_capacity(data.len())?;
-        }
-        if let Some(trailers) = incoming.body.trailers().await? {
-            check_status(&trailers)?;
-        }
+        incoming.finish().await?;
         message.ok_or(CallError::Malformed("no message"))
     }
 
@@ -158,11 +236,27 @@ impl Connection {
     ) -> Result<(Outgoing, Incoming), CallError> {
         let (response, mut body) = self.start(method).await?;
         body.send_data(first, false)?;
-        let response = response.await?;
+        Ok((Outgoing { body }, Pending(response).response().await?))
+    }
+}
+
+async fn connect(address: &str) -> anyhow::Result<TcpStream> {
+    use anyhow::Context;
+    let socket =
+        TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
+    socket.set_nodelay(true).context("set TCP_NODELAY")?;
+    Ok(socket)
+}
+
+/// A call whose response has not been read. Dropping it cancels the call.
+pub(crate) struct Pending(h2::client::ResponseFuture);
+
+impl Pending {
+    /// Waits for the headers of the response.
+    pub(crate) async fn response(self) -> Result<Incoming, CallError> {
+        let response = self.0.await?;
         check_status(response.headers())?;
-        let incoming =
-            Incoming { body: response.into_body(), buffer: BytesMut::new(), frame_rest: None };
-        Ok((Outgoing { body }, incoming))
+        Ok(Incoming { body: response.into_body(), buffer: BytesMut::new(), frame_rest: None })
     }
 }
 
@@ -194,15 +288,26 @@ impl Incoming {
             if let Some(message) = self.take_ready() {
                 return Ok(Some(message));
             }
-            let Some(data) = self.body.data().await else { return Ok(None) };
-            let data = data?;
-            self.body.flow_control().release_capacity(data.len())?;
+            let Some(data) = self.next_chunk().await? else { return Ok(None) };
             if self.buffer.is_empty() {
                 self.frame_rest = Some(data);
             } else {
                 self.buffer.extend_from_slice(&data);
             }
         }
+    }
+
+    /// Waits for the next bytes of the body, for messages too large to keep. Not to be mixed with [`Self::next`].
+    pub(crate) async fn next_chunk(&mut self) -> Result<Option<Bytes>, CallError> {
+        let Some(data) = self.body.data().await.transpose()? else { return Ok(None) };
+        self.body.flow_control().release_capacity(data.len())?;
+        Ok(Some(data))
+    }
+
+    /// Discards the rest of the body, and checks the status in the trailers.
+    pub(crate) async fn finish(mut self) -> Result<(), CallError> {
+        while self.next_chunk().await?.is_some() {}
+        self.body.trailers().await?.as_ref().map_or(Ok(()), check_status)
     }
 
     fn take_ready(&mut self) -> Option<Bytes> {
@@ -240,7 +345,7 @@ fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
         .get("grpc-message")
         .and_then(|text| text.to_str().ok())
         .unwrap_or_default()
-        .to_owned();
+        .replace("%20", " ");
     Err(CallError::Status { code, message })
 }
 

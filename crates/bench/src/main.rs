@@ -4,6 +4,8 @@
 //! bench put --endpoint 127.0.0.1:2379 --pid 4711 --clients 64      one workload, closed loop
 //! bench put --rate 5000                                            the same, open loop
 //! bench compare real ours                                          every row, two servers in turn
+//! bench degraded real ours                                         the same with slow disks, links and clients
+//! bench memory ours                                                a member under its memory limit
 //! ```
 //!
 //! - [`load`]: closed and open loop, warm-up, recording of latencies;
@@ -11,20 +13,28 @@
 //! - [`access`]: TLS and users;
 //! - [`grpc`], [`gateway`]: clients with little overhead, because the generator shares the machine with the server;
 //! - [`process`]: CPU, memory and disk writes of the server, from `/proc`;
-//! - [`compare`]: the comparison from which the project's published figures come, with the table of its [`rows`].
+//! - [`compare`]: the comparison from which the project's published figures come, with the table of its [`rows`];
+//! - [`degraded`], [`memory`]: what a well-behaved client sees during faults and overload. They store a [`dataset`],
+//!   and run [`bad_clients`] in the [`background`].
 //!
-//! The generator runs on one thread, so that on a machine with two cores the server has a core to itself.
+//! A workload runs on one thread, so that on a machine with two cores the server has a core to itself.
 
 mod access;
+mod background;
+mod bad_clients;
 mod compare;
+mod dataset;
+mod degraded;
 mod gateway;
 mod grpc;
 mod load;
+mod memory;
 mod process;
 mod report;
 mod rows;
 mod workload;
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -53,6 +63,12 @@ enum Command {
     Run(Run),
     /// The same workloads on two servers in turn.
     Compare(CompareArguments),
+    /// Clusters of two servers with slow disks, slow links and misbehaving clients.
+    Degraded(degraded::CompareArguments),
+    /// Some of these conditions on one server; fails if a count exceeds its bound.
+    DegradedCheck(degraded::CheckArguments),
+    /// Large lists and watchers that do not read; fails if the member exceeds its memory limit.
+    Memory(memory::Arguments),
 }
 
 /// A workload on one server.
@@ -148,6 +164,9 @@ fn run(command: Command) -> Result<()> {
     let (workload, arguments) = match command {
         Command::Run(run) => run.split(),
         Command::Compare(arguments) => return compare::compare(&arguments),
+        Command::Degraded(arguments) => return degraded::compare(&arguments),
+        Command::DegradedCheck(arguments) => return degraded::check(&arguments),
+        Command::Memory(arguments) => return memory::run(&arguments),
     };
     let outcome = in_runtime(workload, &arguments, true)?;
     if arguments.json {
@@ -202,7 +221,7 @@ fn wait_for_answer(address: &str, limit: Duration) -> Result<()> {
         let request = grpc::frame(&request);
         while Instant::now() < deadline {
             if let Ok(connection) = grpc::Connection::open(address, &Access::default()).await {
-                let target = connection.method("/etcdserverpb.KV/Range");
+                let target = connection.method(grpc::RANGE);
                 let answer = connection.unary(&target, request.clone());
                 if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(10), answer).await {
                     return Ok(());
@@ -212,6 +231,23 @@ fn wait_for_answer(address: &str, limit: Duration) -> Result<()> {
         }
         bail!("no answer from {address} in {limit:?}")
     })
+}
+
+/// Runs a future on this thread. Its tasks end with it.
+fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = runtime()?;
+    tokio::task::LocalSet::new().block_on(&runtime, future)
+}
+
+/// Runs `work` in a new folder below `parent`. The folder is kept if asked for, and after an error: the members' logs
+/// may show the cause.
+fn in_folder<T>(parent: &Path, keep: bool, work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+    let folder = tempfile::Builder::new()
+        .prefix("bench-data-")
+        .disable_cleanup(keep)
+        .tempdir_in(parent)
+        .context("make a folder")?;
+    work(folder.path()).map_err(|error| error.context(format!("kept {}", folder.keep().display())))
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {

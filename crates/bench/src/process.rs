@@ -1,9 +1,16 @@
 //! CPU time, memory and disk writes of the servers' processes, from `/proc`.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
+
+/// Interval between samples of anonymous memory, for which the kernel keeps no peak. A process touches only a few
+/// megabytes of new memory in this time.
+const MEMORY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The processes of the server: one for each member.
 #[derive(Clone, Debug)]
@@ -65,6 +72,69 @@ impl Sample {
             rss_peak_bytes: kib("VmHWM:")?,
         })
     }
+}
+
+/// Samples the anonymous memory (`RssAnon`) of processes on a thread, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct PeakMemory(Arc<Mutex<Sampled>>);
+
+#[derive(Debug, Default)]
+struct Sampled {
+    pids: Vec<u32>,
+    peak_kib: u64,
+}
+
+impl PeakMemory {
+    /// Starts sampling.
+    pub(crate) fn start(pids: Vec<u32>) -> Self {
+        let shared = Arc::new(Mutex::new(Sampled { pids, peak_kib: 0 }));
+        let weak = Arc::downgrade(&shared);
+        std::thread::spawn(move || {
+            while let Some(memory) = weak.upgrade().map(Self) {
+                memory.sample();
+                std::thread::sleep(MEMORY_INTERVAL);
+            }
+        });
+        Self(shared)
+    }
+
+    /// Replaces the processes, after a restart.
+    pub(crate) fn set_pids(&self, pids: Vec<u32>) {
+        self.lock().pids = pids;
+    }
+
+    /// The largest sample of any one process, in MiB.
+    pub(crate) fn peak_mib(&self) -> f64 {
+        self.sample();
+        self.lock().peak_kib as f64 / 1024.0
+    }
+
+    fn sample(&self) {
+        let pids = self.lock().pids.clone();
+        // A process that has exited has no sample.
+        let kib = pids.iter().filter_map(|pid| {
+            field(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "RssAnon:")
+        });
+        let kib = kib.max().unwrap_or(0);
+        let mut sampled = self.lock();
+        sampled.peak_kib = sampled.peak_kib.max(kib);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Sampled> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The number of open file descriptors of a process.
+pub(crate) fn descriptors(pid: u32) -> Result<usize> {
+    Ok(std::fs::read_dir(format!("/proc/{pid}/fd")).context("list file descriptors")?.count())
+}
+
+/// Lets this process and its children open as many file descriptors as the hard limit allows.
+pub(crate) fn raise_descriptor_limit() -> Result<()> {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+        .context("raise the limit of file descriptors")
 }
 
 /// Fields 14 and 15 of `/proc/PID/stat`; the second field is a name in brackets that may hold anything.

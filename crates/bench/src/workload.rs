@@ -16,16 +16,12 @@ use tokio::sync::Notify;
 
 use crate::access::Access;
 use crate::gateway::{Gateway, base64};
-use crate::grpc::{Connection, Incoming, Outgoing, Target, frame};
+use crate::grpc::{
+    Connection, Incoming, LEASE_GRANT, LEASE_KEEP_ALIVE, Outgoing, PUT, RANGE, TXN, Target, WATCH,
+    frame, frame_watch,
+};
 use crate::load::{Call, Measured, Meter, Plan, Recording, drive};
 use crate::process::Processes;
-
-const PUT: &str = "/etcdserverpb.KV/Put";
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const TXN: &str = "/etcdserverpb.KV/Txn";
-const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Puts per transaction when a workload writes its keys beforehand.
 const PREFILL_BATCH: usize = 100;
@@ -529,9 +525,7 @@ impl Deliveries {
 
 fn create_watch(bench: &Bench, index: u64) -> Bytes {
     let create = pb::WatchCreateRequest { key: bench.key(index), ..Default::default() };
-    frame(&pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    })
+    frame_watch(create)
 }
 
 async fn fill(bench: Rc<Bench>, plan: &Plan, server: Option<&Processes>) -> Result<Measured> {

@@ -1,0 +1,148 @@
+//! The conditions: the rows of the table, and the bounds that `bench degraded-check` puts on some of them.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use testkit::cluster::SyncDelays;
+use testkit::cluster::proxy::Link;
+
+use super::figures::Figure;
+use crate::bad_clients::Load;
+
+/// Members by their roles before the fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Members {
+    Leader,
+    /// One of the followers, always the same.
+    Follower,
+    Followers,
+    All,
+}
+
+/// One thing that goes wrong.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    Syncs(Members, SyncDelays),
+    /// Sets all links from the first members to the second.
+    Links(Members, Members, Link),
+    /// SIGSTOP.
+    Pause(Members),
+    /// SIGKILL, and a restart when the condition ends.
+    Kill(Members),
+    /// SIGTERM and a restart, one member at a time.
+    Restart(Members),
+    Clients(Members, Load),
+}
+
+/// Faults that are injected together, in this order.
+#[derive(Clone, Debug)]
+pub(super) struct Condition {
+    pub(super) name: String,
+    pub(super) faults: Vec<Fault>,
+}
+
+/// The conditions of the short form, with upper bounds. In each of them the client must also be served during the
+/// fault. The bounds leave room for a busy machine, which can cause an election by itself.
+pub(super) const CHECKED: &[(&str, &[(Figure, f64)])] = &[
+    ("wal-1.1s-all-leader-killed", &[]),
+    ("wal-0.6s-all", &[(Figure::Elections, 1.0), (Figure::ExpiredLeases, 0.0)]),
+    ("wal-hung-leader", &[(Figure::Elections, 4.0), (Figure::PeerBytesPerPut, 20_000.0)]),
+    ("db-hung-leader", &[(Figure::Elections, 4.0), (Figure::PeerBytesPerPut, 20_000.0)]),
+    ("paused-leader", &[(Figure::Elections, 4.0), (Figure::PeerBytesPerPut, 20_000.0)]),
+    ("wal-0.1s-all-followers-restart", &[(Figure::Failed, 0.0), (Figure::ExpiredLeases, 0.0)]),
+    ("clients-stop-reading-lists", &[(Figure::Failed, 0.0), (Figure::ExpiredLeases, 0.0)]),
+    ("clients-vanish", &[(Figure::Failed, 0.0), (Figure::LeakedDescriptors, 0.0)]),
+];
+
+impl Condition {
+    fn new(name: &str, faults: &[Fault]) -> Self {
+        Self { name: name.to_owned(), faults: faults.to_vec() }
+    }
+
+    /// Returns true if the condition needs the CPUs, so that it must run alone. The others mostly wait.
+    pub(super) fn is_cpu_bound(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault, Fault::Clients(..)))
+    }
+}
+
+/// All conditions, in the order of the table.
+fn all() -> Vec<Condition> {
+    use Fault::{Clients, Kill, Links, Pause, Restart, Syncs};
+    use Members::{All, Follower, Followers, Leader};
+    let ms = Duration::from_millis;
+    let wal: fn(_) -> _ = |wal| SyncDelays { wal, ..SyncDelays::default() };
+    let db: fn(_) -> _ = |database| SyncDelays { database, ..SyncDelays::default() };
+    let delays =
+        [("0.1s", ms(100)), ("0.6s", ms(600)), ("1.1s", ms(1100)), ("hung", Duration::MAX)];
+    let mut conditions = vec![Condition::new("healthy", &[])];
+    for (file, delays_of) in [("wal", wal), ("db", db)] {
+        for (speed, delay) in delays {
+            for (role, members) in [("leader", Leader), ("follower", Follower), ("all", All)] {
+                let fault = Syncs(members, delays_of(delay));
+                conditions.push(Condition::new(&format!("{file}-{speed}-{role}"), &[fault]));
+            }
+        }
+    }
+    for (speed, link) in [("0.1s", Link::Delay(ms(100))), ("0.2s", Link::Delay(ms(200)))] {
+        for (role, member) in [("leader", Leader), ("follower", Follower)] {
+            let faults = [Links(member, All, link), Links(All, member, link)];
+            conditions.push(Condition::new(&format!("link-{speed}-{role}"), &faults));
+        }
+    }
+    let others: [(&str, &[Fault]); _] = [
+        ("wal-1.1s-all-leader-killed", &[Syncs(All, wal(ms(1100))), Kill(Leader)]),
+        ("wal-0.1s-all-followers-restart", &[Syncs(All, wal(ms(100))), Restart(Followers)]),
+        (
+            "db-hung-leader-large-writes",
+            &[Syncs(Leader, db(Duration::MAX)), Clients(Followers, Load::LargeWrites)],
+        ),
+        ("partition-from-leader", &[Links(Leader, All, Link::Drop)]),
+        ("partition-to-leader", &[Links(All, Leader, Link::Drop)]),
+        ("partition-to-follower", &[Links(All, Follower, Link::Drop)]),
+        ("paused-leader", &[Pause(Leader)]),
+        ("paused-follower", &[Pause(Follower)]),
+        ("rolling-restart", &[Restart(All)]),
+        ("clients-stop-reading-lists", &[Clients(All, Load::StalledLists)]),
+        ("clients-stop-reading-watches", &[Clients(All, Load::StalledWatches)]),
+        ("clients-vanish", &[Clients(All, Load::Vanishing)]),
+        ("clients-reconnect", &[Clients(All, Load::Reconnecting)]),
+        ("heavy-lists", &[Clients(All, Load::Lists)]),
+        ("heavy-lists-sorted", &[Clients(All, Load::SortedLists)]),
+        ("heavy-lists-json", &[Clients(All, Load::JsonLists)]),
+    ];
+    conditions.extend(others.map(|(name, faults)| Condition::new(name, faults)));
+    conditions
+}
+
+/// The conditions with these names, or all if there is no name. A name that no condition has selects all that contain it.
+pub(super) fn select(names: &[String]) -> Result<Vec<Condition>> {
+    let all = all();
+    let selects = |name: &String, condition: &Condition| {
+        let is_exact = all.iter().any(|other| other.name == *name);
+        if is_exact { condition.name == *name } else { condition.name.contains(name) }
+    };
+    for name in names {
+        ensure!(
+            all.iter().any(|condition| selects(name, condition)),
+            "no condition matches {name:?}"
+        );
+    }
+    let is_selected = |condition: &&Condition| {
+        names.is_empty() || names.iter().any(|name| selects(name, condition))
+    };
+    Ok(all.iter().filter(is_selected).cloned().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_name_selects_one_condition_and_a_part_selects_all_that_contain_it() {
+        let count = |name: &str| select(&[name.to_owned()]).ok().map(|selected| selected.len());
+        assert_eq!(count("heavy-lists"), Some(1));
+        assert_eq!(count("heavy"), Some(3));
+        assert_eq!(count("unknown"), None);
+        assert!(CHECKED.iter().all(|(name, _)| count(name) == Some(1)));
+    }
+}

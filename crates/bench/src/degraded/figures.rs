@@ -1,0 +1,131 @@
+//! The figures of a run, the rule that says when one server is worse than another, and the Markdown table.
+
+use std::collections::BTreeMap;
+
+use crate::compare::median;
+
+/// A quantity that a run measures. Less is better for all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Figure {
+    /// Failed requests of the well-behaved client.
+    Failed,
+    P99Ms,
+    OutageMs,
+    WatchDelayMs,
+    /// The increase of the raft term.
+    Elections,
+    /// Leases that expired although the client kept renewing them.
+    ExpiredLeases,
+    PeerMb,
+    /// Peer traffic divided by the puts that the client has sent.
+    PeerBytesPerPut,
+    /// The peak of anonymous memory in any one member.
+    MemoryMib,
+    /// File descriptors that a member still has in excess after misbehaving clients have left.
+    LeakedDescriptors,
+}
+
+/// The results of a run.
+pub(super) type Figures = BTreeMap<Figure, f64>;
+
+/// A column of the table. The subject is worse beyond noise if its value exceeds `reference × factor + margin`.
+struct Column {
+    figure: Figure,
+    heading: &'static str,
+    decimals: usize,
+    factor: f64,
+    margin: f64,
+    /// Added to the margin if the reference had an election: election timeouts are random, between one and two seconds.
+    election_margin: f64,
+}
+
+const COLUMNS: [Column; 8] = {
+    const fn column(
+        figure: Figure,
+        heading: &'static str,
+        decimals: usize,
+        (factor, margin, election_margin): (f64, f64, f64),
+    ) -> Column {
+        Column { figure, heading, decimals, factor, margin, election_margin }
+    }
+    [
+        // The client sends about 40 requests a second.
+        column(Figure::Failed, "failed", 0, (1.25, 3.0, 40.0)),
+        column(Figure::P99Ms, "p99 ms", 0, (1.5, 100.0, 1000.0)),
+        column(Figure::OutageMs, "outage ms", 0, (1.5, 100.0, 1000.0)),
+        // A member without a leader ends its watches at a check that runs once a second, which adds a second of noise.
+        column(Figure::WatchDelayMs, "watch delay ms", 0, (1.5, 200.0, 2000.0)),
+        column(Figure::Elections, "elections", 0, (1.0, 1.0, 0.0)),
+        column(Figure::ExpiredLeases, "expired leases", 0, (1.0, 0.0, 0.0)),
+        column(Figure::PeerMb, "peer MB", 1, (1.5, 0.5, 0.0)),
+        column(Figure::MemoryMib, "memory MiB", 0, (1.25, 16.0, 0.0)),
+    ]
+};
+
+impl Column {
+    fn is_worse(&self, reference: &Figures, subject: &Figures) -> bool {
+        let had_election = reference[&Figure::Elections] > 0.0;
+        let margin = self.margin + if had_election { self.election_margin } else { 0.0 };
+        subject[&self.figure] > reference[&self.figure] * self.factor + margin
+    }
+}
+
+/// The median of each figure; `None` without runs.
+pub(super) fn medians(runs: &[&Figures]) -> Option<Figures> {
+    let median_of = |figure| median(&runs.iter().map(|run| run[figure]).collect::<Vec<_>>());
+    runs.first()?.keys().map(|figure| Some((*figure, median_of(figure)?))).collect()
+}
+
+/// The figures of one run as text.
+pub(super) fn one_line(figures: &Figures) -> String {
+    COLUMNS
+        .map(|column| format!("{} {:.*}", column.heading, column.decimals, figures[&column.figure]))
+        .join(", ")
+}
+
+/// The first two lines of the table.
+pub(super) fn table_head() -> String {
+    let headings = COLUMNS.map(|column| column.heading).join(" | ");
+    format!("| condition | {headings} |\n|{}", " --- |".repeat(COLUMNS.len() + 1))
+}
+
+/// A line of the table: each cell is `reference → subject`, and is marked if the subject is worse beyond noise.
+pub(super) fn table_row(
+    name: &str,
+    reference: Option<&Figures>,
+    subject: Option<&Figures>,
+) -> String {
+    let cells = COLUMNS.map(|column| {
+        let [left, right] = [reference, subject].map(|figures| match figures {
+            Some(figures) => format!("{:.*}", column.decimals, figures[&column.figure]),
+            None => "error".to_owned(),
+        });
+        match reference.zip(subject) {
+            Some((reference, subject)) if column.is_worse(reference, subject) => {
+                format!("**{left} → {right} (worse)**")
+            }
+            Some(_) | None => format!("{left} → {right}"),
+        }
+    });
+    format!("| {name} | {} |", cells.join(" | "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn figures(outage_ms: f64, elections: f64) -> Figures {
+        let mut figures: Figures = COLUMNS.map(|column| (column.figure, 0.0)).into();
+        figures.extend([(Figure::OutageMs, outage_ms), (Figure::Elections, elections)]);
+        figures
+    }
+
+    #[test]
+    fn longer_outage_is_marked_unless_an_election_timeout_explains_it() {
+        let row = |elections| {
+            table_row("row", Some(&figures(1000.0, elections)), Some(&figures(2000.0, elections)))
+        };
+        assert!(row(0.0).contains("| **1000 → 2000 (worse)** |"));
+        assert!(!row(1.0).contains("worse"));
+    }
+}

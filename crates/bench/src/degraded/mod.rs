@@ -1,0 +1,214 @@
+//! `bench degraded`: what a well-behaved client sees while disks, links, members or other clients misbehave.
+//!
+//! Each of the [`conditions`] is a [`run`] on a new cluster. The [`client`] reaches all members through its [`balancer`]
+//! and writes a [`history`], from which the [`figures`] are computed. [`compare`] prints them for two servers;
+//! [`check`] holds one server to bounds on counts.
+//!
+//! A run has its own threads: one for the cluster and the proxy between its members, one for the well-behaved client,
+//! and one for misbehaving clients. A run that fails keeps its folder and does not stop the others.
+
+mod balancer;
+mod client;
+mod conditions;
+mod figures;
+mod history;
+mod run;
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use testkit::cluster::Kind;
+
+use self::conditions::{CHECKED, Condition};
+use self::figures::Figures;
+use self::run::Plan;
+use crate::{load, process, report};
+
+/// The default `--command-timeout` of etcdctl.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The short form has a long timeout, so that a busy machine does not make requests fail.
+const CHECK_PLAN: Plan = Plan {
+    fault_time: Duration::from_secs(7),
+    request_timeout: Duration::from_secs(15),
+    must_serve: true,
+};
+
+/// Time between the starts of parallel runs: starting a cluster needs the CPUs.
+const STAGGER: Duration = Duration::from_secs(1);
+
+/// Settings of both commands.
+#[derive(Clone, Debug, clap::Args)]
+struct Common {
+    /// Only the conditions with these names (comma-separated). A name that no condition has selects all that contain it.
+    #[arg(long, value_delimiter = ',')]
+    rows: Vec<String>,
+    /// Runs at a time. Conditions with misbehaving clients always run alone.
+    #[arg(long, default_value = "6")]
+    jobs: NonZeroUsize,
+    /// Folder for the data directories. On a tmpfs such as /dev/shm, the injected sync delays are the only ones.
+    #[arg(long, default_value = ".")]
+    folder: PathBuf,
+    /// Keep the data directories and logs of all runs, not only of those that fail.
+    #[arg(long)]
+    keep: bool,
+}
+
+/// Settings of a comparison.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct CompareArguments {
+    /// The server to compare with: a binary, `real` (Debian's etcd as fetched by testkit), `etcd-3.7` or `ours`.
+    reference: String,
+    /// The server under test.
+    subject: String,
+    /// Seconds that each fault lasts.
+    #[arg(long, default_value = "12", value_parser = load::parse_seconds)]
+    seconds: Duration,
+    /// Runs of each condition on each server; the table has the medians.
+    #[arg(long, default_value = "1")]
+    rounds: NonZeroUsize,
+    /// List the conditions and exit.
+    #[arg(long)]
+    list: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Settings of the short form.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct CheckArguments {
+    /// The server under test: a binary, `ours` or `real`.
+    subject: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// A run, and its figures once it has succeeded.
+struct Job<'a> {
+    kind: &'a Kind,
+    condition: &'a Condition,
+    figures: OnceLock<Figures>,
+}
+
+impl<'a> Job<'a> {
+    fn new(kind: &'a Kind, condition: &'a Condition) -> Self {
+        Self { kind, condition, figures: OnceLock::new() }
+    }
+}
+
+/// Runs the conditions on both servers and prints the table. Fails afterwards if a run has failed.
+pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
+    let conditions = conditions::select(&arguments.common.rows)?;
+    if arguments.list {
+        conditions.iter().for_each(|condition| report::print_line(&condition.name));
+        return Ok(());
+    }
+    let kinds = [Kind::parse(&arguments.reference)?, Kind::parse(&arguments.subject)?];
+    // The two servers run side by side, so that a change in the machine's speed affects both.
+    let runs_per_condition = arguments.rounds.get() * kinds.len();
+    let mut jobs = Vec::new();
+    for condition in &conditions {
+        let kinds = kinds.iter().cycle().take(runs_per_condition);
+        jobs.extend(kinds.map(|kind| Job::new(kind, condition)));
+    }
+    let plan =
+        Plan { fault_time: arguments.seconds, request_timeout: REQUEST_TIMEOUT, must_serve: false };
+    run_all(&jobs, plan, &arguments.common, |_, _| Ok(()))?;
+
+    report::print_line(&format!("{} → {}\n", kinds[0].label, kinds[1].label));
+    report::print_line(&figures::table_head());
+    for (condition, jobs) in conditions.iter().zip(jobs.chunks(runs_per_condition)) {
+        let [reference, subject] = [0, 1].map(|side| {
+            let runs = jobs.iter().skip(side).step_by(kinds.len()).map(|job| job.figures.get());
+            figures::medians(&runs.collect::<Option<Vec<_>>>()?)
+        });
+        report::print_line(&figures::table_row(
+            &condition.name,
+            reference.as_ref(),
+            subject.as_ref(),
+        ));
+    }
+    ensure_all_succeeded(&jobs)
+}
+
+/// Runs the conditions that have bounds. Fails if the client is not served during a fault, or a bound is exceeded.
+pub(crate) fn check(arguments: &CheckArguments) -> Result<()> {
+    let kind = Kind::parse(&arguments.subject)?;
+    let selected = conditions::select(&arguments.common.rows)?;
+    let find = |name: &str| selected.iter().find(|condition| condition.name == name);
+    let jobs: Vec<_> =
+        CHECKED.iter().filter_map(|(name, _)| Some(Job::new(&kind, find(name)?))).collect();
+    ensure!(!jobs.is_empty(), "none of the selected conditions has bounds");
+    run_all(&jobs, CHECK_PLAN, &arguments.common, |condition, figures| {
+        let rows = CHECKED.iter().filter(|(name, _)| *name == condition.name);
+        for (figure, bound) in rows.flat_map(|(_, bounds)| *bounds) {
+            let value = figures[figure];
+            ensure!(value <= *bound, "{figure:?} is {value:.0}, and the bound is {bound}");
+        }
+        Ok(())
+    })?;
+    ensure_all_succeeded(&jobs)
+}
+
+/// Runs the jobs that mostly wait in parallel, and then the others one at a time. `accept` can fail a finished run.
+fn run_all(
+    jobs: &[Job],
+    plan: Plan,
+    common: &Common,
+    accept: impl Fn(&Condition, &Figures) -> Result<()> + Sync,
+) -> Result<()> {
+    process::raise_descriptor_limit()?;
+    let run_job = |job: &Job| {
+        let label = format!("{} on {}", job.condition.name, job.kind.label);
+        let result = crate::in_folder(&common.folder, common.keep, |folder| {
+            if common.keep {
+                eprintln!("{label}: runs in {}", folder.display());
+            }
+            let measured = crate::block_on(run::run(job.kind, job.condition, plan, folder))?;
+            eprintln!("{label}: {}", describe(&measured));
+            accept(job.condition, &measured.figures)?;
+            job.figures.get_or_init(|| measured.figures);
+            Ok(())
+        });
+        if let Err(error) = result {
+            eprintln!("{label}: FAILED: {error:#}");
+        }
+    };
+    let (alone, parallel): (Vec<_>, Vec<_>) =
+        jobs.iter().partition(|job| job.condition.is_cpu_bound());
+    let next = AtomicUsize::new(0);
+    std::thread::scope(|scope| {
+        for _ in 0..common.jobs.get().min(parallel.len()) {
+            scope.spawn(|| {
+                // Relaxed: the indexes only have to differ.
+                while let Some(job) = parallel.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    run_job(job);
+                }
+            });
+            std::thread::sleep(STAGGER);
+        }
+    });
+    alone.into_iter().for_each(run_job);
+    Ok(())
+}
+
+fn describe(measured: &run::Measured) -> String {
+    let mut lines = vec![figures::one_line(&measured.figures)];
+    if measured.load_actions > 0 {
+        lines.push(format!("{} actions of other clients succeeded", measured.load_actions));
+    }
+    lines.extend(measured.failures.iter().map(|(error, count)| format!("{count} times {error}")));
+    lines.join("\n    ")
+}
+
+fn ensure_all_succeeded(jobs: &[Job]) -> Result<()> {
+    let failed = jobs.iter().filter(|job| job.figures.get().is_none());
+    let failed: Vec<_> =
+        failed.map(|job| format!("{} on {}", job.condition.name, job.kind.label)).collect();
+    ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+    Ok(())
+}

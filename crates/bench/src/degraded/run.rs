@@ -1,0 +1,265 @@
+//! One run: a new cluster of three, the well-behaved client, and the faults of one condition.
+//!
+//! ```text
+//! start, store keys │ client warms up │ faults │ recovery │ requests in progress end; leases and watches are checked
+//!                                     └──── measured ─────┘
+//! ```
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use testkit::cluster::{Cluster, Config, Kind, Node, SyncDelays};
+use tokio::time::{sleep, sleep_until};
+
+use super::client::{self, SharedHistory};
+use super::conditions::{Condition, Fault, Members};
+use super::figures::{Figure, Figures};
+use super::history::Operation;
+use crate::background::Background;
+use crate::bad_clients;
+use crate::process::{self, PeakMemory};
+
+const MEMBERS: usize = 3;
+
+/// Time after the faults that is still measured.
+const RECOVERY: Duration = Duration::from_secs(3);
+
+/// Time between the restarts of two members, in which the client reconnects.
+const RESTART_PAUSE: Duration = Duration::from_secs(2);
+
+/// The client counts as served when this many requests of each kind have succeeded.
+const SERVED: [(Operation, usize); 3] =
+    [(Operation::Put, 10), (Operation::Get, 10), (Operation::Page, 3)];
+
+/// Longest wait until the cluster is healthy or the client is served. An election with slow disks can take many rounds.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Longest wait for the members to close the sockets of clients that have left.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A member may keep this many more descriptors without a leak, for example for idle connections to its peers.
+const DESCRIPTOR_MARGIN: usize = 20;
+
+const POLL: Duration = Duration::from_millis(50);
+
+/// Settings of a run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    /// How long the faults last. Restarts take as long as they need.
+    pub(super) fault_time: Duration,
+    pub(super) request_timeout: Duration,
+    /// Whether the faults then continue until the client is served. The run fails if it is not.
+    pub(super) must_serve: bool,
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub(super) struct Measured {
+    pub(super) figures: Figures,
+    /// The client's failed requests by kind and error.
+    pub(super) failures: BTreeMap<String, usize>,
+    /// Successful actions of the misbehaving clients.
+    pub(super) load_actions: u64,
+}
+
+/// Runs a condition on members of this kind. Fails if a member exits, returns wrong data or does not recover.
+pub(super) async fn run(
+    kind: &Kind,
+    condition: &Condition,
+    plan: Plan,
+    folder: &Path,
+) -> Result<Measured> {
+    let mut cluster = Cluster::start_with_sync_delays(Config {
+        kinds: vec![kind.clone(); MEMBERS],
+        flags: Vec::new(),
+        folder: folder.to_owned(),
+        is_proxied: true,
+        has_disks: false,
+    })
+    .await?;
+    let endpoints: Vec<String> = cluster.nodes().iter().map(endpoint).collect();
+    client::listed().store(&endpoints[0]).await?;
+    if condition.is_cpu_bound() {
+        bad_clients::bulk().store(&endpoints[0]).await?;
+    }
+    let history = SharedHistory::default();
+    let client = Background::spawn({
+        let history = history.clone();
+        async move |stop| client::run(&endpoints, plan.request_timeout, history, stop).await
+    });
+    wait_served(&client, &history).await.context("before the fault")?;
+
+    let before = cluster.wait_healthy(PROGRESS_TIMEOUT).await?;
+    let memory = PeakMemory::start(pids(&cluster));
+    let mut run = Run { cluster, leader: before.leader, memory, loads: Vec::new() };
+    let (descriptors, peer_bytes, start) = (run.descriptors()?, run.peer_bytes()?, Instant::now());
+    for fault in &condition.faults {
+        run.inject(*fault).await?;
+    }
+    sleep_until((start + plan.fault_time).into()).await;
+    if plan.must_serve {
+        wait_served(&client, &history).await.context("during the fault")?;
+    }
+    let load_actions = run.repair().await?;
+    sleep(RECOVERY).await;
+    let window = start..Instant::now();
+    let peer_bytes = (run.peer_bytes()? - peer_bytes) as f64;
+
+    let expired = client.finish().await;
+    // A member that has exited is the better explanation for an error of the client.
+    let after = run.cluster.wait_healthy(PROGRESS_TIMEOUT).await.context("after the fault")?;
+    let leaked = run.leaked_descriptors(&descriptors).await?;
+    let history = history.lock();
+    let failures = history.failures(start);
+    let ms = |time: Duration| time.as_secs_f64() * 1000.0;
+    let figures = Figures::from([
+        (Figure::Failed, failures.values().sum::<usize>() as f64),
+        (Figure::P99Ms, ms(history.p99(start, plan.request_timeout))),
+        (Figure::OutageMs, ms(history.longest_outage(&window))),
+        (Figure::WatchDelayMs, ms(history.longest_watch_delay())),
+        (Figure::Elections, (after.term - before.term) as f64),
+        (Figure::ExpiredLeases, expired? as f64),
+        (Figure::PeerMb, peer_bytes / 1e6),
+        (Figure::PeerBytesPerPut, peer_bytes / history.attempts(Operation::Put, start) as f64),
+        (Figure::MemoryMib, run.memory.peak_mib()),
+        (Figure::LeakedDescriptors, leaked as f64),
+    ]);
+    Ok(Measured { figures, failures, load_actions })
+}
+
+/// Waits until requests of each kind succeed that start from now on, or until the client ends with its own error.
+async fn wait_served(client: &Background<usize>, history: &SharedHistory) -> Result<()> {
+    let start = Instant::now();
+    for (operation, needed) in SERVED {
+        while history.lock().successes(operation, start) < needed && !client.has_ended() {
+            ensure!(
+                start.elapsed() < PROGRESS_TIMEOUT,
+                "fewer than {needed} requests of the kind {operation:?} succeeded in {PROGRESS_TIMEOUT:?}: {:?}",
+                history.lock().failures(start)
+            );
+            sleep(POLL).await;
+        }
+    }
+    Ok(())
+}
+
+fn endpoint(node: &Node) -> String {
+    node.client_url.trim_start_matches("http://").to_owned()
+}
+
+fn pids(cluster: &Cluster) -> Vec<u32> {
+    cluster.nodes().iter().filter_map(Node::pid).collect()
+}
+
+/// The cluster while faults are injected.
+struct Run {
+    cluster: Cluster,
+    /// The leader before the faults.
+    leader: usize,
+    memory: PeakMemory,
+    loads: Vec<Background<u64>>,
+}
+
+impl Run {
+    fn indexes(&self, members: Members) -> Vec<usize> {
+        let after_leader = match members {
+            Members::Leader => 0..1,
+            Members::Follower => 1..2,
+            Members::Followers => 1..MEMBERS,
+            Members::All => 0..MEMBERS,
+        };
+        after_leader.map(|offset| (self.leader + offset) % MEMBERS).collect()
+    }
+
+    async fn inject(&mut self, fault: Fault) -> Result<()> {
+        match fault {
+            Fault::Syncs(members, delays) => {
+                for index in self.indexes(members) {
+                    self.cluster.delay_syncs(index, delays)?;
+                }
+            }
+            Fault::Links(senders, receivers, link) => {
+                for from in self.indexes(senders) {
+                    for to in self.indexes(receivers) {
+                        self.cluster.proxy().context("no proxy")?.set(from, to, link);
+                    }
+                }
+            }
+            Fault::Pause(members) => {
+                for index in self.indexes(members) {
+                    self.cluster.pause_node(index)?;
+                }
+            }
+            Fault::Kill(members) => {
+                for index in self.indexes(members) {
+                    self.cluster.kill_node(index)?;
+                }
+            }
+            Fault::Restart(members) => {
+                for index in self.indexes(members) {
+                    self.cluster.stop_node(index).await?;
+                    self.start_node(index)?;
+                    self.cluster.wait_healthy(PROGRESS_TIMEOUT).await?;
+                    sleep(RESTART_PAUSE).await;
+                }
+            }
+            Fault::Clients(members, load) => {
+                let nodes = self.cluster.nodes();
+                let endpoints =
+                    self.indexes(members).iter().map(|at| endpoint(&nodes[*at])).collect();
+                self.loads
+                    .push(Background::spawn(async move |stop| load.run(endpoints, stop).await));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends all faults, and returns the number of successful actions of the misbehaving clients.
+    async fn repair(&mut self) -> Result<u64> {
+        self.cluster.proxy().context("no proxy")?.heal();
+        for index in 0..MEMBERS {
+            self.cluster.delay_syncs(index, SyncDelays::default())?;
+            let node = &self.cluster.nodes()[index];
+            if node.pid().is_none() {
+                self.start_node(index)?;
+            } else if !node.is_running() {
+                self.cluster.resume_node(index)?;
+            }
+        }
+        let mut actions = 0;
+        for load in self.loads.drain(..) {
+            actions += load.finish().await?;
+        }
+        Ok(actions)
+    }
+
+    fn start_node(&mut self, index: usize) -> Result<()> {
+        self.cluster.start_node(index)?;
+        self.memory.set_pids(pids(&self.cluster));
+        Ok(())
+    }
+
+    fn peer_bytes(&self) -> Result<u64> {
+        Ok(self.cluster.proxy().context("no proxy")?.sent_bytes())
+    }
+
+    fn descriptors(&self) -> Result<Vec<usize>> {
+        pids(&self.cluster).into_iter().map(process::descriptors).collect()
+    }
+
+    /// The largest number of descriptors beyond the margin that a member has gained and does not close.
+    async fn leaked_descriptors(&self, before: &[usize]) -> Result<usize> {
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        loop {
+            let counts = self.descriptors()?.into_iter().zip(before);
+            let excess = counts.map(|(now, before)| now.saturating_sub(before + DESCRIPTOR_MARGIN));
+            let leaked = excess.max().unwrap_or(0);
+            if leaked == 0 || Instant::now() > deadline {
+                return Ok(leaked);
+            }
+            sleep(POLL).await;
+        }
+    }
+}
