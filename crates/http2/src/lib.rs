@@ -19,12 +19,13 @@
 //! - bodies up to [`Settings::connection_window`], at least 64 KiB. A part can be a single byte, so the caller appends the parts
 //!   of a message to one buffer: a list of them would be much larger than their text;
 //! - [`Settings::max_streams`] streams, with the responses that the caller gives before [`Connection::send`] asks it to wait. How
-//!   much that is, [`Connection::unsent_bytes`] tells;
+//!   much that is, [`Connection::unsent_bytes`] tells. They are not copied before they are sent;
 //! - answers to frames that demand one (PING, SETTINGS) in `output`: the caller stops reading while
 //!   [`Connection::is_output_full`].
 //!
-//! A client that wastes the server's time loses the connection: [`WASTED_REQUESTS_MAX`]. Two more limits need a clock, and are
-//! the caller's: how many pings a client may send ([`Event::Ping`]), and how long it may leave a frame or a request incomplete.
+//! A client that wastes the server's time loses the connection: [`WASTED_REQUESTS_MAX`]. Three more limits need a clock, and are
+//! the caller's: how many pings a client may send ([`Event::Ping`]), how long it may leave a frame or a request incomplete, and how
+//! long it may leave a response unread ([`Connection::count_stalls`]).
 
 mod connection;
 mod frame;
@@ -33,7 +34,7 @@ mod hpack;
 mod request;
 mod stream;
 
-pub use connection::{Connection, Event, Settings, WASTED_REQUESTS_MAX};
+pub use connection::{COUNTED_BYTES_MAX, Connection, Event, Settings, WASTED_REQUESTS_MAX};
 pub use frame::Reason;
 pub use hpack::{Encoder, Field};
 pub use request::Request;

@@ -23,6 +23,10 @@ pub(crate) struct Stream {
     pub(crate) queue: VecDeque<Bytes>,
     /// Ends the response after the queue.
     pub(crate) end: Option<End>,
+    /// The stream's share of [`finished_bytes`](crate::Connection::finished_bytes).
+    pub(crate) counted: usize,
+    /// Calls of [`count_stalls`](crate::Connection::count_stalls) since the client last took a part of the queue.
+    pub(crate) stalls: u32,
 }
 
 impl Stream {
@@ -36,6 +40,8 @@ impl Stream {
             sendable: 0,
             queue: VecDeque::new(),
             end: None,
+            counted: 0,
+            stalls: 0,
         }
     }
 

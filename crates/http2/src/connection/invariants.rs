@@ -30,6 +30,7 @@ impl Connection {
         }
         let unsent = waiting.clone().flat_map(|(_, known)| &known.queue).map(bytes::Bytes::len);
         assert_eq!(unsent.sum::<usize>(), self.unsent);
+        assert_eq!(self.streams.values().map(|known| known.counted).sum::<usize>(), self.finished);
         assert_eq!(waiting.count(), self.ready.len() + self.blocked.len());
         assert!(self.writable.iter().all(|stream| self.streams.contains_key(stream)));
     }

@@ -19,8 +19,12 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Size of the header table, and window of each stream and connection, until a SETTINGS frame or WINDOW_UPDATE changes it.
 const TABLE_BYTES: usize = 4096;
 const DEFAULT_WINDOW: u32 = 65_535;
-/// Output beyond this waits until the socket has taken some.
+/// Bodies beyond this much output wait until the socket has taken some.
 const OUTPUT_MAX: usize = 64 * 1024;
+/// Output at which the caller stops reading. Bodies alone never reach it, so pings and requests are read during a large response.
+const OUTPUT_FULL: usize = 2 * OUTPUT_MAX;
+/// Estimated memory of a stream and its trailers.
+const STREAM_BYTES: usize = 512;
 /// Free space for a new response. Most are that short, with their head and trailers.
 const RESPONSE_BYTES: usize = 512;
 /// Number of streams that were reset here and may still get frames that the client sent before it knew.
@@ -40,6 +44,9 @@ const LEAVING: [u8; 8] = *b"leaving!";
 /// An ordinary client can have many: when the server stands still, for example in a throttled container, calls reach their
 /// deadlines. The server then finds all of them at once, with the frames that give them up.
 pub const WASTED_REQUESTS_MAX: u32 = 2000;
+
+/// The most that one body adds to [`Connection::finished_bytes`]. The producer of a larger body accounts for it.
+pub const COUNTED_BYTES_MAX: usize = 256 * 1024;
 
 /// Limits that the client is told.
 #[derive(Clone, Copy, Debug)]
@@ -142,6 +149,10 @@ pub struct Connection {
     writable: BTreeSet<u32>,
     /// Bytes in the queues of all streams.
     unsent: usize,
+    /// See [`Connection::finished_bytes`].
+    finished: usize,
+    /// Whether any queue has moved since the last call of [`Connection::count_stalls`].
+    has_progressed: bool,
     /// See [`Connection::has_answered`].
     has_answered: bool,
     /// Whether new streams are ignored.
@@ -190,6 +201,8 @@ impl Connection {
             blocked: BTreeSet::new(),
             writable: BTreeSet::new(),
             unsent: 0,
+            finished: 0,
+            has_progressed: false,
             has_answered: false,
             is_closing: false,
         }
@@ -215,6 +228,7 @@ impl Connection {
         if reason != Reason::NO_ERROR {
             self.streams.clear();
             self.unsent = 0;
+            self.finished = 0;
             for streams in [&mut self.ready, &mut self.blocked, &mut self.writable] {
                 streams.clear();
             }

@@ -2,7 +2,10 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::{Connection, OUTPUT_MAX, RESET_STREAMS_MAX, RESPONSE_BYTES};
+use super::{
+    COUNTED_BYTES_MAX, Connection, OUTPUT_FULL, OUTPUT_MAX, RESET_STREAMS_MAX, RESPONSE_BYTES,
+    STREAM_BYTES,
+};
 use crate::frame::{self, HEAD_BYTES, Head, PAYLOAD_MAX, Reason, flag, kind};
 use crate::hpack::Encoder;
 use crate::stream::{End, Stream};
@@ -53,13 +56,16 @@ impl Connection {
     }
 
     /// Sends `prefix` and `data` as one part: in one frame if the windows allow.
-    pub fn send_with_prefix(&mut self, stream: u32, prefix: &[u8], data: Bytes) -> bool {
+    pub fn send_with_prefix(&mut self, stream: u32, prefix: &[u8], mut data: Bytes) -> bool {
         let Some(known) = self.streams.get_mut(&stream) else { return true };
         let length = prefix.len() + data.len();
         let room = known.window(self.peer_window, self.sendable).min(PAYLOAD_MAX);
         let must_wait = !known.queue.is_empty() || !self.ready.is_empty();
         if must_wait || length > room || self.output.len() >= OUTPUT_MAX {
-            return self.send(stream, [prefix, &data].concat().into());
+            // Only the first frame is copied.
+            let first = data.split_to(data.len().min(PAYLOAD_MAX.saturating_sub(prefix.len())));
+            self.send(stream, [prefix, &first].concat().into());
+            return self.send(stream, data);
         }
         self.output.reserve(HEAD_BYTES + length);
         self.has_answered = true;
@@ -80,7 +86,7 @@ impl Connection {
         } else {
             let mut block = BytesMut::new();
             trailers(&mut Encoder(&mut block));
-            known.end = Some(End::Trailers(block));
+            self.end_after_queue(stream, End::Trailers(block));
         }
     }
 
@@ -92,7 +98,16 @@ impl Connection {
             frame::write(&mut self.output, kind::DATA, flag::END_STREAM, stream, &[]);
             self.close(stream);
         } else {
-            known.end = Some(End::Body);
+            self.end_after_queue(stream, End::Body);
+        }
+    }
+
+    fn end_after_queue(&mut self, stream: u32, end: End) {
+        let Some(known) = self.streams.get_mut(&stream) else { return };
+        if known.end.replace(end).is_none() {
+            let queued: usize = known.queue.iter().map(Bytes::len).sum();
+            known.counted = STREAM_BYTES + queued.min(COUNTED_BYTES_MAX);
+            self.finished += known.counted;
         }
     }
 
@@ -121,6 +136,7 @@ impl Connection {
 
     pub(super) fn remove(&mut self, stream: u32) -> Option<Stream> {
         let known = self.streams.remove(&stream)?;
+        self.finished -= known.counted;
         if !known.queue.is_empty() {
             self.unsent -= known.queue.iter().map(Bytes::len).sum::<usize>();
             self.ready.remove(&stream);
@@ -167,6 +183,8 @@ impl Connection {
         }
         let part = next.split_to(length);
         self.unsent -= length;
+        known.stalls = 0;
+        self.has_progressed = true;
         if next.is_empty() {
             known.queue.pop_front();
         }
@@ -219,13 +237,36 @@ impl Connection {
     /// Whether so much output waits that no more input should be read.
     #[must_use]
     pub fn is_output_full(&self) -> bool {
-        self.output.len() >= OUTPUT_MAX
+        self.output.len() >= OUTPUT_FULL
     }
 
     /// Bytes of responses that wait for the client's windows, or for their turn.
     #[must_use]
     pub fn unsent_bytes(&self) -> usize {
         self.unsent
+    }
+
+    /// Memory of the responses that are complete and not yet sent, up to [`COUNTED_BYTES_MAX`] for each body.
+    #[must_use]
+    pub fn finished_bytes(&self) -> usize {
+        self.finished
+    }
+
+    /// Returns the streams whose client has taken nothing of their waiting response during the last `calls` calls of this function.
+    /// Call it at a fixed interval. A stream that only waits for its turn behind others is not stalled.
+    pub fn count_stalls(&mut self, calls: u32) -> Vec<u32> {
+        let has_progressed = std::mem::take(&mut self.has_progressed);
+        let ready = self.ready.iter().map(|stream| (*stream, !has_progressed));
+        let blocked = self.blocked.iter().map(|stream| (*stream, true));
+        let mut stalled = Vec::new();
+        for (stream, is_stalled) in ready.chain(blocked) {
+            let Some(known) = self.streams.get_mut(&stream) else { continue };
+            known.stalls = if is_stalled { known.stalls.saturating_add(1) } else { 0 };
+            if known.stalls >= calls {
+                stalled.push(stream);
+            }
+        }
+        stalled
     }
 
     /// Returns a stream whose response had to wait and may go on now.

@@ -347,6 +347,44 @@ fn waiting_responses_have_their_turn_before_new_ones() {
     assert_eq!((client.streams[&1].1.len(), client.streams[&3].1.len()), (75_535, 0));
 }
 
+#[test]
+fn large_message_is_not_copied_and_does_not_stop_the_input() {
+    let mut client = Client::new(SETTINGS);
+    client.request(1, flag::END_STREAM, &[]).unwrap();
+    client.add_window(0, 1_000_000);
+    client.add_window(1, 1_000_000);
+    let message = Bytes::from(vec![7; 500_000]);
+    client.server.send_with_prefix(1, b"12345", message.clone());
+    client.server.end(1);
+    client.server.output();
+    assert!(!message.is_unique() && !client.server.is_output_full());
+    assert_eq!(client.server.finished_bytes(), STREAM_BYTES + COUNTED_BYTES_MAX);
+    while !client.server.is_idle() {
+        client.read();
+    }
+    assert!(client.streams[&1].1 == [b"12345", &message[..]].concat());
+    assert!(message.is_unique() && client.server.finished_bytes() == 0);
+}
+
+#[test]
+fn stream_is_stalled_by_its_client_and_not_by_other_streams() {
+    let mut client = Client::new(SETTINGS);
+    for stream in [1, 3] {
+        client.request(stream, flag::END_STREAM, &[]).unwrap();
+        client.add_window(stream, 1_000_000);
+        client.server.send(stream, vec![0; 500_000].into());
+    }
+    client.read();
+    // Only one of the two streams has a turn between two calls.
+    for _ in 0..4 {
+        client.add_window(0, 1);
+        client.read();
+        assert_eq!(client.server.count_stalls(1), []);
+    }
+    assert_eq!(client.server.count_stalls(2), []);
+    assert_eq!(client.server.count_stalls(2), [1, 3]);
+}
+
 /// gRPC clients ping while they receive a large response, and may do so as long as parts of it arrive.
 #[test]
 fn each_part_of_a_large_response_is_an_answer() {
