@@ -7,10 +7,14 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use http::Request;
+use http_body_util::BodyExt as _;
+use memory::{Budget, Pool};
 use serving::connection::{
-    ConnectionOptions, Reply, RequestBody, RequestHandler, serve_connection,
+    COUNTED_BYTES_MAX, ConnectionOptions, Reply, RequestBody, RequestHandler, serve_connection,
 };
-use serving::{ListenOptions, bind_tcp, grpc_timeout, is_grpc_call, socket, tls_handshake};
+use serving::{
+    ListenOptions, bind_tcp, grpc_timeout, is_endless_call, is_grpc_call, socket, tls_handshake,
+};
 use tls::Acceptor;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -82,6 +86,7 @@ pub(crate) async fn serve(
     acceptor: Option<Acceptor>,
     routes: Routes,
     options: ConnectionOptions,
+    memory: Budget,
 ) -> io::Error {
     let routes = routes.prepare();
     // A proxy does not wait for its clients when it stops.
@@ -101,14 +106,17 @@ pub(crate) async fn serve(
         };
         socket::set_up(&socket);
         let (acceptor, routes, stopping) = (acceptor.clone(), routes.clone(), stopping.clone());
+        let memory = memory.clone();
         connections.spawn(async move {
             let stream = match acceptor {
                 Some(acceptor) => tls_handshake(acceptor, socket.into(), "client").await,
                 None => Some(tls::Stream::Plain(socket.into())),
             };
             let Some(stream) = stream else { return };
-            let handler = Handler { routes, peer: Peer(stream.peer_address()) };
-            if let Err(error) = serve_connection(stream, handler, &options, stopping).await {
+            let (peer, responses) = (Peer(stream.peer_address()), memory.responses.clone());
+            let handler = Handler { routes, peer, responses };
+            if let Err(error) = serve_connection(stream, handler, &options, &memory, stopping).await
+            {
                 // Typical for clients that disconnect while a response is on its way.
                 tracing::debug!(error = %error, "connection of a client ended");
             }
@@ -124,6 +132,7 @@ pub(crate) struct Peer(pub(crate) Option<SocketAddr>);
 struct Handler {
     routes: Routes,
     peer: Peer,
+    responses: Pool,
 }
 
 impl RequestHandler for Handler {
@@ -134,10 +143,19 @@ impl RequestHandler for Handler {
         false
     }
 
+    fn is_endless(&self, target: &[u8]) -> bool {
+        is_endless_call(target)
+    }
+
+    fn remote(&self) -> Option<SocketAddr> {
+        self.peer.0
+    }
+
     fn call(&self, mut request: Request<RequestBody>) -> Self::Answer {
         request.extensions_mut().insert(self.peer);
         let limit = if is_grpc_call(&request) { grpc_timeout(request.headers()) } else { Ok(None) };
         let answer = self.routes.clone().call(request);
+        let pool = self.responses.clone();
         Box::pin(async move {
             let answer = match limit {
                 Ok(None) => answer.await,
@@ -148,7 +166,17 @@ impl RequestHandler for Handler {
                 Err(why) => Ok(Status::internal(why).into_http()),
             };
             let Ok(response) = answer;
-            Reply::Http(response)
+            Reply::Http(response.map(|body| counted(body, pool)))
         })
     }
+}
+
+/// Counts the large parts of a body against the pool until they are sent. The connection counts the smaller ones.
+fn counted(body: Body, pool: Pool) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        frame.map_data(|data| match data.len() {
+            0..=COUNTED_BYTES_MAX => data,
+            length => pool.force(length).attach(data),
+        })
+    }))
 }

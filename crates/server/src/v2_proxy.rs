@@ -140,6 +140,7 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
     let mut peer_urls = proxy.known_peers(&config).map_err(system("read the cluster file"))?;
 
     let stopping = watch::Sender::new(false);
+    let memory = memory::Budget::new(config.memory_limit);
     let mut listeners = JoinSet::new();
     let own = Arc::clone(&proxy);
     let router = CallRouter::new(None, move |request: Request| {
@@ -149,7 +150,7 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
     for listener in listen::bind(&config.listen_client_urls, config.socket_reuse_port).await? {
         tracing::info!(host = listener.address(), "v2 proxy started listening on client requests");
         let (router, stopping) = (router.clone(), stopping.subscribe());
-        let (tls, options) = (secured.clients.clone(), GrpcOptions::of(&config));
+        let (tls, options) = (secured.clients.clone(), GrpcOptions::of(&config, &memory));
         listeners.spawn(async move {
             listen::serve(listener, Traffic::Http, tls.as_ref(), router, options, stopping).await;
         });

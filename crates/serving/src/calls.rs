@@ -24,6 +24,20 @@ pub fn has_grpc_content_type(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(GRPC))
 }
 
+/// Whether the gRPC call with this path may last without limit: it is a stream of events or renewals, or waits for another client.
+#[must_use]
+pub fn is_endless_call(path: &[u8]) -> bool {
+    matches!(
+        path,
+        b"/etcdserverpb.Watch/Watch"
+            | b"/etcdserverpb.Lease/LeaseKeepAlive"
+            | b"/v3lockpb.Lock/Lock"
+            | b"/v3electionpb.Election/Campaign"
+            | b"/v3electionpb.Election/Observe"
+            | b"/grpc.health.v1.Health/Watch"
+    )
+}
+
 /// Reads the timeout of a gRPC call; `None` if it has none.
 ///
 /// # Errors

@@ -4,10 +4,10 @@
 //!   be bound.
 //! - [`socket`], the options of all TCP connections, and [`tls_handshake`].
 //! - [`connection`], the task of a connection: it reads requests, polls their calls, and writes the responses.
-//! - [`is_grpc_call`], which tells gRPC calls from other HTTP requests, and [`grpc_timeout`].
+//! - [`is_grpc_call`], which tells gRPC calls from other HTTP requests, [`is_endless_call`] and [`grpc_timeout`].
 //! - [`profile`], the pages below `/debug/pprof/`.
 //!
-//! This crate does not read certificates or know the services.
+//! This crate does not read certificates or implement a service.
 
 mod bound;
 mod calls;
@@ -17,5 +17,5 @@ pub mod profile;
 pub mod socket;
 
 pub use bound::{BoundSocket, ListenOptions, UnixSocket, bind_error, bind_tcp};
-pub use calls::{grpc_timeout, has_grpc_content_type, is_grpc_call};
+pub use calls::{grpc_timeout, has_grpc_content_type, is_endless_call, is_grpc_call};
 pub use handshake::tls_handshake;

@@ -205,6 +205,7 @@ impl GrpcProxy {
     pub async fn run(self) -> String {
         let Self { options, listener, metrics_listener, acceptor, client, own_client } = self;
         let mut tasks = Tasks::default();
+        let memory = memory::Budget::new(memory::detect());
         let namespace = Namespace::new(options.namespace.clone());
         let metrics = Arc::new(Metrics::default());
         let upstream = Upstream {
@@ -265,18 +266,19 @@ impl GrpcProxy {
             };
             let routes = Routes::from(axum::Router::new().fallback(answer));
             tracing::info!("gRPC proxy server metrics URL serving");
+            let own_memory = memory.clone();
             let connections = ConnectionOptions {
                 keepalive_interval: None,
                 ping_interval_min: None,
                 ..connections
             };
             tasks.spawn(async move {
-                let error = listen::serve(listener, tls, routes, connections).await;
+                let error = listen::serve(listener, tls, routes, connections, own_memory).await;
                 tracing::warn!(error = %error, "gRPC proxy stopped serving metrics");
             });
         }
         tracing::info!(address = options.listen_address, "started gRPC proxy");
-        listen::serve(listener, acceptor, routes, connections).await.to_string()
+        listen::serve(listener, acceptor, routes, connections, memory).await.to_string()
     }
 }
 

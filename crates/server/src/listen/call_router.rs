@@ -10,6 +10,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -128,8 +129,36 @@ impl RequestHandler for ConnectionRouter {
         self.router.services.is_some() && is_unary_kv(path)
     }
 
+    fn is_endless(&self, target: &[u8]) -> bool {
+        is_endless(target)
+    }
+
+    fn remote(&self) -> Option<SocketAddr> {
+        self.info.remote
+    }
+
     fn call(&self, mut request: Request<RequestBody>) -> Routed {
         request.extensions_mut().insert(self.info.clone());
         self.router.route(request.map(CallBody::from))
+    }
+}
+
+/// Returns true if the request for this path and query is a stream, or waits for another client.
+fn is_endless(target: &[u8]) -> bool {
+    let mut parts = target.splitn(2, |byte| *byte == b'?');
+    let (path, query) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    if path.starts_with(b"/v2/keys") {
+        return query.split(|byte| *byte == b'&').any(|pair| pair.starts_with(b"wait="));
+    }
+    match path.strip_prefix(b"/v3/").or_else(|| path.strip_prefix(b"/v3beta/")) {
+        Some(call) => matches!(
+            call,
+            b"watch"
+                | b"lease/keepalive"
+                | b"lock/lock"
+                | b"election/campaign"
+                | b"election/observe"
+        ),
+        None => serving::is_endless_call(path),
     }
 }

@@ -23,6 +23,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use memory::Budget;
 use serving::connection::{ConnectionOptions, serve_connection};
 use serving::{BoundSocket, ListenOptions, bind_error, bind_tcp, tls_handshake};
 use tls::{Acceptor, Socket};
@@ -108,11 +109,13 @@ pub(crate) struct GrpcOptions {
     keepalive_timeout: Duration,
     /// Shortest allowed time between two pings from a client.
     keepalive_min_time: Duration,
+    memory: Budget,
 }
 
 impl GrpcOptions {
-    pub(crate) fn of(config: &Config) -> Self {
+    pub(crate) fn of(config: &Config, memory: &Budget) -> Self {
         Self {
+            memory: memory.clone(),
             max_concurrent_streams: config.max_concurrent_streams,
             keepalive_interval: Some(config.keepalive_interval)
                 .filter(|interval| !interval.is_zero()),
@@ -214,12 +217,12 @@ pub(crate) async fn serve(
     let is_mixed = listener.security == Security::Mixed;
     let (socket, tls) = listener.into_parts(tls);
     let incoming = Incoming { socket, tls, is_mixed, handshakes: JoinSet::new(), pause: None };
-    let options = |stream: &tls::Stream| {
+    let of_connection = |stream: &tls::Stream| {
         // In etcd, another server handles TLS connections that may carry both gRPC and HTTP, and it does not limit pings.
         let limits_pings = traffic == Traffic::Grpc || !stream.is_secure();
         options.of_connection(traffic != Traffic::Grpc, limits_pings)
     };
-    serve_connections(incoming, &call_router, options, stopping).await;
+    serve_connections(incoming, &call_router, of_connection, &options.memory, stopping).await;
 }
 
 /// Serves the gRPC clients that connect to a peer port, until `stopping` is true. They have the limits of a client port.
@@ -230,8 +233,8 @@ pub(crate) async fn serve_on_peer_port(
     stopping: watch::Receiver<bool>,
 ) {
     let incoming = ReceiverStream::new(clients).map(tls::Stream::Plain);
-    let options = |_: &tls::Stream| options.of_connection(false, true);
-    serve_connections(incoming, &call_router, options, stopping).await;
+    let of_connection = |_: &tls::Stream| options.of_connection(false, true);
+    serve_connections(incoming, &call_router, of_connection, &options.memory, stopping).await;
 }
 
 /// Serves these connections until `stopping` is true and their calls have ended.
@@ -239,6 +242,7 @@ async fn serve_connections(
     mut incoming: impl Stream<Item = tls::Stream> + Unpin,
     call_router: &CallRouter,
     options: impl Fn(&tls::Stream) -> ConnectionOptions,
+    memory: &Budget,
     mut stopping: watch::Receiver<bool>,
 ) {
     let mut connections = JoinSet::new();
@@ -250,16 +254,18 @@ async fn serve_connections(
             Some(stream) = incoming.next() => stream,
             else => break,
         };
-        let (options, stopping) = (options(&stream), stopping.clone());
+        let (options, memory, stopping) = (options(&stream), memory.clone(), stopping.clone());
         let router = ConnectionRouter::new(call_router, &stream);
         connections.spawn(async move {
-            if let Err(error) = serve_connection(stream, router, &options, stopping).await {
+            if let Err(error) = serve_connection(stream, router, &options, &memory, stopping).await
+            {
                 // Typical for clients that disconnect while a response is on its way.
                 tracing::debug!(error = %error, "connection of a client ended");
             }
         });
     }
-    drop(incoming);
+    // From here on only connections that are not drained hold a receiver.
+    drop((incoming, stopping));
     while connections.join_next().await.is_some() {}
 }
 

@@ -65,8 +65,8 @@ impl Served {
         let data_dir = tempfile::tempdir().unwrap();
         let mut config = unconnected::config(data_dir.path());
         change(&mut config);
-        let options = GrpcOptions::of(&config);
         let (member, routes) = unconnected::start(config).await;
+        let options = member.connection_options();
         let address = (Ipv4Addr::LOCALHOST, 0).into();
         let stopping = watch::channel(false).0;
         Self { member, routes, address, stopping, listeners: Vec::new(), options, data_dir }

@@ -2,6 +2,8 @@
 
 pub(crate) mod bootstrap;
 #[cfg(test)]
+mod drain_tests;
+#[cfg(test)]
 pub(crate) mod faulty;
 pub(crate) mod first_election;
 pub(crate) mod joining;
@@ -54,6 +56,26 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 /// gRPC clients that the peer ports have passed on and that are not served yet. More wait at the peer ports, within their limits.
 const GRPC_CLIENTS_WAITING_MAX: usize = 64;
 
+/// Longest wait for calls in progress and unsent responses at a stop. With a leadership transfer and the last commit, a stop still fits
+/// into the ten seconds after which Docker kills a container.
+const DRAIN_LIMIT: Duration = Duration::from_secs(5);
+
+/// Stops the listeners, in two steps.
+#[derive(Debug, Default)]
+struct Stopping {
+    /// Set first. Each connection drops its receiver when it is drained.
+    clients: watch::Sender<bool>,
+    /// Listeners for peers and metrics, which the calls in progress still need.
+    others: watch::Sender<bool>,
+}
+
+impl Stopping {
+    /// Returns a receiver for the second step, after which the stages end.
+    fn subscribe(&self) -> watch::Receiver<bool> {
+        self.others.subscribe()
+    }
+}
+
 /// A running member.
 #[derive(Debug)]
 pub struct Member {
@@ -62,8 +84,7 @@ pub struct Member {
     stages: Vec<JoinHandle<()>>,
     failures: mpsc::UnboundedReceiver<Failure>,
     tasks: JoinSet<()>,
-    /// Set to stop the listeners.
-    stopping: watch::Sender<bool>,
+    stopping: Stopping,
     listeners: JoinSet<()>,
     signals: Stops,
     /// Sends the spans of calls to the trace collector.
@@ -218,8 +239,8 @@ impl Member {
         member.listeners.spawn(listen::serve_on_peer_port(
             grpc_clients,
             routes.of_peer_port(),
-            listen::GrpcOptions::of(&member.core.requests.config),
-            member.stopping.subscribe(),
+            member.connection_options(),
+            member.stopping.clients.subscribe(),
         ));
         systemd::ready();
         if let Some(interval) = systemd::watchdog_interval() {
@@ -237,14 +258,22 @@ impl Member {
         call_router: &CallRouter,
     ) {
         for listener in listeners {
-            let options = listen::GrpcOptions::of(&self.core.requests.config);
-            let (call_router, stopping) = (call_router.clone(), self.stopping.subscribe());
+            let options = self.connection_options();
+            let stopping = match traffic {
+                Traffic::All | Traffic::Grpc | Traffic::Http => self.stopping.clients.subscribe(),
+                Traffic::Metrics => self.stopping.subscribe(),
+            };
+            let call_router = call_router.clone();
             let tls = secured.clients.clone();
             self.listeners.spawn(async move {
                 listen::serve(listener, traffic, tls.as_ref(), call_router, options, stopping)
                     .await;
             });
         }
+    }
+
+    pub(crate) fn connection_options(&self) -> listen::GrpcOptions {
+        listen::GrpcOptions::of(&self.core.requests.config, &self.core.requests.memory)
     }
 
     /// The etcd version that the member emulates.
@@ -320,6 +349,15 @@ impl Member {
         }
     }
 
+    /// Accepts no more calls, and waits until clients have the responses to those in progress. Watches, keep-alive streams and waiting
+    /// locks go on until the stages end.
+    async fn drain(&self) {
+        self.stopping.clients.send_replace(true);
+        if tokio::time::timeout(DRAIN_LIMIT, self.stopping.clients.closed()).await.is_err() {
+            tracing::warn!(timeout = ?DRAIN_LIMIT, "stopping with client requests in progress");
+        }
+    }
+
     /// Stops serving clients, then ends the stages in the order of the data flow.
     ///
     /// # Errors
@@ -338,8 +376,10 @@ impl Member {
             ?advertise_client_urls,
             "closing etcd server"
         );
+        // Drain first: a leader drops proposals while it transfers leadership.
+        self.drain().await;
         self.yield_leadership().await;
-        self.stopping.send_replace(true);
+        self.stopping.others.send_replace(true);
         self.tasks.abort_all();
         if let Some(transport) = self.core.requests.peers.transport() {
             transport.stop().await;

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
 
 use super::calls::Wakeups;
+use super::http1::Http1Body;
 
 /// Unread bytes of a body from which on the client has to wait, when it has used up its window.
 const UNREAD_MAX: usize = 64 * 1024;
@@ -21,7 +22,7 @@ const UNREAD_MAX: usize = 64 * 1024;
 #[derive(Debug)]
 pub enum RequestBody {
     /// Over HTTP/1.1.
-    Http1(hyper::body::Incoming),
+    Http1(Box<Http1Body>),
     /// Over HTTP/2, complete. Empty once it was taken.
     Whole(Bytes),
     /// Over HTTP/2, while it arrives.
@@ -135,7 +136,7 @@ impl Body for RequestBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut *self {
-            Self::Http1(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
+            Self::Http1(body) => Pin::new(body).poll_frame(context),
             Self::Whole(body) if body.is_empty() => Poll::Ready(None),
             Self::Whole(body) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(body))))),
             Self::Parts(body) => {

@@ -163,6 +163,10 @@ impl<C> Calls<C> {
         self.slots.get_mut(number)?.0.as_mut()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &C> {
+        self.slots.iter().filter_map(|(call, _)| call.as_ref())
+    }
+
     /// Returns a call and its waker for a poll.
     pub(super) fn for_poll(&mut self, number: usize) -> Option<(&mut C, &Waker)> {
         let (call, signal) = self.slots.get_mut(number)?;

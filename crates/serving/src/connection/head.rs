@@ -1,6 +1,7 @@
 //! Converts the heads of requests and responses between the crates `http2` and `http`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -35,6 +36,11 @@ impl RequestHeads {
         *request.headers_mut() = headers;
         Some(request)
     }
+}
+
+/// Returns the timeout of a gRPC call, if it has a valid one.
+pub(super) fn grpc_timeout(head: &http2::Request) -> Option<Duration> {
+    crate::grpc_timeout(&convert(head)?.headers).ok()?
 }
 
 fn convert(head: &http2::Request) -> Option<Converted> {

@@ -6,8 +6,13 @@
 //!   │         so that its body is complete in most cases │
 //!   └────────────── wait for the socket, or for a call ──┘
 //! ```
+//!
+//! [`pressure`] limits the memory that a slow client holds. [`drain`] ends the connection when the server stops.
 
-use std::collections::{HashMap, VecDeque};
+mod drain;
+mod pressure;
+
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
@@ -17,7 +22,8 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http_body::{Body as _, Frame};
-use http2::{Connection, Event, Reason};
+use http2::{COUNTED_BYTES_MAX, Connection, Event, Reason};
+use memory::Budget;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -28,8 +34,10 @@ use super::head::{RequestHeads, encode_headers, encode_response};
 use super::pings::PingPolicy;
 use super::{
     ARRIVING_BYTES_MAX, CONNECTION_WINDOW_BYTES, ConnectionOptions, HEADERS_BYTES_MAX, Reply,
-    RequestHandler, STREAM_WINDOW_BYTES, UNSENT_BYTES_MAX, stopped,
+    RequestHandler, STREAM_WINDOW_BYTES, stopped,
 };
+use drain::Drain;
+use pressure::Pressure;
 
 /// Free space for each read.
 const READ_BYTES: usize = 16 * 1024;
@@ -37,6 +45,8 @@ const READ_BYTES: usize = 16 * 1024;
 const WHOLE_BYTES_MAX: u32 = 32 * 1024;
 /// Rounds after which other tasks get their turn.
 const ROUNDS_MAX: usize = 16;
+/// Bytes written after which the input and other tasks get their turn.
+const BURST_BYTES: usize = 256 * 1024;
 /// Time to write the reason for the end of a connection, and then to read and drop the client's bytes. Closing at once could make
 /// the client's system drop the reason.
 const LINGER: Duration = Duration::from_millis(500);
@@ -50,9 +60,14 @@ const NEVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 /// A call in progress.
 struct Call<H: RequestHandler> {
     stream: u32,
+    head: Arc<http2::Request>,
+    /// When the head arrived.
+    begun: Instant,
     state: State<H>,
-    /// Whether the client accepts no more of the response at present.
-    is_blocked: bool,
+    /// The counted size of the part of the response that waits for the client; 0 if the call may send.
+    blocked_bytes: usize,
+    /// Bytes of the request so far, while a started call collects them.
+    collected: Option<usize>,
     /// The rest of the request's body, if the call started before it was complete.
     body: Option<BodyWriter>,
     /// Bytes of that body that the client may not send again yet.
@@ -68,7 +83,6 @@ enum State<H: RequestHandler> {
 
 /// A request whose call has not started.
 struct Arriving {
-    head: Arc<http2::Request>,
     body: Bytes,
     is_complete: bool,
 }
@@ -95,6 +109,16 @@ enum Timer {
     Pong,
     /// The client was told that the server is leaving.
     Leaving,
+    /// The client had to confirm that it has all responses.
+    Confirming,
+}
+
+/// How far [`Http2Task::write`] came.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Written {
+    All,
+    /// [`BURST_BYTES`], and there is more.
+    Burst,
 }
 
 /// Progress of a connection.
@@ -122,8 +146,10 @@ pub(super) struct Http2Task<S, H: RequestHandler> {
     arrived: Vec<usize>,
     /// Bytes of requests whose calls have not started.
     arriving_bytes: u32,
-    /// Slots of calls that wait until the client has taken responses, see [`UNSENT_BYTES_MAX`].
-    postponed: VecDeque<usize>,
+    /// Streams whose calls start when the client has taken responses.
+    postponed: BTreeSet<u32>,
+    pressure: Pressure,
+    drain: Drain,
     calls: Calls<Call<H>>,
     /// Slots of calls by stream.
     slots: HashMap<u32, usize>,
@@ -167,6 +193,7 @@ where
         begin: BytesMut,
         handler: H,
         options: &ConnectionOptions,
+        budget: &Budget,
         mut stopping: watch::Receiver<bool>,
     ) -> Self {
         let wakeups = Arc::new(Wakeups::default());
@@ -191,7 +218,9 @@ where
             heads: RequestHeads::default(),
             arrived: Vec::new(),
             arriving_bytes: 0,
-            postponed: VecDeque::new(),
+            postponed: BTreeSet::new(),
+            pressure: Pressure::new(budget),
+            drain: Drain::new(stopping.clone()),
             calls: Calls::new(&wakeups),
             slots: HashMap::new(),
             signal,
@@ -243,12 +272,15 @@ where
     fn handle(&mut self, event: Event) -> bool {
         match event {
             Event::Request { stream, request, is_complete } => {
-                let arriving = Arriving { head: request, body: Bytes::new(), is_complete };
+                let arriving = Arriving { body: Bytes::new(), is_complete };
                 let state = State::Arriving(arriving);
                 let slot = self.calls.add(Call {
                     stream,
+                    head: request,
+                    begun: self.last_read,
                     state,
-                    is_blocked: false,
+                    blocked_bytes: 0,
+                    collected: None,
                     body: None,
                     unreleased: 0,
                 });
@@ -272,8 +304,7 @@ where
                     return false;
                 }
             }
-            // Any bytes of the client are a sign of life.
-            Event::Pong => {}
+            Event::Pong => self.receive_pong(),
         }
         true
     }
@@ -284,6 +315,7 @@ where
         if let Some(slot) = slot
             && let Some(call) = self.calls.get_mut(slot)
         {
+            self.pressure.count_received(&mut call.collected, data.len(), is_complete);
             let may_send = match (&mut call.state, &call.body) {
                 (State::Arriving(arriving), _) => {
                     arriving.add(data);
@@ -307,13 +339,18 @@ where
 
     /// Starts the call of a request, if it is complete or too large to wait for, or if the call is to read it while it arrives.
     fn start(&mut self, slot: usize) {
+        let is_postponed = self.must_postpone();
         let Some(call) = self.calls.get_mut(slot) else { return };
         let State::Arriving(arriving) = &mut call.state else { return };
         let waits = !arriving.is_complete
             && call.unreleased < WHOLE_BYTES_MAX
             && self.arriving_bytes <= ARRIVING_BYTES_MAX
-            && self.handler.needs_whole_body(&arriving.head.path);
+            && self.handler.needs_whole_body(&call.head.path);
         if waits {
+            return;
+        }
+        if is_postponed {
+            self.postponed.insert(call.stream);
             return;
         }
         let (stream, body) = (call.stream, std::mem::take(&mut arriving.body));
@@ -322,11 +359,15 @@ where
         let body = if arriving.is_complete {
             RequestBody::Whole(body)
         } else {
+            if !self.handler.is_endless(&call.head.path) {
+                call.collected = Some(0);
+                self.pressure.count_received(&mut call.collected, body.len(), false);
+            }
             let (writer, parts) = BodyWriter::new(stream, body, &self.wakeups);
             call.body = Some(writer);
             RequestBody::Parts(parts)
         };
-        match self.heads.request(&arriving.head, body) {
+        match self.heads.request(&call.head, body) {
             Some(request) => {
                 call.state = State::Answering(self.handler.call(request));
                 self.poll_call(slot);
@@ -340,16 +381,10 @@ where
 
     /// Polls a call, and sends as much of its response as there is.
     fn poll_call(&mut self, slot: usize) {
-        if self.connection.unsent_bytes() > UNSENT_BYTES_MAX
-            && let Some(Call { state: State::Answering(_), .. }) = self.calls.get_mut(slot)
-        {
-            self.postponed.push_back(slot);
-            return;
-        }
         let Some((call, waker)) = self.calls.for_poll(slot) else { return };
         let context = &mut Context::from_waker(waker);
         let stream = call.stream;
-        while !call.is_blocked {
+        while call.blocked_bytes == 0 {
             let body = match &mut call.state {
                 State::Arriving(_) => return,
                 State::Sending(body) => body,
@@ -358,7 +393,11 @@ where
                     let (head, body) = match reply {
                         Reply::Http(response) => response.into_parts(),
                         Reply::Message(message) => {
-                            send_message(&mut self.connection, stream, message);
+                            if self.has_room_for(&message) {
+                                send_message(&mut self.connection, stream, message);
+                            } else {
+                                self.refuse_response(stream);
+                            }
                             return self.end(stream);
                         }
                     };
@@ -376,14 +415,18 @@ where
             let Poll::Ready(frame) = Pin::new(body).poll_frame(context) else { return };
             match frame.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(data))) => {
-                    call.is_blocked = !self.connection.send(stream, data);
+                    let counted = data.len().clamp(1, COUNTED_BYTES_MAX);
+                    if !self.connection.send(stream, data) {
+                        call.blocked_bytes = counted;
+                        self.pressure.blocked_bytes += counted;
+                    }
                     continue;
                 }
                 Some(Ok(Err(frame))) => {
                     let trailers = frame.into_trailers().unwrap_or_default();
                     self.connection.finish(stream, |encoder| encode_headers(&trailers, encoder));
                 }
-                Some(Err(_)) => self.connection.reset(stream, Reason::INTERNAL_ERROR),
+                Some(Err(_)) => return self.abort_response(stream),
                 None => self.connection.end(stream),
             }
             return self.end(stream);
@@ -393,11 +436,15 @@ where
     /// Drops a call: it has its response, or the client no longer waits for it.
     fn end(&mut self, stream: u32) {
         let call = self.slots.remove(&stream).and_then(|slot| self.calls.remove(slot));
-        if let Some(Call { unreleased: unreleased @ 1.., state, .. }) = &call {
-            if let State::Arriving(_) = state {
-                self.arriving_bytes -= unreleased;
-            }
-            self.connection.release(stream, *unreleased);
+        let Some(mut call) = call else { return };
+        self.pressure.blocked_bytes -= call.blocked_bytes;
+        self.pressure.count_received(&mut call.collected, 0, true);
+        if let State::Arriving(_) = call.state {
+            self.arriving_bytes -= call.unreleased;
+            self.postponed.remove(&stream);
+        }
+        if call.unreleased > 0 {
+            self.connection.release(stream, call.unreleased);
         }
     }
 
@@ -426,18 +473,22 @@ where
     }
 
     /// Writes responses. Calls whose responses had to wait for that go on.
-    fn write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Written>> {
+        let mut burst = 0;
         loop {
-            while self.connection.unsent_bytes() <= UNSENT_BYTES_MAX
-                && let Some(slot) = self.postponed.pop_front()
+            while !self.postponed.is_empty()
+                && !self.must_postpone()
+                && let Some(stream) = self.postponed.pop_first()
             {
-                self.poll_call(slot);
+                if let Some(slot) = self.slots.get(&stream).copied() {
+                    self.start(slot);
+                }
             }
             while let Some(stream) = self.connection.next_writable() {
                 if let Some(slot) = self.slots.get(&stream).copied()
                     && let Some(call) = self.calls.get_mut(slot)
                 {
-                    call.is_blocked = false;
+                    self.pressure.blocked_bytes -= std::mem::take(&mut call.blocked_bytes);
                     self.poll_call(slot);
                 }
             }
@@ -445,18 +496,25 @@ where
             if output.is_empty() {
                 break;
             }
+            if burst >= BURST_BYTES {
+                return Poll::Ready(Ok(Written::Burst));
+            }
             let written = ready!(Pin::new(&mut self.socket).poll_write(context, output))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             output.advance(written);
+            burst += written;
             self.must_flush = true;
+            if self.is_stopping() {
+                self.drain.last_write = Some(Instant::now());
+            }
         }
         if self.must_flush {
             ready!(Pin::new(&mut self.socket).poll_flush(context))?;
             self.must_flush = false;
         }
-        Poll::Ready(Ok(()))
+        Poll::Ready(Ok(Written::All))
     }
 
     fn set_timer(&mut self, reason: Timer, at: Instant) {
@@ -494,9 +552,10 @@ where
                     self.connection.close_for(Reason::NO_ERROR, "");
                     self.set_timer(Timer::Silence, now + NEVER);
                 }
+                (Timer::Confirming, _) => self.confirmation_is_due(now),
             }
         }
-        Ok(())
+        self.poll_checks(context)
     }
 
     fn begin_end(&mut self) {
@@ -510,7 +569,7 @@ where
             return Poll::Ready(Ok(()));
         }
         if self.phase == Phase::Ending {
-            ready!(self.write(context))?;
+            while ready!(self.write(context))? == Written::Burst {}
             ready!(Pin::new(&mut self.socket).poll_shutdown(context))?;
             self.phase = Phase::Lingering;
         }
@@ -519,7 +578,17 @@ where
             if !ready!(self.read(context))? {
                 return Poll::Ready(Ok(()));
             }
+            if self.is_stopping() {
+                // The client still takes responses from the socket's buffer. The server limits the time for that.
+                self.timer.1.as_mut().reset(self.last_read + LINGER);
+            }
         }
+    }
+
+    /// Whether more input may be read. If not, the socket or the pool of requests wakes the task when that changes.
+    fn may_read(&mut self, context: &mut Context<'_>) -> bool {
+        // A client that does not read its responses has to wait with more requests.
+        self.poll_request_memory(context).is_ready() && !self.connection.is_output_full()
     }
 
     /// Frees empty buffers while there is nothing to do: most connections are silent most of the time.
@@ -547,8 +616,7 @@ where
             if this.phase != Phase::Open {
                 return this.poll_end(context);
             }
-            // A client that does not read its responses has to wait with more requests.
-            let may_read = !this.connection.is_output_full();
+            let may_read = this.may_read(context);
             let mut has_read = std::mem::take(&mut this.has_begun_input);
             if may_read && let Poll::Ready(read) = this.read(context) {
                 has_read = read?;
@@ -559,18 +627,28 @@ where
             if has_read && !this.receive() {
                 this.calls.clear();
                 this.slots.clear();
+                this.postponed.clear();
                 this.begin_end();
                 continue;
             }
             this.poll_woken()?;
-            let is_written = this.write(context)?.is_ready();
+            let written = this.write(context)?;
             let has_left = this.connection.is_closing() && this.connection.is_idle();
-            if has_left && is_written {
+            if has_left && written == Poll::Ready(Written::All) {
                 this.begin_end();
                 continue;
             }
-            let is_full = this.connection.is_output_full();
-            if !has_read && may_read != is_full && this.wakeups.wait(context) {
+            if this.connection.is_closing() && !has_left && this.ask_for_confirmation() {
+                continue;
+            }
+            this.account_for_memory();
+            if written == Poll::Ready(Written::Burst) {
+                // Unlike a plain wake-up, this makes the runtime look for ready sockets first.
+                let _ = pin!(tokio::task::yield_now()).poll(context);
+                return Poll::Pending;
+            }
+            let is_unblocked = this.may_read(context) && !may_read;
+            if !has_read && !is_unblocked && this.wakeups.wait(context) {
                 this.free_buffers();
                 return Poll::Pending;
             }

@@ -12,40 +12,53 @@
 //! The client breaks a rule of the protocol, pings too often, does not answer pings, or disconnects: its calls are dropped, which
 //! cancels them. Other clients notice nothing.
 //!
+//! A call that has started is polled whether or not its client reads, so it meets its deadline and releases its permits. Only the
+//! body of a response waits for the client: it is polled when its previous part has been sent. Streams send in turns.
+//!
 //! # Memory
 //! Besides the limits of the crate [`http2`], and what its calls hold, a client can make a connection hold:
 //! - 1 MiB of requests that are not complete, so that their calls have not started (`ARRIVING_BYTES_MAX`). The deadline of such a
 //!   request does not count yet. Clients reset requests that they give up;
-//! - 128 MiB of responses that it does not read, and one response more (`UNSENT_BYTES_MAX`). Its other calls then wait.
+//! - large requests while they arrive. They reserve from [`Budget::requests`]; the connection is not read while it waits for room;
+//! - responses that it does not read. The first [`COUNTED_BYTES_MAX`] of each count against [`Budget::responses`]. The producer of a
+//!   larger response attaches a reservation to it, or produces it in parts.
+//!
+//! While [`Budget::is_exhausted`], a client that neither reads its response nor sends the rest of its request for `STALL_LIMIT` loses
+//! that call or its connection. At other times it may pause for as long as it likes.
+//!
+//! # Stopping
+//! A connection keeps its receiver of `stopping` until it is drained: it accepts no more calls, and its client has the responses of all
+//! calls but the [endless](RequestHandler::is_endless) ones. So the server can wait with [`watch::Sender::closed`].
 //!
 //! The number of requests at the same time is limited by [`ConnectionOptions::max_streams`] alone. By default there is no limit, as
 //! in etcd. A request whose call has not started takes less than 1 KiB.
 
+mod arrival;
 mod body;
 mod calls;
 mod head;
+mod http1;
 mod http2_task;
 mod pings;
-mod prefixed;
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response};
 use http_body::Body as HttpBody;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use memory::Budget;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 
+pub use arrival::NoRequestMemory;
 pub use body::RequestBody;
+pub use http1::Http1Body;
+pub use http2::COUNTED_BYTES_MAX;
 use http2_task::Http2Task;
-use prefixed::Prefixed;
 
 /// Beginning of HTTP/2's preface, `PRI * HTTP/2.0`. It is not the beginning of any request of HTTP/1.1.
 const HTTP2_BEGIN: &[u8; 4] = b"PRI ";
@@ -60,10 +73,11 @@ const HEADERS_BYTES_MAX: u32 = 64 * 1024;
 /// Bytes of incomplete requests that wait for their calls to start. With more, the calls start and read their requests while these
 /// arrive. A quarter of the window: up to half of it may be free without the client knowing yet, and it must be able to go on.
 const ARRIVING_BYTES_MAX: u32 = CONNECTION_WINDOW_BYTES / 4;
-/// Bytes of responses that wait for the client. With more, calls do not go on before their response begins.
-const UNSENT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Time for the head of a request of HTTP/1.1, and until it begins.
-const HTTP1_HEAD_LIMIT: Duration = Duration::from_secs(30);
+/// Time without progress after which a client counts as stalled. Short enough that requests which wait for its memory get it before
+/// they time out.
+const STALL_LIMIT: Duration = Duration::from_secs(3);
+/// Interval at which a connection that holds memory for its client checks for a stall.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Settings of the connections of a listener.
 #[derive(Debug, Clone, Copy)]
@@ -105,6 +119,17 @@ pub trait RequestHandler: Send + Unpin + 'static {
     /// [`RequestBody::Whole`] unless it is large.
     fn needs_whole_body(&self, path: &[u8]) -> bool;
 
+    /// Whether the call for this path and query may last without limit, as a watch or a lock does. A stopping server does not wait for
+    /// it, and its request is a stream of messages, which do not add up in memory.
+    fn is_endless(&self, _target: &[u8]) -> bool {
+        false
+    }
+
+    /// The client's address, for the log.
+    fn remote(&self) -> Option<SocketAddr> {
+        None
+    }
+
     /// Starts a call.
     fn call(&self, request: Request<RequestBody>) -> Self::Answer;
 }
@@ -117,6 +142,7 @@ pub async fn serve_connection<S, H>(
     mut socket: S,
     handler: H,
     options: &ConnectionOptions,
+    budget: &Budget,
     mut stopping: watch::Receiver<bool>,
 ) -> io::Result<()>
 where
@@ -135,10 +161,10 @@ where
             }
         }
         if !begin.starts_with(HTTP2_BEGIN) {
-            return serve_http1(Prefixed::new(begin.freeze(), socket), handler, stopping).await;
+            return http1::serve(socket, begin, handler, budget, stopping).await;
         }
     }
-    Http2Task::new(socket, begin, handler, options, stopping).await
+    Http2Task::new(socket, begin, handler, options, budget, stopping).await
 }
 
 /// Waits until the server is stopping.
@@ -147,44 +173,13 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
 }
 
-async fn serve_http1<S, H>(
-    socket: Prefixed<S>,
-    handler: H,
-    mut stopping: watch::Receiver<bool>,
-) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    H: RequestHandler,
-{
-    let service = service_fn(|request: Request<hyper::body::Incoming>| {
-        let answer = handler.call(request.map(RequestBody::Http1));
-        async {
-            Ok::<_, Infallible>(match answer.await {
-                Reply::Http(response) => response,
-                Reply::Message(_) => {
-                    let mut refusal = Response::new(H::Body::default());
-                    *refusal.status_mut() = StatusCode::HTTP_VERSION_NOT_SUPPORTED;
-                    refusal
-                }
-            })
-        }
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HTTP1_HEAD_LIMIT)
-        // Clients that shut down their side after the request still get the response.
-        .half_close(true)
-        .serve_connection(TokioIo::new(socket), service)
-        .with_upgrades();
-    tokio::pin!(connection);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        () = stopped(&mut stopping) => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-    };
-    ended.map_err(io::Error::other)
+/// Logs that a client loses its connection or some calls, because it is stalled while memory is short.
+fn warn_stalled(remote: Option<SocketAddr>, action: &str) {
+    tracing::warn!(
+        remote_addr = remote.map(|remote| remote.to_string()).unwrap_or_default(),
+        action,
+        "client is stalled and holds memory that other clients need; see --memory-limit"
+    );
 }
 
 #[cfg(test)]

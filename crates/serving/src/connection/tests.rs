@@ -1,3 +1,5 @@
+mod slow_clients;
+
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full};
@@ -53,14 +55,30 @@ struct Served {
 }
 
 fn serve(options: ConnectionOptions) -> Served {
-    serve_with(Echo, options)
+    serve_within(Echo, options, &Budget::new(1 << 30))
 }
 
 fn serve_with(handler: impl RequestHandler + Sync, options: ConnectionOptions) -> Served {
+    serve_within(handler, options, &budget())
+}
+
+/// The smallest budget: 8 MiB for requests and 16 MiB for responses.
+fn budget() -> Budget {
+    Budget::new(memory::LIMIT_MIN_BYTES)
+}
+
+fn serve_within(
+    handler: impl RequestHandler,
+    options: ConnectionOptions,
+    budget: &Budget,
+) -> Served {
     let (client, server) = duplex(1024);
     let (stopping, stopped) = watch::channel(false);
+    let budget = budget.clone();
     let connection =
-        tokio::spawn(async move { serve_connection(server, handler, &options, stopped).await });
+        tokio::spawn(
+            async move { serve_connection(server, handler, &options, &budget, stopped).await },
+        );
     Served { client, connection, stopping }
 }
 
@@ -142,7 +160,7 @@ async fn http1_request_must_arrive_in_time() {
         client.write_all(begin.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
         let ended = client.read_to_end(&mut answer);
-        tokio::time::timeout(HTTP1_HEAD_LIMIT * 2, ended).await.unwrap().unwrap();
+        tokio::time::timeout(http1::HEAD_LIMIT * 2, ended).await.unwrap().unwrap();
     }
 }
 
@@ -230,8 +248,9 @@ async fn call_is_cancelled_when_its_client_disconnects() {
     let (held, mut released) = tokio::sync::mpsc::channel(1);
     let (client, server) = duplex(1024);
     let (_stopping, stopped) = watch::channel(false);
-    let connection =
-        tokio::spawn(async move { serve_connection(server, Never(held), &OPTIONS, stopped).await });
+    let connection = tokio::spawn(async move {
+        serve_connection(server, Never(held), &OPTIONS, &budget(), stopped).await
+    });
     let (mut sender, driver) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client))
             .await
@@ -292,43 +311,6 @@ async fn requests_that_arrive_at_the_same_time_do_not_wait_for_each_other() {
         assert_eq!(read_until(&mut reader, 1).await, 5);
     }
     sending.await.unwrap();
-}
-
-#[tokio::test]
-async fn client_that_reads_no_responses_has_to_wait_with_more_calls() {
-    const RESPONSE_BYTES: usize = 1 << 20;
-    const REQUESTS: usize = 200;
-    let (answered, mut answers) = tokio::sync::mpsc::unbounded_channel();
-    let response = Bytes::from(vec![0; RESPONSE_BYTES]);
-    let handler = Answering(move || {
-        answered.send(()).unwrap();
-        response.clone()
-    });
-    let Served { mut client, stopping: _stopping, .. } = serve_with(handler, OPTIONS);
-    // The client's windows are zero.
-    client.write_all(&PREFACE[..24]).await.unwrap();
-    client.write_all(&frame(4, 0, 0, &[0, 4, 0, 0, 0, 0])).await.unwrap();
-    let (mut reader, mut writer) = tokio::io::split(client);
-    let reading =
-        tokio::spawn(async move { tokio::io::copy(&mut reader, &mut tokio::io::sink()).await });
-    let streams = || (0..REQUESTS).map(|number| u32::try_from(number).unwrap() * 2 + 1);
-    for stream in streams() {
-        writer.write_all(&frame(1, 5, stream, POST)).await.unwrap();
-    }
-    let most = UNSENT_BYTES_MAX / RESPONSE_BYTES + 1;
-    for _ in 0..most {
-        answers.recv().await.unwrap();
-    }
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(answers.try_recv().is_err());
-    // The client gives the first calls up, so the others go on.
-    for stream in streams().take(most) {
-        writer.write_all(&frame(3, 0, stream, &[0, 0, 0, 8])).await.unwrap();
-    }
-    for _ in most..REQUESTS {
-        answers.recv().await.unwrap();
-    }
-    reading.abort();
 }
 
 #[tokio::test]

@@ -1,0 +1,185 @@
+//! The socket of an HTTP/1.1 connection. hyper reads and writes it, and later perhaps a WebSocket. The connection's task reads ahead.
+//!
+//! A write fails when the client has taken nothing for [`STALL_LIMIT`] while memory is short.
+
+use std::future::Future as _;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use bytes::BytesMut;
+use memory::{Budget, Reservation};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::connection::{CHECK_INTERVAL, STALL_LIMIT, warn_stalled};
+
+/// Most bytes that are read ahead. A client that has sent more than that is noticed only when a write fails.
+const AHEAD_MAX: usize = 16 * 1024;
+/// Size of one such read.
+const AHEAD_READ_BYTES: usize = 512;
+/// Size of hyper's write buffer, which is full while a large response waits for the client.
+const WRITE_BUFFER_BYTES: usize = 408 * 1024;
+
+/// The side for hyper.
+pub(super) struct Socket<S> {
+    shared: Reader<S>,
+    budget: Budget,
+    remote: Option<SocketAddr>,
+    /// While a write waits: the next check for a stall, and the reservation for the unwritten bytes.
+    blocked: Option<(Pin<Box<Sleep>>, Reservation)>,
+}
+
+/// The side for the connection's task. Both sides are used by one task at a time, so the lock is never contended.
+pub(super) struct Reader<S>(Arc<Mutex<Shared<S>>>);
+
+struct Shared<S> {
+    socket: S,
+    /// Bytes that were read from the socket, and not yet by hyper.
+    ahead: BytesMut,
+    /// Whether reading ahead has found the end of the input.
+    has_ended: bool,
+    /// The last read or write; `None` while a write waits.
+    last_active: Option<Instant>,
+}
+
+/// The result of reading ahead.
+pub(super) enum Ahead {
+    /// There is news for hyper: bytes, or the end of the input.
+    Read,
+    /// The input has ended, and nothing was read or written since this time.
+    Silent(Instant),
+}
+
+impl<S> Reader<S> {
+    /// Poison is ignored: a panic ends the only task that uses the socket.
+    fn lock(&self) -> MutexGuard<'_, Shared<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<S: AsyncRead + Unpin> Reader<S> {
+    /// Reads ahead. Call it after each poll of hyper, which wakes the task in the cases where this function does not.
+    pub(super) fn poll_ahead(&self, context: &mut Context<'_>) -> Poll<io::Result<Ahead>> {
+        let mut shared = self.lock();
+        if shared.has_ended {
+            return shared
+                .last_active
+                .map_or(Poll::Pending, |at| Poll::Ready(Ok(Ahead::Silent(at))));
+        }
+        if shared.ahead.len() >= AHEAD_MAX {
+            return Poll::Pending;
+        }
+        let mut bytes = [0; AHEAD_READ_BYTES];
+        let mut buffer = ReadBuf::new(&mut bytes);
+        match ready!(Pin::new(&mut shared.socket).poll_read(context, &mut buffer)) {
+            // Many clients end TLS without a notification.
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                return Poll::Ready(Err(error));
+            }
+            Ok(()) | Err(_) => {}
+        }
+        shared.has_ended = buffer.filled().is_empty();
+        shared.ahead.extend_from_slice(buffer.filled());
+        Poll::Ready(Ok(Ahead::Read))
+    }
+}
+
+impl<S: Unpin> Socket<S> {
+    /// `begin` has the bytes that were read already.
+    pub(super) fn new(
+        socket: S,
+        begin: BytesMut,
+        budget: &Budget,
+        remote: Option<SocketAddr>,
+    ) -> (Self, Reader<S>) {
+        let last_active = Some(Instant::now());
+        let shared = Shared { socket, ahead: begin, has_ended: false, last_active };
+        let shared = Arc::new(Mutex::new(shared));
+        let reader = Reader(Arc::clone(&shared));
+        (Self { shared: Reader(shared), budget: budget.clone(), remote, blocked: None }, reader)
+    }
+
+    /// Polls a write or a flush, and checks for a stall while it waits. hyper also flushes when it has written nothing, so only
+    /// `is_write` counts as activity.
+    fn poll_output<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        is_write: bool,
+        poll: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let mut shared = self.shared.lock();
+        if let Poll::Ready(result) = poll(Pin::new(&mut shared.socket), context) {
+            if self.blocked.take().is_some() || is_write {
+                shared.last_active = Some(Instant::now());
+            }
+            return Poll::Ready(result);
+        }
+        shared.last_active = None;
+        let (check, _) = self.blocked.get_or_insert_with(|| {
+            (Box::pin(sleep(STALL_LIMIT)), self.budget.responses.force(WRITE_BUFFER_BYTES))
+        });
+        loop {
+            ready!(check.as_mut().poll(context));
+            if self.budget.is_exhausted() {
+                warn_stalled(self.remote, "closed its connection");
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut shared = self.shared.lock();
+        let count = shared.ahead.len().min(buffer.remaining());
+        if count > 0 {
+            buffer.put_slice(&shared.ahead.split_to(count));
+        } else if shared.has_ended {
+            return Poll::Ready(Ok(()));
+        } else {
+            ready!(Pin::new(&mut shared.socket).poll_read(context, buffer))?;
+        }
+        shared.last_active = shared.last_active.map(|_| Instant::now());
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_output(context, true, |socket, context| socket.poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_output(context, true, |socket, context| {
+            socket.poll_write_vectored(context, parts)
+        })
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.shared.lock().socket.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_output(context, false, AsyncWrite::poll_flush)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_output(context, false, AsyncWrite::poll_shutdown)
+    }
+}
