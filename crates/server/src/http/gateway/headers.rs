@@ -8,7 +8,6 @@ use base64::engine::general_purpose;
 use base64::{DecodeError, Engine as _};
 use tokio::time::Instant;
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
@@ -117,8 +116,8 @@ fn go_name(name: &str) -> String {
     words.collect::<Vec<_>>().join("-")
 }
 
-/// Creates a gRPC request with metadata from the HTTP headers.
-pub(super) fn with_metadata<T>(headers: &HeaderMap, message: T) -> tonic::Request<T> {
+/// Returns the headers of the gRPC call, with metadata from the HTTP headers.
+pub(super) fn of_call(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
         if let Some(name) = name.as_str().strip_prefix(METADATA_PREFIX) {
@@ -131,9 +130,9 @@ pub(super) fn with_metadata<T>(headers: &HeaderMap, message: T) -> tonic::Reques
             append(&mut metadata, &format!("{STANDARD_PREFIX}{name}"), value);
         }
     }
-    let mut request = tonic::Request::new(message);
-    *request.metadata_mut() = MetadataMap::from_headers(metadata);
-    request
+    metadata.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    metadata.insert(header::TE, HeaderValue::from_static("trailers"));
+    metadata
 }
 
 fn append(metadata: &mut HeaderMap, name: &str, value: &HeaderValue) {
@@ -198,13 +197,13 @@ mod tests {
             (header::ACCEPT, HeaderValue::from_static("*/*")),
             (HeaderName::from_static("x-own"), HeaderValue::from_static("stays here")),
         ]);
-        let request = with_metadata(&headers, ());
-        let found =
-            |name: &str| request.metadata().get(name).map(|value| value.as_bytes().to_vec());
+        let metadata = of_call(&headers);
+        let found = |name: &str| metadata.get(name).map(|value| value.as_bytes().to_vec());
         assert_eq!(found("hasleader").as_deref(), Some(b"true".as_slice()));
         assert_eq!(found("authorization").as_deref(), Some(b"token".as_slice()));
         assert_eq!(found("grpcgateway-authorization").as_deref(), Some(b"token".as_slice()));
         assert_eq!(found("grpcgateway-accept").as_deref(), Some(b"*/*".as_slice()));
-        assert_eq!(request.metadata().len(), 4);
+        // The others are gRPC's own.
+        assert_eq!(metadata.len(), 4 + 2);
     }
 }

@@ -14,13 +14,15 @@
 //! A stream's requests are read while its responses are written, so a client may keep the body open and send more requests.
 //! All calls together count as a single gRPC connection: `--max-concurrent-streams` limits them, and further calls wait.
 //!
+//! Large values do not hold up the worker thread: requests are decoded on a blocking thread, and responses are converted in parts
+//! ([`responses`]).
+//!
 //! The accepted JSON and the form of errors depend on the etcd version, see [`Dialect`].
 //!
 //! Upstream: grpc-gateway v1 as configured by etcd 3.5, v2 as by 3.6 and 3.7 (server/embed/serve.go). Differs: some error
 //! texts for values that do not fit their field; malformed JSON in place of a stream's first request is an error, where etcd
 //! 3.6 opens the stream and sends nothing.
 
-mod codec;
 mod errors;
 pub(crate) mod fuzz;
 mod headers;
@@ -30,9 +32,11 @@ mod requests;
 mod responses;
 mod routes;
 mod scan;
+mod transcode;
 mod websocket;
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -44,25 +48,27 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use machine::Version;
+use memory::Pool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
-use tonic::client::Grpc;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
-use codec::EncodedMessages;
 use requests::{Requests, Rest};
-use responses::Lines;
+use responses::{Lines, Responses};
 use routes::Call;
 pub(crate) use websocket::{WebSocketTasks, is_asked_for as is_websocket_asked_for};
 
 use crate::config::Config;
-use crate::grpc::Services;
+use crate::grpc::{CallBody, Services};
 use crate::http;
 
 /// Header of all successful responses. Errors do not have it.
 const ANSWERED: (HeaderName, &str) =
     (HeaderName::from_static("grpc-metadata-content-type"), "application/grpc");
+
+/// Length of a gRPC message's prefix: whether it is compressed, and its length.
+const PREFIX_BYTES: usize = 5;
 
 /// Rules for JSON and errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,13 +89,16 @@ pub(crate) struct Gateway {
     value_bytes_max: usize,
     /// Permits for concurrent calls.
     permits: Arc<Semaphore>,
+    /// Memory for responses.
+    pool: Pool,
     websocket_tasks: Arc<WebSocketTasks>,
 }
 
 /// A stream that has sent its first response, failed, or ended.
 struct Opened {
+    /// The first line.
     first: Result<Option<Bytes>, Status>,
-    answers: Streaming<Bytes>,
+    responses: Responses,
     permit: OwnedSemaphorePermit,
 }
 
@@ -100,6 +109,7 @@ impl Gateway {
         message_bytes_max: usize,
         version: Version,
         config: &Config,
+        pool: &Pool,
         websocket_tasks: Arc<WebSocketTasks>,
     ) -> Self {
         let streams = usize::try_from(config.max_concurrent_streams).unwrap_or(usize::MAX);
@@ -111,6 +121,7 @@ impl Gateway {
             // large. The service itself checks the size of the message.
             value_bytes_max: message_bytes_max.saturating_mul(2),
             permits: Arc::new(Semaphore::new(streams.min(Semaphore::MAX_PERMITS))),
+            pool: pool.clone(),
             websocket_tasks,
         }
     }
@@ -148,7 +159,7 @@ impl Gateway {
                 opened = opened => opened?,
                 never = &mut rest => match never {},
             };
-            Ok(self.stream(call, opened, deadline, rest))
+            Ok(self.stream(opened, deadline, rest))
         } else {
             tokio::select! {
                 answered = until(deadline, self.forward_one(call, headers, requests)) => answered,
@@ -163,11 +174,25 @@ impl Gateway {
         headers: &HeaderMap,
         requests: Requests,
     ) -> Result<Response, Status> {
-        let request = headers::with_metadata(headers, first_message(requests).await?);
+        let request = CallBody::Whole(framed(&first_message(requests).await?));
         let _permit = self.permits.acquire().await.map_err(|_| stopped_error())?;
-        let answer = self.client().unary(request, call.grpc_path.clone(), EncodedMessages).await?;
-        let json = messages::to_json(&call.response, answer.into_inner())?;
+        let json = self.call(call, headers, request).await?.into_single().await?;
         Ok(([(CONTENT_TYPE, "application/json"), ANSWERED], json).into_response())
+    }
+
+    /// Calls a service, and waits until its response begins.
+    async fn call(
+        &self,
+        call: &Call,
+        headers: &HeaderMap,
+        body: CallBody,
+    ) -> Result<Responses, Status> {
+        let mut request = axum::http::Request::new(body);
+        *request.method_mut() = Method::POST;
+        *request.version_mut() = axum::http::Version::HTTP_2;
+        *request.uri_mut() = call.grpc_path.clone().into();
+        *request.headers_mut() = headers::of_call(headers);
+        Responses::new(self.services.answer(request).await, &call.response, &self.pool)
     }
 
     /// Starts a stream and waits for its first response. Only then is the HTTP status sent, so an error that comes first can
@@ -178,53 +203,44 @@ impl Gateway {
         headers: &HeaderMap,
         mut requests: Requests,
     ) -> Result<Opened, Status> {
-        let (mut client, path) = (self.client(), call.grpc_path.clone());
-        let (permit, answers) = if call.streams_requests {
+        let body = if call.streams_requests {
             let first = requests.next().await.transpose().map_err(|error| match self.dialect {
                 Dialect::V1 => Status::unknown(error.message()),
                 Dialect::V2 => error,
             })?;
-            let permit =
-                Arc::clone(&self.permits).acquire_owned().await.map_err(|_| stopped_error())?;
             // Malformed JSON ends the requests, as in etcd. Earlier requests stay in effect.
-            let others = requests.map_while(Result::ok);
-            let requests = headers::with_metadata(headers, tokio_stream::iter(first).chain(others));
-            (permit, client.streaming(requests, path, EncodedMessages).await?)
+            let messages = tokio_stream::iter(first).chain(requests.map_while(Result::ok));
+            let messages = messages.map(|message| Ok::<_, Infallible>(framed(&message)));
+            CallBody::Stream(tonic::body::Body::new(Body::from_stream(messages)))
         } else {
-            let request = headers::with_metadata(headers, first_message(requests).await?);
-            let permit =
-                Arc::clone(&self.permits).acquire_owned().await.map_err(|_| stopped_error())?;
-            (permit, client.server_streaming(request, path, EncodedMessages).await?)
+            CallBody::Whole(framed(&first_message(requests).await?))
         };
-        let mut answers = answers.into_inner();
-        let first = answers.message().await;
-        Ok(Opened { first, answers, permit })
+        let permit =
+            Arc::clone(&self.permits).acquire_owned().await.map_err(|_| stopped_error())?;
+        let mut responses = self.call(call, headers, body).await?;
+        let first = responses.next_line().await;
+        Ok(Opened { first, responses, permit })
     }
 
-    fn stream(
-        &self,
-        call: &Call,
-        opened: Opened,
-        deadline: Option<Instant>,
-        rest: Rest,
-    ) -> Response {
-        let Opened { first, answers, permit } = opened;
+    fn stream(&self, opened: Opened, deadline: Option<Instant>, rest: Rest) -> Response {
+        let Opened { first, responses, permit } = opened;
         match first {
             Ok(Some(first)) => {
-                let written = (call.response.clone(), self.dialect);
-                let lines = Lines::new(first, answers, written, deadline, permit, rest);
-                ([(CONTENT_TYPE, "application/json"), ANSWERED], Body::from_stream(lines))
+                let lines =
+                    Lines { responses, dialect: self.dialect, deadline, rest, _permit: permit };
+                ([(CONTENT_TYPE, "application/json"), ANSWERED], lines.into_body(first))
                     .into_response()
             }
             Ok(None) => StatusCode::OK.into_response(),
             Err(status) => errors::stream_response(self.dialect, &status),
         }
     }
+}
 
-    /// No size limit for responses: the services limit them.
-    fn client(&self) -> Grpc<Services> {
-        Grpc::new(self.services.clone()).max_decoding_message_size(usize::MAX)
-    }
+/// Puts gRPC's prefix before a message.
+fn framed(message: &[u8]) -> Bytes {
+    let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
+    [&[0], &length[..], message].concat().into()
 }
 
 /// Returns the first message of a body, and ignores the rest. An empty body counts as an empty message.

@@ -5,24 +5,36 @@
 //! in the middle of a body would leave its call and its file descriptor behind.
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, BodyDataStream};
 use bytes::{Bytes, BytesMut};
 use prost_reflect::MessageDescriptor;
-use tokio::sync::oneshot;
+use serving::connection::NoRequestMemory;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::scan::{Progress, Scanner};
 use super::{Dialect, messages};
 
+/// Longer JSON values are decoded on a blocking thread.
+const INLINE_BYTES_MAX: usize = 64 * 1024;
+
+/// Limits the values that are decoded on blocking threads. Decoding can take many times the memory of the JSON. A permit is held only
+/// while a thread works, never while a client is awaited.
+static DECODERS: Semaphore = Semaphore::const_new(2);
+
+/// The decoding of a long value.
+type Decoding = Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send>>;
+
 /// Reads and discards the rest of a body, once it is handed over. Never completes.
 pub(super) type Rest = Pin<Box<dyn Future<Output = Infallible> + Send>>;
 
 /// Encoded messages from the JSON values of a body. Ends after the first error.
-#[derive(Debug)]
 pub(super) struct Requests {
     body: BodyDataStream,
     descriptor: MessageDescriptor,
@@ -33,6 +45,7 @@ pub(super) struct Requests {
     /// Number of bytes in `arrived` that `scanner` has seen.
     scanned_bytes: usize,
     scanner: Scanner,
+    decoding: Option<Decoding>,
     is_over: bool,
     /// Hands the rest of the body to [`Rest`]; `None` afterwards.
     rest: Option<oneshot::Sender<BodyDataStream>>,
@@ -54,6 +67,7 @@ impl Requests {
             arrived: BytesMut::new(),
             scanned_bytes: 0,
             scanner: Scanner::new(),
+            decoding: None,
             is_over: false,
             rest: Some(rest),
         };
@@ -110,6 +124,11 @@ impl Requests {
 
     fn next_message(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
+            if let Some(decoding) = &mut self.decoding {
+                let message = ready!(decoding.as_mut().poll(context));
+                self.decoding = None;
+                return Poll::Ready(message.map(Some));
+            }
             let mut value = self.next_value()?;
             if value.is_none() {
                 match ready!(Pin::new(&mut self.body).poll_next(context)) {
@@ -117,19 +136,51 @@ impl Requests {
                         self.arrived.extend_from_slice(&data);
                         continue;
                     }
-                    // Go gives the same error when the client disconnects in the middle of a body.
-                    Some(Err(error)) => {
-                        return Poll::Ready(Err(Status::invalid_argument(error.to_string())));
-                    }
+                    Some(Err(error)) => return Poll::Ready(Err(body_error(&error))),
                     None => value = self.last_value()?,
                 }
             }
-            return Poll::Ready(
-                value
-                    .map(|json| messages::from_json(self.dialect, &self.descriptor, &json))
-                    .transpose(),
-            );
+            let Some(json) = value else { return Poll::Ready(Ok(None)) };
+            if json.len() <= INLINE_BYTES_MAX {
+                return Poll::Ready(
+                    messages::from_json(self.dialect, &self.descriptor, &json).map(Some),
+                );
+            }
+            // The rest must not keep the long value's buffer.
+            self.arrived = BytesMut::from(&self.arrived[..]);
+            self.decoding = Some(Box::pin(decode(self.dialect, self.descriptor.clone(), json)));
         }
+    }
+}
+
+async fn decode(
+    dialect: Dialect,
+    descriptor: MessageDescriptor,
+    json: BytesMut,
+) -> Result<Bytes, Status> {
+    // The task goes on while this future is not polled, as happens to a stream whose client does not read. Dropping the set aborts it.
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let permit = DECODERS.acquire().await;
+        let decoding = move || {
+            let _permit = permit;
+            messages::from_json(dialect, &descriptor, &json)
+        };
+        tokio::task::spawn_blocking(decoding).await
+    });
+    match task.join_next().await {
+        Some(Ok(Ok(message))) => message,
+        Some(Ok(Err(error)) | Err(error)) => Err(Status::internal(error.to_string())),
+        None => Err(super::stopped_error()),
+    }
+}
+
+fn body_error(error: &axum::Error) -> Status {
+    let mut causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
+    match causes.find_map(|cause| cause.downcast_ref::<NoRequestMemory>()) {
+        Some(cause) => Status::unavailable(cause.to_string()),
+        // Go gives the same error when the client disconnects in the middle of a body.
+        None => Status::invalid_argument(error.to_string()),
     }
 }
 

@@ -1,93 +1,218 @@
-//! Converts the responses of a stream to lines of JSON.
+//! Reads the messages of a gRPC response as JSON.
+//!
+//! A large message is converted in parts, and other tasks run between them. The JSON of a large unary response is sent part by part,
+//! as its client reads. A line of a stream is sent in one piece, because some clients parse each HTTP chunk on its own.
 
 use std::convert::Infallible;
-use std::future::Future as _;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use axum::body::Body;
+use axum::http::HeaderMap;
+use bytes::{Buf as _, Bytes};
+use futures_util::{StreamExt as _, stream};
+use http_body_util::BodyExt as _;
+use memory::Pool;
 use prost_reflect::MessageDescriptor;
+use serving::connection::Reply;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, Sleep, sleep_until};
-use tokio_stream::Stream;
-use tonic::{Status, Streaming};
+use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use super::requests::Rest;
-use super::{Dialect, deadline_error, errors, messages};
+use super::transcode::{Transcoder, WHOLE_BYTES_MAX};
+use super::{Dialect, PREFIX_BYTES, errors, messages, until};
 
-/// Lines of the form `{"result":...}`. If the stream fails, the last line is `{"error":...}`.
-pub(super) struct Lines {
-    /// The first response, which has already arrived.
-    first: Option<Bytes>,
-    /// `None` after a failure.
-    answers: Option<Streaming<Bytes>>,
+/// Bytes of a message that are converted before other tasks get their turn.
+const PART_BYTES: usize = 64 * 1024;
+/// Largest unary response whose JSON is built whole, and so has a `Content-Length`.
+const BUFFERED_BYTES_MAX: usize = 256 * 1024;
+
+/// The messages of a response.
+pub(super) struct Responses {
+    /// `None` after the end.
+    body: Option<tonic::body::Body>,
+    /// The rest of the body's latest part.
+    unread: Bytes,
     descriptor: MessageDescriptor,
-    dialect: Dialect,
-    deadline: Option<Pin<Box<Sleep>>>,
+    /// Bytes of the current message that are not converted.
+    left: usize,
+    /// The conversion of the current message, once it has begun in parts.
+    transcoder: Option<Transcoder>,
+    /// Whether the current message has come without a prefix, and is not announced yet.
+    is_bare: bool,
+    pool: Pool,
+}
+
+impl Responses {
+    /// Fails if the call has failed before its response began. Large JSON counts against `pool`.
+    pub(super) fn new(
+        reply: Reply<tonic::body::Body>,
+        descriptor: &MessageDescriptor,
+        pool: &Pool,
+    ) -> Result<Self, Status> {
+        let (body, unread) = match reply {
+            Reply::Message(message) => (None, message),
+            Reply::Http(response) => {
+                check_status(response.headers())?;
+                (Some(response.into_body()), Bytes::new())
+            }
+        };
+        Ok(Self {
+            is_bare: body.is_none(),
+            body,
+            left: unread.len(),
+            unread,
+            descriptor: descriptor.clone(),
+            transcoder: None,
+            pool: pool.clone(),
+        })
+    }
+
+    /// Waits for unread bytes. Returns false at the end of a call that succeeded.
+    async fn fill(&mut self) -> Result<bool, Status> {
+        while self.unread.is_empty() {
+            let Some(body) = &mut self.body else { return Ok(false) };
+            match body.frame().await.transpose()?.map(|frame| frame.into_data()) {
+                Some(Ok(data)) => self.unread = data,
+                Some(Err(frame)) => {
+                    self.body = None;
+                    frame.trailers_ref().map_or(Ok(()), check_status)?;
+                }
+                None => self.body = None,
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns between one and `bytes_max` bytes from within a message.
+    async fn take(&mut self, bytes_max: usize) -> Result<Bytes, Status> {
+        if !self.fill().await? {
+            return Err(Status::internal("unexpected EOF"));
+        }
+        Ok(self.unread.split_to(bytes_max.min(self.unread.len())))
+    }
+
+    /// Waits for the next message. Returns false at the end of a call that succeeded.
+    async fn begin_message(&mut self) -> Result<bool, Status> {
+        if std::mem::take(&mut self.is_bare) {
+            return Ok(true);
+        }
+        if !self.fill().await? {
+            return Ok(false);
+        }
+        let mut prefix = Vec::with_capacity(PREFIX_BYTES);
+        while prefix.len() < PREFIX_BYTES {
+            prefix.extend_from_slice(&self.take(PREFIX_BYTES - prefix.len()).await?);
+        }
+        // The first byte is zero: the services compress no response.
+        self.left = (&prefix[1..]).get_u32() as usize;
+        Ok(true)
+    }
+
+    /// Appends the next part of the current message's JSON. Returns true if more follows.
+    async fn write_part(&mut self, json: &mut Vec<u8>) -> Result<bool, Status> {
+        let mut transcoder = match self.transcoder.take() {
+            Some(transcoder) => {
+                tokio::task::yield_now().await;
+                transcoder
+            }
+            None if self.left <= WHOLE_BYTES_MAX.min(self.unread.len()) => {
+                let message = self.unread.split_to(std::mem::take(&mut self.left));
+                json.reserve(2 * message.len());
+                return messages::write_json(&self.descriptor, message, json).map(|()| false);
+            }
+            None => Transcoder::new(self.descriptor.clone(), self.left, json),
+        };
+        let part = self.take(self.left.min(PART_BYTES)).await?;
+        self.left -= part.len();
+        transcoder.push(&part, json)?;
+        self.transcoder = (self.left > 0).then_some(transcoder);
+        Ok(self.left > 0)
+    }
+
+    /// Counts large JSON against the pool until it is sent. It does not wait for room: the message that the JSON replaces may hold a
+    /// reservation.
+    fn counted(&self, json: Vec<u8>) -> Bytes {
+        if json.len() <= PART_BYTES {
+            return json.into();
+        }
+        self.pool.force(json.capacity()).attach(json.into())
+    }
+
+    /// Returns the JSON of a unary call. A call that fails in the middle of a large response aborts the body.
+    pub(super) async fn into_single(mut self) -> Result<Body, Status> {
+        if !self.begin_message().await? {
+            return Err(Status::internal("the call has no response"));
+        }
+        if self.left <= BUFFERED_BYTES_MAX {
+            let mut json = Vec::new();
+            while self.write_part(&mut json).await? {}
+            self.fill().await?;
+            return Ok(self.counted(json).into());
+        }
+        Ok(Body::from_stream(stream::try_unfold(Some(self), |responses| async move {
+            let Some(mut responses) = responses else { return Ok::<_, Status>(None) };
+            let mut json = Vec::new();
+            let has_more = responses.write_part(&mut json).await?;
+            if !has_more {
+                responses.fill().await?;
+            }
+            Ok(Some((json, has_more.then_some(responses))))
+        })))
+    }
+
+    /// Returns the next message of a stream as a line `{"result":...}`; `None` after the last.
+    pub(super) async fn next_line(&mut self) -> Result<Option<Bytes>, Status> {
+        if !self.begin_message().await? {
+            return Ok(None);
+        }
+        let capacity = self.left / 2 * 3 + 256;
+        // No stream holds a reservation of this pool for its message, so waiting is safe.
+        let building = if self.left > PART_BYTES {
+            let reserved = self.pool.reserve(capacity).await;
+            Some(reserved.map_err(|error| Status::resource_exhausted(error.to_string()))?)
+        } else {
+            None
+        };
+        let mut line = Vec::with_capacity(capacity);
+        line.extend_from_slice(br#"{"result":"#);
+        while self.write_part(&mut line).await? {}
+        line.extend_from_slice(b"}\n");
+        let line = self.counted(line);
+        drop(building);
+        Ok(Some(line))
+    }
+}
+
+fn check_status(headers: &HeaderMap) -> Result<(), Status> {
+    Status::from_header_map(headers).filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)
+}
+
+/// A stream after its first response.
+pub(super) struct Lines {
+    pub(super) responses: Responses,
+    pub(super) dialect: Dialect,
+    pub(super) deadline: Option<Instant>,
     /// Reads the rest of the request's body, to notice when the client disconnects.
-    rest: Rest,
+    pub(super) rest: Rest,
     /// Permit for this call.
-    _permit: OwnedSemaphorePermit,
+    pub(super) _permit: OwnedSemaphorePermit,
 }
 
 impl Lines {
-    /// Creates the lines of a stream whose first response has arrived.
-    pub(super) fn new(
-        first: Bytes,
-        answers: Streaming<Bytes>,
-        (descriptor, dialect): (MessageDescriptor, Dialect),
-        deadline: Option<Instant>,
-        permit: OwnedSemaphorePermit,
-        rest: Rest,
-    ) -> Self {
-        Self {
-            first: Some(first),
-            answers: Some(answers),
-            descriptor,
-            dialect,
-            deadline: deadline.map(|deadline| Box::pin(sleep_until(deadline))),
-            rest,
-            _permit: permit,
-        }
-    }
-
-    fn line(&self, answer: Bytes) -> Result<Bytes, Status> {
-        let mut line = Vec::with_capacity(2 * answer.len() + 16);
-        line.extend_from_slice(br#"{"result":"#);
-        messages::write_json(&self.descriptor, answer, &mut line)?;
-        line.extend_from_slice(b"}\n");
-        Ok(line.into())
-    }
-
-    fn next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        if let Some(first) = self.first.take() {
-            return Poll::Ready(Some(self.line(first)));
-        }
-        let Some(answers) = &mut self.answers else { return Poll::Ready(None) };
-        if let Some(deadline) = &mut self.deadline
-            && deadline.as_mut().poll(context).is_ready()
-        {
-            return Poll::Ready(Some(Err(deadline_error())));
-        }
-        // Never completes.
-        let Poll::Pending = self.rest.as_mut().poll(context);
-        let answer = ready!(Pin::new(answers).poll_next(context));
-        Poll::Ready(answer.map(|answer| self.line(answer?)))
-    }
-}
-
-impl Stream for Lines {
-    type Item = Result<Bytes, Infallible>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let line = match ready!(self.next(context)) {
-            Some(Ok(line)) => Some(line),
-            Some(Err(status)) => {
-                self.answers = None;
-                Some(errors::line(self.dialect, &status).into())
+    /// Returns all lines. If the stream fails, the last line is `{"error":...}`.
+    pub(super) fn into_body(self, first: Bytes) -> Body {
+        let others = stream::unfold(Some(self), |lines| async move {
+            let mut lines = lines?;
+            let line = tokio::select! {
+                biased;
+                never = &mut lines.rest => match never {},
+                line = until(lines.deadline, lines.responses.next_line()) => line,
+            };
+            match line {
+                Ok(line) => Some((line?, Some(lines))),
+                Err(status) => Some((errors::line(lines.dialect, &status).into(), None)),
             }
-            None => None,
-        };
-        Poll::Ready(line.map(Ok))
+        });
+        Body::from_stream(stream::iter([first]).chain(others).map(Ok::<_, Infallible>))
     }
 }

@@ -820,3 +820,23 @@ async fn gateway_can_be_disabled() {
     assert_eq!(to_bytes(answer.body, 100).await.unwrap(), "404 page not found\n");
     server.member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_json_response_is_produced_in_parts() {
+    let server = Server::start().await;
+    let value = "abcd".repeat(100_000);
+    for key in ["YQ==", "Yg=="] {
+        server.call("/v3/kv/put", &json!({ "key": key, "value": value })).await;
+    }
+    let list = json!({ "key": "YQ==", "range_end": "Yw==" });
+    let mut parts = server.post("/v3/kv/range", list.to_string()).await.body.into_data_stream();
+    let mut json = Vec::new();
+    while let Some(part) = parts.next().await {
+        let part = part.unwrap();
+        assert!(part.len() < 200_000, "{}", part.len());
+        json.extend_from_slice(&part);
+    }
+    let list: Value = serde_json::from_slice(&json).unwrap();
+    assert!(list["count"] == "2" && list["kvs"][1]["value"] == value);
+    server.member.stop().await;
+}

@@ -12,7 +12,7 @@
 //! the token as a subprotocol (`Sec-WebSocket-Protocol: Bearer, token`) or as a cookie (`token`).
 //!
 //! A connection buffers a single message in each direction: the next message is read when the call has taken the previous one,
-//! and the next response is requested when the previous one is sent.
+//! and the next response is requested when the previous one is sent. A long response is sent in fragments.
 //!
 //! Upstream: github.com/tmc/grpc-websocket-proxy (v0.0.0-20201229170055) as configured by etcd 3.5 and later. Differs:
 //! messages have a size limit (there they have none), text that is not UTF-8 is refused, and a call with a single request is
@@ -41,7 +41,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
@@ -54,6 +55,8 @@ const ACCEPT_SALT: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const KEY_BYTES: usize = 16;
 /// Most messages from clients are shorter. A longer message gets its own buffer.
 const READ_BUFFER_BYTES: usize = 4 * 1024;
+/// A longer line is sent in fragments, because the write buffer of a WebSocket never shrinks.
+const FRAGMENT_BYTES: usize = 64 * 1024;
 /// Time to send a close frame and to shut down, as in gorilla/websocket.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 /// Name of the subprotocol, and prefix of a token.
@@ -267,14 +270,27 @@ async fn receive_lines(
 async fn send_lines(body: Body, outgoing: &mut Outgoing) -> Result<(), Error> {
     let mut pieces = body.into_data_stream();
     let mut lines = Lines::default();
-    // If the body fails, its last line has already reported the error.
-    while let Some(Ok(piece)) = pieces.next().await {
-        lines.begun.extend_from_slice(&piece);
-        while let Some(line) = lines.next() {
-            send_line(line, outgoing).await?;
+    // Whether the first fragment of a line has been sent, and its last has not.
+    let mut is_within = false;
+    while let Some(piece) = pieces.next().await {
+        // A client must not take the beginning of a response for all of it.
+        let piece = piece.map_err(|error| Error::Io(std::io::Error::other(error)))?;
+        for part in piece.chunks(FRAGMENT_BYTES) {
+            lines.begun.extend_from_slice(part);
+            while let Some(line) = lines.next() {
+                send_text(line, true, &mut is_within, outgoing).await?;
+            }
+            if lines.begun.len() >= FRAGMENT_BYTES {
+                let fragment = std::mem::take(&mut lines).begun.freeze();
+                send_text(fragment, false, &mut is_within, outgoing).await?;
+            }
+        }
+        if lines.begun.is_empty() {
+            // An idle stream keeps no buffer here.
+            lines = Lines::default();
         }
     }
-    send_line(lines.begun.freeze(), outgoing).await
+    send_text(lines.begun.freeze(), true, &mut is_within, outgoing).await
 }
 
 /// Splits a response into lines.
@@ -299,12 +315,19 @@ impl Lines {
     }
 }
 
-async fn send_line(line: Bytes, outgoing: &mut Outgoing) -> Result<(), Error> {
-    if line.is_empty() {
+/// Sends a line, or a fragment of it.
+async fn send_text(
+    text: Bytes,
+    is_last: bool,
+    is_within: &mut bool,
+    outgoing: &mut Outgoing,
+) -> Result<(), Error> {
+    let kind = if *is_within { Data::Continue } else { Data::Text };
+    if text.is_empty() && kind == Data::Text {
         return Ok(());
     }
-    let text = Utf8Bytes::try_from(line).map_err(|error| Error::Utf8(error.to_string()))?;
-    outgoing.send(Message::Text(text)).await
+    *is_within = !is_last;
+    outgoing.send(Message::Frame(Frame::message(text, OpCode::Data(kind), is_last))).await
 }
 
 /// Returns the close frame for a client that sent an invalid message; `None` if it cannot be sent, or if the client closed the

@@ -239,3 +239,20 @@ async fn websocket_invalid_frames_are_refused() {
     assert_eq!(hear(&mut bystander).await.unwrap()["result"]["created"], true);
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_response_arrives_as_one_websocket_message() {
+    let server = Served::start(|_| {}).await;
+    let value = "abcd".repeat(FRAGMENT_BYTES * 2);
+    let mut put = open(server.connect().await, "/v3/kv/put", "").await;
+    say(&mut put, &json!({ "key": FOO, "value": value })).await;
+    hear(&mut put).await.unwrap();
+    let mut range = open(server.connect().await, "/v3/kv/range", "").await;
+    say(&mut range, &json!({ "key": FOO })).await;
+    assert!(hear(&mut range).await.unwrap()["kvs"][0]["value"] == value);
+    let mut watch = open(server.connect().await, "/v3/watch", "").await;
+    say(&mut watch, &json!({ "create_request": { "key": FOO, "start_revision": 1 } })).await;
+    assert_eq!(hear(&mut watch).await.unwrap()["result"]["created"], true);
+    assert!(hear(&mut watch).await.unwrap()["result"]["events"][0]["kv"]["value"] == value);
+    server.stop().await;
+}
