@@ -47,9 +47,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum interval between pings, whatever is configured. Same as in gRPC.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
-/// HTTP/2 windows: large enough that flow control does not slow down a response of some MiB on a LAN.
-const STREAM_WINDOW_BYTES: u32 = 8 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The largest HTTP/2 window. Streams that are not read keep their share of it, and must not stop the other calls of the connection.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// A change of the connection to an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +100,9 @@ pub struct Transport {
 }
 
 impl Transport {
+    /// The most unread bytes of a response: enough that flow control does not slow down a response of some MiB on a LAN.
+    pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;
+
     /// Starts a connection task for each endpoint. The tasks end with the last clone of the transport.
     pub(crate) fn start(endpoints: &[Endpoint], dialing: Dialing) -> Self {
         let state = Mutex::new(State::default());
@@ -408,7 +410,7 @@ async fn handshake(
     let (stream, mut first_bytes) = Watched::new(stream);
     let connecting = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(Transport::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .keep_alive_interval(dialing.keepalive_time.map(|time| time.max(KEEPALIVE_TIME_MIN)))
         .keep_alive_timeout(dialing.keepalive_timeout)

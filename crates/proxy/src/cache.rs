@@ -12,7 +12,8 @@
 //! Responses to reads at a fixed revision never change. They are removed when a client compacts that revision
 //! through this proxy.
 //!
-//! The size is limited by [`ENTRIES_MAX`] and [`BYTES_MAX`]; the least recently used response is removed first. Only
+//! The size is limited by [`ENTRIES_MAX`] and in bytes; the least recently used response is removed first. The cache keeps copies,
+//! because a decoded key or value is a slice that keeps its whole message in memory. Only
 //! members check permissions, so a response is reused only for requests with the same token.
 //!
 //! Upstream: `server/proxy/grpcproxy/cache` (3.6.16). Differs: tokens, tickets and the limit in bytes; ranges in
@@ -22,6 +23,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use memory::Limits;
 use prost::Message as _;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rpc::errors::Error;
@@ -29,9 +31,14 @@ use rpc::errors::Error;
 /// Maximum number of cached responses. Same as upstream.
 const ENTRIES_MAX: usize = 2048;
 
-/// Maximum size of all cached responses, as encoded. 128 MiB: a twentieth of a small machine's memory, and enough
-/// for 2048 responses of 64 KiB.
+/// Maximum size of all cached responses and their requests, as encoded: enough for 2048 responses of 64 KiB.
 const BYTES_MAX: usize = 128 << 20;
+
+/// The cache takes at most this fraction of the memory limit.
+const LIMIT_DIVISOR: u64 = 8;
+
+/// Longest key in the list of recent writes.
+const WRITTEN_KEY_BYTES_MAX: usize = 1024;
 
 /// Number of recent writes that are remembered for reads in progress. If there are more during a read, its response
 /// is not cached.
@@ -50,6 +57,14 @@ impl Interval {
         self.reaches(&other.key) && other.reaches(&self.key)
     }
 
+    /// Returns a short interval that contains this one, and shares no buffer with it.
+    fn short_copy(&self) -> Self {
+        let key = self.key.get(..WRITTEN_KEY_BYTES_MAX).unwrap_or(&self.key);
+        let last = if self.end.is_empty() { &self.key } else { &self.end };
+        let end: &[u8] = if last.len() > WRITTEN_KEY_BYTES_MAX { b"\0" } else { &self.end };
+        Self { key: Bytes::copy_from_slice(key), end: Bytes::copy_from_slice(end) }
+    }
+
     /// Whether the key lies before the end of the interval.
     fn reaches(&self, key: &Bytes) -> bool {
         match self.end.as_ref() {
@@ -64,8 +79,9 @@ impl Interval {
 type CacheKey = (Bytes, Vec<u8>);
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Cache {
+    bytes_max: usize,
     /// Guards the entries; held only for a lookup or a change.
     inner: Mutex<Inner>,
 }
@@ -90,7 +106,8 @@ struct Entry {
     interval: Interval,
     /// Revision of the request; 0 for the latest.
     revision: i64,
-    response: RangeResponse,
+    /// The encoded response.
+    response: Bytes,
     size_bytes: usize,
 }
 
@@ -99,6 +116,11 @@ struct Entry {
 pub(crate) struct Ticket(u64);
 
 impl Cache {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        let share = usize::try_from(limits.total_bytes / LIMIT_DIVISOR).unwrap_or(usize::MAX);
+        Self { bytes_max: share.min(BYTES_MAX), inner: Mutex::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -124,7 +146,9 @@ impl Cache {
         let now = inner.last_use;
         inner.entries.insert(now, entry);
         inner.uses.insert(cache_key, now);
-        Ok(Some(response))
+        drop(inner);
+        // Cannot fail: `add` has encoded it.
+        Ok(RangeResponse::decode(response).ok())
     }
 
     /// Returns a ticket for [`Cache::add`]. Take it before the read is sent.
@@ -140,15 +164,22 @@ impl Cache {
         request: &RangeRequest,
         response: &RangeResponse,
     ) {
-        let interval = Interval { key: request.key.clone(), end: request.range_end.clone() };
-        let size_bytes = response.encoded_len();
+        let cache_key = cache_key(token, request);
+        // The request is kept three times: in both tables, and as an interval.
+        let size_bytes = response.encoded_len() + token.len() + 3 * cache_key.1.len();
+        if size_bytes > self.bytes_max {
+            return;
+        }
+        let (key, end) =
+            (Bytes::copy_from_slice(&request.key), Bytes::copy_from_slice(&request.range_end));
+        let interval = Interval { key, end };
+        let response = Bytes::from(response.encode_to_vec());
         let mut inner = self.lock();
         let is_compacted = request.revision > 0 && request.revision < inner.compacted_revision;
         let is_outdated = request.revision == 0 && inner.was_written(&interval, ticket);
-        if is_compacted || is_outdated || size_bytes > BYTES_MAX {
+        if is_compacted || is_outdated {
             return;
         }
-        let cache_key = cache_key(token, request);
         if let Some(used) = inner.uses.get(&cache_key).copied() {
             inner.remove(used);
         }
@@ -157,9 +188,8 @@ impl Cache {
         inner.uses.insert(cache_key.clone(), now);
         inner.size_bytes += size_bytes;
         let revision = request.revision;
-        let response = response.clone();
         inner.entries.insert(now, Entry { cache_key, interval, revision, response, size_bytes });
-        while inner.entries.len() > ENTRIES_MAX || inner.size_bytes > BYTES_MAX {
+        while inner.entries.len() > ENTRIES_MAX || inner.size_bytes > self.bytes_max {
             let Some(oldest) = inner.entries.keys().next().copied() else { break };
             inner.remove(oldest);
         }
@@ -208,7 +238,7 @@ impl Inner {
         for interval in intervals {
             self.remove_where(|entry| entry.revision == 0 && entry.interval.overlaps(interval));
             self.last_write += 1;
-            self.writes.push_back((self.last_write, interval.clone()));
+            self.writes.push_back((self.last_write, interval.short_copy()));
             if self.writes.len() > WRITES_MAX {
                 self.writes.pop_front();
             }
@@ -256,6 +286,11 @@ mod tests {
         Interval { key: key.into(), end: end.into() }
     }
 
+    /// A cache of 16 MiB.
+    fn cache() -> Cache {
+        Cache::new(&Limits::new(128 << 20))
+    }
+
     fn fill(cache: &Cache, request: &RangeRequest) {
         let response = RangeResponse { count: 1, ..RangeResponse::default() };
         cache.add(cache.ticket(), &Bytes::new(), request, &response);
@@ -278,7 +313,7 @@ mod tests {
             ("c", "\0", true),
             ("d", "\0", false),
         ] {
-            let cache = Cache::default();
+            let cache = cache();
             let cached = request("b", "d", 0);
             fill(&cache, &cached);
             drop(cache.write(vec![interval(key, end)]));
@@ -288,7 +323,7 @@ mod tests {
 
     #[test]
     fn cache_does_not_keep_a_read_that_overlapped_with_a_write() {
-        let cache = Cache::default();
+        let cache = cache();
         let (mine, others) = (request("a", "", 0), request("b", "", 0));
         let ticket = cache.ticket();
         let write = cache.write(vec![interval("a", "")]);
@@ -312,7 +347,7 @@ mod tests {
 
     #[test]
     fn cache_keeps_reads_of_old_revisions_until_compaction() {
-        let cache = Cache::default();
+        let cache = cache();
         let past = request("a", "", 5);
         fill(&cache, &past);
         drop(cache.write(vec![interval("a", "")]));
@@ -329,7 +364,7 @@ mod tests {
 
     #[test]
     fn cache_removes_the_least_recently_used_response_first() {
-        let cache = Cache::default();
+        let cache = cache();
         for revision in 1..=2048 {
             fill(&cache, &request("a", "", revision));
         }
@@ -341,8 +376,41 @@ mod tests {
     }
 
     #[test]
+    fn cache_keeps_no_slice_of_a_message() {
+        let cache = cache();
+        let message = Bytes::from(vec![b'k'; 100_000]);
+        let (short, long) = (message.slice(..1), message.slice(..50_000));
+        let ticket = cache.ticket();
+        for (key, end) in [(&short, &Bytes::new()), (&long, &Bytes::new()), (&short, &long)] {
+            drop(cache.write(vec![Interval { key: key.clone(), end: end.clone() }]));
+        }
+        let kept = |(_, written): &(u64, Interval)| written.key.len() + written.end.len();
+        assert!(cache.lock().writes.iter().map(kept).sum::<usize>() < 3 * WRITTEN_KEY_BYTES_MAX);
+        let read = RangeRequest { key: long, ..RangeRequest::default() };
+        let kvs = vec![proto::mvccpb::KeyValue { value: short, ..Default::default() }];
+        let response = RangeResponse { kvs, ..RangeResponse::default() };
+        // The write of the long key is remembered.
+        cache.add(ticket, &Bytes::new(), &read, &response);
+        assert!(!has(&cache, &read));
+        cache.add(cache.ticket(), &Bytes::new(), &read, &response);
+        assert_eq!(cache.get(&Bytes::new(), &read), Ok(Some(response)));
+        drop(read);
+        assert!(message.is_unique());
+    }
+
+    #[test]
+    fn cache_counts_requests_against_its_share_of_the_memory_limit() {
+        let cache = cache();
+        for revision in 1..=10 {
+            let key = vec![b'k'; 1 << 20].into();
+            fill(&cache, &RangeRequest { key, revision, ..RangeRequest::default() });
+        }
+        assert_eq!(cache.len(), 5);
+    }
+
+    #[test]
     fn cache_separates_responses_by_token_and_options() {
-        let cache = Cache::default();
+        let cache = cache();
         let asked = RangeRequest { limit: 1, ..request("a", "", 0) };
         fill(&cache, &asked);
         assert!(has(&cache, &RangeRequest { serializable: true, ..asked.clone() }));

@@ -2,9 +2,14 @@
 //!
 //! Tokens, deadlines and the require-leader flag are headers, so they are forwarded too. Streams work in both directions,
 //! with their flow control. A stream belongs to the member that serves it, and ends with that member's status.
+//!
+//! All calls share the connections to the members. A client that does not read fills the window of its own stream, and never that of the
+//! connection.
 
 use http::header;
 use http::{HeaderMap, Request, Response};
+use http_body_util::BodyExt as _;
+use memory::Pool;
 use tonic::Status;
 use tonic::body::Body;
 use tower_service::Service as _;
@@ -23,6 +28,9 @@ const SERVICES: &[&str] = &[
     rpc::v3electionpb::election_server::SERVICE_NAME,
 ];
 
+/// The only forwarded call whose response fills its window as soon as its client pauses.
+const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
+
 /// Headers that concern a single connection; the next connection sets its own.
 const HOP_BY_HOP_HEADERS: &[header::HeaderName] =
     &[header::HOST, header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE];
@@ -30,15 +38,24 @@ const HOP_BY_HOP_HEADERS: &[header::HeaderName] =
 /// Forwards a call, or answers that the service is unknown.
 pub(crate) async fn forward(
     mut transport: Transport,
+    pool: &Pool,
     mut request: Request<Body>,
 ) -> Response<Body> {
     if let Some(refusal) = unknown(request.uri().path()) {
         return refusal.into_http();
     }
     strip(request.headers_mut());
+    let is_snapshot = request.uri().path() == SNAPSHOT_PATH;
+    let window = is_snapshot.then(|| pool.force(Transport::STREAM_WINDOW_BYTES as usize));
     match transport.call(request).await {
         Ok(response) => {
-            let mut response = response.map(Body::new);
+            let mut response = response.map(|body| {
+                Body::new(body.map_frame(move |frame| {
+                    // The reservation lasts as long as the body.
+                    let _window = &window;
+                    frame
+                }))
+            });
             strip(response.headers_mut());
             response
         }

@@ -62,13 +62,14 @@ impl Service {
         upstream: &Upstream,
         namespace: &Namespace,
         metrics: &Arc<Metrics>,
+        cache: Cache,
         leasing: Option<Leasing>,
         is_ordered: bool,
     ) -> Self {
         let shared = Shared {
             upstream: upstream.clone(),
             namespace: namespace.clone(),
-            cache: Cache::default(),
+            cache,
             metrics: Arc::clone(metrics),
             leasing,
             seen_revision: is_ordered.then(AtomicI64::default),

@@ -892,3 +892,29 @@ async fn deadline_ends_a_call_that_waits_for_a_member() {
     let answer = read_oddly(&proxy, &[("grpc-timeout", "200m")]).await;
     assert!(answer.contains("grpc-status\u{1}4"), "{answer:?}");
 }
+
+/// Each paused stream keeps its window on the proxy's connection to the member.
+#[tokio::test(flavor = "multi_thread")]
+async fn paused_snapshot_downloads_do_not_stop_other_clients() {
+    let cluster = Cluster::with(&["--unsafe-no-fsync"]);
+    let direct = cluster.client().await;
+    let put = |key: &'static str, length| PutRequest {
+        key: key.into(),
+        value: vec![0; length].into(),
+        ..PutRequest::default()
+    };
+    for _ in 0..22 {
+        direct.put(put("large", 1_000_000)).await.unwrap();
+    }
+    let proxy = cluster.proxy().await;
+    let paused = proxy.client().await;
+    let mut downloads = Vec::new();
+    for _ in 0..3 {
+        downloads.push(within("snapshot", paused.snapshot()).await.unwrap());
+    }
+    // This download is read, so the paused ones have filled their windows before it ends.
+    let other = proxy.client().await;
+    let mut download = within("snapshot", other.snapshot()).await.unwrap();
+    while within("part of the snapshot", download.message()).await.unwrap().is_some() {}
+    other.put(put("small", 1)).await.unwrap();
+}

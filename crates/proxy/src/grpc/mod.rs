@@ -23,6 +23,7 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use client::Client;
+use memory::{Budget, Pool};
 use rpc::etcdserverpb::kv_server::KvServer;
 use rpc::etcdserverpb::watch_server::WatchServer;
 use serving::connection::ConnectionOptions;
@@ -35,6 +36,7 @@ use tonic::server::Grpc;
 use tonic::service::Routes;
 use tonic_prost::ProstCodec;
 
+use crate::cache::Cache;
 use crate::call_log::CallLog;
 use crate::cluster::{self, MEMBER_LIST_PATH, MemberList, Proxies};
 use crate::forward;
@@ -205,7 +207,7 @@ impl GrpcProxy {
     pub async fn run(self) -> String {
         let Self { options, listener, metrics_listener, acceptor, client, own_client } = self;
         let mut tasks = Tasks::default();
-        let memory = memory::Budget::new(memory::detect());
+        let memory = Budget::new(memory::detect());
         let namespace = Namespace::new(options.namespace.clone());
         let metrics = Arc::new(Metrics::default());
         let upstream = Upstream {
@@ -216,12 +218,20 @@ impl GrpcProxy {
         let leasing = match options.leasing_prefix.as_str() {
             "" => None,
             prefix => {
-                let (leasing, session) = Leasing::start(&upstream, &namespace, prefix).await;
+                let (leasing, session) =
+                    Leasing::start(&upstream, &namespace, prefix, &memory.limits).await;
                 tasks.0.push(session);
                 Some(leasing)
             }
         };
-        let kv = kv::Service::new(&upstream, &namespace, &metrics, leasing, options.is_ordered);
+        let kv = kv::Service::new(
+            &upstream,
+            &namespace,
+            &metrics,
+            Cache::new(&memory.limits),
+            leasing,
+            options.is_ordered,
+        );
         kv.recover_order().await;
         let (leader, tracking) = Tracker::start(&client);
         let (keep_alive, renewing) = KeepAlive::start(&client, &leader);
@@ -243,14 +253,16 @@ impl GrpcProxy {
         let member_list =
             MemberList { upstream: upstream.clone(), advertised: options.advertised, proxies };
         let time_to_live = TimeToLive { upstream: upstream.clone(), namespace: namespace.clone() };
-        let watch = watch::Service::new(&upstream, &kv, &namespace, &leader, &metrics);
+        let watch =
+            watch::Service::new(&upstream, &kv, &namespace, &leader, &metrics, &memory.watch);
         let decoded = DecodedServices { kv, watch, member_list, time_to_live, keep_alive };
         let profiled = options.profiled.map(Into::into);
         if profiled.is_some() {
             tracing::info!(path = "/debug/pprof", "gRPC proxy enabled pprof");
         }
         let web_of_all = web.clone().with_profiles(profiled);
-        let routes = routes(decoded, client, web_of_all, options.logs_calls);
+        let routes =
+            routes(decoded, client, web_of_all, memory.responses.clone(), options.logs_calls);
         let connections = ConnectionOptions {
             accepts_http1: true,
             max_streams: options.max_concurrent_streams,
@@ -266,14 +278,14 @@ impl GrpcProxy {
             };
             let routes = Routes::from(axum::Router::new().fallback(answer));
             tracing::info!("gRPC proxy server metrics URL serving");
-            let own_memory = memory.clone();
             let connections = ConnectionOptions {
                 keepalive_interval: None,
                 ping_interval_min: None,
                 ..connections
             };
+            let memory = memory.clone();
             tasks.spawn(async move {
-                let error = listen::serve(listener, tls, routes, connections, own_memory).await;
+                let error = listen::serve(listener, tls, routes, connections, memory).await;
                 tracing::warn!(error = %error, "gRPC proxy stopped serving metrics");
             });
         }
@@ -310,7 +322,13 @@ struct DecodedServices {
 }
 
 /// Routes gRPC calls to the services above or to the cluster, and other requests to `web`.
-fn routes(services: DecodedServices, client: Client, web: Web, logs_calls: bool) -> Routes {
+fn routes(
+    services: DecodedServices,
+    client: Client,
+    web: Web,
+    pool: Pool,
+    logs_calls: bool,
+) -> Routes {
     let DecodedServices { kv, watch, member_list, time_to_live, keep_alive } = services;
     let mut services = Routes::builder();
     services.add_service(KvServer::new(kv)).add_service(WatchServer::new(watch));
@@ -350,8 +368,8 @@ fn routes(services: DecodedServices, client: Client, web: Web, logs_calls: bool)
         }
     });
     let rest = move |request: Request| {
-        let (transport, web) = (client.transport(), web.clone());
-        async move { answer(transport, web, request).await }
+        let (transport, web, pool) = (client.transport(), web.clone(), pool.clone());
+        async move { answer(transport, web, &pool, request).await }
     };
     let router = services.routes().into_axum_router();
     let router = router
@@ -366,9 +384,9 @@ fn routes(services: DecodedServices, client: Client, web: Web, logs_calls: bool)
     Routes::from(router.layer(from_fn(move |request, next| log.clone().observe(request, next))))
 }
 
-async fn answer(transport: client::Transport, web: Web, request: Request) -> Response {
+async fn answer(transport: client::Transport, web: Web, pool: &Pool, request: Request) -> Response {
     if is_grpc_call(&request) {
-        return forward::forward(transport, request.map(Body::new)).await.into_response();
+        return forward::forward(transport, pool, request.map(Body::new)).await.into_response();
     }
     web.answer(request).await
 }

@@ -125,13 +125,14 @@ impl Leasing {
         upstream: &Upstream,
         namespace: &Namespace,
         prefix: &str,
+        limits: &memory::Limits,
     ) -> (Self, AbortHandle) {
         let prefix = Bytes::from(prefix.to_owned());
         let shared = Arc::new(Shared {
             upstream: upstream.clone(),
             namespace: namespace.clone(),
             lease_key_prefix: Namespace::new(prefix.clone()),
-            keys: Mutex::new(Keys::new(prefix.clone())),
+            keys: Mutex::new(Keys::new(prefix.clone(), limits)),
             prefix,
             releasing: Notify::new(),
             lease_lost: Notify::new(),

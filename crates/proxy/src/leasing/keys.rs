@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use client::prefix_end;
+use memory::Limits;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Op;
@@ -31,6 +32,9 @@ const KEYS_MAX: usize = 8192;
 
 /// Maximum size of all keys and values in memory: enough for 8192 values of 8 KiB.
 const BYTES_MAX: usize = 64 << 20;
+
+/// They take at most this fraction of the memory limit.
+const LIMIT_DIVISOR: u64 = 16;
 
 /// How long the proxy waits before it tries to acquire a key that another client owns or wanted. Same as upstream.
 const COOLING: Duration = Duration::from_secs(2);
@@ -53,6 +57,7 @@ pub(super) struct Keys {
     /// Shared by all keys, so that a key that is acquired again never reuses a generation.
     last_generation: u64,
     size_bytes: usize,
+    bytes_max: usize,
     /// Intervals of the writes in progress.
     writes: BTreeMap<u64, Vec<Interval>>,
     last_write: u64,
@@ -157,8 +162,9 @@ pub(super) enum Effect {
 }
 
 impl Keys {
-    pub(super) fn new(prefix: Bytes) -> Self {
-        Self { prefix, ..Self::default() }
+    pub(super) fn new(prefix: Bytes, limits: &Limits) -> Self {
+        let share = usize::try_from(limits.total_bytes / LIMIT_DIVISOR).unwrap_or(usize::MAX);
+        Self { prefix, bytes_max: share.min(BYTES_MAX), ..Self::default() }
     }
 
     // Sessions ------------------------------------------------------------------------------------------------------------
@@ -266,7 +272,7 @@ impl Keys {
         let generation = self.last_generation;
         let entry =
             Entry { phase, generation, first_generation: generation, content: None, used: 0 };
-        self.entries.insert(key.clone(), entry);
+        self.entries.insert(copy(key), entry);
         Some(generation)
     }
 
@@ -531,7 +537,7 @@ impl Keys {
         if matches!(entry.phase, Phase::Held { .. }) {
             self.last_use += 1;
             entry.used = self.last_use;
-            self.uses.insert(self.last_use, key.clone());
+            self.uses.insert(self.last_use, copy(key));
         }
     }
 
@@ -544,9 +550,11 @@ impl Keys {
             content.as_ref().map_or(0, |content| size_of_content(key, content))
         };
         self.size_bytes -= size(&entry.content);
-        entry.content = Some(content);
+        let copied =
+            |pair: KeyValue| KeyValue { key: copy(&pair.key), value: copy(&pair.value), ..pair };
+        entry.content = Some(content.map(copied));
         self.size_bytes += size(&entry.content);
-        while self.size_bytes > BYTES_MAX && self.release_least_used() {}
+        while self.size_bytes > self.bytes_max && self.release_least_used() {}
     }
 
     fn release_least_used(&mut self) -> bool {
@@ -591,6 +599,7 @@ impl Keys {
             }
         }
         let until = now + COOLING;
+        let key = copy(&key);
         self.cooling.insert(key.clone(), until);
         self.cooling_by_time.push_back((until, key));
     }
@@ -721,4 +730,9 @@ fn compares(compare: &Compare, content: &Content) -> Option<bool> {
         CompareResult::Greater => ordering.is_gt(),
         CompareResult::Less => ordering.is_lt(),
     })
+}
+
+/// Copies bytes that are kept for long. A decoded key or value is a slice that keeps its whole message in memory.
+fn copy(bytes: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(bytes)
 }

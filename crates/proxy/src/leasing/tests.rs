@@ -24,7 +24,7 @@ struct Test {
 impl Test {
     fn new() -> Self {
         let now = Instant::now();
-        let mut keys = Keys::new("lp/".into());
+        let mut keys = Keys::new("lp/".into(), &memory::Limits::new(1 << 30));
         keys.start(LEASE, now + TTL);
         Self { keys, now }
     }

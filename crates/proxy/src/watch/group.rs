@@ -222,6 +222,7 @@ impl Group {
             return None;
         }
         self.watch_groups.namespace.strip_events(&mut response.events);
+        self.watch_groups.count(&mut response.events);
         let header = broadcast.header;
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         if response.created {

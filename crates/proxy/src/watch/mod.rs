@@ -38,7 +38,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Client;
+use memory::Pool;
 use proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
+use proto::mvccpb::Event;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -56,6 +58,9 @@ const QUEUE_RESPONSES_MAX: usize = 1024;
 
 /// How long a group waits for a client whose queue is full. Same as upstream.
 const SLOW_LIMIT: Duration = Duration::from_millis(50);
+
+/// Smaller values are not counted against the pool: a full queue of them is small.
+const COUNTED_VALUE_BYTES_MIN: usize = 1024;
 
 /// Capacity of a group's inbox.
 const GROUP_INPUTS_MAX: usize = 64;
@@ -81,11 +86,23 @@ struct WatchGroups {
     client: Client,
     namespace: Namespace,
     metrics: Arc<Metrics>,
+    /// Counts the values that wait in the queues of clients.
+    pool: Pool,
     /// Guards the table of groups; held only to look up or change an entry. A group whose inbox is closed is ending.
     groups: Mutex<BTreeMap<Range, mpsc::Sender<Input>>>,
 }
 
 impl WatchGroups {
+    /// Counts the values of events against the pool until the last client has them. When the pool is exhausted, the connections drop
+    /// the clients that do not read.
+    fn count(&self, events: &mut [Event]) {
+        let pairs =
+            events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
+        for pair in pairs.filter(|pair| pair.value.len() >= COUNTED_VALUE_BYTES_MIN) {
+            pair.value = self.pool.force(pair.value.len()).attach(std::mem::take(&mut pair.value));
+        }
+    }
+
     /// Sends an input to the group of a range. Starts the group if there is none.
     async fn send(self: &Arc<Self>, range: &Range, mut input: Input) {
         loop {
@@ -153,11 +170,13 @@ impl Service {
         namespace: &Namespace,
         leader: &Tracker,
         metrics: &Arc<Metrics>,
+        pool: &Pool,
     ) -> Self {
         let watch_groups = WatchGroups {
             client: upstream.client.clone(),
             namespace: namespace.clone(),
             metrics: Arc::clone(metrics),
+            pool: pool.clone(),
             groups: Mutex::default(),
         };
         Self { kv: kv.clone(), leader: leader.clone(), watch_groups: Arc::new(watch_groups) }
