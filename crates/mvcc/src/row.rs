@@ -106,20 +106,41 @@ pub(crate) fn encode_delete(key: &[u8], revision: i64) -> EncodedChange {
 
 /// Encodes a field `events` for a stored row, optionally with the previous pair.
 pub(crate) fn encode_event(is_delete: bool, kv: &[u8], prev: Option<&[u8]>) -> Bytes {
-    let type_len = if is_delete { 2 } else { 0 };
-    let body_len = type_len + nested_len(kv.len()) + prev.map_or(0, |prev| nested_len(prev.len()));
-    let mut buf = BytesMut::with_capacity(nested_len(body_len));
-    put_length(&mut buf, tag::EVENTS, body_len);
-    if is_delete {
-        buf.put_slice(&[tag::EVENT_TYPE, 1]);
-    }
-    put_length(&mut buf, tag::EVENT_KV, kv.len());
-    buf.put_slice(kv);
-    if let Some(prev) = prev {
-        put_length(&mut buf, tag::EVENT_PREV_KV, prev.len());
-        buf.put_slice(prev);
-    }
+    let mut buf = BytesMut::with_capacity(nested_len(event_body_len(is_delete, kv, prev)));
+    write_event(is_delete, kv, prev, &mut |piece| buf.put_slice(piece));
     buf.freeze()
+}
+
+/// Passes the bytes of [`encode_event`] to `write`, in pieces, without copying the pairs.
+pub(crate) fn write_event(
+    is_delete: bool,
+    kv: &[u8],
+    prev: Option<&[u8]>,
+    write: &mut (impl FnMut(&[u8]) + ?Sized),
+) {
+    // Two tags with their lengths, and the type.
+    let mut head = [0; 24];
+    let mut rest = &mut head[..];
+    put_length(&mut rest, tag::EVENTS, event_body_len(is_delete, kv, prev));
+    if is_delete {
+        rest.put_slice(&[tag::EVENT_TYPE, 1]);
+    }
+    put_length(&mut rest, tag::EVENT_KV, kv.len());
+    let unused = rest.len();
+    write(&head[..head.len() - unused]);
+    write(kv);
+    if let Some(prev) = prev {
+        let mut rest = &mut head[..];
+        put_length(&mut rest, tag::EVENT_PREV_KV, prev.len());
+        let unused = rest.len();
+        write(&head[..head.len() - unused]);
+        write(prev);
+    }
+}
+
+fn event_body_len(is_delete: bool, kv: &[u8], prev: Option<&[u8]>) -> usize {
+    let type_len = if is_delete { 2 } else { 0 };
+    type_len + nested_len(kv.len()) + prev.map_or(0, |prev| nested_len(prev.len()))
 }
 
 /// A parsed row, which borrows from the encoded bytes.

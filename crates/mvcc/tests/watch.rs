@@ -166,7 +166,12 @@ impl Run {
         let header = ResponseHeader { cluster_id: 1, member_id: 2, revision: 0, raft_term: 3 };
         for response in message.encode(&header, 150) {
             let mut bytes = Vec::new();
-            response.write_to(&mut bytes);
+            // In pieces that end anywhere within events.
+            for start in (0..response.len_bytes()).step_by(29) {
+                let piece = start..response.len_bytes().min(start + 29);
+                response.write_range(piece, &mut bytes, &self.fixture.reader).expect("in history");
+            }
+            prop_assert_eq!(bytes.len(), response.len_bytes());
             let response = WatchResponse::decode(&*bytes).expect("a response");
             self.receive(place, &message, &response)?;
         }
@@ -398,7 +403,7 @@ impl Run {
     }
 }
 
-fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
+fn run(steps: Vec<Step>, memory_limit: usize) -> Result<(), TestCaseError> {
     // Small limits, so that queues are often full and windows are short.
     let limits = Limits {
         queue_messages: 3,
@@ -408,6 +413,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
         watchers_per_round: 2,
     };
     let mut hub = Hub::new(1, limits);
+    hub.set_memory_limit(memory_limit);
     let streams =
         (0..STREAMS).map(|_| hub.open_stream(Duration::ZERO, Duration::from_secs(1))).collect();
     let mut run = Run {
@@ -436,7 +442,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
             break;
         }
     }
-    prop_assert_eq!(run.hub.stats().lagging, 0);
+    prop_assert_eq!((run.hub.stats().lagging, run.hub.memory_bytes()), (0, 0));
     for watchers in &run.watchers {
         for watcher in watchers.values() {
             run.check(watcher, true)?;
@@ -450,6 +456,16 @@ proptest! {
 
     #[test]
     fn watch_delivers_every_event_once_and_in_order(steps in prop::collection::vec(step(), 1..150)) {
-        run(steps)?;
+        run(steps, usize::MAX)?;
+    }
+
+    /// Without compactions, which end a stream whose evicted events they remove.
+    #[test]
+    fn watch_delivers_evicted_events_like_others(
+        mut steps in prop::collection::vec(step(), 1..100),
+        memory_limit in prop_oneof![0usize..100, 0usize..3000],
+    ) {
+        steps.retain(|step| !matches!(step, Step::Compact(_)));
+        run(steps, memory_limit)?;
     }
 }

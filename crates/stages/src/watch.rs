@@ -17,6 +17,8 @@ pub enum Work {
     Events(Arc<EventBatch>),
     /// The whole content of the store was replaced by that of this revision.
     Reloaded(i64),
+    /// Events up to this revision were not passed on, because too many were waiting. Watchers read them from history.
+    Skipped(i64),
     /// Users may have lost permissions. Each stream has to check its watchers.
     PermissionsChanged,
     /// There may be watchers that lag behind, or the next tick may be due earlier.
@@ -58,8 +60,11 @@ impl WatchStage {
             match work {
                 Work::Events(events) => self.hub.publish(&events, store)?,
                 Work::Reloaded(revision) => self.hub.resync(revision),
+                Work::Skipped(revision) if revision > self.hub.current_revision() => {
+                    self.hub.resync(revision);
+                }
                 Work::PermissionsChanged => self.hub.wake_streams(),
-                Work::Look => {}
+                Work::Skipped(_) | Work::Look => {}
                 Work::Stop => return Ok(ControlFlow::Break(())),
             }
         }

@@ -2,17 +2,21 @@
 //!
 //! ```text
 //!   revisions   ... 41 42 43 44 45 46 47 48 ... current
-//!   watcher a       ^ next                          one pass over the rows from the lowest cursor on serves every
+//!   watcher a       ^ next                          one pass over the rows from one watcher's cursor on serves every
 //!   watcher b             ^ next                    watcher whose cursor lies in the window
 //!                   └──── window ────┘
 //! ```
+//!
+//! `lagging` chooses the watcher at whose cursor a window starts.
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc};
 
 use backend::schema::{Revision, RowKey};
 use bytes::Bytes;
 
-use super::{Event, Events, Hub, groups::GroupId, hub::EventOptions};
+use super::{
+    Event, Events, Hub, groups::GroupId, hub::EventOptions, lagging::Cursor, previous::PrevKvEvents,
+};
 use crate::{
     Reader, StorageError,
     row::{NewRow, RowView, key_of},
@@ -38,6 +42,36 @@ pub trait History {
     /// # Errors
     /// If a row cannot be read.
     fn previous(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, StorageError>;
+
+    /// Like [`History::rows`], but starts at a row within a revision.
+    ///
+    /// # Errors
+    /// If a row cannot be read, or `each` fails.
+    fn rows_from(
+        &self,
+        from: Revision,
+        to: i64,
+        each: &mut EachRow<'_>,
+    ) -> Result<(), StorageError> {
+        let mut each = |key: RowKey, value: &[u8]| {
+            if key.revision < from { Ok(ControlFlow::Continue(())) } else { each(key, value) }
+        };
+        self.rows(from.main, to, &mut each).map(drop)
+    }
+
+    /// Like [`History::previous`], but lends the pair to `with` instead of copying it.
+    ///
+    /// # Errors
+    /// If a row cannot be read.
+    fn with_previous(
+        &self,
+        key: &[u8],
+        revision: i64,
+        with: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), StorageError> {
+        with(self.previous(key, revision)?.as_deref());
+        Ok(())
+    }
 }
 
 impl History for Reader {
@@ -46,33 +80,61 @@ impl History for Reader {
     }
 
     fn rows(&self, from: i64, to: i64, each: &mut EachRow<'_>) -> Result<i64, StorageError> {
-        let (view, compacted) = self.shared().history();
-        for row in view.rows(Revision::first_of(from)..Revision::first_of(to.saturating_add(1)))? {
-            let (key, value) = row?;
-            if each(key, &value).map_err(|error| error.within(&view))?.is_break() {
-                break;
-            }
-        }
-        Ok(compacted)
+        read_rows(self, Revision::first_of(from), to, each)
     }
 
     fn previous(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, StorageError> {
-        if revision < 1 {
-            return Ok(None);
-        }
-        // This is only refused if the revision is compacted, or in the future.
-        let Ok(single) = self.shared().find_single(key, revision) else { return Ok(None) };
-        let Some((found, view)) = single.found else { return Ok(None) };
-        crate::shared::row(&view, found.modified).map(|row| Some(row.to_bytes()))
+        let mut copy = None;
+        self.with_previous(key, revision, &mut |pair| copy = pair.map(Bytes::copy_from_slice))?;
+        Ok(copy)
     }
+
+    fn rows_from(
+        &self,
+        from: Revision,
+        to: i64,
+        each: &mut EachRow<'_>,
+    ) -> Result<(), StorageError> {
+        read_rows(self, from, to, each).map(drop)
+    }
+
+    fn with_previous(
+        &self,
+        key: &[u8],
+        revision: i64,
+        with: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), StorageError> {
+        // The lookup is only refused if the revision is compacted, or in the future.
+        let lookup = (revision >= 1).then(|| self.shared().find_single(key, revision).ok());
+        match lookup.flatten().and_then(|single| single.found) {
+            Some((found, view)) => with(Some(&crate::shared::row(&view, found.modified)?)),
+            None => with(None),
+        }
+        Ok(())
+    }
+}
+
+/// See [`History::rows`].
+fn read_rows(
+    reader: &Reader,
+    from: Revision,
+    to: i64,
+    each: &mut EachRow<'_>,
+) -> Result<i64, StorageError> {
+    let (view, compacted) = reader.shared().history();
+    for row in view.rows(from..Revision::first_of(to.saturating_add(1)))? {
+        let (key, value) = row?;
+        if each(key, &value).map_err(|error| error.within(&view))?.is_break() {
+            break;
+        }
+    }
+    Ok(compacted)
 }
 
 /// An event in the window.
 struct PastEvent {
-    revision: i64,
+    row: Revision,
     event: Event,
-    /// The event encoded with its previous pair, once a watcher has needed it.
-    with_previous: Option<Bytes>,
 }
 
 /// The events of a range of revisions that lagging watchers want.
@@ -94,13 +156,17 @@ impl Hub {
     /// If `history` cannot be read. Fatal.
     pub fn catch_up(&mut self, history: &dyn History, rows: usize) -> Result<bool, StorageError> {
         self.end_compacted_watchers(history.compact_revision());
-        let Some(&(from, _)) = self.lagging.first() else { return Ok(false) };
-        let participants: Vec<(i64, u32)> =
-            self.lagging.iter().take(self.limits.watchers_per_round.max(1)).copied().collect();
+        self.adjust_queue_limit();
+        let participants = self.lagging.next_round(self.limits.watchers_per_round);
+        if participants.is_empty() {
+            return Ok(false);
+        }
         let mut window = Window { to: self.current, ..Window::default() };
-        let compacted = self.read_window(&mut window, history, from, rows.max(1))?;
+        let compacted = self.read_window(&mut window, history, &participants, rows.max(1))?;
         self.end_compacted_watchers(compacted);
 
+        let bytes_max = self.memory.limit_bytes;
+        let mut previous = PrevKvEvents::new(bytes_max);
         let mut shared: BTreeMap<(GroupId, EventOptions, usize), Arc<Events>> = BTreeMap::new();
         for (next, slot) in participants {
             if next > window.to {
@@ -110,12 +176,21 @@ impl Hub {
             let (group, options) = (watcher.group, watcher.options);
             let matched = self.groups.matched(group);
             let first =
-                matched.partition_point(|number| window.past[*number as usize].revision < next);
+                matched.partition_point(|number| window.past[*number as usize].row.main < next);
             let events = match shared.get(&(group, options, first)) {
                 Some(events) => Arc::clone(events),
                 None => {
-                    let events =
-                        Arc::new(gather(&mut window.past, &matched[first..], options, history)?);
+                    let watched = Arc::clone(&self.groups.get(group).watched);
+                    let mut events = Events::new(watched, options);
+                    for &number in &matched[first..] {
+                        let PastEvent { row, event } = &window.past[number as usize];
+                        if options.wants(event.kind) {
+                            let encoded =
+                                previous.encode(number, event, row.main, options, history)?;
+                            events.push(*row, encoded, bytes_max);
+                        }
+                    }
+                    let events = self.memory.admit(events);
                     shared.insert((group, options, first), Arc::clone(&events));
                     events
                 }
@@ -136,21 +211,29 @@ impl Hub {
 
     /// Ends the lagging watchers whose next revision is below `compacted`.
     fn end_compacted_watchers(&mut self, compacted: i64) {
-        while let Some(&(next, slot)) = self.lagging.first()
+        while let Some((next, slot)) = self.lagging.lowest()
             && next < compacted
         {
             self.end_compacted_watcher(slot, compacted);
         }
     }
 
-    /// Reads rows from `from` on, and stops at the end of the revision in which a limit is reached.
+    /// Reads rows from the first participant's cursor on, and stops at the end of the revision in which a limit is reached.
     fn read_window(
         &mut self,
         window: &mut Window,
         history: &dyn History,
-        from: i64,
+        participants: &[Cursor],
         rows: usize,
     ) -> Result<i64, StorageError> {
+        let from = participants[0].0;
+        // Only events that a participant needs are copied. Those of parked watchers would fill the window.
+        let mut needed_from: BTreeMap<GroupId, i64> = BTreeMap::new();
+        for &(next, slot) in participants {
+            if let Some(watcher) = self.watcher(slot) {
+                needed_from.entry(watcher.group).or_insert(next);
+            }
+        }
         let (mut seen, mut revisions, mut bytes, mut last) = (0, 0, 0, from);
         let limits = self.limits;
         let groups = &mut self.groups;
@@ -173,7 +256,8 @@ impl Hub {
             let user_key = key_of(value).map_err(|error| malformed(error.0))?;
             let number = u32::try_from(window.past.len())
                 .map_err(|_| malformed("one revision has 2^32 changes"))?;
-            if !groups.record_match(user_key, number, |group| group.lagging > 0, &mut touched) {
+            let is_needed = |id, _: &_| needed_from.get(&id).is_some_and(|next| *next <= main);
+            if !groups.record_match(user_key, number, is_needed, &mut touched) {
                 return Ok(ControlFlow::Continue(()));
             }
             let event = if key.is_tombstone {
@@ -184,42 +268,11 @@ impl Hub {
                 Event::put(&NewRow { key, value, create_revision, mod_revision, version, lease }).0
             };
             bytes += event.encoded().len();
-            if window.past.last().is_none_or(|past| past.revision != main) {
+            if window.past.last().is_none_or(|past| past.row.main != main) {
                 revisions += 1;
             }
-            window.past.push(PastEvent { revision: main, event, with_previous: None });
+            window.past.push(PastEvent { row: key.revision, event });
             Ok(ControlFlow::Continue(()))
         })
     }
-}
-
-/// Collects the events of a group for the watchers with these options.
-fn gather(
-    past: &mut [PastEvent],
-    numbers: &[u32],
-    options: EventOptions,
-    history: &dyn History,
-) -> Result<Events, StorageError> {
-    let mut events = Events::default();
-    for &number in numbers {
-        let past = &mut past[number as usize];
-        if !options.wants(past.event.kind) {
-            continue;
-        }
-        if !(options.wants_previous && past.event.kind.has_previous()) {
-            events.push(past.event.encoded().clone());
-            continue;
-        }
-        if past.with_previous.is_none() {
-            past.with_previous =
-                Some(match history.previous(&past.event.key, past.revision - 1)? {
-                    Some(previous) => past.event.encode_with_previous(&previous),
-                    None => past.event.encoded().clone(),
-                });
-        }
-        if let Some(form) = &past.with_previous {
-            events.push(form.clone());
-        }
-    }
-    Ok(events)
 }

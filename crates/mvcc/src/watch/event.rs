@@ -68,6 +68,11 @@ impl Event {
         &self.encoded
     }
 
+    /// Returns the encoded `kv` of the event.
+    pub(super) fn kv(&self) -> &[u8] {
+        &self.kv
+    }
+
     /// Encodes the same field with the previous pair; `previous` is an encoded `KeyValue`.
     #[must_use]
     pub fn encode_with_previous(&self, previous: &[u8]) -> Bytes {
@@ -82,6 +87,15 @@ pub struct EventBatch {
     pub revision: i64,
     /// The changes; never empty.
     pub events: Vec<Event>,
+}
+
+impl EventBatch {
+    /// Returns the approximate memory of the batch.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        let encoded: usize = self.events.iter().map(|event| event.encoded.len()).sum();
+        size_of::<Self>() + self.events.capacity() * size_of::<Event>() + encoded
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Groups of watchers: one for each distinct key or interval.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::intervals::{Interval, Intervals};
@@ -10,15 +12,26 @@ pub(super) type GroupId = u32;
 
 /// The key or interval that a group watches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Watched {
+pub(super) enum Watched {
     Key(Bytes),
     Interval(Interval),
+}
+
+impl Watched {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        match self {
+            Watched::Key(only) => **only == *key,
+            Watched::Interval(Interval { start, end }) => {
+                **start <= *key && end.as_deref().is_none_or(|end| key < end)
+            }
+        }
+    }
 }
 
 /// Watchers with the same key or interval.
 #[derive(Debug)]
 pub(super) struct Group {
-    watched: Watched,
+    pub(super) watched: Arc<Watched>,
     /// Slots of the synced watchers. Their order is arbitrary, but only depends on the calls made.
     pub(super) synced: Vec<u32>,
     /// Number of lagging watchers.
@@ -31,7 +44,7 @@ pub(super) struct Group {
 impl Group {
     /// Returns the watched range as requests have it: a key, and a range end that is empty for a single key.
     pub(super) fn range(&self) -> (&[u8], &[u8]) {
-        match &self.watched {
+        match &*self.watched {
             Watched::Key(key) => (key, &[]),
             Watched::Interval(Interval { start, end }) => (start, end.as_deref().unwrap_or(&[0])),
         }
@@ -66,7 +79,7 @@ impl Groups {
             return id;
         }
         let group = Group {
-            watched: watched.clone(),
+            watched: Arc::new(watched.clone()),
             synced: Vec::new(),
             lagging: 0,
             matched: Vec::new(),
@@ -104,11 +117,11 @@ impl Groups {
         if !group.synced.is_empty() || group.lagging > 0 {
             return;
         }
-        match &group.watched {
+        match &*group.watched {
             Watched::Key(key) => drop(self.keys.remove(key)),
             Watched::Interval(interval) => self.intervals.remove(interval),
         }
-        group.watched = Watched::Key(Bytes::new());
+        group.watched = Arc::new(Watched::Key(Bytes::new()));
         group.synced = Vec::new();
         self.free.push(id);
     }
@@ -132,14 +145,14 @@ impl Groups {
         &mut self,
         key: &[u8],
         number: u32,
-        wanted: fn(&Group) -> bool,
+        wanted: impl Fn(GroupId, &Group) -> bool,
         touched: &mut Vec<GroupId>,
     ) -> bool {
         let mut has_match = false;
         let (groups, search) = (&mut self.groups, self.search);
         let mut record = |id: GroupId| {
             let group = &mut groups[id as usize];
-            if wanted(group) {
+            if wanted(id, group) {
                 if group.searched != search {
                     group.searched = search;
                     group.matched.clear();

@@ -7,13 +7,19 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
+use backend::schema::Revision;
 
 use super::{
-    Body, Event, EventBatch, EventKind, Events, History, Message, NO_WATCH_ID, Refusal, WatchSpec,
+    Body, EventBatch, EventKind, Events, History, Message, NO_WATCH_ID, Refusal, WatchSpec,
+    event_memory::EventMemory,
     groups::{GroupId, Groups},
+    lagging::Lagging,
+    previous::PrevKvEvents,
 };
 use crate::StorageError;
+
+/// Replaces [`Limits::queue_messages`] while even the evicted messages exceed the memory limit.
+const SHORT_QUEUE_MESSAGES: usize = 4;
 
 /// Limits of the hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,8 +40,7 @@ impl Default for Limits {
     fn default() -> Self {
         Limits {
             queue_messages: 128,
-            // 8 MiB: five puts of the largest default size (1.5 MiB) fit. Ten thousand stuck streams that have all
-            // missed different events need less memory than a server of that size has.
+            // 8 MiB: five puts of the largest default size (1.5 MiB) fit.
             queue_bytes: 8 << 20,
             message_revisions: 1000,
             message_bytes: 2 << 20,
@@ -68,7 +73,11 @@ pub struct Stats {
 /// See [`crate::watch`].
 #[derive(Debug)]
 pub struct Hub {
+    /// The limits in force.
     pub(super) limits: Limits,
+    /// [`Limits::queue_messages`] as configured.
+    long_queue_messages: usize,
+    pub(super) memory: EventMemory,
     /// The last revision published to the hub.
     pub(super) current: i64,
     streams: Vec<Slot>,
@@ -76,8 +85,8 @@ pub struct Hub {
     pub(super) watchers: Vec<Option<Watcher>>,
     free_watchers: Vec<u32>,
     pub(super) groups: Groups,
-    /// Lagging watchers whose stream has room, by next revision and slot.
-    pub(super) lagging: BTreeSet<(i64, u32)>,
+    /// Lagging watchers whose stream has room.
+    pub(super) lagging: Lagging,
     /// When streams report progress to idle watchers: due time and slot.
     ticks: BTreeSet<(Duration, u32)>,
     /// Progress requests that wait for a revision to be published. The store had reached it when the request came.
@@ -131,7 +140,7 @@ pub(super) struct Watcher {
 }
 
 /// Options that select and encode events. Watchers of a group with equal options get the same bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EventOptions {
     pub(super) wants_previous: bool,
     drops_puts: bool,
@@ -153,18 +162,38 @@ impl Hub {
     pub fn new(current_revision: i64, limits: Limits) -> Self {
         Hub {
             limits,
+            long_queue_messages: limits.queue_messages,
+            memory: EventMemory::unlimited(),
             current: current_revision,
             streams: Vec::new(),
             free_streams: Vec::new(),
             watchers: Vec::new(),
             free_watchers: Vec::new(),
             groups: Groups::default(),
-            lagging: BTreeSet::new(),
+            lagging: Lagging::default(),
             ticks: BTreeSet::new(),
             progress_at: BTreeSet::new(),
             ready: Vec::new(),
             stats: Stats::default(),
         }
+    }
+
+    /// Limits the memory of the events in all messages, including messages that have been polled and not yet dropped. A hub with a
+    /// limit evicts messages, so send them with [`super::Response::write_range`].
+    pub fn set_memory_limit(&mut self, bytes: usize) {
+        self.memory.limit_bytes = bytes;
+    }
+
+    /// Returns the memory of the events in all messages.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.memory.used_bytes()
+    }
+
+    /// Shortens all queues while the memory limit is exceeded.
+    pub(super) fn adjust_queue_limit(&mut self) {
+        let most = if self.memory.is_exceeded() { SHORT_QUEUE_MESSAGES } else { usize::MAX };
+        self.limits.queue_messages = self.long_queue_messages.min(most);
     }
 
     /// The last revision published to the hub.
@@ -426,24 +455,27 @@ impl Hub {
             self.resync(batch.revision - 1);
         }
         self.current = batch.revision;
+        self.adjust_queue_limit();
         let mut touched = Vec::new();
         self.groups.begin_search();
         for (number, event) in (0u32..).zip(&batch.events) {
             self.groups.record_match(
                 &event.key,
                 number,
-                |group| !group.synced.is_empty(),
+                |_, group| !group.synced.is_empty(),
                 &mut touched,
             );
         }
-        let mut previous = PrevKvEvents::default();
+        let bytes_max = self.memory.limit_bytes;
+        let mut previous = PrevKvEvents::new(bytes_max);
         // Watchers that fall behind leave the group's list after this loop, when no more errors can occur. So the lists
         // stay consistent after an error, and streams can still be closed.
         let mut fallen = Vec::new();
         for group_id in touched {
             let matched = self.groups.matched(group_id);
             let mut shared: Vec<(EventOptions, Arc<Events>)> = Vec::new();
-            for &slot in &self.groups.get(group_id).synced {
+            let group = self.groups.get(group_id);
+            for &slot in &group.synced {
                 let Some(watcher) = self.watchers[slot as usize].as_mut() else { continue };
                 if watcher.next > batch.revision {
                     continue;
@@ -453,19 +485,22 @@ impl Hub {
                 let events = match known {
                     Some((_, events)) => Arc::clone(events),
                     None => {
-                        let mut events = Events::default();
+                        let mut events = Events::new(Arc::clone(&group.watched), options);
                         for &number in matched {
                             let event = &batch.events[number as usize];
                             if options.wants(event.kind) {
-                                let form = if options.wants_previous && event.kind.has_previous() {
-                                    previous.form(number, event, batch.revision, history)?
-                                } else {
-                                    event.encoded().clone()
-                                };
-                                events.push(form);
+                                let encoded = previous.encode(
+                                    number,
+                                    event,
+                                    batch.revision,
+                                    options,
+                                    history,
+                                )?;
+                                let row = Revision::new(batch.revision, number.into());
+                                events.push(row, encoded, bytes_max);
                             }
                         }
-                        let events = Arc::new(events);
+                        let events = self.memory.admit(events);
                         shared.push((options, Arc::clone(&events)));
                         events
                     }
@@ -702,11 +737,11 @@ impl Hub {
     }
 
     /// Parks the lagging watchers of a full stream until it has room.
-    fn park(lagging: &mut BTreeSet<(i64, u32)>, watchers: &[Option<Watcher>], stream: &mut Stream) {
+    fn park(lagging: &mut Lagging, watchers: &[Option<Watcher>], stream: &mut Stream) {
         stream.is_parked = true;
         for &slot in &stream.lagging {
             if let Some(watcher) = &watchers[slot as usize] {
-                lagging.remove(&(watcher.next, slot));
+                lagging.remove((watcher.next, slot));
             }
         }
     }
@@ -724,7 +759,7 @@ impl Hub {
     fn leave_lagging(&mut self, slot: u32) {
         let Some(watcher) = self.watchers[slot as usize].as_ref() else { return };
         let (stream, next, group) = (watcher.stream, watcher.next, watcher.group);
-        self.lagging.remove(&(next, slot));
+        self.lagging.remove((next, slot));
         self.groups.get_mut(group).lagging -= 1;
         self.stats.lagging -= 1;
         if let Some(stream) = self.streams[stream as usize].stream.as_mut() {
@@ -736,7 +771,7 @@ impl Hub {
     pub(super) fn move_lagging(&mut self, slot: u32, next: i64) {
         let limits = self.limits;
         let Some(watcher) = self.watchers[slot as usize].as_mut() else { return };
-        let was_waiting = self.lagging.remove(&(watcher.next, slot));
+        let was_waiting = self.lagging.remove((watcher.next, slot));
         watcher.next = next;
         let Some(stream) = self.streams[watcher.stream as usize].stream.as_mut() else { return };
         if stream.is_parked {
@@ -790,33 +825,5 @@ impl Stream {
     /// single message each time.
     fn has_half_room(&self, limits: &Limits) -> bool {
         self.queue.len() <= limits.queue_messages / 2 && self.queued_bytes <= limits.queue_bytes / 2
-    }
-}
-
-/// The events of one revision, encoded with their previous pairs. Each is encoded when it is first needed.
-#[derive(Default)]
-struct PrevKvEvents(Vec<Option<Bytes>>);
-
-impl PrevKvEvents {
-    fn form(
-        &mut self,
-        number: u32,
-        event: &Event,
-        revision: i64,
-        history: &dyn History,
-    ) -> Result<Bytes, StorageError> {
-        let place = number as usize;
-        if self.0.len() <= place {
-            self.0.resize(place + 1, None);
-        }
-        if let Some(form) = &self.0[place] {
-            return Ok(form.clone());
-        }
-        let form = match history.previous(&event.key, revision - 1)? {
-            Some(previous) => event.encode_with_previous(&previous),
-            None => event.encoded().clone(),
-        };
-        self.0[place] = Some(form.clone());
-        Ok(form)
     }
 }

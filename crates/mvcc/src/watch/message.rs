@@ -1,11 +1,12 @@
 //! Messages of a stream: watch responses, whose events are shared and already encoded.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, ops::Range, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use proto::etcdserverpb::ResponseHeader;
 
+use super::{Events, History, RereadError, event_list::write_overlap};
 use crate::row::{int_field_len, nested_len, put_int_field, put_length};
 
 /// Tag bytes of `WatchResponse`.
@@ -19,39 +20,6 @@ const FRAGMENT: u8 = 0x38;
 
 /// Watch id of responses that concern no single watcher: refusals, and progress of the whole stream.
 pub const NO_WATCH_ID: i64 = -1;
-
-/// Events of a response, in order. Shared by all watchers that get the same events.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Events {
-    /// Each part is a field `events` of a `WatchResponse`, including tag and length.
-    pub(super) parts: Vec<Bytes>,
-    pub(super) len_bytes: usize,
-}
-
-impl Events {
-    pub(super) fn push(&mut self, part: Bytes) {
-        self.len_bytes += part.len();
-        self.parts.push(part);
-    }
-
-    /// Number of events.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.parts.len()
-    }
-
-    /// Whether there are no events.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.parts.is_empty()
-    }
-
-    /// Total encoded size.
-    #[must_use]
-    pub fn len_bytes(&self) -> usize {
-        self.len_bytes
-    }
-}
 
 /// Content of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,7 +72,7 @@ impl Message {
         const OVERHEAD_BYTES: usize = 64;
         match &self.body {
             Body::Events(_) if is_shared => OVERHEAD_BYTES,
-            Body::Events(events) => OVERHEAD_BYTES + events.len_bytes,
+            Body::Events(events) => OVERHEAD_BYTES + events.len_bytes(),
             Body::Refused { reason } => OVERHEAD_BYTES + reason.len(),
             Body::Created | Body::Canceled | Body::Compacted { .. } | Body::Progress => {
                 OVERHEAD_BYTES
@@ -115,37 +83,32 @@ impl Message {
     /// Encodes the message as one or more `WatchResponse`s.
     ///
     /// `header` gives cluster, member and term. If the watcher allows it, a response with at least `fragment_bytes` and
-    /// two events is split. Each part is then below that size or has a single event.
+    /// two events is split. Each part is then below that size or has a single event (or a few small evicted ones).
     #[must_use]
-    pub fn encode(&self, header: &ResponseHeader, fragment_bytes: usize) -> Vec<Response<'_>> {
+    pub fn encode(&self, header: &ResponseHeader, fragment_bytes: usize) -> Vec<Response> {
         let header = ResponseHeader { revision: self.revision, ..*header };
-        let Body::Events(events) = &self.body else {
-            return vec![Response { head: self.head(&header, false), events: &[] }];
-        };
         let head = self.head(&header, false);
-        if !self.may_fragment || events.len() < 2 || head.len() + events.len_bytes < fragment_bytes
-        {
-            return vec![Response { head, events: &events.parts }];
+        let Body::Events(events) = &self.body else {
+            return vec![Response { head, events: None }];
+        };
+        let len = events.len_bytes();
+        let part = |head, range| Response { head, events: Some((Arc::clone(events), range)) };
+        if !self.may_fragment || events.len() < 2 || head.len() + len < fragment_bytes {
+            return vec![part(head, 0..len)];
         }
         // All fragments but the last contain a flag, which counts towards their size.
         let fragment_head = self.head(&header, true);
         let mut responses = Vec::new();
-        let mut rest: &[Bytes] = &events.parts;
+        let mut start = 0;
         loop {
-            let mut size = fragment_head.len();
-            let fitting = rest.iter().take_while(|part| {
-                size += part.len();
-                size < fragment_bytes
-            });
-            let count = fitting.count().clamp(1, rest.len());
-            let (now, later) = rest.split_at(count);
-            rest = later;
-            let is_last = rest.is_empty();
-            let head = if is_last { head.clone() } else { fragment_head.clone() };
-            responses.push(Response { head, events: now });
-            if is_last {
+            let end =
+                events.fragment_end(start, fragment_bytes.saturating_sub(fragment_head.len()));
+            if end == len {
+                responses.push(part(head, start..end));
                 return responses;
             }
+            responses.push(part(fragment_head.clone(), start..end));
+            start = end;
         }
     }
 
@@ -190,53 +153,65 @@ impl Message {
 
 /// An encoded `WatchResponse`: a few bytes of its own, followed by events that may be shared.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Response<'m> {
+pub struct Response {
     /// Everything before the events.
-    pub head: Bytes,
-    /// The encoded events, in order.
-    pub events: &'m [Bytes],
+    head: Bytes,
+    /// The events, and the range of their bytes that belongs to this response.
+    events: Option<(Arc<Events>, Range<usize>)>,
 }
 
-impl Response<'_> {
+impl Response {
     /// Encoded size.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
-        self.head.len() + self.events.iter().map(Bytes::len).sum::<usize>()
+        self.head.len() + self.events.as_ref().map_or(0, |(_, range)| range.len())
     }
 
-    /// Writes the response to a buffer.
+    /// Writes the whole response to a buffer.
+    ///
+    /// # Panics
+    /// If the events are evicted, which only happens in a hub with a memory limit.
     pub fn write_to(&self, buf: &mut impl BufMut) {
         buf.put_slice(&self.head);
-        for event in self.events {
-            buf.put_slice(event);
+        if let Some((events, range)) = &self.events {
+            assert!(events.write_resident(range.clone(), buf), "the events are evicted");
         }
     }
 
-    /// Returns the parts of the response, to be sent one after the other. Copies nothing.
-    #[must_use]
-    pub fn into_segments(self) -> Vec<Bytes> {
-        let mut segments = Vec::with_capacity(1 + self.events.len());
-        segments.push(self.head);
-        segments.extend_from_slice(self.events);
-        segments
+    /// Writes a range of the response's bytes to a buffer. Evicted events are read from `history`.
+    ///
+    /// # Errors
+    /// If evicted events cannot be read. The bytes that this call has written are then not valid.
+    pub fn write_range(
+        &self,
+        range: Range<usize>,
+        buf: &mut impl BufMut,
+        history: &dyn History,
+    ) -> Result<(), RereadError> {
+        write_overlap(&self.head, 0, &range, buf);
+        let Some((events, own)) = &self.events else { return Ok(()) };
+        let in_events = |at: usize| own.start + at.saturating_sub(self.head.len()).min(own.len());
+        let range = in_events(range.start)..in_events(range.end);
+        if range.is_empty() { Ok(()) } else { events.write(range, buf, history) }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use backend::schema::Revision;
     use proto::{etcdserverpb::WatchResponse, mvccpb};
 
     use super::*;
     use crate::row::{NewRow, encode_put};
+    use crate::watch::{groups::Watched, hub::EventOptions};
 
     const HEAD: ResponseHeader =
         ResponseHeader { cluster_id: 9, member_id: 8, revision: 0, raft_term: 7 };
 
-    fn decode(response: &Response<'_>) -> WatchResponse {
+    fn decode(response: &Response) -> WatchResponse {
         let mut buf = Vec::new();
         response.write_to(&mut buf);
         assert_eq!(buf.len(), response.len_bytes());
-        assert_eq!(response.clone().into_segments().concat(), buf);
         let decoded = WatchResponse::decode(&*buf).unwrap();
         assert_eq!(decoded.encode_to_vec(), buf, "fields stand in order, zeros are left out");
         decoded
@@ -253,6 +228,14 @@ mod tests {
             lease: 0,
         };
         encode_put(&row).event
+    }
+
+    fn events(value_lens: &[usize]) -> Body {
+        let mut events = Events::new(Arc::new(Watched::Key("k".into())), EventOptions::default());
+        for (sub, len) in (0..).zip(value_lens) {
+            events.push(Revision::new(3, sub), event(*len), usize::MAX);
+        }
+        Body::Events(Arc::new(events))
     }
 
     fn message(body: Body) -> Message {
@@ -284,10 +267,7 @@ mod tests {
 
     #[test]
     fn watch_events_encode_as_prost_does() {
-        let mut events = Events::default();
-        events.push(event(3));
-        events.push(event(4));
-        let message = message(Body::Events(Arc::new(events)));
+        let message = message(events(&[3, 4]));
         let [response] = &message.encode(&HEAD, 10_000)[..] else { panic!("one response") };
         let decoded = decode(response);
         assert_eq!(decoded.events.len(), 2);
@@ -307,23 +287,19 @@ mod tests {
         for sizes in
             [vec![400; 10], vec![5000, 10, 10, 5000, 5000], vec![10; 100], vec![2000, 2000]]
         {
-            let mut events = Events::default();
-            for size in &sizes {
-                events.push(event(*size));
-            }
-            let all = events.parts.clone();
-            let message = message(Body::Events(Arc::new(events)));
+            let message = message(events(&sizes));
             let limit = 1500;
             let responses = message.encode(&HEAD, limit);
+            let events = responses.iter().flat_map(|response| decode(response).events);
             assert_eq!(
-                responses.iter().flat_map(|response| response.events.to_vec()).collect::<Vec<_>>(),
-                all
+                events.map(|event| event.kv.unwrap().value.len()).collect::<Vec<_>>(),
+                sizes
             );
             for (place, response) in responses.iter().enumerate() {
                 let decoded = decode(response);
                 assert_eq!(decoded.fragment, place + 1 < responses.len());
                 assert_eq!((decoded.watch_id, decoded.header.unwrap().revision), (5, 6));
-                assert!(response.events.len() == 1 || response.len_bytes() < limit);
+                assert!(decoded.events.len() == 1 || response.len_bytes() < limit);
             }
             let whole = Message { may_fragment: false, ..message.clone() };
             assert_eq!(whole.encode(&HEAD, limit).len(), 1);

@@ -16,6 +16,12 @@
 //! next revision that it needs. Once the queue has room again, the missed events are read from history, in windows of
 //! limited size, until the watcher is synced. So a slow client costs a number instead of memory, and does not delay others.
 //!
+//! All messages together have a memory limit ([`Hub::set_memory_limit`]). Above it, the oldest messages are *evicted*: they keep
+//! their place in the queue, but their events are dropped, and read from history piece by piece when the client takes them
+//! ([`Response::write_range`]). This also works for a message that is half sent, so a client that stops reading holds no
+//! events, and a client that reads never waits for memory. Sending an evicted message fails if its rows have been compacted.
+//! If even the evicted messages exceed the limit, queues get shorter and their watchers become lagging.
+//!
 //! Invariants
 //! - a watcher gets each matching event once, in the order of revisions, and all events of a revision in one message;
 //! - a progress message with revision r is queued after all events up to r;
@@ -28,16 +34,21 @@
 
 mod catch_up;
 mod event;
+mod event_list;
+mod event_memory;
 mod groups;
 mod hub;
 mod intervals;
+mod lagging;
 mod message;
+mod previous;
 mod request;
 
 pub use catch_up::{EachRow, History};
 pub use event::{Event, EventBatch, EventKind};
+pub use event_list::{Events, RereadError};
 pub use hub::{Hub, Limits, Stats, StreamId};
-pub use message::{Body, Events, Message, NO_WATCH_ID, Response};
+pub use message::{Body, Message, NO_WATCH_ID, Response};
 pub use request::{Refusal, WatchSpec};
 
 #[cfg(test)]

@@ -675,3 +675,78 @@ fn watch_streams_close_after_a_history_error() {
         assert_eq!(test.hub.stats(), Stats::default());
     }
 }
+
+/// Counts the rounds until a watcher from `start_revision` has the last event, while a watcher from revision 2 arrives in every round.
+fn rounds_beside_old_watchers(start_revision: i64, has_newer_watchers: bool) -> usize {
+    let mut test = TestHub::new();
+    for _ in 0..100 {
+        test.write(&["+other"]);
+    }
+    test.write(&["+k"]);
+    let from = |start_revision| WatchCreateRequest {
+        key: "k".into(),
+        start_revision,
+        ..Default::default()
+    };
+    let (stream, others) = (test.stream(), test.stream());
+    test.create(stream, from(start_revision));
+    test.drain(stream);
+    let mut is_served = |_: &usize| {
+        test.create(others, from(2));
+        if has_newer_watchers {
+            test.create(others, from(102));
+        }
+        test.hub.catch_up(&test.history, 10).unwrap();
+        test.drain(others);
+        test.drain(stream) == ["0 r102 +k@102"]
+    };
+    (1..1000).find(&mut is_served).expect("the watcher starves")
+}
+
+#[test]
+fn watch_catch_up_serves_a_recent_watcher_beside_old_ones_at_once() {
+    assert!(rounds_beside_old_watchers(102, false) <= 3);
+}
+
+#[test]
+fn watch_catch_up_serves_a_watcher_between_older_and_newer_ones() {
+    // It needs two windows. Each takes at most one pass over the eleven windows of history, in every third round.
+    assert!(rounds_beside_old_watchers(85, true) <= 2 * 11 * 3);
+}
+
+#[test]
+fn watch_catch_up_window_is_not_filled_with_events_of_parked_watchers() {
+    let limits = Limits { queue_messages: 4, message_revisions: 3, ..Limits::default() };
+    let mut test = TestHub::with(limits);
+    let (stalled, stream) = (test.stream(), test.stream());
+    test.watch(stalled, "busy");
+    for _ in 0..50 {
+        test.write(&["+busy"]);
+    }
+    test.write(&["+k"]);
+    test.create(
+        stream,
+        WatchCreateRequest { key: "k".into(), start_revision: 2, ..Default::default() },
+    );
+    assert!(!test.hub.catch_up(&test.history, 100).unwrap());
+    assert_eq!(test.drain(stream), ["0 r52 created", "0 r52 +k@52"]);
+}
+
+#[test]
+fn watch_queues_get_short_if_evicted_messages_exceed_the_memory_limit() {
+    let mut test = TestHub::new();
+    test.hub.set_memory_limit(1000);
+    let stream = test.stream();
+    test.watch(stream, "k");
+    for _ in 0..100 {
+        test.write(&["+k"]);
+    }
+    assert_eq!(test.hub.stats().lagging, 1);
+    assert!(test.hub.memory_bytes() < 1500, "{}", test.hub.memory_bytes());
+    let mut events = 0;
+    while let Some(Message { body: Body::Events(found), .. }) = test.hub.poll(stream) {
+        events += found.len();
+        test.catch_up();
+    }
+    assert_eq!((events, test.hub.memory_bytes()), (100, 0));
+}

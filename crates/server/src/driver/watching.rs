@@ -5,16 +5,26 @@
 //! waits for this: its events go through a mailbox, and while there are no streams they are not sent at all. It passes on a few
 //! events for a few watchers itself while the stage's thread is idle, since to wake that thread costs more.
 //!
+//! Memory. If the mailbox is full (`Limits::watch_mailbox_bytes`), the apply stage skips events, and watchers read them from
+//! history. The `watch` pool is divided as follows. No stream ever waits for it.
+//!
+//! | Share | Use | When it is used up |
+//! | --- | --- | --- |
+//! | 1/2 | events of unsent messages | the hub evicts the oldest, see [`mvcc::watch`] |
+//! | 3/8 | chunks that wait in connections | streams send small chunks |
+//! | 1/8 | small chunks, one for each stream | the pool counts as exhausted, so connections drop stalled streams |
+//!
 //! Lock order: the stage is locked for one batch, one round of catching up, or one poll. Wakers are called
 //! after the lock is released.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
 
+use memory::Reservation;
 use mvcc::watch::{Hub, Limits, Message, StreamId, WatchSpec};
 use mvcc::{EventBatch, StorageError};
 use proto::etcdserverpb::WatchCreateRequest;
@@ -36,6 +46,15 @@ const DIRECT_BATCHES_MAX: usize = 4;
 /// more after all, they delay other requests once: 10,000 events by about a millisecond.
 const DIRECT_EVENTS_MAX: u64 = 16;
 
+/// Size of the chunks in which a stream passes its responses to its connection. The same as in tonic.
+pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
+
+/// Size of chunks while their share of the pool is used up. With a limit of 512 MiB, the rest of the pool holds 1,024 of them.
+pub(crate) const SMALL_CHUNK_BYTES: usize = 4 * 1024;
+
+/// The pool follows the hub's memory in steps of this size, so that small events do not take the pool's lock.
+const RESERVATION_STEP_BYTES: usize = 64 * 1024;
+
 /// The watch stage, shared by its thread, the apply stage and the streams.
 #[derive(Debug)]
 pub(crate) struct Watching {
@@ -45,6 +64,12 @@ pub(crate) struct Watching {
     inbox: Sender<Work>,
     /// Number of open streams. While it is 0, the apply stage sends no events.
     streams: AtomicUsize,
+    /// Memory of the events in the mailbox and in the running turn. This and the next two guard no other data, so they are relaxed.
+    mailbox_bytes: AtomicUsize,
+    /// The last revision whose events were skipped since the stage's thread looked; 0 if there is none.
+    skipped: AtomicI64,
+    /// The size of [`State::events`], for streams that do not hold the lock.
+    events_bytes: AtomicUsize,
     state: Mutex<State>,
 }
 
@@ -53,7 +78,9 @@ struct State {
     stage: WatchStage,
     /// Number of events that the last turn queued for watchers.
     last_events: u64,
-    /// Why a turn in the apply stage's thread failed. The stage's thread ends with it.
+    /// Stands for the hub's memory in the pool.
+    events: Option<Reservation>,
+    /// Why another thread could not read history. The stage's thread ends with it.
     failure: Option<StorageError>,
     /// Wakers of the streams that wait for a message.
     wakers: HashMap<StreamId, Waker>,
@@ -62,13 +89,18 @@ struct State {
 impl Watching {
     pub(crate) fn new(requests: &Arc<Requests>, epoch: Instant, inbox: Sender<Work>) -> Self {
         let revision = requests.store.current_revision();
-        let stage = WatchStage::new(revision, Limits::default(), CATCH_UP_ROWS);
-        let state = State { stage, last_events: 0, failure: None, wakers: HashMap::new() };
+        let mut stage = WatchStage::new(revision, Limits::default(), CATCH_UP_ROWS);
+        stage.hub.set_memory_limit(requests.memory.watch.capacity() / 2);
+        let state =
+            State { stage, last_events: 0, events: None, failure: None, wakers: HashMap::new() };
         Self {
             requests: Arc::clone(requests),
             epoch,
             inbox,
             streams: AtomicUsize::new(0),
+            mailbox_bytes: AtomicUsize::new(0),
+            skipped: AtomicI64::new(0),
+            events_bytes: AtomicUsize::new(0),
             state: Mutex::new(state),
         }
     }
@@ -89,13 +121,46 @@ impl Watching {
         {
             let result = self.turn(state, events.into_iter().map(Work::Events));
             let mut state = self.lock();
-            state.failure = result.err();
+            state.failure = state.failure.take().or(result.err());
             if state.failure.is_some() || state.stage.hub.needs_catch_up() {
                 self.inbox.send_all([Work::Look]);
             }
             return;
         }
-        self.inbox.send_all(events.into_iter().map(Work::Events));
+        self.queue_or_skip(events);
+    }
+
+    /// Queues the batches that fit into the mailbox, and skips the rest. An empty mailbox takes a batch of any size.
+    fn queue_or_skip(&self, mut batches: Vec<Arc<EventBatch>>) {
+        let bytes_max = self.requests.memory.limits.watch_mailbox_bytes;
+        let queued = self.mailbox_bytes.load(Ordering::Relaxed);
+        let mut added = 0;
+        let is_too_much = |batch: &Arc<EventBatch>| {
+            let bytes = batch.memory_bytes();
+            let fits = queued + added == 0 || queued + added + bytes <= bytes_max;
+            added += if fits { bytes } else { 0 };
+            !fits
+        };
+        let last = batches.last().map_or(0, |batch| batch.revision);
+        let skip_from = batches.iter().position(is_too_much);
+        batches.truncate(skip_from.unwrap_or(usize::MAX));
+        self.mailbox_bytes.fetch_add(added, Ordering::Relaxed);
+        self.inbox.send_all(batches.into_iter().map(Work::Events));
+        if skip_from.is_some() && self.skipped.swap(last, Ordering::Relaxed) == 0 {
+            self.inbox.send_all([Work::Look]);
+        }
+    }
+
+    /// Updates the reservation that stands for the hub's memory.
+    fn reserve_events(&self, state: &mut State) {
+        let bytes =
+            state.stage.hub.memory_bytes() / RESERVATION_STEP_BYTES * RESERVATION_STEP_BYTES;
+        if bytes != state.events.as_ref().map_or(0, Reservation::bytes) {
+            // Release the old one first, so that the pool never counts both.
+            state.events = None;
+            state.events = Some(self.requests.memory.watch.force(bytes));
+            self.events_bytes.store(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Reports that the content of the store was replaced, so all watchers have to catch up.
@@ -132,9 +197,20 @@ impl Watching {
             if let Some(failure) = state.failure.take() {
                 return Err(failure);
             }
-            if self.turn(state, batch.drain(..))?.is_break() {
+            let bytes = batch.iter().map(|work| match work {
+                Work::Events(events) => events.memory_bytes(),
+                Work::Reloaded(_)
+                | Work::Skipped(_)
+                | Work::PermissionsChanged
+                | Work::Look
+                | Work::Stop => 0,
+            });
+            let bytes = bytes.sum();
+            let skipped = Work::Skipped(self.skipped.swap(0, Ordering::Relaxed));
+            if self.turn(state, batch.drain(..).chain([skipped]))?.is_break() {
                 return Ok(());
             }
+            self.mailbox_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
     }
 
@@ -147,6 +223,7 @@ impl Watching {
         let before = state.stage.hub.stats().events;
         let flow = state.stage.turn(gathered, &self.requests.store, self.epoch.elapsed())?;
         state.last_events = state.stage.hub.stats().events - before;
+        self.reserve_events(&mut state);
         let woken = state.take_woken();
         drop(state);
         for waker in woken {
@@ -257,6 +334,23 @@ impl OpenStream {
         self.watching.lock().stage.hub.has_room(self.id)
     }
 
+    /// Returns the size of the stream's next chunk.
+    pub(crate) fn chunk_bytes(&self) -> usize {
+        let pool = &self.watching.requests.memory.watch;
+        let chunks = pool.used().saturating_sub(self.watching.events_bytes.load(Ordering::Relaxed));
+        if chunks + CHUNK_BYTES <= pool.capacity() / 8 * 3 {
+            CHUNK_BYTES
+        } else {
+            SMALL_CHUNK_BYTES
+        }
+    }
+
+    /// Ends the stage, and so the member, because history cannot be read.
+    pub(crate) fn fail_stage(&self, error: StorageError) {
+        self.watching.lock().failure.get_or_insert(error);
+        self.watching.inbox.send_all([Work::Look]);
+    }
+
     /// Takes the queued messages, up to [`POLL_MESSAGES`]. If there are none, the waker is called when one arrives.
     pub(crate) fn poll(&self, into: &mut VecDeque<Message>, waker: &Waker) {
         let mut state = self.watching.lock();
@@ -268,6 +362,7 @@ impl OpenStream {
         if into.is_empty() {
             state.wakers.insert(self.id, waker.clone());
         }
+        self.watching.reserve_events(&mut state);
         let wakes_catch_up = !needed_catch_up && state.stage.hub.needs_catch_up();
         drop(state);
         if wakes_catch_up {
@@ -282,6 +377,60 @@ impl Drop for OpenStream {
         let mut state = self.watching.lock();
         state.stage.close_stream(self.id);
         state.wakers.remove(&self.id);
+        self.watching.reserve_events(&mut state);
         self.watching.streams.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Poll;
+    use std::time::Duration;
+
+    use mvcc::watch::Body;
+    use proto::etcdserverpb::PutRequest;
+    use rpc::etcdserverpb::kv_client::KvClient;
+
+    use super::*;
+    use crate::member::unconnected;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn watch_mailbox_is_bounded_and_skipped_events_come_from_history() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = unconnected::config(dir.path());
+        config.memory_limit = memory::LIMIT_MIN_BYTES;
+        let (member, routes, watching) = unconnected::start_with_watch_stage(config).await;
+        let mut kv = KvClient::new(routes);
+        let put =
+            PutRequest { key: "k".into(), value: vec![7; 500_000].into(), ..Default::default() };
+        let stream = watching.open();
+        assert!(stream.create(&WatchCreateRequest { key: "k".into(), ..Default::default() }, 0));
+
+        // The stage cannot run while it is locked. Writes must not notice that.
+        tokio::task::block_in_place(|| {
+            let _stalled = watching.lock();
+            for _ in 0..10 {
+                tokio::runtime::Handle::current().block_on(kv.put(put.clone())).unwrap();
+            }
+            let bytes_max = watching.requests.memory.limits.watch_mailbox_bytes;
+            assert!((1..=bytes_max).contains(&watching.mailbox_bytes.load(Ordering::Relaxed)));
+        });
+
+        let mut events = 0;
+        while events < 10 {
+            let mut messages = VecDeque::new();
+            let polled = std::future::poll_fn(|context| {
+                stream.poll(&mut messages, context.waker());
+                if messages.is_empty() { Poll::Pending } else { Poll::Ready(()) }
+            });
+            tokio::time::timeout(Duration::from_secs(60), polled).await.expect("all events arrive");
+            for message in messages {
+                if let Body::Events(found) = message.body {
+                    events += found.len();
+                }
+            }
+        }
+        assert_eq!(events, 10);
+        member.stop().await;
     }
 }

@@ -2,7 +2,8 @@
 //! hub's messages to the client.
 //!
 //! The events of a message are encoded once, and shared by all watchers that receive them; only the head of each response is
-//! encoded here. So the stream does not use the generated server, see [`rpc::raw`].
+//! encoded here. So the stream does not use the generated server: tonic decodes the requests, and [`Responses`] is the body of
+//! the response, which it sends in chunks (`output`).
 //!
 //! A stream gets no events that its user may no longer read. After each change of permissions, and before the next message,
 //! it checks the ranges of its watchers, and ends if one of them is refused. The official client ignores the reason of a
@@ -11,6 +12,8 @@
 //! - `Unavailable`: some may go on. The client resumes all of them without a gap, and gets the reason for each refused one.
 //!
 //! Watchers from the time before authentication was enabled belong to no user, and go on, as in etcd.
+
+mod output;
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
@@ -21,7 +24,9 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mvcc::watch::{Body, Message};
+use http::HeaderMap;
+use hyper::body::Frame;
+use mvcc::watch::{Body, Message, RereadError};
 use otlp::Span;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -29,7 +34,6 @@ use rpc::errors::Error;
 use rpc::raw::{RawCodec, Reply, WATCH_PATH};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tokio_stream::Stream;
 use tonic::metadata::MetadataMap;
 use tonic::server::{Grpc, NamedService, StreamingService};
 use tonic::{Extensions, Request, Response, Status, Streaming};
@@ -37,9 +41,10 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use super::limits::{self, LeaderGuard};
 use super::{status, wording};
 use crate::access::{Credentials, Identity};
-use crate::driver::watching::{OpenStream, Watching};
+use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES, Watching};
 use crate::observe::traces;
 use crate::state::request::Requests;
+use output::Output;
 
 /// Pause before checking again whether a stream's queue has room for the responses to further requests. It is etcd's interval
 /// for retrying events that did not fit.
@@ -48,6 +53,9 @@ const ROOM_PAUSE: Duration = Duration::from_millis(10);
 /// Tells a client that it may resume its watches, except for some.
 const SOME_DENIED: &str =
     "etcdserver: permission denied for some watches of this stream; resume them";
+
+/// Ends a stream whose evicted events cannot be read. The client resumes its watches, and learns which ones are compacted.
+const EVENTS_LOST: &str = "etcdserver: unsent events exceeded --memory-limit and are no longer in history; resume the watches";
 
 /// Serves the `Watch` method without the generated server.
 #[derive(Debug, Clone)]
@@ -90,7 +98,8 @@ impl Watches {
             stream,
             fragment_bytes: self.bytes_max,
             messages: VecDeque::new(),
-            encoded: VecDeque::new(),
+            output: Output::default(),
+            state: State::Open,
             client_error: Some(ended),
             spans,
             reading: reading.abort_handle(),
@@ -258,7 +267,7 @@ fn reason(refused: auth::Error) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
-/// The response stream of one call.
+/// The response body of one call.
 #[derive(Debug)]
 struct Responses {
     requests: Arc<Requests>,
@@ -266,23 +275,33 @@ struct Responses {
     user: Arc<OnceLock<String>>,
     /// Revision of the permissions at the last check of all watchers.
     checked_revision: u64,
-    stream: Arc<OpenStream>,
     fragment_bytes: usize,
     messages: VecDeque<Message>,
-    /// Encoded responses that are still to be sent. A large message is split into several.
-    encoded: VecDeque<Vec<Bytes>>,
+    output: Output,
+    /// Dropped after the messages, so that closing it releases their memory in the pool.
+    stream: Arc<OpenStream>,
+    state: State,
     client_error: Option<oneshot::Receiver<Status>>,
     spans: Option<Arc<Spans>>,
     reading: AbortHandle,
     guard: Option<LeaderGuard>,
 }
 
+#[derive(Debug)]
+enum State {
+    Open,
+    /// The stream ends with this status when its output is sent.
+    Ending(Box<Status>),
+    Ended,
+}
+
 impl Responses {
     fn encode(&mut self, message: &Message) {
         let sends = self.requests.metrics.watch_sends.as_ref().map(|sends| (sends, Instant::now()));
         let header = self.requests.bare_header();
-        let responses = message.encode(&header, self.fragment_bytes);
-        self.encoded.extend(responses.into_iter().map(mvcc::watch::Response::into_segments));
+        for response in message.encode(&header, self.fragment_bytes) {
+            self.output.push(response);
+        }
         if let Some((sends, begun)) = sends {
             sends.sent(&message.body, begun.elapsed());
         }
@@ -328,37 +347,93 @@ impl Responses {
         }
         None
     }
-}
 
-impl Stream for Responses {
-    type Item = Result<Reply<WatchResponse>, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = &mut *self;
-        loop {
-            if let Some(parts) = this.encoded.pop_front() {
-                return Poll::Ready(Some(Ok(Reply::Encoded(parts))));
-            }
-            if this.must_check()
-                && let Some(status) = this.check_permissions()
+    /// Encodes messages until the output fills a chunk. Returns the status that ends the stream, if it must end.
+    fn fill_output(&mut self, context: &mut Context<'_>) -> Option<Status> {
+        while self.output.len_bytes() < CHUNK_BYTES {
+            if self.must_check()
+                && let Some(status) = self.check_permissions()
             {
-                return Poll::Ready(Some(Err(status)));
+                return Some(status);
             }
-            if let Some(message) = this.messages.pop_front() {
-                if let Some(spans) = &this.spans {
+            if let Some(message) = self.messages.pop_front() {
+                if let Some(spans) = &self.spans {
                     spans.follow(&message);
                 }
-                this.encode(&message);
+                self.encode(&message);
                 continue;
             }
-            if let Some(status) = this.end(context) {
-                return Poll::Ready(Some(Err(status)));
+            if let Some(status) = self.end(context) {
+                return Some(status);
             }
-            this.stream.poll(&mut this.messages, context.waker());
+            self.stream.poll(&mut self.messages, context.waker());
             // Permissions that changed before the waker was registered would not wake this task.
-            if this.messages.is_empty() && !this.must_check() {
-                return Poll::Pending;
+            if self.messages.is_empty() && !self.must_check() {
+                break;
             }
+        }
+        None
+    }
+
+    /// Takes the next chunk of the output, and counts it in the `watch` pool until it is sent.
+    fn take_chunk(&mut self) -> Result<Bytes, RereadError> {
+        let store = &self.requests.store;
+        if self.output.len_bytes() < SMALL_CHUNK_BYTES {
+            // The usual case does without the pool's lock.
+            return self.output.take(SMALL_CHUNK_BYTES, store);
+        }
+        let chunk = self.output.take(self.stream.chunk_bytes(), store)?;
+        Ok(self.requests.memory.watch.force(chunk.len()).attach(chunk))
+    }
+
+    /// Returns the next chunk, or the end of the stream if evicted events cannot be read.
+    fn next_frame(&mut self) -> Result<Frame<Bytes>, Status> {
+        let is_within_response = self.output.is_within_response();
+        match self.take_chunk() {
+            Ok(chunk) => return Ok(Frame::data(chunk)),
+            Err(RereadError::Compacted) => {
+                tracing::warn!(reason = EVENTS_LOST, "ending a watch stream");
+            }
+            Err(RereadError::Storage(error)) => self.stream.fail_stage(error),
+        }
+        (self.output, self.state) = (Output::default(), State::Ended);
+        let status = Status::unavailable(EVENTS_LOST);
+        // Trailers cannot follow half a response. An error resets the stream, and the official client resumes after that too.
+        if is_within_response { Err(status) } else { trailers(&status) }
+    }
+}
+
+fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers)?;
+    Ok(Frame::trailers(trailers))
+}
+
+impl hyper::body::Body for Responses {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = &mut *self;
+        if let State::Open = this.state
+            && let Some(status) = this.fill_output(context)
+        {
+            this.state = State::Ending(Box::new(status));
+        }
+        if this.output.len_bytes() > 0 {
+            return Poll::Ready(Some(this.next_frame()));
+        }
+        match &this.state {
+            State::Open => Poll::Pending,
+            State::Ending(status) => {
+                let frame = trailers(status);
+                this.state = State::Ended;
+                Poll::Ready(Some(frame))
+            }
+            State::Ended => Poll::Ready(None),
         }
     }
 }
@@ -393,22 +468,33 @@ impl tower_service::Service<http::Request<tonic::body::Body>> for Watches {
             let mut grpc = Grpc::new(codec)
                 .max_decoding_message_size(service.bytes_max)
                 .accept_compressed(super::GZIP);
-            Ok(grpc.streaming(WatchCall { service }, request).await)
+            let mut responses = None;
+            let response =
+                grpc.streaming(WatchCall { service, responses: &mut responses }, request).await;
+            Ok(match responses {
+                Some(responses) => response.map(|_| tonic::body::Body::new(responses)),
+                None => response,
+            })
         })
     }
 }
 
-struct WatchCall {
+/// Starts a stream. tonic gets no responses, because its encoder copies each one into a buffer that never shrinks.
+struct WatchCall<'r> {
     service: Watches,
+    responses: &'r mut Option<Responses>,
 }
 
-impl StreamingService<WatchRequest> for WatchCall {
+impl StreamingService<WatchRequest> for WatchCall<'_> {
     type Response = Reply<WatchResponse>;
-    type ResponseStream = Responses;
-    type Future = std::future::Ready<Result<Response<Responses>, Status>>;
+    type ResponseStream = tokio_stream::Empty<Result<Self::Response, Status>>;
+    type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        std::future::ready(self.service.start(request).map(Response::new))
+        std::future::ready(self.service.start(request).map(|responses| {
+            *self.responses = Some(responses);
+            Response::new(tokio_stream::empty())
+        }))
     }
 }
 

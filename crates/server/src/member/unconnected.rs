@@ -124,6 +124,13 @@ pub(crate) fn config(data_dir: &Path) -> Config {
     }
 }
 
+/// Like [`start`], and also returns the member's watch stage.
+pub(crate) async fn start_with_watch_stage(config: Config) -> (Member, CallRouter, Arc<Watching>) {
+    let (member, watching) = start_stages(config);
+    let (member, call_router) = serve(member, &watching).await;
+    (member, call_router, watching)
+}
+
 fn start_stages(config: Config) -> (Member, Arc<Watching>) {
     let parts = bootstrap::open(&config, None, 1, false).unwrap();
     start_parts(config, parts)

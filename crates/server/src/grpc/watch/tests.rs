@@ -1,14 +1,18 @@
 //! Watches of users whose permissions change, on a member without sockets.
 
+use http_body_util::BodyExt as _;
+use prost::Message as _;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleRevokePermissionRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserRevokeRoleRequest, PutRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserRevokeRoleRequest,
+    CompactionRequest, PutRequest,
 };
 use rpc::etcdserverpb::auth_client::AuthClient;
 use rpc::etcdserverpb::kv_client::KvClient;
 use rpc::etcdserverpb::watch_client::WatchClient;
 use tonic::Code;
+use tower_service::Service as _;
 
 use super::*;
 use crate::Member;
@@ -193,5 +197,101 @@ async fn watch_events_arrive_in_order_from_either_thread() {
             }
         }
     }
+    member.stop().await;
+}
+
+/// A client of a watch that looks at the chunks of the response, as a connection does.
+struct RawWatch {
+    body: tonic::body::Body,
+    /// The last chunk. A connection keeps it while the client does not read.
+    held: Bytes,
+    unparsed: bytes::BytesMut,
+}
+
+impl RawWatch {
+    /// Returns after the watcher is created.
+    async fn open(routes: &CallRouter, create: WatchCreateRequest) -> Self {
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let message = request.encode_to_vec();
+        let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+        let body = axum::body::Body::from([&[0], &length[..], &message].concat());
+        let request = http::Request::post(WATCH_PATH).version(http::Version::HTTP_2);
+        let request = request.header("content-type", "application/grpc").body(body).unwrap();
+        let body = tonic::body::Body::new(routes.clone().call(request).await.unwrap().into_body());
+        let mut watch = Self { body, held: Bytes::new(), unparsed: bytes::BytesMut::new() };
+        assert!(watch.response().await.unwrap().created);
+        watch
+    }
+
+    async fn take_chunk(&mut self) -> Result<(), Status> {
+        self.held = Bytes::new();
+        let frame = tokio::time::timeout(Duration::from_secs(60), self.body.frame()).await;
+        let frame = frame.expect("a chunk in time").expect("the stream goes on")?;
+        self.held = frame.into_data().map_err(|trailers| {
+            Status::from_header_map(trailers.trailers_ref().unwrap()).unwrap()
+        })?;
+        assert!(self.held.len() <= CHUNK_BYTES);
+        self.unparsed.extend_from_slice(&self.held);
+        Ok(())
+    }
+
+    async fn response(&mut self) -> Result<WatchResponse, Status> {
+        loop {
+            if let Some(&[_, ref length @ ..]) = self.unparsed.first_chunk::<5>()
+                && let end = 5 + u32::from_be_bytes(*length) as usize
+                && end <= self.unparsed.len()
+            {
+                return Ok(WatchResponse::decode(&self.unparsed.split_to(end)[5..]).unwrap());
+            }
+            self.take_chunk().await?;
+        }
+    }
+
+    async fn value(&mut self) -> Bytes {
+        let [event] = &self.response().await.unwrap().events[..] else { panic!("one event") };
+        event.kv.clone().unwrap().value
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_that_do_not_read_stay_within_the_pool_and_delay_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = unconnected::config(dir.path());
+    config.memory_limit = memory::LIMIT_MIN_BYTES;
+    let (member, routes) = unconnected::start(config).await;
+    let pool = unconnected::requests(&member).memory.watch.clone();
+    let key = |number: u8| Bytes::from(vec![b'k', number]);
+    let value = |number: u8| Bytes::from([number, 1, 2, 3, 4, 5, 6].repeat(15_000));
+    let all = WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let mut reading = RawWatch::open(&routes, all).await;
+    let mut kv = KvClient::new(routes.clone());
+    let mut stalled = Vec::new();
+    // 16 MB of events for a pool of 8 MiB. Each watcher stops in the middle of its event.
+    for number in 0..150 {
+        let create = WatchCreateRequest { key: key(number), ..Default::default() };
+        let mut watch = RawWatch::open(&routes, create).await;
+        let put = PutRequest { key: key(number), value: value(number), ..Default::default() };
+        kv.put(put).await.unwrap();
+        watch.take_chunk().await.unwrap();
+        stalled.push(watch);
+        assert!(reading.value().await == value(number));
+        assert!(pool.used() <= pool.capacity(), "{number}: {}", pool.used());
+    }
+    assert!(pool.used() > pool.capacity() / 2, "events and chunks are counted");
+    assert_eq!(stalled[149].held.len(), SMALL_CHUNK_BYTES);
+
+    // The event of the first watcher is evicted and compacted. The others continue where they stopped.
+    let put = kv.put(PutRequest { key: key(0), ..Default::default() }).await.unwrap();
+    let revision = put.into_inner().header.unwrap().revision;
+    kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    for (number, mut watch) in (0..).zip(stalled) {
+        if number == 0 {
+            assert_eq!(watch.response().await.unwrap_err().code(), Code::Unavailable);
+        } else {
+            assert!(watch.value().await == value(number), "{number}");
+        }
+    }
+    assert!(reading.value().await.is_empty());
+    assert!(pool.used() <= 64 * 1024, "an idle stream holds nothing: {}", pool.used());
     member.stop().await;
 }
