@@ -4,7 +4,7 @@
 //! asymmetric and has a gap that clients may rely on; see `duplicates`. Nesting is limited twice: by the number of
 //! operations, of which each level uses at least one, and by [`TXN_LEVELS_MAX`].
 
-use std::collections::BTreeSet;
+mod changed_keys;
 
 use proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -14,6 +14,7 @@ use proto::etcdserverpb::{
 use proto::nested::TXN_LEVELS_MAX;
 
 use crate::{KeyRange, Rules};
+use changed_keys::ChangedKeys;
 
 /// Why a request is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -120,19 +121,6 @@ fn check_ops(
     Ok(())
 }
 
-/// The keys that a list of operations changes.
-#[derive(Default)]
-struct ChangedKeys<'a> {
-    puts: BTreeSet<&'a [u8]>,
-    deletes: Vec<KeyRange<'a>>,
-}
-
-impl ChangedKeys<'_> {
-    fn is_deleted(&self, key: &[u8]) -> bool {
-        self.deletes.iter().any(|range| range.contains(key))
-    }
-}
-
 /// Collects the keys that a list changes, and refuses a key that is changed twice.
 ///
 /// etcd's order has visible effects:
@@ -146,33 +134,26 @@ fn duplicates(ops: &[RequestOp]) -> Result<ChangedKeys<'_>, CheckError> {
     let mut changed = ChangedKeys::default();
     for op in ops {
         if let Some(Request::RequestDeleteRange(request)) = &op.request {
-            match KeyRange::new(&request.key, &request.range_end) {
-                KeyRange::From(_) => {}
-                range @ (KeyRange::Single(_) | KeyRange::Until(..)) => changed.deletes.push(range),
-            }
+            changed.delete(KeyRange::new(&request.key, &request.range_end));
         }
     }
     for op in ops {
         if let Some(Request::RequestTxn(request)) = &op.request {
             let success = duplicates(&request.success)?;
             let failure = duplicates(&request.failure)?;
-            for key in success.puts.iter().chain(&failure.puts) {
-                if changed.puts.contains(key) || changed.is_deleted(key) {
-                    return Err(CheckError::DuplicateKey);
-                }
+            if changed.conflicts_with_puts_of(&success) || changed.conflicts_with_puts_of(&failure)
+            {
+                return Err(CheckError::DuplicateKey);
             }
-            changed.puts.extend(success.puts);
-            changed.puts.extend(failure.puts);
-            changed.deletes.extend(success.deletes);
-            changed.deletes.extend(failure.deletes);
+            changed.merge(success);
+            changed.merge(failure);
         }
     }
     for op in ops {
-        if let Some(Request::RequestPut(request)) = &op.request {
-            let key = request.key.as_ref();
-            if changed.is_deleted(key) || !changed.puts.insert(key) {
-                return Err(CheckError::DuplicateKey);
-            }
+        if let Some(Request::RequestPut(request)) = &op.request
+            && !changed.put(&request.key)
+        {
+            return Err(CheckError::DuplicateKey);
         }
     }
     Ok(changed)

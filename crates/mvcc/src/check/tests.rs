@@ -1,3 +1,4 @@
+use proptest::prelude::*;
 use proto::etcdserverpb::Compare;
 
 use super::*;
@@ -148,4 +149,82 @@ fn txn_nesting_is_limited() {
     request =
         TxnRequest { success: vec![op(Request::RequestTxn(request))], ..TxnRequest::default() };
     assert_eq!(txn(&request, 10_000, Rules::default()), Err(CheckError::TooManyOps));
+}
+
+/// etcd's rules, with a comparison of every put with every earlier change. Returns the puts and the deletes.
+fn plain_duplicates(ops: &[RequestOp]) -> Option<(Vec<&[u8]>, Vec<KeyRange<'_>>)> {
+    let requests = || ops.iter().filter_map(|op| op.request.as_ref());
+    let (mut puts, mut deletes) = (Vec::new(), Vec::new());
+    let is_changed = |puts: &[&[u8]], deletes: &[KeyRange<'_>], key: &[u8]| {
+        puts.contains(&key) || deletes.iter().any(|range| range.contains(key))
+    };
+    for request in requests() {
+        if let Request::RequestDeleteRange(delete) = request
+            && *delete.range_end != [0]
+        {
+            deletes.push(KeyRange::new(&delete.key, &delete.range_end));
+        }
+    }
+    for request in requests() {
+        if let Request::RequestTxn(txn) = request {
+            let (success, failure) =
+                (plain_duplicates(&txn.success)?, plain_duplicates(&txn.failure)?);
+            if success.0.iter().chain(&failure.0).any(|key| is_changed(&puts, &deletes, key)) {
+                return None;
+            }
+            puts.extend([success.0, failure.0].concat());
+            deletes.extend([success.1, failure.1].concat());
+        }
+    }
+    for request in requests() {
+        if let Request::RequestPut(put) = request {
+            if is_changed(&puts, &deletes, &put.key) {
+                return None;
+            }
+            puts.push(&put.key);
+        }
+    }
+    Some((puts, deletes))
+}
+
+fn any_ops() -> impl Strategy<Value = Vec<RequestOp>> {
+    const KEYS: [&str; 12] = ["a", "a\0", "b", "b\0", "bb", "c", "d", "e", "f", "g", "h", "i"];
+    let key = || prop::sample::select(&KEYS[..]);
+    let end = prop_oneof![2 => Just(""), 1 => Just("\0"), 4 => key()];
+    let change = prop_oneof![1 => key().prop_map(put), 2 => (key(), end).prop_map(|(key, end)| delete(key, end))];
+    let op = change.prop_recursive(3, 16, 3, |op| {
+        let ops = || prop::collection::vec(op.clone(), 0..4);
+        (ops(), ops()).prop_map(|(success, failure)| nested(success, failure))
+    });
+    prop::collection::vec(op, 0..5)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn txn_duplicate_check_agrees_with_comparing_all_pairs(ops in any_ops()) {
+        prop_assert_eq!(duplicates(&ops).is_ok(), plain_duplicates(&ops).is_some());
+    }
+}
+
+/// Comparing all pairs would take 4 * 10^10 comparisons.
+#[test]
+fn txn_duplicate_check_of_400_000_operations_finishes() {
+    let tree = |change: &dyn Fn(u32) -> Request| {
+        let leaves = |a: u32, b: u32| (0..80).map(|c| op(change(a * 4000 + b * 80 + c))).collect();
+        let level = |a| (0..50).map(|b| nested(leaves(a, b), vec![])).collect();
+        nested((0..50).map(|a| nested(level(a), vec![])).collect(), vec![])
+    };
+    let key = |number: u32| number.to_be_bytes().to_vec().into();
+    let deletes = tree(&|number| {
+        Request::RequestDeleteRange(DeleteRangeRequest {
+            key: key(2 * number),
+            ..Default::default()
+        })
+    });
+    let puts = tree(&|number| {
+        Request::RequestPut(PutRequest { key: key(2 * number + 1), ..Default::default() })
+    });
+    assert!(duplicates(&[deletes, puts]).is_ok());
 }
