@@ -187,15 +187,9 @@ impl Entry {
         {
             return open.find(at);
         }
-        for generation in history.closed.iter().rev() {
-            if generation.last.main <= at {
-                return None;
-            }
-            if generation.first().main <= at {
-                return generation.find(at);
-            }
-        }
-        None
+        // Only the first generation that ends after `at` can contain it.
+        let ended = history.closed.partition_point(|generation| generation.last.main <= at);
+        history.closed.get(ended)?.find(at)
     }
 
     /// Returns the row that a compaction at `at` keeps from those up to `at`: the newest one, unless it is a tombstone
@@ -213,9 +207,8 @@ impl Entry {
             Entry::History(history) => history,
         };
         // The first generation that ends at or after `at`, or has not ended.
-        if let Some(generation) =
-            history.closed.iter().find(|generation| generation.last.main >= at)
-        {
+        let ended = history.closed.partition_point(|generation| generation.last.main < at);
+        if let Some(generation) = history.closed.get(ended) {
             let (revision, _) = generation.newest(at)?;
             return Some(KeptRow { revision, is_tombstone: revision == generation.last });
         }

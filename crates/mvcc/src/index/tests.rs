@@ -291,3 +291,24 @@ fn key_index_memory_per_key_is_bounded() {
         per_key(scattered.keys.heap_bytes())
     );
 }
+
+/// Watchers with `prev_kv` and compactions look up every revision of a key. Visiting the generations one by one would take
+/// 9 * 10^10 steps.
+#[test]
+fn index_lookups_in_300_000_generations_finish() {
+    let lives =
+        (1..=300_000).map(|life| (Revision::first_of(2 * life), Revision::first_of(2 * life + 1)));
+    let mut entry = Entry::restored_tombstone(Revision::first_of(1));
+    for (put, delete) in lives.clone() {
+        entry.put(put);
+        entry.tombstone(delete);
+    }
+    for (put, delete) in lives {
+        assert_eq!(entry.find(put.main).map(|found| found.modified), Some(put));
+        assert_eq!(entry.find(delete.main), None);
+        assert_eq!(
+            entry.kept_at(delete.main),
+            Some(KeptRow { revision: delete, is_tombstone: true })
+        );
+    }
+}
