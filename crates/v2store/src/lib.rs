@@ -17,7 +17,7 @@
 //! - Nodes with a TTL stay readable until [`Store::expire`] deletes them. Members call it for an entry of the log, so that all of
 //!   them delete the same nodes at the same index.
 //! - A read returns the children of a directory in the order of their names. So "sorted" reads need no option.
-//! - Watchers are polled ([`Store::take_events`]): the store calls nobody.
+//! - Watchers are polled ([`Store::take_ready`], [`Store::take_events`]): the store calls nobody.
 //!
 //! Time is an argument, as a duration since 1970. Only the `ttl` in answers depends on it, not the tree.
 //!

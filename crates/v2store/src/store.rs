@@ -292,7 +292,7 @@ impl Store {
 
     /// Adds a watcher. Returns it with the index of the store.
     ///
-    /// Call [`Store::take_events`] now and after each change of the store, and [`Store::end_watch`] when the client is gone.
+    /// Call [`Store::take_events`] now and whenever [`Store::take_ready`] names the watcher, and [`Store::end_watch`] when the client is gone.
     ///
     /// # Errors
     /// [`Code::EventIndexCleared`] if the watch should begin before the events in the history.
@@ -300,6 +300,11 @@ impl Store {
         let since = if range.since == 0 { self.index + 1 } else { range.since };
         let id = self.hub.watch(path::clean(path), WatchRange { since, ..range }, self.index)?;
         Ok((id, self.index))
+    }
+
+    /// Returns the watchers that got an event or were ended since the last call. Call this after each change of the store.
+    pub fn take_ready(&mut self) -> BTreeSet<WatchId> {
+        self.hub.take_ready()
     }
 
     /// Takes the events that wait for a watcher.

@@ -92,8 +92,10 @@ struct Watcher {
 pub(crate) struct Hub {
     pub(crate) history: History,
     watchers: BTreeMap<WatchId, Watcher>,
-    /// The watchers that wait for events, by their path.
-    waiting: BTreeMap<String, BTreeSet<WatchId>>,
+    /// The watchers that wait for events, by their path, and by whether they are recursive.
+    waiting: BTreeMap<String, BTreeSet<(bool, WatchId)>>,
+    /// The watchers that were notified since their events were last taken.
+    ready: BTreeSet<WatchId>,
     last_id: u64,
 }
 
@@ -116,13 +118,18 @@ impl Hub {
         self.last_id += 1;
         let id = WatchId(self.last_id);
         if events.is_empty() {
-            self.waiting.entry(path.clone()).or_default().insert(id);
+            self.waiting.entry(path.clone()).or_default().insert((range.is_recursive, id));
         }
         self.watchers.insert(id, Watcher { path, range, events, is_over: false });
         Ok(id)
     }
 
+    pub(crate) fn take_ready(&mut self) -> BTreeSet<WatchId> {
+        std::mem::take(&mut self.ready)
+    }
+
     pub(crate) fn take(&mut self, id: WatchId) -> Taken {
+        self.ready.remove(&id);
         match self.watchers.get_mut(&id) {
             Some(watcher) => {
                 Taken { events: watcher.events.drain(..).collect(), is_over: watcher.is_over }
@@ -133,7 +140,8 @@ impl Hub {
 
     pub(crate) fn end(&mut self, id: WatchId) {
         if let Some(watcher) = self.watchers.remove(&id) {
-            self.stop_waiting(&watcher.path, id);
+            self.ready.remove(&id);
+            self.stop_waiting(&watcher.path, (watcher.range.is_recursive, id));
         }
     }
 
@@ -146,12 +154,13 @@ impl Hub {
     pub(crate) fn take_watchers(&mut self, other: &mut Self) {
         self.watchers = std::mem::take(&mut other.watchers);
         self.waiting = std::mem::take(&mut other.waiting);
+        self.ready = std::mem::take(&mut other.ready);
         self.last_id = other.last_id;
     }
 
-    fn stop_waiting(&mut self, path: &str, id: WatchId) {
+    fn stop_waiting(&mut self, path: &str, entry: (bool, WatchId)) {
         if let Some(ids) = self.waiting.get_mut(path) {
-            ids.remove(&id);
+            ids.remove(&entry);
             if ids.is_empty() {
                 self.waiting.remove(path);
             }
@@ -186,19 +195,23 @@ impl Hub {
         if !is_own && is_hidden(path, key) {
             return;
         }
-        for id in ids.clone() {
+        // A change below the path only concerns the recursive watchers, which sort last.
+        let is_below = !(is_own || is_removed);
+        let concerned: Vec<_> = ids.range((is_below, WatchId(0))..).map(|(_, id)| *id).collect();
+        for id in concerned {
             let Some(watcher) = self.watchers.get_mut(&id) else { continue };
             let WatchRange { is_recursive, is_stream, since } = watcher.range;
-            if !(is_recursive || is_own || is_removed) || event.index() < since {
+            if event.index() < since {
                 continue;
             }
+            self.ready.insert(id);
             if watcher.events.len() < QUEUE_MAX {
                 watcher.events.push_back(Arc::clone(event));
             } else {
                 watcher.is_over = true;
             }
             if !is_stream || watcher.is_over {
-                self.stop_waiting(path, id);
+                self.stop_waiting(path, (is_recursive, id));
             }
         }
     }

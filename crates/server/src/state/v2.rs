@@ -1,20 +1,24 @@
 //! The v2 store as the services and the expiry task see it.
 //!
-//! The apply stage changes the store. After each v2 request it notifies [`V2State::changes`], so that watchers look for their events.
+//! The apply stage changes the store. After each v2 request it calls [`V2State::notify`], which wakes the watchers that have events.
 
-use std::sync::MutexGuard;
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use machine::SharedV2;
 use machine::v2::V2;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use v2store::WatchId;
 
 /// The v2 store of a member that emulates etcd 3.5.
 #[derive(Debug)]
 pub(crate) struct V2State {
     store: SharedV2,
     changes: watch::Sender<()>,
+    /// Wakes the task of each watcher. Never locked together with the store.
+    watchers: Mutex<BTreeMap<WatchId, Arc<Notify>>>,
     /// Start of the time that the state machine counts.
     epoch: Instant,
     /// Whether the directories for users and roles are known to exist.
@@ -23,8 +27,9 @@ pub(crate) struct V2State {
 
 impl V2State {
     pub(crate) fn new(store: SharedV2, epoch: Instant) -> Self {
-        let changes = watch::channel(()).0;
-        let state = Self { store, changes, epoch, has_auth_directories: AtomicBool::new(false) };
+        let (changes, watchers) = (watch::channel(()).0, Mutex::default());
+        let state =
+            Self { store, changes, watchers, epoch, has_auth_directories: AtomicBool::new(false) };
         state.set_clock();
         state
     }
@@ -34,14 +39,35 @@ impl V2State {
         self.store.lock()
     }
 
-    /// Tells watchers that the store may have events for them.
+    /// Reports a change, and wakes the watchers for which the store has events. The caller must not have the store locked.
     pub(crate) fn notify(&self) {
         self.changes.send_replace(());
+        let ready = self.lock().store.take_ready();
+        let watchers = self.watchers();
+        for notify in ready.iter().filter_map(|id| watchers.get(id)) {
+            notify.notify_one();
+        }
     }
 
-    /// Returns a receiver that is notified of changes from now on.
+    /// Returns a receiver that is notified of all changes from now on.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
+    }
+
+    /// Returns the signal for a watcher's further events. Take its events once after this call: earlier ones are not signalled.
+    pub(crate) fn subscribe(&self, id: WatchId) -> Arc<Notify> {
+        Arc::clone(self.watchers().entry(id).or_default())
+    }
+
+    /// Removes a watcher and its signal.
+    pub(crate) fn end_watch(&self, id: WatchId) {
+        self.lock().store.end_watch(id);
+        self.watchers().remove(&id);
+    }
+
+    /// Poison is ignored, because no code panics while it holds the lock.
+    fn watchers(&self) -> MutexGuard<'_, BTreeMap<WatchId, Arc<Notify>>> {
+        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the time since 1970 at which this member started.

@@ -1,3 +1,7 @@
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -123,6 +127,31 @@ async fn v2_watch_waits_and_streams() {
     drop(body);
     let (_, stats) = send(&routes, "GET", "/v2/stats/store", "", "").await;
     assert!(stats.contains("\"watchers\":0"), "{stats}");
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn v2_write_wakes_no_watcher_of_other_keys() {
+    struct Wakes(AtomicUsize);
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = start(&dir).await;
+    let request = http::Request::get("/v2/keys/idle?wait=true").body(Body::empty()).unwrap();
+    let mut body = Body::new(routes.clone().call(request).await.unwrap().into_body());
+    let wakes = Arc::new(Wakes(AtomicUsize::new(0)));
+    let waker = Waker::from(Arc::clone(&wakes));
+    assert!(pin!(body.frame()).poll(&mut Context::from_waker(&waker)).is_pending());
+    // Watchers have been woken for one write when the next one is answered.
+    for (key, expected) in [("busy", 0), ("idle", 1)] {
+        for _ in 0..2 {
+            send(&routes, "PUT", &format!("/v2/keys/{key}"), "value=1", "").await;
+        }
+        assert_eq!(wakes.0.load(Ordering::SeqCst), expected);
+    }
     member.stop().await;
 }
 

@@ -1,6 +1,6 @@
 //! Long polls and streams of events.
 //!
-//! The headers are sent at once. Then the response's body waits for changes of the store and takes the watcher's events. When the client
+//! The headers are sent at once. Then the response's body waits for the watcher's events and takes them. When the client
 //! leaves, the body is dropped, and the watcher with it.
 
 use std::borrow::Borrow;
@@ -14,7 +14,7 @@ use axum::response::Response;
 use backend::schema::to_go_json;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use v2store::{Event, KEYS, WatchId, WatchRange};
 
 use super::{Api, Failure, V2Request};
@@ -25,7 +25,7 @@ use crate::state::v2::V2State;
 struct Watching {
     v2: Arc<V2State>,
     id: WatchId,
-    changes: watch::Receiver<()>,
+    has_events: Arc<Notify>,
     events: VecDeque<Arc<Event>>,
     /// Whether the response ends after the first event.
     is_single: bool,
@@ -39,13 +39,11 @@ pub(super) fn begin(api: Api<'_>, request: &V2Request) -> Result<Response, Failu
         is_stream: request.stream,
         since: request.since,
     };
-    // Before the watcher exists, so that no change is missed.
-    let changes = api.v2.changes();
     let (id, index) = api.v2.lock().store.watch(&request.path, range)?;
     let watching = Watching {
         v2: Arc::clone(api.v2),
         id,
-        changes,
+        has_events: api.v2.subscribe(id),
         events: VecDeque::new(),
         is_single: !request.stream,
         is_over: false,
@@ -88,7 +86,7 @@ impl Watching {
             self.events.extend(taken.events);
             self.is_over = taken.is_over;
             if self.events.is_empty() && !self.is_over {
-                self.changes.changed().await.ok()?;
+                self.has_events.notified().await;
             }
         }
     }
@@ -96,6 +94,6 @@ impl Watching {
 
 impl Drop for Watching {
     fn drop(&mut self) {
-        self.v2.lock().store.end_watch(self.id);
+        self.v2.end_watch(self.id);
     }
 }
