@@ -4,17 +4,41 @@
 
 use axum::extract::Request;
 use axum::http::{Method, header};
+use bytes::Bytes;
 use gotext::strconv;
 
-use super::read_body;
+use super::{Api, BodyError};
 
-/// The parameters in their order; those of the body come first.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Form(Vec<(String, String)>);
+/// The parameters of `/v2/keys`. Others are checked and dropped, since a body can have millions of them.
+const NAMES: [&str; 14] = [
+    "dir",
+    "noValueOnSuccess",
+    "prevExist",
+    "prevIndex",
+    "prevValue",
+    "quorum",
+    "recursive",
+    "refresh",
+    "sorted",
+    "stream",
+    "ttl",
+    "value",
+    "wait",
+    "waitIndex",
+];
+
+/// The first value of each known parameter; those of the body come first.
+#[derive(Debug, Default)]
+pub(super) struct Form {
+    /// In the order of [`NAMES`].
+    values: [Option<String>; NAMES.len()],
+    /// Keeps the memory reservation of a large body, which covers the values too.
+    body: Bytes,
+}
 
 impl Form {
     /// Reads the parameters of a request.
-    pub(super) async fn read(request: Request) -> Result<Self, String> {
+    pub(super) async fn read(api: Api<'_>, request: Request) -> Result<Self, BodyError> {
         let query = request.uri().query().unwrap_or_default().to_owned();
         let kind = request.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let kind = kind.and_then(|kind| kind.split(';').next()).unwrap_or_default().trim();
@@ -22,27 +46,40 @@ impl Form {
             && kind.eq_ignore_ascii_case("application/x-www-form-urlencoded");
         let mut form = Self::default();
         if has_form {
-            let body = read_body(request).await?;
-            form.add(&String::from_utf8_lossy(&body))?;
+            form.body = api.read_body(request).await?;
         }
-        form.add(&query)?;
+        for text in [&form.body.clone(), query.as_bytes()] {
+            form.add(text).map_err(BodyError::Invalid)?;
+        }
         Ok(form)
     }
 
-    fn add(&mut self, text: &str) -> Result<(), String> {
-        for part in text.split('&').filter(|part| !part.is_empty()) {
-            if part.contains(';') {
+    fn add(&mut self, text: &[u8]) -> Result<(), String> {
+        let mut buffer = Vec::new();
+        for part in text.split(|byte| *byte == b'&').filter(|part| !part.is_empty()) {
+            if part.contains(&b';') {
                 return Err("invalid semicolon separator in query".to_owned());
             }
-            let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            self.0.push((unescaped(name)?, unescaped(value)?));
+            let mut halves = part.splitn(2, |byte| *byte == b'=');
+            unescape(halves.next().unwrap_or_default(), &mut buffer)?;
+            let place = NAMES.iter().position(|name| name.as_bytes() == buffer);
+            unescape(halves.next().unwrap_or_default(), &mut buffer)?;
+            if let Some(place) = place {
+                self.values[place]
+                    .get_or_insert_with(|| String::from_utf8_lossy(&buffer).into_owned());
+            }
         }
         Ok(())
     }
 
     /// Returns the first value of a parameter.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+        self.values[place_of(name)].as_deref()
+    }
+
+    /// Takes the first value of a parameter; empty if it is missing.
+    pub(super) fn take(&mut self, name: &str) -> String {
+        self.values[place_of(name)].take().unwrap_or_default()
     }
 
     /// Returns a number; 0 if the parameter is missing, `None` if it is malformed.
@@ -56,9 +93,15 @@ impl Form {
     }
 }
 
-fn unescaped(text: &str) -> Result<String, String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
+fn place_of(name: &str) -> usize {
+    NAMES.iter().position(|known| *known == name).expect("handlers only ask for listed parameters")
+}
+
+/// Replaces the content of `bytes` by the unescaped text.
+fn unescape(text: &[u8], bytes: &mut Vec<u8>) -> Result<(), String> {
+    bytes.clear();
+    bytes.reserve(text.len());
+    let mut rest = text;
     while let [first, after @ ..] = rest {
         rest = after;
         match first {
@@ -77,24 +120,29 @@ fn unescaped(text: &str) -> Result<String, String> {
             byte => bytes.push(*byte),
         }
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Form, String> {
+        let mut form = Form::default();
+        form.add(text.as_bytes()).map(|()| form)
+    }
+
+    #[test]
+    fn v2_form_keeps_only_the_first_value_of_known_parameters() {
+        let form = parse(&format!("value=first&{}", "a&value=later&".repeat(1000))).unwrap();
+        assert_eq!(form.values.iter().flatten().collect::<Vec<_>>(), ["first"]);
+    }
+
     #[test]
     fn v2_form_is_read_as_in_go() {
-        let parse = |text: &str| {
-            let mut form = Form::default();
-            form.add(text).map(|()| form.0)
-        };
-        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        assert_eq!(
-            parse("a=1+2&b&&c=%3d=%C3%a9").unwrap(),
-            [pair("a", "1 2"), pair("b", ""), pair("c", "==\u{e9}")]
-        );
+        let form = parse("value=1+2&dir&&%74tl=%3d=%C3%a9").unwrap();
+        let values = ["value", "dir", "ttl", "wait"].map(|name| form.get(name));
+        assert_eq!(values, [Some("1 2"), Some(""), Some("==\u{e9}"), None]);
         assert_eq!(parse("a=%zz1").unwrap_err(), "invalid URL escape \"%zz\"");
         assert_eq!(parse("a=%1").unwrap_err(), "invalid URL escape \"%1\"");
         assert_eq!(parse("a;b").unwrap_err(), "invalid semicolon separator in query");

@@ -38,9 +38,9 @@ pub(super) async fn answer(api: Api<'_>, key: &str, request: Request) -> Respons
 async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, Failure> {
     let asker = Asker::of(&request);
     let method = request.method().clone();
-    let form = Form::read(request).await;
-    let form = form.map_err(|why| Error::new(Code::InvalidForm, why, 0))?;
-    let KeyRequest { request, is_terse } = parse(&method, key, &form)?;
+    let invalid = |why| Error::new(Code::InvalidForm, why, 0).into();
+    let mut form = Form::read(api, request).await.map_err(|error| error.into_failure(invalid))?;
+    let KeyRequest { request, is_terse } = parse(&method, key, &mut form)?;
     if !has_key_access(api, &asker, key, request.recursive).await {
         return Err(Error::new(Code::Unauthorized, "Insufficient credentials", 0).into());
     }
@@ -67,7 +67,7 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
 }
 
 /// Checks the parameters in etcd's order, which decides about the error if several are wrong.
-fn parse(method: &Method, key: &str, form: &Form) -> Result<KeyRequest, Error> {
+fn parse(method: &Method, key: &str, form: &mut Form) -> Result<KeyRequest, Error> {
     let wrong = |code, cause: String| Error::new(code, cause, 0);
     let index = |name: &str| {
         let invalid = || wrong(Code::IndexNotANumber, format!("invalid value for {name:?}"));
@@ -122,9 +122,9 @@ fn parse(method: &Method, key: &str, form: &Form) -> Result<KeyRequest, Error> {
     let request = V2Request {
         method: method.to_owned(),
         path: format!("{KEYS}{}", key.trim_end_matches('/')),
-        val: value.to_owned(),
+        val: form.take("value"),
         dir,
-        prev_value: form.get("prevValue").unwrap_or_default().to_owned(),
+        prev_value: form.take("prevValue"),
         prev_index,
         prev_exist,
         expiration: ttl.map_or(0, expiration),

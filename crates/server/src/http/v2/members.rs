@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use super::auth::{Asker, check_root_to_write};
 use super::keys::header_text;
-use super::{Api, Failure, error, json_line, read_body, refuse_method};
+use super::{Api, Failure, error, json_line, refuse_method};
 use crate::config::Url;
 use crate::grpc::ClusterService;
 
@@ -94,7 +94,7 @@ fn list(api: Api<'_>, name: &str) -> Result<Response, Failure> {
 }
 
 /// Reads the peer URLs in a request.
-async fn read_urls(request: Request) -> Result<Vec<String>, Failure> {
+async fn read_urls(api: Api<'_>, request: Request) -> Result<Vec<String>, Failure> {
     #[derive(Deserialize)]
     struct Urls {
         #[serde(rename = "peerURLs", default)]
@@ -107,7 +107,7 @@ async fn read_urls(request: Request) -> Result<Vec<String>, Failure> {
         let why = format!("Bad Content-Type {kind}, accept application/json");
         return Err(Failure::Message(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
-    let body = read_body(request).await.map_err(wrong)?;
+    let body = api.read_body(request).await.map_err(|error| error.into_failure(wrong))?;
     let urls: Urls = serde_json::from_slice(&body).map_err(|error| wrong(error.to_string()))?;
     let urls = urls.peer_urls.unwrap_or_default();
     if urls.is_empty() {
@@ -118,7 +118,7 @@ async fn read_urls(request: Request) -> Result<Vec<String>, Failure> {
 }
 
 async fn add(api: Api<'_>, request: Request) -> Result<Response, Failure> {
-    let peer_urls = read_urls(request).await?;
+    let peer_urls = read_urls(api, request).await?;
     let request = MemberAddRequest { peer_urls, is_learner: false };
     let added = service(api).member_add(tonic::Request::new(request)).await;
     let added = added.map_err(|status| failure(api, &status, 0))?;
@@ -130,7 +130,7 @@ async fn change(api: Api<'_>, name: &str, request: Request) -> Result<Response, 
     let unknown = |_| no_such_member(name);
     let id = u64::from_str_radix(name, 16).map_err(unknown)?;
     let changed = if request.method() == Method::PUT {
-        let request = MemberUpdateRequest { id, peer_urls: read_urls(request).await? };
+        let request = MemberUpdateRequest { id, peer_urls: read_urls(api, request).await? };
         service(api).member_update(tonic::Request::new(request)).await.map(drop)
     } else {
         let request = MemberRemoveRequest { id };

@@ -16,6 +16,7 @@
 //! Upstream: `server/etcdserver/api/v2http`, `api/v2auth` (3.5.36).
 
 mod auth;
+mod body;
 mod form;
 mod keys;
 mod members;
@@ -31,7 +32,6 @@ use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use backend::schema::to_go_json;
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Limited};
 use proto::etcdserverpb::Request as V2Request;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use serde::Serialize;
@@ -42,10 +42,8 @@ use crate::grpc;
 use crate::state::Core;
 use crate::state::request::Requests;
 use crate::state::v2::{V2State, now};
+use body::BodyError;
 pub(super) use over_v3::OverV3;
-
-/// Largest accepted body, as in Go's forms. A request in the log has its own, smaller limit (`--max-request-bytes`).
-const BODY_BYTES_MAX: usize = 10 * 1024 * 1024;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
@@ -139,6 +137,12 @@ impl Api<'_> {
         outcome?.ok_or_else(|| Failure::Raft("received response with no Event/Watcher".to_owned()))
     }
 
+    /// Reads the body of a request. Keep the result while values that were parsed from it are in use.
+    async fn read_body(self, request: Request) -> Result<Bytes, BodyError> {
+        let Requests { memory, config, .. } = self.requests;
+        body::read(request.into_body(), &memory.requests, config.request_timeout()).await
+    }
+
     fn with_cluster_id(self, mut response: Response) -> Response {
         let id = format!("{:x}", self.requests.cluster_id);
         response.headers_mut().extend(HeaderValue::try_from(id).map(|id| (CLUSTER_ID, id)));
@@ -181,16 +185,6 @@ fn refuse_method(method: &Method, allowed: &'static str) -> Option<Response> {
     let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     Some(response)
-}
-
-async fn read_body(request: Request) -> Result<Bytes, String> {
-    match Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await {
-        Ok(body) => Ok(body.to_bytes()),
-        Err(error) if error.is::<http_body_util::LengthLimitError>() => {
-            Err("http: POST too large".to_owned())
-        }
-        Err(error) => Err(error.to_string()),
-    }
 }
 
 #[cfg(test)]

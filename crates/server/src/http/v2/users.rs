@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::auth::{self, Asker, Permissions, Role, User, check_root, check_root_to_write};
-use super::{Api, Failure, json_line, not_found, read_body, refuse_method};
+use super::{Api, Failure, json_line, not_found, refuse_method};
 
 /// A user with the content of the roles.
 #[derive(Debug, Serialize)]
@@ -57,11 +57,12 @@ fn done() -> Response {
     (StatusCode::OK, [(header::CONTENT_TYPE, "application/json")]).into_response()
 }
 
-async fn read_json<T: DeserializeOwned>(request: Request) -> Result<T, Failure> {
-    let body = read_body(request).await.unwrap_or_default();
+async fn read_json<T: DeserializeOwned>(api: Api<'_>, request: Request) -> Result<T, Failure> {
+    let invalid = || wrong("Invalid JSON in request body.");
+    let body = api.read_body(request).await.map_err(|error| error.into_failure(|_| invalid()))?;
     // Like Go, read the first value and ignore the rest.
     let first = serde_json::Deserializer::from_slice(&body).into_iter().next();
-    first.and_then(Result::ok).ok_or_else(|| wrong("Invalid JSON in request body."))
+    first.and_then(Result::ok).ok_or_else(invalid)
 }
 
 fn wrong(why: &str) -> Failure {
@@ -113,7 +114,7 @@ async fn roles(api: Api<'_>) -> Result<Response, Failure> {
 
 async fn user(api: Api<'_>, name: &str, request: Request) -> Result<Response, Failure> {
     match *request.method() {
-        Method::PUT => put_user(api, name, read_json(request).await?).await,
+        Method::PUT => put_user(api, name, read_json(api, request).await?).await,
         Method::DELETE => auth::delete_user(api, name).await.map(|()| done()),
         _ => {
             let User { user, roles: names, .. } = auth::user(api, name, false).await?;
@@ -149,7 +150,7 @@ async fn put_user(api: Api<'_>, name: &str, given: User) -> Result<Response, Fai
 
 async fn role(api: Api<'_>, name: &str, request: Request) -> Result<Response, Failure> {
     match *request.method() {
-        Method::PUT => put_role(api, name, read_json(request).await?).await,
+        Method::PUT => put_role(api, name, read_json(api, request).await?).await,
         Method::DELETE => auth::delete_role(api, name).await.map(|()| done()),
         _ => Ok(json_line(StatusCode::OK, &auth::role(api, name, false).await?)),
     }
