@@ -10,9 +10,9 @@
 //! state before it, so all members agree, Go members included. Each change creates a new immutable [`Snapshot`]. A
 //! reader keeps an `Arc` of it for the duration of a request, and shares no lock with the writer.
 //!
-//! A snapshot has precomputed permissions: the key ranges of all roles of a user, merged where they overlap or
-//! touch, separately for reading and for writing ([`Ranges`]). So a check is a single search. A change only
-//! recomputes the permissions of the users that it concerns.
+//! A snapshot caches permissions: the key ranges of all roles of a user, merged where they overlap or touch, separately
+//! for reading and for writing ([`Ranges`]). So a check is a single search. After a role has changed, the next check
+//! for a user computes the ranges again.
 //!
 //! The caller's identity has been established before, from a token or a certificate: a [`Caller`] is a user name,
 //! and the *auth revision* at which it was authenticated. Each change of users and roles raises this revision.
@@ -36,6 +36,7 @@ mod caller;
 mod error;
 mod ranges;
 mod requests;
+mod roles;
 mod snapshot;
 mod store;
 

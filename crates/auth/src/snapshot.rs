@@ -5,49 +5,32 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::authpb::permission::Type;
-use proto::authpb::{Permission, Role, User};
+use proto::authpb::User;
 
-use crate::{Caller, Error, ROOT_ROLE, Ranges};
+use crate::roles::{Granted, GrantedCache, Roles};
+use crate::{Caller, Error, ROOT_ROLE};
 
 /// The state of users, roles and permissions after a change. Immutable, and cheap to share.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Snapshot {
     pub(crate) is_enabled: bool,
     pub(crate) revision: u64,
-    pub(crate) users: BTreeMap<Bytes, Arc<Account>>,
-    pub(crate) roles: BTreeMap<Bytes, Arc<Role>>,
+    /// Users and roles are shared separately, so that a change of a role does not copy the users.
+    pub(crate) users: Arc<BTreeMap<Bytes, Arc<Account>>>,
+    pub(crate) roles: Arc<Roles>,
 }
 
 /// A user, with the permissions of all its roles.
-#[derive(Clone, PartialEq)]
 pub(crate) struct Account {
     pub(crate) user: User,
     is_root: bool,
-    reads: Ranges,
-    writes: Ranges,
+    granted: GrantedCache,
 }
 
 impl Account {
-    pub(crate) fn new(user: User, roles: &BTreeMap<Bytes, Arc<Role>>) -> Self {
-        let pooled = |wanted: [Type; 2]| {
-            let granted = |permission: &&Permission| {
-                wanted.iter().any(|&kind| permission.perm_type == i32::from(kind))
-            };
-            let of_user = user.roles.iter().filter_map(|name| roles.get(name.as_bytes()));
-            Ranges::union(
-                of_user
-                    .flat_map(|role| &role.key_permission)
-                    .filter(granted)
-                    .map(|permission| (&permission.key, &permission.range_end)),
-            )
-        };
-        Self {
-            is_root: user.roles.iter().any(|role| role == ROOT_ROLE),
-            reads: pooled([Type::Read, Type::Readwrite]),
-            writes: pooled([Type::Write, Type::Readwrite]),
-            user,
-        }
+    pub(crate) fn new(user: User) -> Self {
+        let is_root = user.roles.iter().any(|role| role == ROOT_ROLE);
+        Self { user, is_root, granted: GrantedCache::default() }
     }
 
     pub(crate) fn has_role(&self, name: &str) -> bool {
@@ -59,14 +42,18 @@ impl Account {
     }
 }
 
+impl PartialEq for Account {
+    fn eq(&self, other: &Self) -> bool {
+        self.user == other.user
+    }
+}
+
 impl fmt::Debug for Account {
     /// Omits the hash of the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Account")
             .field("name", &self.user.name)
             .field("roles", &self.user.roles)
-            .field("reads", &self.reads)
-            .field("writes", &self.writes)
             .finish_non_exhaustive()
     }
 }
@@ -136,7 +123,7 @@ impl Snapshot {
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), Error> {
-        self.check_keys(caller, |account| &account.reads, key, range_end)
+        self.check_keys(caller, |granted| granted.reads.cover(key, range_end))
     }
 
     /// Like [`Snapshot::check_read`], for the write permission.
@@ -146,15 +133,14 @@ impl Snapshot {
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), Error> {
-        self.check_keys(caller, |account| &account.writes, key, range_end)
+        self.check_keys(caller, |granted| granted.writes.cover(key, range_end))
     }
 
-    fn check_keys(
+    /// Checks the caller, and then the ranges of its roles. The role root passes without that.
+    pub(crate) fn check_keys(
         &self,
         caller: Caller<'_>,
-        rights: impl Fn(&Account) -> &Ranges,
-        key: &[u8],
-        range_end: &[u8],
+        is_covered: impl FnOnce(&Granted) -> bool,
     ) -> Result<(), Error> {
         if !self.is_enabled {
             return Ok(());
@@ -166,7 +152,7 @@ impl Snapshot {
             return Err(Error::AuthOldRevision);
         }
         let account = self.account(caller.user).ok_or(Error::PermissionDenied)?;
-        if account.is_root || rights(account).cover(key, range_end) {
+        if account.is_root || account.granted.with(&account.user.roles, &self.roles, is_covered) {
             Ok(())
         } else {
             Err(Error::PermissionDenied)

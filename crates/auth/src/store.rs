@@ -1,6 +1,5 @@
 //! Applies requests from the log that change users, roles and permissions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use backend::schema::auth as rows;
@@ -17,6 +16,7 @@ use proto::etcdserverpb::{
 };
 
 use crate::ranges::is_valid_permission;
+use crate::roles::StoredRole;
 use crate::snapshot::{Account, Snapshot};
 use crate::{Caller, Error, ROOT_ROLE, ROOT_USER};
 
@@ -303,7 +303,7 @@ impl Store {
         }
         let name = self.user(name)?.name;
         rows::delete_user(writer, &name);
-        self.edit().users.remove(&name);
+        Arc::make_mut(&mut self.edit().users).remove(&name);
         self.raise_revision(writer);
         Ok(Some(user_changed(&name)))
     }
@@ -372,7 +372,7 @@ impl Store {
         }
         let role = self.role(name)?;
         rows::delete_role(writer, &role.name);
-        self.edit().roles.remove(&role.name);
+        Arc::make_mut(&mut self.edit().roles).remove(&role.name);
         for mut user in self.users_with(name) {
             user.roles.retain(|known| known != name);
             self.put_user(user, writer);
@@ -436,7 +436,7 @@ impl Store {
         self.current
             .roles
             .get(name.as_bytes())
-            .map(|role| Role::clone(role))
+            .map(|stored| stored.role.clone())
             .ok_or(Error::RoleNotFound)
     }
 
@@ -455,22 +455,14 @@ impl Store {
 
     fn put_user(&mut self, user: User, writer: &mut Writer) {
         rows::put_user(writer, &user);
-        let state = self.edit();
-        let account = Account::new(user, &state.roles);
-        state.users.insert(account.user.name.clone(), Arc::new(account));
+        let users = Arc::make_mut(&mut self.edit().users);
+        users.insert(user.name.clone(), Arc::new(Account::new(user)));
     }
 
-    /// Stores a role, and recomputes the permissions of the users who have it.
     fn put_role(&mut self, role: Role, writer: &mut Writer) {
         rows::put_role(writer, &role);
-        let users = std::str::from_utf8(&role.name).map(|name| self.users_with(name));
-        let state = self.edit();
-        state.roles.insert(role.name.clone(), Arc::new(role));
-        // No user can have a role whose name is not UTF-8, since users store the names of their roles as text.
-        for user in users.unwrap_or_default() {
-            let account = Account::new(user, &state.roles);
-            state.users.insert(account.user.name.clone(), Arc::new(account));
-        }
+        let roles = Arc::make_mut(&mut self.edit().roles);
+        roles.insert(role.name.clone(), Arc::new(StoredRole::new(role)));
     }
 
     fn raise_revision(&mut self, writer: &mut Writer) {
@@ -501,14 +493,13 @@ fn decode_hash(hashed_password: &str) -> Result<Bytes, Error> {
 }
 
 fn load(view: &View) -> Result<Snapshot, backend::Error> {
-    let by_name = |role: Role| (role.name.clone(), Arc::new(role));
-    let roles: BTreeMap<_, _> = rows::roles(view)?.into_iter().map(by_name).collect();
-    let with_rights = |user: User| (user.name.clone(), Arc::new(Account::new(user, &roles)));
+    let role = |role: Role| (role.name.clone(), Arc::new(StoredRole::new(role)));
+    let user = |user: User| (user.name.clone(), Arc::new(Account::new(user)));
     Ok(Snapshot {
         is_enabled: rows::is_enabled(view)?,
         revision: rows::revision(view)?,
-        users: rows::users(view)?.into_iter().map(with_rights).collect(),
-        roles,
+        users: Arc::new(rows::users(view)?.into_iter().map(user).collect()),
+        roles: Arc::new(rows::roles(view)?.into_iter().map(role).collect()),
     })
 }
 
