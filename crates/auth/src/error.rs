@@ -51,7 +51,8 @@ pub enum Error {
     /// The token is unknown, expired or malformed.
     #[error("invalid auth token")]
     InvalidAuthToken,
-    /// The change would take away root's permissions, or the permission has an invalid key range.
+    /// The change would take away root's permissions, or the permission has an invalid key range. Also the error for a
+    /// name in the log that is too long for the database.
     #[error("invalid auth management")]
     InvalidAuthMgmt,
     /// The caller was authenticated before the last change of users or roles.

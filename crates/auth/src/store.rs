@@ -278,6 +278,10 @@ impl Store {
         if request.name.is_empty() {
             return Err(Error::UserEmpty);
         }
+        // Services refuse such a name, but a log written by etcd may contain one. Its row would fail every commit.
+        if !rows::is_storable_name(request.name.as_bytes()) {
+            return Err(Error::InvalidAuthMgmt);
+        }
         if self.current.account(&request.name).is_some() {
             return Err(Error::UserAlreadyExist);
         }
@@ -356,6 +360,9 @@ impl Store {
     fn role_add(&mut self, name: &str, writer: &mut Writer) -> Change {
         if name.is_empty() {
             return Err(Error::RoleEmpty);
+        }
+        if !rows::is_storable_name(name.as_bytes()) {
+            return Err(Error::InvalidAuthMgmt);
         }
         if self.current.roles.contains_key(name.as_bytes()) {
             return Err(Error::RoleAlreadyExist);
