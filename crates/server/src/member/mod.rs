@@ -340,11 +340,17 @@ impl Member {
         let mut leadership = self.core.requests.raft_status.leadership();
         self.core.requests.node.send_all([replica::Input::YieldLeadership.into()]);
         let handed_over = async {
-            while self.core.requests.raft_status.is_leader() && leadership.changed().await.is_ok() {
-            }
+            let status = &self.core.requests.raft_status;
+            while (status.is_leader() || status.leader() == raft::NodeId::NONE)
+                && leadership.changed().await.is_ok()
+            {}
         };
         match tokio::time::timeout(self.core.requests.config.election, handed_over).await {
-            Ok(()) => tracing::info!("leadership transfer finished"),
+            Ok(()) => {
+                tracing::info!("leadership transfer finished");
+                // Proposals that followers have sent to this member meanwhile are still to be passed on to the new leader.
+                tokio::time::sleep(self.core.requests.config.heartbeat).await;
+            }
             Err(_) => tracing::warn!("failed to transfer leadership in an election timeout"),
         }
     }
