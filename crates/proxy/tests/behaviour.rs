@@ -898,13 +898,8 @@ async fn deadline_ends_a_call_that_waits_for_a_member() {
 async fn paused_snapshot_downloads_do_not_stop_other_clients() {
     let cluster = Cluster::with(&["--unsafe-no-fsync"]);
     let direct = cluster.client().await;
-    let put = |key: &'static str, length| PutRequest {
-        key: key.into(),
-        value: vec![0; length].into(),
-        ..PutRequest::default()
-    };
     for _ in 0..22 {
-        direct.put(put("large", 1_000_000)).await.unwrap();
+        direct.put("large", vec![0; 1_000_000]).await.unwrap();
     }
     let proxy = cluster.proxy().await;
     let paused = proxy.client().await;
@@ -916,5 +911,5 @@ async fn paused_snapshot_downloads_do_not_stop_other_clients() {
     let other = proxy.client().await;
     let mut download = within("snapshot", other.snapshot()).await.unwrap();
     while within("part of the snapshot", download.message()).await.unwrap().is_some() {}
-    other.put(put("small", 1)).await.unwrap();
+    other.put("small", "value").await.unwrap();
 }
