@@ -14,6 +14,7 @@ use machine::{
     Applied, ConfChangeContext, Effect, Member, Options, Payload, RequestError, Version,
 };
 use proto::etcdserverpb::internal_raft_request::Request as Op;
+use proto::etcdserverpb::{AuthRoleAddRequest, AuthUserAddRequest};
 use proto::raftpb::ConfChangeType::{
     ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeRemoveNode, ConfChangeUpdateNode,
 };
@@ -252,4 +253,17 @@ fn conf_state_of_a_restored_database_does_not_affect_voters() {
     let mut fixture = fixture.restart();
     apply_all(&mut fixture, &[add(MEMBER), add(2)]);
     assert_eq!(voters(&fixture), [2]);
+}
+
+/// etcd proposes such a name without a check. A member that has it in its log must get past that entry at each start.
+#[test]
+fn name_too_long_for_the_database_is_refused_when_it_is_applied() {
+    let name = "n".repeat(32_769);
+    let user = AuthUserAddRequest { name: name.clone(), ..AuthUserAddRequest::default() };
+    let mut fixture = Fixture::new();
+    for op in [Op::AuthUserAdd(user), Op::AuthRoleAdd(AuthRoleAddRequest { name })] {
+        assert_eq!(fixture.refused(op), RequestError::Auth(auth::Error::InvalidAuthMgmt));
+    }
+    fixture.commit();
+    assert_eq!(fixture.restart().machine.auth().revision(), 1);
 }
