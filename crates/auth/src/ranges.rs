@@ -10,6 +10,8 @@
 //!                      [e-----------l)                  no: a gap
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 /// `range_end` of a range of all keys from its start on, in requests and permissions.
@@ -87,6 +89,24 @@ impl Ranges {
             End::Before(_) if range_end == OPEN_END => false,
             End::Before(end) => range_end.is_empty() || range_end <= &**end,
         }
+    }
+
+    /// Whether the set covers all keys of a sorted collection. `first` is its first key, and `first_from` returns the first key
+    /// at or after its argument. Looks at one key in each range of the set, not at every key.
+    pub(crate) fn cover_sorted(
+        &self,
+        first: Arc<[u8]>,
+        first_from: impl Fn(&[u8]) -> Option<Arc<[u8]>>,
+    ) -> bool {
+        let mut next = Some(first);
+        while let Some(key) = next {
+            match self.range_at(&key).map(|range| &range.end) {
+                None => return false,
+                Some(End::Open) => return true,
+                Some(End::Before(end)) => next = first_from(end),
+            }
+        }
+        true
     }
 
     /// Returns the range that contains the key.

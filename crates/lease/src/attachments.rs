@@ -30,6 +30,11 @@ impl Attachments {
             .map(|(_, key)| key)
     }
 
+    pub(crate) fn first_key_from(&self, id: LeaseId, from: &[u8]) -> Option<&Key> {
+        let (lease, key) = self.by_lease.range((id, Key::from(from))..).next()?;
+        (*lease == id).then_some(key)
+    }
+
     pub(crate) fn attach(&mut self, id: LeaseId, key: &[u8]) {
         let key: Key = match self.by_key.get_key_value(key) {
             Some((_, &lease)) if lease == id => return,
@@ -58,5 +63,23 @@ impl Attachments {
             self.by_lease.remove(&(id, Arc::clone(key)));
         }
         keys
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_key_search_includes_its_start_and_stays_within_the_lease() {
+        let mut attachments = Attachments::default();
+        for (id, key) in [(1, b"a"), (2, b"b"), (2, b"d"), (3, b"e")] {
+            attachments.attach(LeaseId(id), key);
+        }
+        let first = |from: &[u8]| attachments.first_key_from(LeaseId(2), from).map(|key| key[0]);
+        assert_eq!(
+            [first(b""), first(b"b"), first(b"c"), first(b"e")],
+            [Some(b'b'), Some(b'b'), Some(b'd'), None]
+        );
     }
 }

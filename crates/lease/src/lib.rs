@@ -296,6 +296,12 @@ impl Lessor {
         self.attachments.keys(id)
     }
 
+    /// Returns the first key of a lease at or after `from`.
+    #[must_use]
+    pub fn first_key_from(&self, id: LeaseId, from: &[u8]) -> Option<Key> {
+        self.attachments.first_key_from(id, from).cloned()
+    }
+
     /// Returns the lease that a key is attached to.
     #[must_use]
     pub fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {

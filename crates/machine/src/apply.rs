@@ -173,7 +173,7 @@ impl Machine {
         if !rights.is_enabled() {
             return Ok(());
         }
-        let leased = |id: i64| lock(&self.lessor).keys(LeaseId(id)).cloned().collect();
+        let leased = |id, from: &[u8]| lock(&self.lessor).first_key_from(LeaseId(id), from);
         match op {
             Op::Put(request) => rights.check_put(caller, request, &leased),
             Op::DeleteRange(request) => rights.check_delete_range(caller, request),

@@ -417,6 +417,69 @@ fn leased(id: i64) -> Vec<Arc<[u8]>> {
     }
 }
 
+fn first_leased(id: i64, from: &[u8]) -> Option<Arc<[u8]>> {
+    leased(id).into_iter().find(|key| **key >= *from)
+}
+
+#[test]
+fn lease_check_looks_at_one_key_for_each_granted_range_once_in_a_txn() {
+    let mut world = World::guarded();
+    world.user_with("u1", &[(Type::Write, "a", "b"), (Type::Write, "c", "d")]);
+    let (state, caller) = (world.store.snapshot(), world.caller("u1"));
+    let put = PutRequest { key: "a".into(), lease: 1, ..PutRequest::default() };
+    let success = vec![RequestOp { request: Some(TxnOp::RequestPut(put)) }; 100];
+    let txn = TxnRequest { success, ..TxnRequest::default() };
+    let denied = Err(Error::PermissionDenied);
+    for (extra, expected, lookups) in [("a", Ok(()), 3), ("b", denied, 2), ("d", denied, 3)] {
+        let keys = (0..1000).flat_map(|number| [format!("a{number}"), format!("c{number}")]);
+        let keys: std::collections::BTreeSet<_> =
+            keys.chain([extra.to_owned()]).map(String::into_bytes).collect();
+        let count = std::cell::Cell::new(0);
+        let first_from = |_, from: &[u8]| {
+            count.set(count.get() + 1);
+            keys.range(from.to_vec()..).next().map(|key| Arc::from(&key[..]))
+        };
+        assert_eq!((state.check_txn(caller, &txn, &first_from), count.get()), (expected, lookups));
+    }
+}
+
+#[test]
+fn role_grant_touches_no_user_and_users_share_its_ranges() {
+    let mut world = World::guarded();
+    world.ok(role_add("shared"));
+    world.user_with("u3", &[(Type::Read, "b", "c")]);
+    for user in ["u1", "u2"] {
+        world.ok(user_add(user, "p"));
+    }
+    for user in ["u1", "u2", "u3"] {
+        world.ok(grant_role(user, "shared"));
+    }
+    let (before, old_caller) = (Arc::clone(world.store.snapshot()), world.caller("u3"));
+    assert_eq!(before.check_read(old_caller, b"a", b"c"), Err(Error::PermissionDenied));
+    world.ok(grant("shared", Type::Read, "a", "b"));
+    let after = Arc::clone(world.store.snapshot());
+    assert!(Arc::ptr_eq(&before.users, &after.users));
+    let ranges_of = |user| {
+        let mut address = std::ptr::null();
+        let checked = after.check_keys(world.caller(user), |granted| {
+            address = std::ptr::from_ref(granted);
+            true
+        });
+        checked.map(|()| address).unwrap()
+    };
+    assert_eq!(ranges_of("u1"), ranges_of("u2"));
+
+    // Ranges of two roles are merged. Each snapshot keeps its own permissions, although they share the user.
+    assert_eq!(after.check_read(world.caller("u3"), b"a", b"c"), Ok(()));
+    assert_eq!(before.check_read(old_caller, b"a", b"c"), Err(Error::PermissionDenied));
+    assert_eq!(after.check_read(world.caller("u3"), b"a", b"c"), Ok(()));
+    // Without readers, the store changes its snapshot in place.
+    drop((before, after));
+    world.ok(revoke_permission("shared", "a", "b"));
+    let checked = world.store.snapshot().check_read(world.caller("u3"), b"a", b"");
+    assert_eq!(checked, Err(Error::PermissionDenied));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -466,7 +529,7 @@ proptest! {
                 state.check_read(caller, key, end).is_ok()
             }
         });
-        prop_assert_eq!(state.check_txn(caller, &txn, &leased).is_ok(), model);
+        prop_assert_eq!(state.check_txn(caller, &txn, &first_leased).is_ok(), model);
     }
 }
 

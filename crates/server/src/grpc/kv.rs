@@ -203,7 +203,7 @@ impl Service {
             .read(
                 credentials,
                 // A transaction without puts has no leases to check.
-                |rights, caller| rights.check_txn(caller, request, &|_| Vec::new()),
+                |rights, caller| rights.check_txn(caller, request, &|_, _| None),
                 reading,
             )
             .await

@@ -63,8 +63,8 @@ impl Service {
         let identity =
             leases.requests.identify(&call.credentials()).await?.ok_or(auth::Error::UserEmpty)?;
         let rights = leases.requests.access.rights();
-        rights.check_lease_writes(Identity::caller(Some(&identity)), id.0, &|id| {
-            keys_of(leases, id)
+        rights.check_lease_writes(Identity::caller(Some(&identity)), id.0, &|id, from| {
+            first_key_from(leases, id, from)
         })?;
         leases.requests.access.recheck(Some(rights.revision()))
     }
@@ -115,7 +115,7 @@ impl Service {
         let rights = leases.requests.access.rights();
         let caller = Identity::caller(Some(&identity));
         for &id in ids {
-            rights.check_lease_reads(caller, id, &|id| keys_of(leases, id))?;
+            rights.check_lease_reads(caller, id, &|id, from| first_key_from(leases, id, from))?;
         }
         Ok(Some(rights.revision()))
     }
@@ -141,9 +141,9 @@ impl Call {
     }
 }
 
-/// Returns the keys that are attached to a lease.
-fn keys_of(leases: &Leases, id: i64) -> Vec<lease::Key> {
-    leases.lessor().keys(LeaseId(id)).cloned().collect()
+/// Returns the first key of a lease at or after `from`.
+fn first_key_from(leases: &Leases, id: i64, from: &[u8]) -> Option<lease::Key> {
+    leases.lessor().first_key_from(LeaseId(id), from)
 }
 
 /// Result of a renewal on this member.
