@@ -35,7 +35,9 @@ pub enum CompatMode {
     /// - a member that learns from a heartbeat that its log lost data refuses all messages from then on instead of crashing;
     /// - proposals between two calls of [`Core::ready`](crate::Core::ready) go out in one append to each follower;
     /// - reads share rounds of heartbeats, with one round under way at a time;
-    /// - an acknowledgement is not sent if a newer one covers it.
+    /// - an acknowledgement is not sent if a newer one covers it;
+    /// - election timeouts allow for the time that votes take to sync;
+    /// - a follower that answers heartbeats and no appends gets one empty append per heartbeat interval, and no entries twice.
     #[default]
     Hardened,
     /// etcd-io/raft v3.7 to the letter, as far as its test files can see. For those tests only.

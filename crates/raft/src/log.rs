@@ -67,6 +67,11 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
+    pub(crate) fn set_applying_bytes_max(&mut self, bytes: u64) {
+        self.applying_bytes_max = bytes.max(1);
+        self.applying_paused = self.applying_bytes >= self.applying_bytes_max;
+    }
+
     pub(crate) fn first_index(&self) -> LogIndex {
         self.unstable.first_index().unwrap_or_else(|| self.storage.first_index())
     }

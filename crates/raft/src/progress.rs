@@ -9,8 +9,8 @@
 //!                 snapshot reported, or an acknowledgement reconnects the log
 //! ```
 //!
-//! - Probe: the leader does not know yet where the logs diverge. It sends one append at a time, and another one
-//!   after each heartbeat response.
+//! - Probe: the leader does not know yet where the logs diverge. It sends one append at a time. While that is not
+//!   answered, it repeats it without entries, once per heartbeat interval.
 //! - Replicate: appends are pipelined, as many as [`Inflights`] allows.
 //! - Snapshot: no appends are sent until the snapshot has arrived or failed.
 //!
@@ -61,6 +61,8 @@ pub struct Progress {
     pub recent_active: bool,
     /// Send no more appends until the follower responds to an append or a heartbeat.
     pub append_paused: bool,
+    /// A heartbeat response has caused an append in this heartbeat interval.
+    pub(crate) was_probed: bool,
     /// Appends in flight in [`ProgressState::Replicate`].
     pub inflights: Inflights,
     /// The member receives the log and does not vote.
@@ -78,6 +80,7 @@ impl Progress {
             pending_snapshot: LogIndex::ZERO,
             recent_active: false,
             append_paused: false,
+            was_probed: false,
             inflights,
             is_learner,
         }
@@ -127,6 +130,7 @@ impl Progress {
 
     fn enter(&mut self, state: ProgressState) {
         self.append_paused = false;
+        self.was_probed = false;
         self.pending_snapshot = LogIndex::ZERO;
         self.state = state;
         self.inflights.clear();

@@ -67,12 +67,14 @@ pub struct Appended {
     pub acks: Vec<SelfAck>,
     /// The part of the log that is now stable, if the core has to know.
     pub stable: Option<Stable>,
+    /// The term of the vote that the write holds, if that vote is new.
+    pub vote: Option<Term>,
 }
 
 impl Appended {
     /// Returns whether the token tells the core nothing.
     pub fn is_empty(&self) -> bool {
-        self.acks.is_empty() && self.stable.is_none()
+        self.acks.is_empty() && self.stable.is_none() && self.vote.is_none()
     }
 }
 

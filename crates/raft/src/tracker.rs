@@ -74,6 +74,11 @@ impl Tracker {
         }
     }
 
+    /// Sets the size of the windows that are created from now on.
+    pub(crate) fn set_inflight_bytes_max(&mut self, bytes: u64) {
+        self.inflight_bytes_max = bytes;
+    }
+
     /// Returns a window with the configured limits.
     pub(crate) fn new_inflights(&self) -> Inflights {
         Inflights::new(self.inflight_messages_max, self.inflight_bytes_max)

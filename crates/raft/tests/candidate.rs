@@ -2,6 +2,8 @@
 //! twice in one term. Two members that campaign at the same moment must not keep the group from having a leader.
 #![allow(clippy::unwrap_used, reason = "in a test a failed step is the failure")]
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use raft::{
     Append, Body, CompatMode, Config, Core, MemoryStorage, Message, NodeId, Peer, Role, SplitMix64,
@@ -107,4 +109,63 @@ fn leaders_after_a_tie(compat: CompatMode) -> usize {
 fn pre_vote_tie_elects_a_leader_at_once() {
     assert_eq!(leaders_after_a_tie(CompatMode::Upstream), 0, "the tie is one");
     assert_eq!(leaders_after_a_tie(CompatMode::Hardened), 1);
+}
+
+/// Runs two of three members, whose syncs take these numbers of ticks. Returns the term in which one of them is elected.
+fn elected_term(sync_ticks: [u32; 2]) -> Option<Term> {
+    let mut cores = [founder(1, CompatMode::Hardened), founder(2, CompatMode::Hardened)];
+    // The writes of each member, with the ticks at which they end.
+    let mut writes: [VecDeque<(u32, Append)>; 2] = Default::default();
+    let mut sent: Vec<Message> = Vec::new();
+    for now in 0..600 {
+        for message in std::mem::take(&mut sent) {
+            if let Some(core) = cores.iter_mut().find(|core| core.id() == message.to) {
+                core.step(message).unwrap();
+            }
+        }
+        for ((core, writes), ticks) in cores.iter_mut().zip(&mut writes).zip(sync_ticks) {
+            core.tick();
+            let ready = core.ready();
+            sent.extend(ready.messages);
+            if let Some(append) = ready.append {
+                let begins = writes.back().map_or(now, |(ends, _)| *ends);
+                writes.push_back((begins + if append.must_sync { ticks } else { 0 }, append));
+            }
+            while writes.front().is_some_and(|(ends, _)| *ends <= now) {
+                let (_, mut append) = writes.pop_front().unwrap();
+                sent.append(&mut append.responses);
+                write(core, append);
+            }
+            if core.is_leader() {
+                return Some(core.term());
+            }
+        }
+    }
+    None
+}
+
+#[test]
+fn leader_is_elected_although_syncs_take_longer_than_the_election_timeout() {
+    for sync_ticks in [[11, 11], [30, 30], [60, 60]] {
+        assert_eq!(elected_term(sync_ticks), Some(Term(2)), "{sync_ticks:?}");
+    }
+    for sync_ticks in [[0, 50], [50, 0]] {
+        let term = elected_term(sync_ticks);
+        assert!(term.is_some_and(|term| term <= Term(6)), "{sync_ticks:?}: {term:?}");
+    }
+}
+
+#[test]
+fn member_whose_disk_stalled_campaigns_after_all_others() {
+    for has_recovered in [false, true] {
+        let mut core = founder(1, CompatMode::Hardened);
+        core.set_disk_stalled(true);
+        let body = Body::TimeoutNow;
+        core.step(Message { to: NodeId(1), from: NodeId(2), term: Term(1), body }).unwrap();
+        core.set_disk_stalled(!has_recovered);
+        (0..19).for_each(|_| core.tick());
+        assert_eq!(core.role(), Role::Follower);
+        (19..30).for_each(|_| core.tick());
+        assert_eq!(core.role(), Role::PreCandidate);
+    }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Core;
 use crate::{
+    config::CompatMode,
     error::{StepError, StorageError},
     message::{Body, Rejection},
     progress::ProgressState,
@@ -238,16 +239,40 @@ impl<S: Storage> Core<S> {
             return Ok(());
         };
         progress.recent_active = true;
-        progress.append_paused = false;
-        // If the window is full, this is an empty append, in case everything in flight was lost. A follower in
-        // state Probe gets one even if it lacks nothing, so that its response ends the probing.
-        if progress.match_index < self.log.last_index() || progress.state == ProgressState::Probe {
-            self.send_append(from, IfEmpty::Send);
+        if self.config.compat == CompatMode::Upstream {
+            progress.append_paused = false;
+            progress.was_probed = false;
+        }
+        // A follower in state Probe gets an append even if it lacks nothing, so that its response ends the probing.
+        let is_behind =
+            progress.match_index < self.log.last_index() || progress.state == ProgressState::Probe;
+        // Each round of reads has its own heartbeats, so responses may come thousands of times a second.
+        if is_behind && !std::mem::replace(&mut progress.was_probed, true) {
+            if progress.append_paused {
+                self.send_empty_probe(from);
+            } else {
+                self.send_append(from, IfEmpty::Send);
+            }
         }
         if let Some(count) = count {
             self.confirm_reads(from, count);
         }
         Ok(())
+    }
+
+    /// Asks a paused follower how far its log reaches, in case the last appends or their responses were lost. The follower stays
+    /// paused until it responds: a heartbeat response does not show that its disk works, so it earns neither entries nor a snapshot.
+    fn send_empty_probe(&mut self, to: NodeId) {
+        let Some(progress) = self.tracker.progress.get_mut(&to) else { return };
+        if progress.state == ProgressState::Snapshot {
+            return;
+        }
+        let index = progress.next.prev();
+        // If the entry is compacted, any response will do. An entry of our own term can only be ours, so no false match is possible.
+        let term = self.log.term(index).unwrap_or(self.term);
+        let (prev, commit) = (EntryId { term, index }, self.log.committed);
+        progress.sent_commit(commit);
+        self.send(to, Body::Append { prev, entries: Vec::new(), commit });
     }
 
     /// Commits the entries that a quorum holds. Returns whether the commit index advanced; the followers should then be told.

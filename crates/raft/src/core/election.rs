@@ -117,8 +117,13 @@ impl<S: Storage> Core<S> {
     }
 
     pub(super) fn tick_election(&mut self) {
+        if self.is_syncing_vote() {
+            self.tick_vote_sync();
+            return;
+        }
         self.election_elapsed = self.election_elapsed.saturating_add(1);
-        if self.is_promotable() && self.election_elapsed >= self.election_timeout {
+        let timeout = self.election_timeout.saturating_add(self.campaign_delay());
+        if self.is_promotable() && self.election_elapsed >= timeout {
             self.election_elapsed = 0;
             self.campaign();
         }
@@ -137,6 +142,9 @@ impl<S: Storage> Core<S> {
         }
         if self.role == Role::Leader && self.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.heartbeat_elapsed = 0;
+            for progress in self.tracker.progress.values_mut() {
+                progress.was_probed = false;
+            }
             self.broadcast_heartbeat();
         }
     }
@@ -233,6 +241,16 @@ impl<S: Storage> Core<S> {
         request: VoteRequest,
     ) {
         let is_pre_vote = kind == MessageKind::PreVote;
+        if is_pre_vote && self.is_syncing_vote() {
+            self.trace_vote(
+                "ignored",
+                kind,
+                from,
+                &request,
+                format_args!(": vote is being synced"),
+            );
+            return;
+        }
         let is_free = self.vote == from
             || (self.vote == NodeId::NONE && self.leader == NodeId::NONE)
             || (is_pre_vote && term > self.term);
@@ -307,6 +325,12 @@ impl<S: Storage> Core<S> {
     pub(super) fn handle_timeout_now(&mut self, from: NodeId) {
         let id = self.config.id;
         match self.role {
+            Role::Follower if self.slow_disk.is_stalled() => trace!(
+                self.config.trace,
+                Warn,
+                "{id} [term {}] ignored MsgTimeoutNow from {from} since its disk is stalled",
+                self.term
+            ),
             Role::Follower => {
                 trace!(
                     self.config.trace,
@@ -363,6 +387,7 @@ impl<S: Storage> Core<S> {
         self.reset(self.term);
         self.leader = self.config.id;
         self.role = Role::Leader;
+        self.slow_disk.leader_known();
         if let Some(own) = self.tracker.progress.get_mut(&self.config.id) {
             own.become_replicate();
             own.recent_active = true;

@@ -100,6 +100,11 @@ impl<S: Storage> Core<S> {
         self.lost_log.is_some()
     }
 
+    /// Returns the payload bytes that this member has appended as leader, and that are not applied yet.
+    pub fn proposed_bytes(&self) -> u64 {
+        self.uncommitted_bytes
+    }
+
     /// Returns a summary.
     pub fn status(&self) -> BasicStatus {
         BasicStatus {
@@ -137,6 +142,7 @@ impl<S> fmt::Debug for Core<S> {
             .field("election_elapsed", &self.election_elapsed)
             .field("heartbeat_elapsed", &self.heartbeat_elapsed)
             .field("election_timeout", &self.election_timeout)
+            .field("slow_disk", &self.slow_disk)
             .field("transferee", &self.transferee)
             .field("pending_conf_index", &self.pending_conf_index)
             .field("uncommitted_bytes", &self.uncommitted_bytes)

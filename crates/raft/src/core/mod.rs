@@ -7,6 +7,7 @@
 //! | `terms` | comparing a message's term with this member's |
 //! | `check` | refusing messages that no correct peer sends |
 //! | `election` | timeouts, campaigns, votes, changes of role |
+//! | `slow_disk` | election timeouts that allow for slow and stalled disks |
 //! | `propose` | appending or forwarding proposals |
 //! | `append` | replicating the log, heartbeats, committing |
 //! | `snapshot` | snapshots for followers that are too far behind |
@@ -40,6 +41,7 @@ mod outbox;
 mod propose;
 mod read;
 mod ready;
+mod slow_disk;
 mod snapshot;
 mod terms;
 mod transfer;
@@ -79,6 +81,7 @@ pub struct Core<S> {
     election_timeout: u32,
     /// Whether this member has taken part in an election since its start: it has campaigned, or voted for another one.
     has_taken_part: bool,
+    slow_disk: slow_disk::SlowDisk,
 
     /// The member that leadership is being transferred to, or [`NodeId::NONE`].
     transferee: NodeId,
@@ -128,6 +131,7 @@ impl<S: Storage> Core<S> {
             heartbeat_elapsed: 0,
             election_timeout: config.election_ticks,
             has_taken_part: false,
+            slow_disk: slow_disk::SlowDisk::default(),
             transferee: NodeId::NONE,
             pending_conf_index: LogIndex::ZERO,
             uncommitted_bytes: 0,
@@ -191,7 +195,16 @@ impl<S: Storage> Core<S> {
         self.log.committed = stored.commit;
         self.term = stored.term;
         self.vote = stored.vote;
+        if stored.vote != NodeId::NONE {
+            self.vote_synced(stored.term);
+        }
         Ok(())
+    }
+
+    /// Replaces [`Config::max_applying_bytes`] and [`Config::max_inflight_bytes`]. Call it before the first tick.
+    pub fn set_byte_limits(&mut self, applying_bytes: u64, inflight_bytes: u64) {
+        self.log.set_applying_bytes_max(applying_bytes);
+        self.tracker.set_inflight_bytes_max(inflight_bytes.max(1));
     }
 
     /// Returns the stable log.
@@ -209,6 +222,7 @@ impl<S: Storage> Core<S> {
 
     /// Moves the logical clock on by one tick.
     pub fn tick(&mut self) {
+        self.slow_disk.tick();
         match self.role {
             Role::Leader => self.tick_leader(),
             Role::Follower | Role::Candidate | Role::PreCandidate => self.tick_election(),
@@ -227,6 +241,7 @@ impl<S: Storage> Core<S> {
 
     /// Handles a message from another member that passed [`Core::check`], or a message from this member to itself.
     fn dispatch(&mut self, message: Message) -> Result<(), StepError> {
+        self.notice_late_vote(&message);
         if message.term > Term::ZERO && !self.accept_term(&message) {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use crate::{
     ready::{Append, Appended, Applied, Apply, Ready, Stable},
     storage::Storage,
     trace::trace,
-    types::{Entry, HardState, LogIndex, SoftState, encoded_size, payload_size},
+    types::{Entry, HardState, LogIndex, NodeId, SoftState, encoded_size, payload_size},
 };
 
 /// The state that the driver received last, to tell what has changed since.
@@ -127,7 +127,11 @@ impl<S: Storage> Core<S> {
         let covers_log = !entries.is_empty()
             || now.term != before.term
             || self.config.compat == CompatMode::Upstream;
+        let has_new_vote = now.vote != NodeId::NONE
+            && (now.term, now.vote) != (before.term, before.vote)
+            && self.config.compat == CompatMode::Hardened;
         let done = Appended {
+            vote: has_new_vote.then_some(now.term),
             acks: std::mem::take(&mut self.self_acks),
             stable: self.stable_after_write(
                 covers_log,
@@ -162,6 +166,9 @@ impl<S: Storage> Core<S> {
     /// Asynchronous mode: the [`Append`] that came with this token, and all before it, are durable, and what they hold is
     /// in [`Core::storage_mut`].
     pub fn persisted(&mut self, done: Appended) {
+        if let Some(term) = done.vote {
+            self.vote_synced(term);
+        }
         // Handle the acknowledgements first: while the entries are still in memory, their terms can be compared
         // without reading storage.
         for ack in done.acks {

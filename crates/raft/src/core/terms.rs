@@ -130,6 +130,7 @@ impl<S: Storage> Core<S> {
                 self.leader = leader;
             }
         }
+        self.slow_disk.leader_known();
         true
     }
 

@@ -612,10 +612,10 @@ impl Env {
                 }
                 InFlight::Own(message) => {
                     let ack = raft::SelfAck { position: 0, message };
-                    core.persisted(raft::Appended { acks: vec![ack], stable: None });
+                    core.persisted(raft::Appended { acks: vec![ack], ..Default::default() });
                 }
                 InFlight::Stable { stable, .. } => {
-                    core.persisted(raft::Appended { acks: Vec::new(), stable: Some(stable) });
+                    core.persisted(raft::Appended { stable: Some(stable), ..Default::default() });
                 }
                 InFlight::Applied { done, .. } => core.applied(done),
             }
