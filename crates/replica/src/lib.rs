@@ -21,8 +21,10 @@
 //! - a request that this member proposed reaches the state machine without being decoded again, but only if the committed entry
 //!   has the index and term under which it was proposed;
 //! - a leader keeps the entries that its followers still need, as far as memory allows (`retention`);
+//! - the log in memory stays within [`Limits`] while the WAL or the state machine hangs, if the caller asks [`Replica::is_full`];
 //! - [`Status::reads_locally`] is set only while a read of the applied state is linearizable without contacting other members.
 
+mod limits;
 mod proposed;
 mod retention;
 
@@ -37,9 +39,9 @@ use raft::{
     Peer, Ready, Role, SharedTrace, Snapshot, SplitMix64, StepError, Storage as _, Term,
 };
 
+pub use limits::{Limits, RESTART_BYTES};
 use proposed::Proposed;
-pub use retention::RESTART_BYTES;
-use retention::{LogCompaction, NEEDED_BYTES_MAX, Retention};
+use retention::{LogCompaction, Retention};
 
 /// The state and the settings that a replica starts with.
 pub struct Setup {
@@ -134,6 +136,8 @@ pub enum Input {
     /// If this member leads, transfer leadership to the active voter whose log is most up to date. Used when this member stops
     /// or cannot do the leader's work.
     YieldLeadership,
+    /// This member's disk has stalled, or works again. See [`Core::set_disk_stalled`].
+    DiskStalled(bool),
     /// A message to that member was lost.
     Unreachable(NodeId),
     /// The message for an [`Effect::SendSnapshot`] is complete. Report it before [`Input::SnapshotSent`]; otherwise this member
@@ -244,6 +248,9 @@ pub struct Replica {
     /// Number of snapshots that are being sent to each member.
     transfers: BTreeMap<NodeId, u32>,
     retention: Retention,
+    limits: Limits,
+    /// Memory of the writes that were handed out and are not durable yet.
+    unwritten_bytes: u64,
     trace: SharedTrace,
     /// Commit index when this member began to lead as the only member. `None` while there are others, or while it does not lead.
     sole_member_since: Option<LogIndex>,
@@ -269,8 +276,9 @@ impl Replica {
         config.pre_vote = setup.pre_vote;
         config.applied = setup.applied;
         config.trace = Arc::clone(&setup.trace);
-        // The state machine gets large batches, so that handing them over does not slow down the replay after a restart.
-        config.max_applying_bytes = APPLYING_BYTES_MAX;
+        let limits = Limits::DEFAULT;
+        config.max_applying_bytes = limits.applying_bytes;
+        config.max_inflight_bytes = limits.inflight_bytes();
         let mut core = Core::new(config, storage)?;
         if !setup.bootstrap.is_empty() {
             core.bootstrap(&setup.bootstrap)?;
@@ -281,9 +289,17 @@ impl Replica {
             status: Status::default(),
             transfers: BTreeMap::new(),
             retention: Retention::new(setup.election_ticks),
+            limits,
+            unwritten_bytes: 0,
             trace: setup.trace,
             sole_member_since: None,
         })
+    }
+
+    /// Replaces [`Limits::DEFAULT`]. Call it before the first input.
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+        self.core.set_byte_limits(limits.applying_bytes, limits.inflight_bytes());
     }
 
     /// Handles an input and adds its immediate effects to `effects`. After a batch of inputs, call [`Replica::flush`].
@@ -306,6 +322,8 @@ impl Replica {
                     effects.push(Effect::Dropped { request_id });
                 }
             }
+            // Empty appends too: a response would make the leader send entries again. It probes until this member has room.
+            Input::Received(Message { body: Body::Append { .. }, .. }) if self.is_behind() => {}
             Input::Received(message) => {
                 if let Err(error) = self.core.step(message) {
                     effects.push(Effect::Rejected(error));
@@ -327,6 +345,7 @@ impl Replica {
             Input::Connected(members) => self.core.hasten_first_campaign(&members),
             Input::TransferLeader(to) => self.core.transfer_leader(to),
             Input::YieldLeadership => self.yield_leadership(),
+            Input::DiskStalled(is_stalled) => self.core.set_disk_stalled(is_stalled),
             Input::Unreachable(id) => self.core.report_unreachable(id),
             Input::SnapshotMade { to, index } => self.core.snapshot_made(to, index),
             Input::SnapshotSent { to, is_taken } => self.snapshot_sent(to, is_taken),
@@ -376,6 +395,62 @@ impl Replica {
         self.core.progress().map(follower).collect()
     }
 
+    /// Returns whether this member leads, and has so many entries to write and apply that further proposals should wait.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.core.proposed_bytes() > self.limits.proposed_bytes
+            // Small entries take much more memory than their data while they wait for the WAL.
+            || (self.unwritten_bytes > self.limits.needed_bytes / 2 && self.core.is_leader())
+    }
+
+    /// Returns whether raft takes proposals now: there is a leader, and if it is this member, it is not transferring leadership.
+    #[must_use]
+    pub fn takes_proposals(&self) -> bool {
+        let status = self.core.status();
+        status.soft_state.leader != NodeId::NONE && status.transferee == NodeId::NONE
+    }
+
+    /// Returns the approximate memory of the log, including the entries that are being written.
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.core.storage().size_bytes() + self.unwritten_bytes
+    }
+
+    /// Returns whether this follower must write or apply entries before it accepts more. Entries that are written and not committed
+    /// are no reason: it may take another append to commit them.
+    fn is_behind(&self) -> bool {
+        self.log_bytes() > self.limits.needed_bytes
+            && !self.core.is_leader()
+            && (self.unwritten_bytes > 0 || self.core.applied_index() < self.core.commit())
+    }
+
+    /// Returns the voters that could take over from this leader: they respond, and have written all committed entries.
+    #[must_use]
+    pub fn successors(&self) -> Vec<NodeId> {
+        let is_fit = |(id, progress): &(NodeId, &raft::Progress)| {
+            *id != self.core.id()
+                && !progress.is_learner
+                && progress.match_index >= self.core.commit()
+                && self.retention.keeps_entries_for(*id, progress)
+        };
+        self.core.progress().filter(is_fit).map(|(id, _)| id).collect()
+    }
+
+    /// Returns whether this member leads, and that one has not acknowledged all its entries.
+    #[must_use]
+    pub fn lacks_entries(&self, member: NodeId) -> bool {
+        let last = self.core.last_index();
+        self.core.progress().any(|(id, progress)| id == member && progress.match_index < last)
+    }
+
+    /// Returns whether this member leads, and a quorum of the others has written entries that its own WAL lacks.
+    #[must_use]
+    pub fn is_behind_quorum(&self) -> bool {
+        let mut members = self.core.progress();
+        members
+            .any(|(id, progress)| id == self.core.id() && progress.match_index < self.core.commit())
+    }
+
     fn yield_leadership(&mut self) {
         if !self.core.is_leader() {
             return;
@@ -406,6 +481,7 @@ impl Replica {
     }
 
     fn persisted(&mut self, append: Append, effects: &mut Vec<Effect>) {
+        self.unwritten_bytes = self.unwritten_bytes.saturating_sub(limits::write_bytes(&append));
         let Append { hard_state, snapshot, entries, responses, done, .. } = append;
         send(responses, effects);
         let storage = self.core.storage_mut();
@@ -452,16 +528,18 @@ impl Replica {
 
     /// Removes the entries that [`Retention`] does not keep from memory.
     fn compact_log(&mut self) {
-        let Some(LogCompaction { last, abandoned }) = self.retention.due_compaction(&self.core)
+        let Some(LogCompaction { last, abandoned }) =
+            self.retention.due_compaction(&self.core, &self.limits)
         else {
             return;
         };
         if self.trace.enabled(Level::Warn) {
             for follower in abandoned {
                 let text = format_args!(
-                    "{} compacted log up to {last}, because it took more than {NEEDED_BYTES_MAX} bytes of memory; \
+                    "{} compacted log up to {last}, because it took more than {} bytes of memory; \
                      {follower} lacks entries before that and will need a snapshot",
-                    self.core.id()
+                    self.core.id(),
+                    self.limits.needed_bytes
                 );
                 self.trace.line(Level::Warn, text);
             }
@@ -486,6 +564,7 @@ impl Replica {
         }
         send(messages, effects);
         if let Some(append) = append {
+            self.unwritten_bytes += limits::write_bytes(&append);
             effects.push(Effect::Persist(append));
         }
         if let Some(apply) = apply {
@@ -541,11 +620,6 @@ fn send(messages: Vec<Message>, effects: &mut Vec<Effect>) {
         effects.push(Effect::Send(messages));
     }
 }
-
-/// Maximum size of the committed entries that the state machine has been given and has not applied yet.
-///
-/// Room for 16 requests of the default maximum size: the state machine always has work, and memory use stays limited.
-const APPLYING_BYTES_MAX: u64 = 24 * 1024 * 1024;
 
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,7 @@
 //!
 //! Invariants
 //! - entries that are not applied are never compacted;
-//! - applied entries take at most [`NEEDED_BYTES_MAX`], even if followers lack more.
+//! - applied entries take at most [`Limits::needed_bytes`], even if followers lack more.
 //!
 //! Upstream: `snapshot` in server/etcdserver/server.go (3.6), which compacts nothing while it sends a database, and for 30 s
 //! after that. Differs: considers which entries each follower lacks, and limits the memory.
@@ -31,20 +31,7 @@ use std::collections::BTreeMap;
 
 use raft::{Core, LogIndex, MemoryStorage, NodeId, Progress, ProgressState, Storage as _};
 
-/// Maximum memory for applied entries that no follower lacks.
-///
-/// etcd compacts only after a raft snapshot. With the 100,000 entries of 3.5 between two snapshots, large values fill the memory.
-pub(crate) const SPARE_BYTES_MAX: u64 = 64 * 1024 * 1024;
-
-/// Size of the entries at the end of the log with which a member should start: as much as a compaction leaves for followers that
-/// are a little behind. A restarted member does not know how far they are.
-pub const RESTART_BYTES: u64 = SPARE_BYTES_MAX / 4 * 3;
-
-/// Maximum memory for all applied entries, including those that followers lack.
-///
-/// If a transfer takes a minute, the follower can still catch up while clients write 4 MiB per second. A database that takes
-/// so long has gigabytes, so this limit is small in comparison.
-pub(crate) const NEEDED_BYTES_MAX: u64 = 256 * 1024 * 1024;
+use crate::Limits;
 
 /// Number of election timeouts for which entries are kept for a silent follower that has received the database. With the
 /// default timeout of a second, this is etcd's delay of 30 s.
@@ -66,7 +53,7 @@ pub(crate) struct Retention {
 pub(crate) struct LogCompaction {
     /// The last of them.
     pub(crate) last: LogIndex,
-    /// Followers that lack some of them and will need the database, because [`NEEDED_BYTES_MAX`] was exceeded.
+    /// Followers that lack some of them and will need the database, because [`Limits::needed_bytes`] was exceeded.
     pub(crate) abandoned: Vec<NodeId>,
 }
 
@@ -109,10 +96,15 @@ impl Retention {
     }
 
     /// Returns the entries to remove now, if there are any.
-    pub(crate) fn due_compaction(&self, core: &Core<MemoryStorage>) -> Option<LogCompaction> {
+    pub(crate) fn due_compaction(
+        &self,
+        core: &Core<MemoryStorage>,
+        limits: &Limits,
+    ) -> Option<LogCompaction> {
+        let Limits { spare_bytes, needed_bytes, .. } = *limits;
         let storage = core.storage();
         let size_bytes = storage.size_bytes();
-        if self.compactable < storage.first_index() && size_bytes <= SPARE_BYTES_MAX {
+        if self.compactable < storage.first_index() && size_bytes <= spare_bytes {
             return None;
         }
         let applied = core.applied_index();
@@ -125,11 +117,11 @@ impl Retention {
         let not_lacked = lacking.iter().map(|&(_, held)| held).fold(applied, LogIndex::min);
         let mut last = self.compactable.min(not_lacked);
         // Remove a quarter at once, so that the log is not searched again with every new entry.
-        if size_bytes > SPARE_BYTES_MAX {
-            last = last.max(storage.excess(RESTART_BYTES, not_lacked));
+        if size_bytes > spare_bytes {
+            last = last.max(storage.excess(limits.restart_bytes(), not_lacked));
         }
-        if size_bytes > NEEDED_BYTES_MAX && storage.excess(NEEDED_BYTES_MAX, applied) > last {
-            last = storage.excess(NEEDED_BYTES_MAX / 4 * 3, applied);
+        if size_bytes > needed_bytes && storage.excess(needed_bytes, applied) > last {
+            last = storage.excess(needed_bytes / 4 * 3, applied);
         }
         if last < storage.first_index() {
             return None;
@@ -138,8 +130,8 @@ impl Retention {
         Some(LogCompaction { last, abandoned: abandoned.collect() })
     }
 
-    /// Whether entries are kept for a follower.
-    fn keeps_entries_for(&self, id: NodeId, progress: &Progress) -> bool {
+    /// Whether entries are kept for a follower: it has responded within an election timeout, or is getting the database.
+    pub(crate) fn keeps_entries_for(&self, id: NodeId, progress: &Progress) -> bool {
         progress.state == ProgressState::Snapshot
             || progress.recent_active
             || self.kept_until.get(&id).is_some_and(|&until| until > self.now)

@@ -2,7 +2,6 @@
 
 use raft::{ConfChangeKind, Silent};
 
-use super::retention::SPARE_BYTES_MAX;
 use super::*;
 
 fn start() -> Replica {
@@ -172,11 +171,14 @@ fn raft_log_in_memory_is_compacted_at_size_limit() {
         let proposal = Proposal { data: large.clone(), ..proposal(number) };
         replica.handle(Input::Propose(proposal), &mut Vec::new());
         settle(&mut replica, &mut applied, &mut reads);
-        assert!(replica.core.storage().size_bytes() <= SPARE_BYTES_MAX);
+        assert!(replica.core.storage().size_bytes() <= Limits::DEFAULT.spare_bytes);
     }
     assert_eq!(applied.len() - before, 200);
     let storage = replica.core.storage();
-    assert!(storage.size_bytes() >= SPARE_BYTES_MAX / 2, "not more is forgotten than must");
+    assert!(
+        storage.size_bytes() >= Limits::DEFAULT.spare_bytes / 2,
+        "not more is forgotten than must"
+    );
     // A follower that lacks compacted entries gets a snapshot, which must cover them.
     assert!(storage.snapshot().unwrap().metadata.index >= storage.first_index().prev());
 }

@@ -11,7 +11,7 @@ use raft::{
     NodeId, Peer, Role, SharedTrace, Snapshot, SnapshotMetadata, Storage as _, Trace, codec,
 };
 
-use super::{NEEDED_BYTES_MAX, RESTART_TIMEOUTS};
+use super::RESTART_TIMEOUTS;
 use crate::{Effect, Input, Proposal, Replica, Setup};
 
 const ELECTION_TICKS: u32 = 10;
@@ -44,6 +44,8 @@ struct Group {
     stalled: BTreeMap<u64, VecDeque<Append>>,
     /// Snapshot messages that the leader has to complete and send.
     requested_snapshots: Vec<Message>,
+    /// Number of appends and bytes of entries that each member was sent.
+    appended: BTreeMap<u64, (usize, usize)>,
     warnings: Arc<Warnings>,
 }
 
@@ -55,6 +57,7 @@ impl Group {
             disconnected: BTreeSet::new(),
             stalled: BTreeMap::new(),
             requested_snapshots: Vec::new(),
+            appended: BTreeMap::new(),
             warnings: Arc::default(),
         };
         for id in 1..=3 {
@@ -170,6 +173,11 @@ impl Group {
         let to = message.to.0;
         if self.disconnected.contains(&from) || self.disconnected.contains(&to) {
             return;
+        }
+        if let Body::Append { entries, .. } = &message.body {
+            let (count, bytes) = self.appended.entry(to).or_default();
+            *count += 1;
+            *bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         }
         let Some(member) = self.members.get_mut(&to) else { return };
         let mut effects = Vec::new();
@@ -477,10 +485,13 @@ fn follower_that_lags_keeps_entries_up_to_memory_limit() {
         group.put(large.clone());
         group.take_snapshot();
         let size = group.leader().core.storage().size_bytes();
-        assert!(size <= NEEDED_BYTES_MAX, "{size} bytes");
+        assert!(size <= crate::Limits::DEFAULT.needed_bytes, "{size} bytes");
         size_max = size.max(size_max);
     }
-    assert!(size_max > NEEDED_BYTES_MAX / 10 * 9, "given up at {size_max} bytes already");
+    assert!(
+        size_max > crate::Limits::DEFAULT.needed_bytes / 10 * 9,
+        "given up at {size_max} bytes already"
+    );
     let warnings = std::mem::take(&mut *group.warnings.0.lock().unwrap());
     assert!(warnings[0].contains("; 3 lacks entries"), "{warnings:?}");
     // The follower needs another database, so the entries after this one are of no use.
@@ -491,5 +502,49 @@ fn follower_that_lags_keeps_entries_up_to_memory_limit() {
     let database = group.complete_snapshot(3);
     group.write(4 * CATCH_UP);
     group.deliver_snapshot(database);
+    group.assert_caught_up(3);
+}
+
+#[test]
+fn follower_with_a_stalled_wal_gets_one_empty_probe_per_tick_and_no_snapshot() {
+    let mut group = Group::new();
+    group.stalled.insert(3, VecDeque::new());
+    group.take_input(LEADER, Input::Unreachable(NodeId(3)));
+    group.put(Bytes::from(vec![0; 1000]));
+    // With no room for entries, the leader compacts those that the follower lacks.
+    let limits = crate::Limits { spare_bytes: 0, needed_bytes: 1, ..crate::Limits::DEFAULT };
+    group.members.get_mut(&LEADER).unwrap().limits = limits;
+    group.appended.clear();
+    for tick in 0..10 {
+        group.tick(1);
+        for read in 0..20 {
+            group.take_input(LEADER, Input::ReadIndex { context: vec![tick, read].into() });
+        }
+    }
+    assert_eq!(group.appended[&3], (10, 0));
+    assert!(group.requested_snapshots.is_empty());
+    for append in group.stalled.remove(&3).unwrap() {
+        group.take_input(3, Input::Persisted(append));
+    }
+    group.assert_caught_up(3);
+}
+
+/// The leader may be etcd, or have more memory.
+#[test]
+fn follower_with_a_stalled_wal_keeps_no_more_than_its_own_limit() {
+    let mut group = Group::new();
+    let limits =
+        crate::Limits { spare_bytes: 10_000, needed_bytes: 50_000, ..crate::Limits::DEFAULT };
+    group.members.get_mut(&3).unwrap().set_limits(limits);
+    group.stalled.insert(3, VecDeque::new());
+    for _ in 0..200 {
+        group.put(Bytes::from(vec![0; 1000]));
+        group.tick(1);
+    }
+    assert!(group.members[&3].log_bytes() < 53_000, "{}", group.members[&3].log_bytes());
+    assert_eq!(group.leader().successors(), [NodeId(2)]);
+    for append in group.stalled.remove(&3).unwrap() {
+        group.take_input(3, Input::Persisted(append));
+    }
     group.assert_caught_up(3);
 }
