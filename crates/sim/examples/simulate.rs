@@ -1,12 +1,13 @@
 //! Runs many seeds of a simulator, or replays a single seed and prints its trace.
 //!
 //! ```text
-//! cargo run --profile test -p sim --example simulate -- [--level 2] --seeds 1000000 --from 1 [--seconds N]
+//! cargo run --profile test -p sim --example simulate -- [--level 2] --seeds 1000000 --from 1 [--seconds N] [--degraded]
 //! cargo run --profile test -p sim --example simulate -- [--level 2] --replay SEED [--plant NAME] [--outcomes]
 //! ```
 //!
 //! Level 1, the default, is [`sim::cluster`]: groups of replicas. Level 2 is [`sim::server`]: complete members. With
-//! `--outcomes`, level 1 does not compare sent messages with the sender's disk, and checks only their consequences.
+//! `--outcomes`, level 1 does not compare sent messages with the sender's disk, and checks only their consequences. With
+//! `--degraded`, all runs of level 2 have slow or hung disks, or lack a member, and check progress meanwhile.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stdout,
@@ -28,6 +29,7 @@ struct Arguments {
     replay: Option<u64>,
     plant: Option<String>,
     only_outcomes: bool,
+    only_degrades: bool,
 }
 
 fn arguments() -> Result<Arguments, String> {
@@ -39,11 +41,16 @@ fn arguments() -> Result<Arguments, String> {
         replay: None,
         plant: None,
         only_outcomes: false,
+        only_degrades: false,
     };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         if word == "--outcomes" {
             arguments.only_outcomes = true;
+            continue;
+        }
+        if word == "--degraded" {
+            arguments.only_degrades = true;
             continue;
         }
         let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;
@@ -117,7 +124,12 @@ impl Level {
                 let plant =
                     plant.map(|name| plant_by_name(server::PlantedBug::ALL, name)).transpose()?;
                 let plant = plant.unwrap_or(server::PlantedBug::None);
-                let options = server::Options { plant, keep_trace, ..server::Options::default() };
+                let options = server::Options {
+                    plant,
+                    keep_trace,
+                    only_degrades: arguments.only_degrades,
+                    ..server::Options::default()
+                };
                 Ok(Self::Servers(options, server::Marks::default()))
             }
             level => Err(format!("there is no level {level}")),
@@ -187,8 +199,9 @@ fn main() -> ExitCode {
         faults += run_result.faults;
         if run_result.is_broken {
             failed += 1;
+            let degraded = if arguments.only_degrades { " --degraded" } else { "" };
             println!(
-                "{}\nreplay with: --level {} --replay {seed}",
+                "{}\nreplay with: --level {}{degraded} --replay {seed}",
                 run_result.text, arguments.level
             );
         }

@@ -206,6 +206,7 @@ impl Solo {
             commit_interval: Duration::ZERO,
             commit_ops: u64::MAX,
             commit_bytes: u64::MAX,
+            backlog_bytes: u64::MAX,
             snapshot_count: settings.snapshot_count,
             compaction_batch: settings.compaction_batch,
             compaction_pause: Duration::ZERO,

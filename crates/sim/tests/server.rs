@@ -129,6 +129,22 @@ fn etcd_22714_lease_outlives_the_pause_of_a_leader() {
     assert_eq!(found.check, "leases last their time", "{found:?}");
 }
 
+/// Each of these degraded runs fails without its fix.
+#[test]
+fn cluster_makes_progress_while_disks_are_slow_or_hang() {
+    for (seed, without_fix) in [
+        (55, "the election timer runs during the sync of a vote, so no leader is elected"),
+        (37, "a leader yields to followers whose disks are as slow as its own"),
+        (34, "each heartbeat response repeats the entries for a member whose WAL hangs"),
+        (97, "slow followers never catch up during the handover of a stalled leader"),
+        (275, "small entries fill the memory of a leader whose WAL hangs"),
+    ] {
+        let run = server::run(seed, Options { only_degrades: true, ..Options::default() });
+        assert!(run.violation.is_none(), "{without_fix}? {run}\ndrawn: {}", run.drawn);
+        assert_eq!(run.marks.count(Mark::Degraded), 1, "seed {seed}");
+    }
+}
+
 /// Returns the checks that may find a planted bug.
 fn expected(plant: PlantedBug) -> &'static [&'static str] {
     match plant {
@@ -162,6 +178,8 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
             &["events are the model's", "all answer what the model answers", "equal hashes"]
         }
         PlantedBug::AckOnPropose => &["acknowledged writes are there"],
+        PlantedBug::StallNotReported => &["a stalled leader hands over"],
+        PlantedBug::QueueingCountsAsStall => &["slow is not stalled", "elections are bounded"],
     }
 }
 

@@ -7,6 +7,9 @@
 //! etcd, steps of a running compaction, raft snapshots, defragmentations. What needs the disk becomes a [`Job`] for the
 //! [committer](crate::commit), one at a time.
 //!
+//! Applied writes stay in memory until they are committed. Above [`Policy::backlog_bytes`] the stage applies nothing more. Entries
+//! then gather in the raft log, whose own limits stop the leader's appends and the clients' proposals.
+//!
 //! A request that takes the database over its quota is answered when the NOSPACE alarm stands, as in etcd (`over_quota`).
 //! The stage proposes the alarm itself.
 
@@ -50,7 +53,7 @@ pub enum Order<W> {
     Install(raft::Snapshot),
     /// This member became the leader, or stopped being the leader.
     Leadership(bool),
-    /// A request, which may overtake an installation that waits for the end of a job.
+    /// A request, which overtakes entries and installations that wait for the end of a job. So does a change of leadership.
     Request(Request<W>),
     /// Finish the present job, make the last commit, and end.
     Stop,
@@ -65,6 +68,8 @@ pub struct Policy {
     pub commit_ops: u64,
     /// Most bytes that wait for a commit, while none runs. etcd has no such limit; it has no writes either while it commits.
     pub commit_bytes: u64,
+    /// Bytes that wait for a commit, or are being committed, above which no further entries are applied.
+    pub backlog_bytes: u64,
     /// Number of applied entries between two raft snapshots.
     pub snapshot_count: u64,
     /// Number of rows that one step of a compaction visits.
@@ -139,6 +144,8 @@ pub struct ApplyStage<W> {
     backend: backend::Reader,
     policy: Policy,
     orders: VecDeque<Order<W>>,
+    /// Number of orders at the front that are known to wait for the end of a job.
+    waiting_orders: usize,
     is_stopping: bool,
     is_leader: bool,
     /// The term in which this member, as its leader, counts the time of leases.
@@ -185,6 +192,7 @@ impl<W> ApplyStage<W> {
             machine,
             policy,
             orders: VecDeque::new(),
+            waiting_orders: 0,
             is_stopping: false,
             is_leader: false,
             lease_term: None,
@@ -233,12 +241,27 @@ impl<W> ApplyStage<W> {
 
     /// Takes the next order that can be carried out.
     fn next_order(&mut self) -> Option<Order<W>> {
-        // The database cannot be replaced under a commit, whose end is a request too.
-        if matches!(self.orders.front(), Some(Order::Install(_))) && self.has_job() {
-            let is_request = |order: &Order<W>| matches!(order, Order::Request(_));
-            return self.orders.iter().position(is_request).and_then(|at| self.orders.remove(at));
+        let must_wait = match self.orders.front()? {
+            // The database cannot be replaced under a commit.
+            Order::Install(_) => self.has_job(),
+            Order::Apply(_) => self.is_backlog_full(),
+            Order::Leadership(_) | Order::Request(_) | Order::Stop => false,
+        };
+        if !must_wait {
+            self.waiting_orders = self.waiting_orders.saturating_sub(1);
+            return self.orders.pop_front();
         }
-        self.orders.pop_front()
+        // The end of the job is a request too. And a former leader must stop counting the time of leases at once.
+        let overtakes =
+            |order: &Order<W>| matches!(order, Order::Request(_) | Order::Leadership(_));
+        let waiting =
+            self.orders.range(self.waiting_orders..).take_while(|order| !overtakes(order));
+        self.waiting_orders += waiting.count();
+        self.orders.remove(self.waiting_orders)
+    }
+
+    fn is_backlog_full(&mut self) -> bool {
+        self.machine.writer().uncommitted_bytes() > self.policy.backlog_bytes
     }
 
     /// Takes a request; [`ApplyStage::run_due_work`] carries it out.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use machine::{Machine, Version};
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
 
+use crate::stall::Stage;
+
 /// The environment of a stage: the clock, request ids, and an observer.
 ///
 /// Stages only use time from [`Environment::now`]. The methods with a default implementation tell the observer what happens,
@@ -27,8 +29,8 @@ pub trait Environment {
     /// The leader's heartbeat is later than planned by more than an interval, so followers may doubt the leader.
     fn heartbeat_late(&mut self, _by: Duration) {}
 
-    /// The leader gives up leadership: the log has not become durable for an election timeout.
-    fn wal_write_overdue(&mut self) {}
+    /// The leader transfers leadership to another member, because one of its stages is stalled.
+    fn leadership_yielded(&mut self, _stalled: Stage, _to: NodeId) {}
 
     /// Raft uses this configuration from now on.
     fn configured(&mut self, _state: &ConfState) {}

@@ -20,8 +20,8 @@
 //! While the member knows of no other, [`NodeLoop`] runs the log writer and the apply stage itself ([`node`] says why), and hands
 //! them out when they are to get threads of their own.
 //!
-//! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, and [`watch`] decides
-//! when watchers get their events.
+//! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
+//! when watchers get their events, and [`stall`] decides when a disk counts as stalled.
 //!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
 //! clock, starts a thread or waits for anything but files.
@@ -34,23 +34,22 @@
 //!   record of it follows its file;
 //! - files of a received snapshot are removed only after the database that came with it is installed and committed.
 
+mod admission;
 pub mod apply;
 pub mod commit;
 mod environment;
-mod forwarded;
 pub mod log;
 pub mod node;
 pub mod read_index;
 mod snapshot_file;
-#[cfg(test)]
-mod tests;
+pub mod stall;
 mod ticks;
 pub mod watch;
 
+pub use admission::{LARGE_BYTES, proposal_bytes};
 pub use apply::ApplyStage;
 pub use commit::Committer;
 pub use environment::{CompactionDone, Environment, LogWrite};
-pub use forwarded::{LARGE_BYTES, PROPOSED_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 pub use log::LogWriter;
 pub use node::NodeLoop;
 pub use read_index::ReadIndex;

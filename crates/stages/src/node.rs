@@ -23,7 +23,6 @@
 //! while node.step(env, &mut effects)? { carry out the effects }
 //! ```
 
-use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
@@ -33,10 +32,14 @@ use raft::{Append, LogIndex, Message, Role, StepError};
 use replica::{Replica, Status};
 
 use crate::Environment;
+use crate::admission::{Admission, LARGE_BYTES, proposal_bytes};
 use crate::apply::{self, ApplyStage, Order, Output};
-use crate::forwarded::Forwarded;
 use crate::log::{LogWork, LogWriter};
+use crate::stall::{Handover, Stage};
 use crate::ticks::Ticker;
+
+/// Election timeouts for which forwarded proposals wait for a leader. After that, their clients are about to give up.
+const LEADER_WAIT_TIMEOUTS: u32 = 5;
 
 /// Input of the node loop. `W` is a caller who waits for the end of a commit or a defragmentation.
 #[derive(Debug)]
@@ -49,6 +52,8 @@ pub enum Input<W> {
     SnapshotSaved(walpb::Snapshot),
     /// The apply stage, which has a thread of its own, has made its last commit.
     ApplyEnded,
+    /// This stage has stalled, or none is stalled any more. See [`crate::stall`].
+    Stalled(Option<Stage>),
     /// Finish the work that is there, and end.
     Stop,
 }
@@ -119,11 +124,14 @@ pub struct NodeLoop<W> {
     stages: Stages<W>,
     status: Status,
     ticker: Ticker,
-    election: Duration,
-    /// When the writes were handed over that are not durable yet, oldest first. Empty while the log writer runs inline.
-    unpersisted: VecDeque<Duration>,
-    forwarded: Forwarded,
-    /// Whether large proposals of other members have to wait.
+    election_ticks: u32,
+    /// Ticks since raft last took proposals.
+    leaderless_ticks: u32,
+    handover: Handover,
+    admission: Admission,
+    /// Room in `admission` for each member's proposals.
+    proposed_bytes: u64,
+    /// Whether large proposals have to wait.
     is_backlogged: bool,
     /// Whether the clock must still be checked in this turn.
     is_clock_due: bool,
@@ -148,14 +156,18 @@ impl<W> NodeLoop<W> {
         (heartbeat, election): (Duration, Duration),
         now: Duration,
     ) -> Self {
+        let election_ticks = election.as_nanos() / heartbeat.as_nanos().max(1);
+        let election_ticks = u32::try_from(election_ticks).unwrap_or(u32::MAX);
         Self {
             replica,
             stages: Stages::Inline(Box::new((log, apply))),
             status: Status::default(),
             ticker: Ticker::new(heartbeat, now),
-            election,
-            unpersisted: VecDeque::new(),
-            forwarded: Forwarded::default(),
+            election_ticks,
+            leaderless_ticks: 0,
+            handover: Handover::new(election_ticks),
+            admission: Admission::default(),
+            proposed_bytes: replica::Limits::DEFAULT.proposed_bytes,
             is_backlogged: false,
             is_clock_due: true,
             is_work_due: true,
@@ -166,36 +178,33 @@ impl<W> NodeLoop<W> {
         }
     }
 
-    /// Begins a turn. `is_backlogged`: more than [`crate::UNCOMMITTED_BYTES_MAX`] wait for a commit of the database.
+    /// Replaces the default byte limits of the raft log. Call it before the first turn.
+    pub fn set_limits(&mut self, limits: replica::Limits) {
+        self.proposed_bytes = limits.proposed_bytes;
+        self.replica.set_limits(limits);
+    }
+
+    /// Begins a turn. `is_backlogged`: so much waits for a commit of the database that large proposals must wait.
     pub fn begin_turn(&mut self, is_backlogged: bool) {
         self.is_backlogged = is_backlogged;
         self.is_clock_due = true;
         self.is_work_due = true;
-        if !is_backlogged {
-            for input in self.forwarded.release() {
-                self.replica.handle(input, &mut self.wanted);
-            }
-        }
     }
 
     /// Takes an input. What follows comes out of [`NodeLoop::step`].
     pub fn take(&mut self, input: Input<W>, env: &mut impl Environment) {
         match input {
-            Input::Replica(input) => {
-                if matches!(input, replica::Input::Persisted(_)) {
-                    self.unpersisted.pop_front();
-                }
-                let input = if self.is_backlogged {
-                    self.forwarded.hold_back(input, env)
-                } else {
-                    Some(input)
-                };
-                if let Some(input) = input {
-                    self.replica.handle(input, &mut self.wanted);
-                }
+            Input::Replica(input) => match proposal_bytes(&input) {
+                Some(bytes) if self.must_wait(&input, bytes) => self.hold_back(input, bytes, env),
+                Some(_) | None => self.replica.handle(input, &mut self.wanted),
+            },
+            Input::Stalled(stalled) => {
+                self.handover.set_stalled(stalled);
+                self.replica
+                    .handle(replica::Input::DiskStalled(stalled.is_some()), &mut self.wanted);
             }
             Input::Apply(request) => self.order(Order::Request(request)),
-            Input::SnapshotSaved(record) => self.log(LogWork::RecordSnapshot(record), env),
+            Input::SnapshotSaved(record) => self.log(LogWork::RecordSnapshot(record)),
             Input::ApplyEnded => self.has_ended = true,
             Input::Stop => self.order(Order::Stop),
         }
@@ -219,8 +228,8 @@ impl<W> NodeLoop<W> {
     fn advance(&mut self, env: &mut impl Environment) -> Result<bool, Failure> {
         if mem::take(&mut self.is_clock_due) {
             self.tick(env);
-            self.doubt_disk(env);
         }
+        self.admit();
         self.replica.flush(&mut self.wanted);
         if !self.wanted.is_empty() {
             let mut wanted = mem::take(&mut self.wanted);
@@ -268,20 +277,78 @@ impl<W> NodeLoop<W> {
         for _ in 0..ticks.count {
             self.replica.handle(replica::Input::Tick, &mut self.wanted);
         }
+        self.leaderless_ticks = if self.replica.takes_proposals() {
+            0
+        } else {
+            self.leaderless_ticks.saturating_add(ticks.count)
+        };
+        if let Some(to) = self.handover.renew(ticks.count, |id| self.replica.lacks_entries(id))
+            && self.replica.status().role == Role::Leader
+            && self.replica.takes_proposals()
+        {
+            self.replica.handle(replica::Input::TransferLeader(to), &mut self.wanted);
+        }
+        if let Some(stalled) = self.handover.tick(ticks.count) {
+            self.yield_leadership(stalled, env);
+        }
     }
 
-    /// Gives up leadership if a write has not become durable for an election timeout. The other members can commit without
-    /// this member, but only another leader can confirm that to clients.
-    fn doubt_disk(&mut self, env: &mut impl Environment) {
-        let now = env.now();
-        let Some(oldest) = self.unpersisted.front_mut() else { return };
-        if self.status.role != Role::Leader || now.saturating_sub(*oldest) < self.election {
+    /// Transfers leadership away from a member with a stalled stage, if another member is likely to do better.
+    fn yield_leadership(&mut self, stalled: Stage, env: &mut impl Environment) {
+        // Heartbeat responses say nothing about the disks of the others. Acknowledgements of entries do.
+        if stalled == Stage::Wal && !self.replica.is_behind_quorum() {
             return;
         }
-        // Try this once per election timeout, because a transfer of leadership can fail.
-        *oldest = now;
-        env.wal_write_overdue();
-        self.replica.handle(replica::Input::YieldLeadership, &mut self.wanted);
+        if let Some(to) = self.handover.attempt(&self.replica.successors()) {
+            env.leadership_yielded(stalled, to);
+            self.replica.handle(replica::Input::TransferLeader(to), &mut self.wanted);
+        }
+    }
+
+    /// Returns whether a proposal has to wait in [`Admission`].
+    fn must_wait(&self, proposal: &replica::Input, bytes: usize) -> bool {
+        // This member's own clients are told when raft drops their proposals, and repeat them.
+        let is_forwarded = matches!(proposal, replica::Input::Received(_));
+        self.replica.is_full()
+            || self.admission.has_earlier(bytes)
+            || (self.is_backlogged && bytes >= LARGE_BYTES)
+            || (is_forwarded && self.expects_leader())
+    }
+
+    /// Returns whether raft takes no proposals now, but probably will soon.
+    fn expects_leader(&self) -> bool {
+        !self.replica.takes_proposals()
+            && self.leaderless_ticks < self.election_ticks.saturating_mul(LEADER_WAIT_TIMEOUTS)
+    }
+
+    /// Lets a proposal wait, or drops it if too many wait already.
+    fn hold_back(&mut self, proposal: replica::Input, bytes: usize, env: &mut impl Environment) {
+        let has_room = self.admission.bytes() < self.proposed_bytes || {
+            let state = self.replica.conf_state();
+            let members = (state.voters.len() + state.learners.len()) as u64;
+            // One more share is for small proposals, which the members do not count.
+            self.admission.bytes() < self.proposed_bytes.saturating_mul(members + 1)
+        };
+        if has_room {
+            self.admission.push(proposal, bytes);
+        } else if let replica::Input::Propose(proposal) = proposal {
+            self.effects.push(Effect::Dropped { request_id: proposal.request_id });
+        } else if let replica::Input::Received(message) = proposal {
+            // Its client gets a timeout, as after a message that the network lost.
+            env.forwarded_dropped(message.from, bytes);
+        }
+    }
+
+    /// Hands waiting proposals to raft, as far as it has room for them.
+    fn admit(&mut self) {
+        while !self.admission.is_empty()
+            && !self.replica.is_full()
+            && !self.expects_leader()
+            // A follower only forwards proposals, which adds nothing to its backlog.
+            && let Some(proposal) = self.admission.pop(self.is_backlogged && self.status.role == Role::Leader)
+        {
+            self.replica.handle(proposal, &mut self.wanted);
+        }
     }
 
     fn carry_out(
@@ -290,19 +357,19 @@ impl<W> NodeLoop<W> {
         env: &mut impl Environment,
     ) -> Result<(), Failure> {
         match effect {
-            replica::Effect::Persist(append) => self.log(LogWork::Write(append), env),
+            replica::Effect::Persist(append) => self.log(LogWork::Write(append)),
             replica::Effect::Apply(batch) => self.order(Order::Apply(batch)),
             replica::Effect::ConfState(Ok(state)) => {
                 env.configured(&state);
                 if state.voters.len() + state.learners.len() > 1 {
-                    self.start_threads(env);
+                    self.start_threads();
                 }
             }
             // The state machine validates changes before; raft knows of none that it then refuses.
             replica::Effect::ConfState(Err(error)) => {
                 env.conf_change_refused(&error);
                 // The member that it was about may send messages, whose streams need this thread.
-                self.start_threads(env);
+                self.start_threads();
             }
             replica::Effect::ReadReady { index, context } => {
                 self.effects.push(Effect::ReadReady { index, context });
@@ -325,7 +392,7 @@ impl<W> NodeLoop<W> {
             }
             replica::Effect::Install(snapshot) => {
                 // Only another member sends snapshots, whether this one has heard of it or not.
-                self.start_threads(env);
+                self.start_threads();
                 self.order(Order::Install(snapshot));
             }
             replica::Effect::Rejected(error) => match error {
@@ -341,8 +408,8 @@ impl<W> NodeLoop<W> {
         Ok(())
     }
 
-    fn start_threads(&mut self, env: &impl Environment) {
-        if let Some(stages) = self.take_stages(env) {
+    fn start_threads(&mut self) {
+        if let Some(stages) = self.take_stages() {
             // Before anything else is done: effects may need the state machine.
             self.effects.insert(0, Effect::StartThreads(stages));
         }
@@ -350,16 +417,9 @@ impl<W> NodeLoop<W> {
 
     /// Gives the log writer and the apply stage away, to run in threads of their own, if the node loop has them. For a
     /// member that knows at its start that it is not alone; afterwards the node loop decides itself.
-    pub fn take_stages(
-        &mut self,
-        env: &impl Environment,
-    ) -> Option<Box<(LogWriter, ApplyStage<W>)>> {
+    pub fn take_stages(&mut self) -> Option<Box<(LogWriter, ApplyStage<W>)>> {
         match mem::replace(&mut self.stages, Stages::Threads) {
-            Stages::Inline(stages) => {
-                let writes = stages.0.pending_writes();
-                self.unpersisted.extend((0..writes).map(|_| env.now()));
-                Some(stages)
-            }
+            Stages::Inline(stages) => Some(stages),
             Stages::Threads => None,
         }
     }
@@ -371,15 +431,10 @@ impl<W> NodeLoop<W> {
         }
     }
 
-    fn log(&mut self, work: LogWork, env: &impl Environment) {
+    fn log(&mut self, work: LogWork) {
         match &mut self.stages {
             Stages::Inline(stages) => stages.0.push(work),
-            Stages::Threads => {
-                if matches!(work, LogWork::Write(_)) {
-                    self.unpersisted.push_back(env.now());
-                }
-                self.effects.push(Effect::Log(work));
-            }
+            Stages::Threads => self.effects.push(Effect::Log(work)),
         }
     }
 
@@ -402,6 +457,12 @@ impl<W> NodeLoop<W> {
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.has_ended
+    }
+
+    /// Returns the approximate memory of the proposals that wait before raft.
+    #[must_use]
+    pub fn waiting_bytes(&self) -> u64 {
+        self.admission.bytes()
     }
 
     /// Returns the replica, to read raft's state.

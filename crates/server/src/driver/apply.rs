@@ -27,7 +27,9 @@ pub(crate) fn run(
 ) -> Result<(), machine::Fatal> {
     let mut arrived = VecDeque::new();
     let mut output = Output::default();
+    let activities = Arc::clone(&env.activities);
     loop {
+        let busy = activities.apply.begin();
         while stage.step(&mut env, &mut output)? {
             recipients.deliver_from_thread(mem::take(&mut output), node);
         }
@@ -38,6 +40,7 @@ pub(crate) fn run(
             node.send_all([Work::Node(Input::ApplyEnded)]);
             return Ok(());
         }
+        drop(busy);
         let deadline = stage.deadline().map(|due| env.instant(due));
         if inbox.take(&mut arrived, deadline) == Wait::Closed {
             // The node loop has ended without stopping this stage: another stage has failed, and the member ends.

@@ -22,11 +22,13 @@ pub(crate) fn run(
 ) -> Result<(), CommitFailure> {
     let mut batch = VecDeque::new();
     let mut effects = Vec::new();
+    let activities = Arc::clone(&env.activities);
     loop {
         if inbox.take(&mut batch, None) == Wait::Closed {
             return Ok(());
         }
         for job in batch.drain(..) {
+            let _busy = activities.commit.begin();
             let result = committer.run(job, &mut env, &mut effects);
             // Handle the effects even after a failure: the caller of a defragmentation must learn why it failed.
             for effect in effects.drain(..) {

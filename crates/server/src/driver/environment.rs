@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use machine::{Effect, Machine, Membership, Version};
 use prost::Message as _;
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
+use stages::stall::Stage;
 use stages::watch::Work;
 use stages::{CompactionDone, Environment, LogWrite};
 use tokio::sync::watch;
 
+use super::activity::Activities;
 use super::mailbox::Sender;
 use super::response_memory::ResponseMemory;
 use crate::access::Access;
@@ -41,6 +43,7 @@ pub(crate) struct MemberEnvironment {
     pub(crate) access: Arc<Access>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) backlog: Arc<Backlog>,
+    pub(crate) activities: Arc<Activities>,
     pub(crate) backend: backend::Reader,
     /// Revision of the last compaction that has removed all its rows.
     pub(crate) compacted: watch::Sender<i64>,
@@ -186,10 +189,11 @@ impl Environment for MemberEnvironment {
         self.metrics.consensus.late_heartbeats.count();
     }
 
-    fn wal_write_overdue(&mut self) {
+    fn leadership_yielded(&mut self, stalled: Stage, to: NodeId) {
         tracing::warn!(
-            waiting = ?self.config.election,
-            "the write-ahead log has not become durable for an election timeout; giving up leadership"
+            stage = stalled.name(),
+            transferee_member_id = format!("{:x}", to.0),
+            "disk is stalled; transferring leadership"
         );
     }
 
@@ -209,7 +213,7 @@ impl Environment for MemberEnvironment {
         tracing::warn!(
             from = format!("{:x}", from.0),
             bytes,
-            "dropped a forwarded proposal; too much is waiting to be committed to the database"
+            "dropped a forwarded proposal; too many proposals are waiting for the disk"
         );
     }
 

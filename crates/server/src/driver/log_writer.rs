@@ -1,6 +1,7 @@
 //! The thread of the log writer.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use replica::Input;
@@ -23,16 +24,24 @@ pub(crate) fn run(
 ) -> Result<(), wal::Error> {
     let mut batch = VecDeque::new();
     let mut persisted = Vec::new();
+    let activities = Arc::clone(&env.activities);
     loop {
+        let busy = activities.wal.begin();
         log.write(false, &mut env, &mut persisted)?;
+        drop(busy);
         if !persisted.is_empty() {
             node.send_all(persisted.drain(..).map(Input::Persisted).map(Work::from));
         }
+        let busy = activities.wal.begin();
         log.record_snapshot(&mut env)?;
+        drop(busy);
         let pause_ends = log.has_staged().then(|| Instant::now() + PAUSE);
         match inbox.take(&mut batch, pause_ends) {
             Wait::Closed => return log.close(),
-            Wait::TimedOut => log.write_staged()?,
+            Wait::TimedOut => {
+                let _busy = activities.wal.begin();
+                log.write_staged()?;
+            }
             Wait::Ready => {}
         }
         for work in batch.drain(..) {

@@ -34,6 +34,9 @@ pub(crate) enum SendError<T> {
 #[derive(Debug)]
 struct Shared<T> {
     capacity: usize,
+    /// Items that have a size are refused once the queued ones have this many bytes.
+    bytes_max: usize,
+    bytes_of: fn(&T) -> usize,
     /// Locked for a push or a swap, never during work.
     state: Mutex<State<T>>,
     arrived: Condvar,
@@ -42,6 +45,8 @@ struct Shared<T> {
 #[derive(Debug)]
 struct State<T> {
     queue: VecDeque<T>,
+    /// Size of the items that came through [`Sender::send`].
+    bytes: usize,
     is_receiver_waiting: bool,
     /// Waker of a receiver that is a task. Without one, the receiver blocks its thread.
     task: Option<Waker>,
@@ -62,10 +67,22 @@ pub(crate) enum Wait {
 
 /// Creates a mailbox. Only [`Sender::send`] respects the capacity.
 pub(crate) fn mailbox<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    sized_mailbox(capacity, usize::MAX, |_| 0)
+}
+
+/// Creates a mailbox that also limits the size of its items.
+pub(crate) fn sized_mailbox<T>(
+    capacity: usize,
+    bytes_max: usize,
+    bytes_of: fn(&T) -> usize,
+) -> (Sender<T>, Receiver<T>) {
     let shared = Arc::new(Shared {
         capacity,
+        bytes_max,
+        bytes_of,
         state: Mutex::new(State {
             queue: VecDeque::new(),
+            bytes: 0,
             is_receiver_waiting: false,
             task: None,
             is_receiver_gone: false,
@@ -97,13 +114,17 @@ impl<T> Shared<T> {
 impl<T> Sender<T> {
     /// Queues an item, if there is room.
     pub(crate) fn send(&self, item: T) -> Result<(), SendError<T>> {
+        let bytes = (self.shared.bytes_of)(&item);
         let mut state = self.shared.lock();
         if state.is_receiver_gone {
             return Err(SendError::Closed(item));
         }
-        if state.queue.len() >= self.shared.capacity {
+        if state.queue.len() >= self.shared.capacity
+            || (bytes > 0 && state.bytes >= self.shared.bytes_max)
+        {
             return Err(SendError::Full(item));
         }
+        state.bytes += bytes;
         state.queue.push_back(item);
         self.wake(state);
         Ok(())
@@ -159,6 +180,7 @@ impl<T> Receiver<T> {
         loop {
             if !state.queue.is_empty() {
                 mem::swap(&mut state.queue, into);
+                state.bytes = 0;
                 return Wait::Ready;
             }
             if state.senders == 0 {
@@ -191,6 +213,7 @@ impl<T> Receiver<T> {
         let mut state = self.shared.lock();
         if !state.queue.is_empty() {
             mem::swap(&mut state.queue, into);
+            state.bytes = 0;
             return Poll::Ready(Wait::Ready);
         }
         if state.senders == 0 {
@@ -274,6 +297,14 @@ mod tests {
         let (sender, _receiver) = mailbox(1);
         sender.send(1).unwrap();
         assert_eq!(sender.send(2), Err(SendError::Full(2)));
+    }
+
+    #[test]
+    fn mailbox_that_has_enough_bytes_takes_only_items_without_size() {
+        let (sender, receiver) = sized_mailbox(10, 100, |bytes| *bytes);
+        assert_eq!([500, 1, 0].map(|bytes| sender.send(bytes).is_ok()), [true, false, true]);
+        receiver.take(&mut VecDeque::new(), None);
+        assert_eq!(sender.send(1), Ok(()));
     }
 
     #[test]

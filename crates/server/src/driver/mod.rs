@@ -10,7 +10,7 @@
 //!
 //! The crate `stages` contains the logic of each thread. The modules [`node_loop`], [`log_writer`], [`apply`], [`committer`]
 //! and [`watching`] run it: they wait for work, pass it to their stage, and deliver the results. [`environment`] gives the
-//! stages the time, and writes log lines and metrics about them.
+//! stages the time, and writes log lines and metrics about them. [`activity`] shows whether their threads make progress.
 //!
 //! Node loop, log writer and apply stage share one thread until the member learns of another member
 //! ([`stages::node`] explains why). Messages to and from other members go through [`crate::state::peers`]. Their
@@ -23,6 +23,7 @@
 //! A clean stop follows the flow of the data: the node loop completes its work, then the apply stage makes the last commit.
 //! The committer and the watch stage end whenever the apply stage ends, for any reason.
 
+pub(crate) mod activity;
 pub(crate) mod apply;
 pub(crate) mod committer;
 pub(crate) mod environment;

@@ -51,6 +51,14 @@ pub(crate) enum Work {
     StageFailed,
 }
 
+impl Work {
+    /// Returns the size of the entries in a proposal. Other work is small, or limited by the leader's window.
+    pub(crate) fn bytes(&self) -> usize {
+        let Self::Node(Input::Replica(input)) = self else { return 0 };
+        stages::proposal_bytes(input).unwrap_or(0)
+    }
+}
+
 impl From<replica::Input> for Work {
     fn from(input: replica::Input) -> Self {
         Self::Node(Input::Replica(input))
@@ -107,10 +115,13 @@ impl NodeThread {
     }
 
     fn run_with(mut self, streams: &Runtime) -> Result<(), NodeFailure> {
+        let activities = Arc::clone(&self.env.activities);
         loop {
+            let busy = activities.inline.begin();
             if self.turn()?.is_break() {
                 return self.finish();
             }
+            drop(busy);
             if !self.node.runs_inline() {
                 return streams.block_on(self.run_beside_streams());
             }

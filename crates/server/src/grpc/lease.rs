@@ -5,6 +5,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use lease::{LeaseId, RenewError, Renewal};
 use machine::{Response as Applied, quota};
@@ -31,6 +32,7 @@ use crate::state::Core;
 use crate::state::forward::{self, ForwardedLease};
 use crate::state::leases::Leases;
 use crate::state::request::{Proposal, Refusal};
+use crate::tasks::stall::StallGuard;
 
 /// Implements the generated `Lease` trait.
 #[derive(Debug, Clone)]
@@ -162,9 +164,16 @@ pub(crate) async fn renew_here(leases: &Leases, id: LeaseId) -> Result<Renewed, 
     if !ensure_leadership(leases).await? {
         return Ok(Renewed::NotPrimary);
     }
-    // Since 3.7, the renewal of a known lease does not wait (feature gate FastLeaseKeepAlive, on by default).
-    if leases.requests.version.minor < 7 || !leases.lessor().contains(id) {
-        catch_up(leases).await?;
+    if !leases.lessor().contains(id) {
+        if !catch_up(leases).await? {
+            return Ok(Renewed::NotPrimary);
+        }
+    } else if leases.requests.version.minor < 7 {
+        // Since 3.7, the renewal of a known lease does not wait (feature gate FastLeaseKeepAlive, on by default). Before, it sees a
+        // committed revocation. But it must not fail or come late because the disk is slow: the lease would expire.
+        let status = &leases.requests.raft_status;
+        let applied = status.wait_applied(status.commit());
+        let _ = tokio::time::timeout(leases.requests.config.heartbeat, applied).await;
     }
     loop {
         let renewed = leases.lessor().renew(id, leases.now());
@@ -174,10 +183,21 @@ pub(crate) async fn renew_here(leases: &Leases, id: LeaseId) -> Result<Renewed, 
                 tracing::debug!(lease_id = %id, ttl, "renewed a lease");
                 return Ok(Renewed::For(ttl));
             }
-            Ok(Renewal::ClearCheckpoint) => clear_checkpoint(leases, id).await?,
+            Ok(Renewal::ClearCheckpoint) => {
+                match while_leading(leases, clear_checkpoint(leases, id)).await {
+                    Some(cleared) => cleared?,
+                    None => return Ok(Renewed::NotPrimary),
+                }
+            }
             Err(RenewError::NotFound { .. }) => return Ok(Renewed::NotFound),
             // The lease has expired and is being revoked. Wait for the result.
-            Err(RenewError::Expired { .. }) => wait_until_gone(leases, id).await?,
+            Err(RenewError::Expired { .. }) => {
+                match while_leading(leases, wait_until_gone(leases, id)).await {
+                    Some(gone) => gone?,
+                    // The next leader may never have heard of the revocation.
+                    None => return Ok(Renewed::NotPrimary),
+                }
+            }
             Err(RenewError::NotPrimary) => return Ok(Renewed::NotPrimary),
         }
     }
@@ -193,7 +213,9 @@ async fn ensure_leadership(leases: &Leases) -> Result<bool, Status> {
     let Some(pauses) = leases.requests.raft_status.doubts_leadership(limit) else {
         return Ok(true);
     };
-    let proof = leases.requests.linearizable().await;
+    let Some(proof) = while_leading(leases, leases.requests.linearizable()).await else {
+        return Ok(false);
+    };
     if !leases.requests.raft_status.is_leader() {
         return Ok(false);
     }
@@ -209,16 +231,29 @@ async fn ensure_leadership(leases: &Leases) -> Result<bool, Status> {
     }
 }
 
-/// Waits until all committed entries are applied, since one of them may grant or revoke the lease.
-async fn catch_up(leases: &Leases) -> Result<(), Status> {
-    /// Timeout, as in etcd.
-    const LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
-    tokio::time::timeout(
-        LIMIT,
-        leases.requests.raft_status.wait_applied(leases.requests.raft_status.commit()),
-    )
-    .await
-    .map_err(|_| Error::TimeoutWaitAppliedIndex.into())
+/// Runs `work` while this member leads. Returns `None` as soon as it does not, without starting `work` if it did not lead before.
+async fn while_leading<T>(leases: &Leases, work: impl Future<Output = T>) -> Option<T> {
+    let status = &leases.requests.raft_status;
+    let mut leadership = status.leadership();
+    let deposed = async { while status.is_leader() && leadership.changed().await.is_ok() {} };
+    tokio::select! {
+        biased;
+        () = deposed => None,
+        result = work => Some(result),
+    }
+}
+
+/// Waits until all committed entries are applied, since one of them may grant or revoke the lease. Returns false if this member
+/// stops leading first.
+///
+/// Differs from etcd, which waits for one second. Here the followers may commit an entry two syncs before the leader has written it.
+async fn catch_up(leases: &Leases) -> Result<bool, Status> {
+    let status = &leases.requests.raft_status;
+    let applied = while_leading(leases, status.wait_applied(status.commit()));
+    match tokio::time::timeout(leases.requests.config.request_timeout(), applied).await {
+        Ok(applied) => Ok(applied.is_some()),
+        Err(_) => Err(Error::TimeoutWaitAppliedIndex.into()),
+    }
 }
 
 /// Clears the checkpoint of a renewed lease, so that the next leader also gives it its full time.
@@ -341,9 +376,13 @@ impl Lease for Service {
                 service.keep_alive(&call, LeaseId(request.id)).await
             }
         });
-        let end = Error::NoLeader.into();
+        let requests = &self.leases.requests;
+        let answers = UntilErrorOrStall {
+            answers: Some(Box::pin(answers)),
+            guard: StallGuard::start(requests),
+        };
         let answers =
-            limits::end_without_leader(&self.leases.requests, &metadata, until_error(answers), end);
+            limits::end_without_leader(requests, &metadata, answers, Error::NoLeader.into());
         Ok(Response::new(Box::pin(answers)))
     }
 
@@ -371,8 +410,10 @@ impl Lease for Service {
         let deadline = Instant::now() + self.leases.requests.config.request_timeout();
         let response = loop {
             let answer = if self.leases.requests.raft_status.is_leader() {
-                catch_up(&self.leases).await?;
-                time_to_live_here(&self.leases, &request)
+                match catch_up(&self.leases).await? {
+                    true => time_to_live_here(&self.leases, &request),
+                    false => TimeToLive::NotPrimary,
+                }
             } else {
                 match forward::time_to_live(&self.leases.requests, request).await? {
                     ForwardedLease::Known(response) => TimeToLive::Known(response),
@@ -417,16 +458,27 @@ impl Lease for Service {
     }
 }
 
-/// Ends the stream after the first error.
-fn until_error<T>(
-    answers: impl Stream<Item = Result<T, Status>> + Send,
-) -> impl Stream<Item = Result<T, Status>> + Send {
-    let mut has_failed = false;
-    answers.take_while(move |answer| {
-        let is_wanted = !has_failed;
-        has_failed |= answer.is_err();
-        is_wanted
-    })
+/// Ends a keep-alive stream after the first error, and when the disk is stalled.
+struct UntilErrorOrStall<S> {
+    /// `None` once the stream has ended.
+    answers: Option<Pin<Box<S>>>,
+    guard: StallGuard,
+}
+
+impl<T, S: Stream<Item = Result<T, Status>>> Stream for UntilErrorOrStall<S> {
+    type Item = Result<T, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some(answers) = &mut self.answers else { return Poll::Ready(None) };
+        let answer = match answers.as_mut().poll_next(context) {
+            Poll::Ready(answer) => answer,
+            Poll::Pending => Some(Err(std::task::ready!(self.guard.poll_end(context)))),
+        };
+        if !matches!(answer, Some(Ok(_))) {
+            self.answers = None;
+        }
+        Poll::Ready(answer)
+    }
 }
 
 /// Proposes checkpoints of the remaining time of long leases, so that the next leader does not give them their full time
@@ -522,6 +574,65 @@ mod tests {
             async { leases.lessor().promote(std::time::Duration::ZERO, leases.now()) };
         let (renewed, ()) = tokio::join!(biased; service.renew(LeaseId(ID)), first_entry);
         assert_eq!(renewed.unwrap(), 100);
+        member.stop().await;
+    }
+
+    /// Starts a member that has no leader, and pretends that it leads.
+    async fn start_as_leader(dir: &std::path::Path) -> crate::member::Member {
+        // So long that the member holds no elections, and that no wait ends by its timeout.
+        let election = std::time::Duration::from_secs(3600);
+        let config = crate::config::Config { election, ..unconnected::config(dir) };
+        let (member, _) = unconnected::start_without_leader(config);
+        let leases = &unconnected::core(&member).leases;
+        leases.requests.raft_status.wait_applied(raft::LogIndex(2)).await;
+        // After this the node loop has no new status to report.
+        leases.requests.followers().await.unwrap();
+        set_role(leases, raft::Role::Leader);
+        member
+    }
+
+    /// Sets the role, with a commit index that is never applied.
+    fn set_role(leases: &Leases, role: raft::Role) {
+        let leader =
+            raft::NodeId(if role == raft::Role::Leader { leases.requests.member_id } else { 7 });
+        let status =
+            replica::Status { role, leader, commit: raft::LogIndex(100), ..Default::default() };
+        leases.requests.raft_status.update(&status);
+    }
+
+    #[tokio::test]
+    async fn lease_renewal_stops_waiting_when_leadership_is_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let member = start_as_leader(dir.path()).await;
+        let leases = &unconnected::core(&member).leases;
+        // First it waits for apply, then for a proof of leadership.
+        for had_paused in [false, true] {
+            set_role(leases, raft::Role::Leader);
+            leases.requests.raft_status.ticked(had_paused);
+            let depose = async { set_role(leases, raft::Role::Follower) };
+            let (renewed, ()) = tokio::join!(biased; renew_here(leases, LeaseId(7)), depose);
+            assert_eq!(renewed.unwrap(), Renewed::NotPrimary);
+        }
+        member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn lease_is_renewed_although_apply_waits_for_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+        let leases = &unconnected::core(&member).leases;
+        let grant = Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 });
+        leases.requests.propose(grant.into()).await.unwrap();
+        leases.requests.followers().await.unwrap();
+        let status = replica::Status {
+            role: raft::Role::Leader,
+            leader: raft::NodeId(leases.requests.member_id),
+            commit: raft::LogIndex(100),
+            reads_locally: true,
+            ..Default::default()
+        };
+        leases.requests.raft_status.update(&status);
+        assert_eq!(renew_here(leases, LeaseId(7)).await.unwrap(), Renewed::For(100));
         member.stop().await;
     }
 }

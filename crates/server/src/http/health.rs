@@ -4,11 +4,12 @@
 //! /health                    alarms, a leader, a read                  for older load balancers
 //! /livez                     serializable_read                         restart it if this fails
 //! /readyz                    data_corruption, serializable_read,       send it no requests if this fails
-//!                            linearizable_read, non_learner
+//!                            linearizable_read, non_learner, disk
 //! /livez/NAME, /readyz/NAME  one check
 //! ```
 //!
-//! Upstream: server/etcdserver/api/etcdhttp/health.go (3.5.30). Differs: the lines of `?verbose` have an order.
+//! Upstream: server/etcdserver/api/etcdhttp/health.go (3.5.30). Differs: the lines of `?verbose` have an order. etcd has
+//! no check `disk`; `/readyz?verbose` lists it only when it fails.
 
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -26,6 +27,7 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    Disk,
 }
 
 impl Check {
@@ -35,6 +37,7 @@ impl Check {
             Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
             Self::NonLearner => "non_learner",
+            Self::Disk => "disk",
         }
     }
 
@@ -48,6 +51,10 @@ impl Check {
                 Err("not supported for learner".to_owned())
             }
             Self::DataCorruption | Self::NonLearner => Ok(()),
+            Self::Disk => match requests.raft_status.stalled() {
+                Some(stage) => Err(format!("{} is stalled", stage.name())),
+                None => Ok(()),
+            },
             Self::SerializableRead => read(requests),
             Self::LinearizableRead => {
                 requests.linearizable().await.map_err(|refusal| grpc::text_of(&refusal))?;
@@ -77,6 +84,7 @@ const ENDPOINTS: [Endpoint; 2] = [
     Endpoint {
         name: "readyz",
         checks: &[
+            Check::Disk,
             Check::DataCorruption,
             Check::SerializableRead,
             Check::LinearizableRead,
@@ -142,14 +150,21 @@ async fn run(
 ) -> Response {
     let mut lines = String::new();
     let mut is_well = true;
+    let mut is_stalled = false;
     for check in checks {
+        if is_stalled && *check == Check::LinearizableRead {
+            // It could wait for the disk until the prober has given up.
+            continue;
+        }
         let name = check.name();
         let made = check.make(requests).await;
         requests.metrics.checks.checked(endpoint.name, name, made.is_ok());
         match made {
+            Ok(()) if *check == Check::Disk && checks.len() > 1 => {}
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(what) => {
                 is_well = false;
+                is_stalled |= *check == Check::Disk;
                 lines.push_str(&format!("[-]{name} failed: {what}\n"));
             }
         }

@@ -18,10 +18,11 @@ use super::joining::Joining;
 use super::signal::Stops;
 use crate::access::{Access, Passwords, Tokens};
 use crate::config::{ClusterState, Config};
+use crate::driver::activity::Activities;
 use crate::driver::apply::Recipients;
 use crate::driver::environment::{CallbackState, MemberEnvironment};
-use crate::driver::mailbox::{Receiver, Wait, mailbox};
-use crate::driver::node_loop::{INBOX_CAPACITY, NodeThread};
+use crate::driver::mailbox::{Receiver, Wait, mailbox, sized_mailbox};
+use crate::driver::node_loop::{INBOX_CAPACITY, NodeThread, Work};
 use crate::driver::response_memory::ResponseMemory;
 use crate::driver::watching::Watching;
 use crate::driver::{Failure, Failures, committer};
@@ -42,10 +43,8 @@ use crate::tasks::cluster_version;
 use crate::tasks::compactor;
 use crate::tasks::corruption;
 use crate::tasks::descriptors;
+use crate::tasks::stall;
 use crate::tasks::v2_expiry;
-
-/// Number of uncommitted bytes after which a commit of the database is due: some forty of the largest requests.
-const COMMIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -79,7 +78,9 @@ impl Member {
         } = parts;
         let config = Arc::new(config);
         let memory = memory::Budget::new(config.memory_limit);
-        let (node_sender, node_inbox) = mailbox(INBOX_CAPACITY);
+        let limits = memory::Limits::new(config.memory_limit);
+        let inbox_bytes = usize::try_from(limits.log_needed_bytes).unwrap_or(usize::MAX);
+        let (node_sender, node_inbox) = sized_mailbox(INBOX_CAPACITY, inbox_bytes, Work::bytes);
         // These capacities have no effect: the senders use `send_all`, and limit the number of items themselves.
         let (commit_sender, commit_inbox) = mailbox(usize::MAX);
         let (watch_sender, watch_inbox) = mailbox(usize::MAX);
@@ -92,7 +93,8 @@ impl Member {
         let raft_status = Arc::new(RaftStatus::new(machine.applied()));
         let cluster = Arc::new(ClusterView::of(&machine));
         let waiters = Arc::new(Waiters::default());
-        let backlog = Arc::new(Backlog::default());
+        let backlog = Arc::new(Backlog::new(&limits));
+        let activities = Arc::new(Activities::default());
         let ids = Arc::new(RequestIds::new(member_id, unix_ms));
         let reads = Arc::new(Reads::new(node_sender.clone(), ids.next()));
         let peers = Arc::new(Peers::new(member_id, node_sender.clone(), dialler.clone()));
@@ -148,6 +150,7 @@ impl Member {
             access,
             peers: Arc::clone(&peers),
             backlog,
+            activities: Arc::clone(&activities),
             backend: backend.clone(),
             compacted: compacted.clone(),
             preallocate: preallocate_sender,
@@ -201,7 +204,9 @@ impl Member {
         let policy = Policy {
             commit_interval: config.backend_batch_interval,
             commit_ops: config.backend_batch_limit as u64,
-            commit_bytes: COMMIT_BYTES_MAX,
+            commit_bytes: limits.commit_bytes,
+            // Writes are held back first. Those that are under way by then still fit, so that reads and leases go on.
+            backlog_bytes: limits.uncommitted_bytes + 2 * limits.proposed_bytes as u64,
             snapshot_count: config.snapshot_count(version),
             compaction_batch: config.compaction_batch_limit,
             compaction_pause: config.compaction_sleep,
@@ -216,8 +221,9 @@ impl Member {
             (config.heartbeat, config.election),
             now,
         );
+        node.set_limits(log_limits(&limits));
         let stage_error = |source| StartError::System { what: "start a thread", source };
-        let own_stages = if has_no_peers { None } else { node.take_stages(&env) };
+        let own_stages = if has_no_peers { None } else { node.take_stages() };
         let mut node = NodeThread {
             node,
             inbox: node_inbox,
@@ -263,6 +269,7 @@ impl Member {
         tasks.spawn(corruption::watch_compactions(Arc::clone(&requests)));
         tasks.spawn(cluster_version::watch(Arc::clone(&requests)));
         tasks.spawn(cluster_version::watch_downgrade(Arc::clone(&requests)));
+        tasks.spawn(stall::watch(Arc::clone(&requests), activities));
         tasks.spawn(descriptors::watch());
         tasks.spawn(v2_expiry::run(Arc::clone(&requests)));
         if !has_no_peers {
@@ -293,6 +300,16 @@ impl Member {
             member.core.requests.node.send_all([replica::Input::Campaign.into()]);
         }
         Ok((member, watching))
+    }
+}
+
+/// Returns the shares of the memory limit that belong to the raft log.
+pub(super) fn log_limits(limits: &memory::Limits) -> replica::Limits {
+    replica::Limits {
+        proposed_bytes: limits.proposed_bytes as u64,
+        applying_bytes: limits.applying_bytes,
+        spare_bytes: limits.log_spare_bytes,
+        needed_bytes: limits.log_needed_bytes,
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use stages::{LARGE_BYTES, PROPOSED_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
+use stages::LARGE_BYTES;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
 /// Generates request ids that this member does not repeat after a restart.
@@ -153,23 +153,25 @@ impl<T> Drop for Waiting<'_, T> {
 pub(crate) struct Backlog {
     /// Bytes that are applied but not committed, as of the last batch.
     uncommitted: AtomicU64,
+    uncommitted_max: u64,
     /// Wakes the writes that wait for a commit.
     has_room: Notify,
     /// Limits the size of all large requests in progress. Has one permit for each byte.
     large: Semaphore,
-}
-
-impl Default for Backlog {
-    fn default() -> Self {
-        Self {
-            uncommitted: AtomicU64::new(0),
-            has_room: Notify::new(),
-            large: Semaphore::new(PROPOSED_BYTES_MAX),
-        }
-    }
+    large_max: usize,
 }
 
 impl Backlog {
+    pub(crate) fn new(limits: &memory::Limits) -> Self {
+        Self {
+            uncommitted: AtomicU64::new(0),
+            uncommitted_max: limits.uncommitted_bytes,
+            has_room: Notify::new(),
+            large: Semaphore::new(limits.proposed_bytes),
+            large_max: limits.proposed_bytes,
+        }
+    }
+
     /// Sets the number of bytes that are applied but not committed. Only the apply stage calls this, once for each batch.
     pub(crate) fn set_uncommitted(&self, bytes: u64) {
         let was_full = self.is_full();
@@ -182,7 +184,7 @@ impl Backlog {
 
     /// Whether writes are held back.
     pub(crate) fn is_full(&self) -> bool {
-        self.uncommitted.load(Ordering::SeqCst) > UNCOMMITTED_BYTES_MAX
+        self.uncommitted.load(Ordering::SeqCst) > self.uncommitted_max
     }
 
     /// Whether a write of this size can be proposed without [`Backlog::admit`].
@@ -196,7 +198,7 @@ impl Backlog {
             None
         } else {
             // A request above the limit takes all permits, so it goes alone.
-            let bytes = u32::try_from(bytes.min(PROPOSED_BYTES_MAX)).unwrap_or(u32::MAX);
+            let bytes = u32::try_from(bytes.min(self.large_max)).unwrap_or(u32::MAX);
             // Fails only if the semaphore is closed, which never happens.
             self.large.acquire_many(bytes).await.ok()
         };
@@ -261,10 +263,11 @@ mod tests {
 
     #[tokio::test]
     async fn backlog_holds_writes_back_until_there_is_room() {
-        let backlog = Backlog::default();
-        backlog.set_uncommitted(UNCOMMITTED_BYTES_MAX);
+        let limits = memory::Limits::new(0);
+        let backlog = Backlog::new(&limits);
+        backlog.set_uncommitted(limits.uncommitted_bytes);
         assert!(backlog.admits_at_once(1));
-        backlog.set_uncommitted(UNCOMMITTED_BYTES_MAX + 1);
+        backlog.set_uncommitted(limits.uncommitted_bytes + 1);
         assert!(!backlog.admits_at_once(1));
         let commit = async { backlog.set_uncommitted(0) };
         tokio::join!(biased; backlog.admit(1), backlog.admit(LARGE_BYTES), commit);
@@ -273,9 +276,10 @@ mod tests {
 
     #[tokio::test]
     async fn backlog_limits_large_requests_in_progress() {
-        let backlog = Backlog::default();
+        let limits = memory::Limits::new(0);
+        let backlog = Backlog::new(&limits);
         // This takes all permits.
-        let first = backlog.admit(2 * PROPOSED_BYTES_MAX).await;
+        let first = backlog.admit(2 * limits.proposed_bytes).await;
         let mut second = pin!(backlog.admit(LARGE_BYTES));
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! Raft's status on this member: term, leader, commit index and applied index.
+//! Raft's status on this member: term, leader, commit index, applied index, and whether a stage is stalled.
 //!
 //! The node loop and the apply stage write it, and request handlers read it at any time. Each value is a separate atomic, so two
 //! values that a reader loads may come from different moments. For response headers and health checks that is good enough.
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use raft::{LogIndex, NodeId, Role, Term};
 use replica::Status;
+use stages::stall::Stage;
 use tokio::sync::watch;
 
 /// Latest status of raft. Tasks can also wait for a change of leader, or until an entry is applied.
@@ -34,6 +35,8 @@ pub(crate) struct RaftStatus {
     leadership: watch::Sender<u64>,
     /// The applied index. Wakes the tasks that wait for it. Only updated while there are such tasks.
     progress: watch::Sender<u64>,
+    /// The stage that is stalled, as [`crate::tasks::stall`] found.
+    stalled: watch::Sender<Option<Stage>>,
 }
 
 /// Memory orderings: most values are independent of all other memory, so relaxed accesses suffice. `applied` and
@@ -56,6 +59,7 @@ impl RaftStatus {
             elected_ns: AtomicU64::new(0),
             leadership: watch::channel(0).0,
             progress: watch::channel(applied).0,
+            stalled: watch::channel(None).0,
         }
     }
 
@@ -158,6 +162,20 @@ impl RaftStatus {
     /// Returns a receiver that is notified when the leader changes.
     pub(crate) fn leadership(&self) -> watch::Receiver<u64> {
         self.leadership.subscribe()
+    }
+
+    pub(crate) fn set_stalled(&self, stalled: Option<Stage>) {
+        self.stalled.send_replace(stalled);
+    }
+
+    /// Returns the stage that is stalled, if there is one.
+    pub(crate) fn stalled(&self) -> Option<Stage> {
+        *self.stalled.borrow()
+    }
+
+    /// Returns a receiver for the changes of [`RaftStatus::stalled`].
+    pub(crate) fn stalls(&self) -> watch::Receiver<Option<Stage>> {
+        self.stalled.subscribe()
     }
 
     /// Waits until the index is applied.

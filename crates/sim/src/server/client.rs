@@ -339,6 +339,9 @@ impl Live {
 
     fn propose(&mut self, name: u64, request: Request, env: &mut Env) {
         let proposal = proposal(name, request);
+        if let Some(degraded) = &mut env.degraded {
+            degraded.proposed(proposal.data.len());
+        }
         env.trace(self.id(), "propose", [name, 0, 0]);
         self.push_raft_input(Input::Propose(proposal), env);
     }

@@ -6,6 +6,7 @@ use raft::{Body, Message};
 
 use super::Options;
 use super::client::{Answer, Op};
+use super::degraded::Degraded;
 use super::marks::{Mark, Marks};
 use super::plant::PlantedBug;
 use super::swarm::Swarm;
@@ -16,6 +17,9 @@ use crate::queue::Queue;
 use crate::rng::Stream;
 use crate::trace::Trace;
 use crate::violation::Violation;
+
+/// Share of the seeds that give a degraded run.
+const DEGRADED_PERCENT: u64 = 20;
 
 /// A period in which a member runs, from a start to the next stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,10 +40,12 @@ pub(super) enum Actor {
     Reads,
     /// Revokes expired leases.
     Expiry,
+    /// Looks for stalled stages.
+    Stall,
 }
 
 impl Actor {
-    pub(super) const COUNT: usize = 7;
+    pub(super) const COUNT: usize = 8;
 }
 
 /// A future event. An event of a [`Life`] is ignored after that life has ended.
@@ -74,6 +80,7 @@ pub(super) enum Event {
     Fault,
     Heal(u64),
     Operate,
+    CheckProgress,
     CheckRecovery,
 }
 
@@ -154,17 +161,26 @@ pub(super) struct Env {
     pub(super) transferee: (u64, u64),
     /// Whether all faults are healed.
     pub(super) is_calm: bool,
+    /// The condition of a degraded run, while it lasts.
+    pub(super) degraded: Option<Degraded>,
 }
 
 impl Env {
     pub(super) fn new(seed: u64, options: Options) -> Self {
-        let Options { plant, keep_trace, only_pauses_leaders } = options;
+        let Options { plant, keep_trace, only_pauses_leaders, only_degrades } = options;
         let mut swarm = Swarm::draw(seed);
         if plant == PlantedBug::ReceivedGoesEarly {
             swarm = swarm.with_databases_sent_twice();
         }
         if only_pauses_leaders {
             swarm = swarm.with_paused_leaders();
+        }
+        let may_degrade = plant == PlantedBug::None && !only_pauses_leaders;
+        if only_degrades
+            || matches!(plant, PlantedBug::StallNotReported | PlantedBug::QueueingCountsAsStall)
+            || (may_degrade && Stream::new(seed, "degraded").percent(DEGRADED_PERCENT))
+        {
+            swarm = swarm.with_degradation(seed);
         }
         Self {
             queue: Queue::default(),
@@ -186,6 +202,7 @@ impl Env {
             faults: 0,
             transferee: (0, 0),
             is_calm: false,
+            degraded: None,
             swarm,
         }
     }
@@ -218,6 +235,9 @@ impl Env {
     /// it makes no difference, so the network may duplicate them.
     pub(super) fn send(&mut self, from: u64, message: Message) -> bool {
         let Some(&to) = self.routes.get(&message.to.0) else { return false };
+        if let Some(degraded) = &mut self.degraded {
+            degraded.sent(to, &message);
+        }
         let fate = self.net.fate(self.now_us(), from, to);
         if let Some(again_us) = fate.again_us
             && !matches!(message.body, Body::Propose { .. })

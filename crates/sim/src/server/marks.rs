@@ -67,5 +67,7 @@ marks! {
     ThreadsStarted: "log writer and apply stage got threads of their own",
     DefragmentationFailed: "a defragmentation failed, and the member went on",
     LeadershipYielded: "a leader gave up leadership because of its disk",
+    ApplyPaused: "apply waited for a commit of the database",
+    Degraded: "progress was checked while disks were slow or a member was out",
     Recovered: "the cluster recovered when all was healed",
 }

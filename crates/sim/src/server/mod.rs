@@ -19,6 +19,7 @@
 //! | `swarm` | random parameters of a run |
 //! | `world`, `env` | the event loop; time, future events and other shared state |
 //! | `faults`, `operator`, `recovery` | faults, membership changes, and the recovery at the end |
+//! | `degraded` | runs in which one condition lasts, and the checks of progress meanwhile |
 //! | `node` | a member: its disk, and its state while it runs |
 //! | `threads`, `surroundings` | the threads that run the stages, and the observer that checks them |
 //! | `reads`, `watching` | reads and watches of clients |
@@ -38,6 +39,7 @@
 )]
 
 mod client;
+mod degraded;
 mod env;
 mod faults;
 mod marks;
@@ -73,11 +75,18 @@ pub struct Options {
     pub keep_trace: bool,
     /// Whether the only fault is that leaders are paused, for longer than most leases last, while clients renew many leases.
     pub only_pauses_leaders: bool,
+    /// Whether the run is a degraded one, whatever the seed says: disks are slow or hang, and progress is checked meanwhile.
+    pub only_degrades: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { plant: PlantedBug::None, keep_trace: false, only_pauses_leaders: false }
+        Self {
+            plant: PlantedBug::None,
+            keep_trace: false,
+            only_pauses_leaders: false,
+            only_degrades: false,
+        }
     }
 }
 

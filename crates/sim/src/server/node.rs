@@ -14,6 +14,7 @@ use stages::apply::{Order, Policy};
 use stages::commit::Job;
 use stages::log::{LogFiles, LogWork};
 use stages::node::Input;
+use stages::stall::{Stage, StallDetector};
 use stages::watch::{WatchStage, Work};
 use stages::{ApplyStage, Committer, LogWriter, NodeLoop, ReadIndex};
 use vfs::Dir;
@@ -23,7 +24,7 @@ use super::env::{Actor, Env, Event, Life, Step, Stop};
 use super::marks::Mark;
 use super::plant::PlantedBug;
 use super::reads::PendingRead;
-use super::surroundings::{Durable, Seen, Surroundings};
+use super::surroundings::{Durable, Seen};
 use super::swarm::Flags;
 use super::watching;
 use super::witness::HEARTBEAT;
@@ -102,7 +103,15 @@ pub(super) struct Live {
     rate_ppm: u64,
     started_us: u64,
     pub(super) slow_until_us: u64,
-    awake: [bool; Actor::COUNT],
+    pub(super) awake: [bool; Actor::COUNT],
+    /// Whether each thread has run since the last look for a stall.
+    pub(super) has_run: [bool; Actor::COUNT],
+    pub(super) detector: StallDetector,
+    pub(super) stalled: Option<Stage>,
+    /// On a slow disk: the length of `log_in` when the current write began. Later work waits for the next write.
+    pub(super) log_batch: Option<usize>,
+    /// On a slow disk: when the first of the current commit's two syncs ends.
+    pub(super) first_sync_us: Option<u64>,
     /// Times when the threads wake up by themselves; 0 for never.
     alarms_us: [u64; Actor::COUNT],
     pub(super) node_in: VecDeque<Input<()>>,
@@ -202,6 +211,7 @@ impl Node {
             commit_interval: Duration::from_micros(flags.commit_interval_us),
             commit_ops: WITHOUT_LIMIT,
             commit_bytes: WITHOUT_LIMIT,
+            backlog_bytes: env.swarm.backlog_bytes,
             snapshot_count: flags.snapshot_count,
             compaction_batch: env.swarm.compaction_batch,
             compaction_pause: COMPACTION_PAUSE,
@@ -237,6 +247,11 @@ impl Node {
             started_us: now,
             slow_until_us: self.slow_until_us,
             awake: [false; Actor::COUNT],
+            has_run: [false; Actor::COUNT],
+            detector: StallDetector::new(env.swarm.election_ticks),
+            stalled: None,
+            log_batch: None,
+            first_sync_us: None,
             alarms_us: [0; Actor::COUNT],
             node_in: VecDeque::new(),
             log_in: VecDeque::new(),
@@ -249,11 +264,13 @@ impl Node {
             outgoing: Vec::new(),
             stale: None,
         };
+        live.node.set_limits(env.swarm.log_limits);
+        live.wake_at(Actor::Stall, HEARTBEAT, env);
         if founded_alone {
             env.mark(Mark::StartedAlone);
             live.push_raft_input(replica::Input::Campaign, env);
         } else {
-            live.start_threads(env);
+            live.start_threads();
         }
         live.wake(Actor::Node, env);
         self.live = Some(Box::new(live));
@@ -377,19 +394,43 @@ impl Live {
             Actor::Log => swarm.write_us,
             Actor::Apply => swarm.apply_us,
             Actor::Committer => swarm.commit_us,
-            Actor::Watch | Actor::Reads | Actor::Expiry => swarm.watch_us,
+            Actor::Watch | Actor::Reads | Actor::Expiry | Actor::Stall => swarm.watch_us,
         };
         let mut span = env.disk.between(range);
         if matches!(actor, Actor::Log | Actor::Committer) {
             span = span.max(self.slow_until_us.saturating_sub(env.now_us()));
         }
+        span += self.begin_slow_work(actor, env);
         env.after(span, Event::Run(self.life, actor));
+    }
+
+    /// Returns the time for which a thread's next work waits for the disk in a degraded run.
+    fn begin_slow_work(&mut self, actor: Actor, env: &Env) -> u64 {
+        let Some(degraded) = &env.degraded else { return 0 };
+        let sync_us = degraded.sync_us(self.id());
+        match actor {
+            _ if degraded.hangs(self.id(), actor) => {
+                env.swarm.chaos_us.saturating_sub(env.now_us())
+            }
+            Actor::Log => {
+                self.log_batch = Some(self.log_in.len());
+                let syncs =
+                    |work: &LogWork| !matches!(work, LogWork::Write(append) if !append.must_sync);
+                if self.log_in.iter().any(syncs) { sync_us } else { 0 }
+            }
+            Actor::Committer => {
+                self.first_sync_us = Some(env.now_us() + sync_us);
+                2 * sync_us
+            }
+            _ => 0,
+        }
     }
 
     /// Records that a thread runs now.
     pub(super) fn has_woken(&mut self, actor: Actor) {
         if let Some(awake) = self.awake.get_mut(actor as usize) {
             *awake = false;
+            self.has_run[actor as usize] = true;
         }
     }
 
@@ -408,9 +449,8 @@ impl Live {
     }
 
     /// Gives the log writer and the apply stage their own threads from the start.
-    fn start_threads(&mut self, env: &mut Env) {
-        let around = Surroundings::new(self.life, Duration::ZERO, &mut self.seen, env);
-        if let Some(stages) = self.node.take_stages(&around) {
+    fn start_threads(&mut self) {
+        if let Some(stages) = self.node.take_stages() {
             let (log, apply) = *stages;
             (self.log, self.apply) = (Some(log), Some(apply));
         }

@@ -43,6 +43,10 @@ pub enum PlantedBug {
     ReceivedGoesEarly,
     /// A leader acknowledges a write when it is proposed, with the revision that it will probably get.
     AckOnPropose,
+    /// The node loop is not told that a stage is stalled.
+    StallNotReported,
+    /// A stage counts as stalled as long as work waits for it, even if it makes progress.
+    QueueingCountsAsStall,
 }
 
 impl PlantedBug {
@@ -63,5 +67,7 @@ impl PlantedBug {
         Self::SnapshotBeforeCommit,
         Self::ReceivedGoesEarly,
         Self::AckOnPropose,
+        Self::StallNotReported,
+        Self::QueueingCountsAsStall,
     ];
 }

@@ -68,6 +68,7 @@ impl World {
         let env = &mut self.env;
         self.healed_us = Some(env.now_us());
         env.is_calm = true;
+        env.degraded = None;
         env.trace(0, "heal all", [0; 3]);
         env.net.calm();
         let swarm = &mut env.swarm;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use lease::Lessor;
 use machine::{Effect, Machine};
-use raft::{Append, ConfChangeError, ConfState, LogIndex, StepError};
+use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
+use stages::stall::Stage;
 use stages::{Environment, LogWrite};
 
 use super::env::{Env, Event, Life, Step};
@@ -97,7 +98,7 @@ impl Environment for Surroundings<'_> {
         self.env.name()
     }
 
-    fn wal_write_overdue(&mut self) {
+    fn leadership_yielded(&mut self, _stalled: Stage, _to: NodeId) {
         self.env.mark(Mark::LeadershipYielded);
         self.trace("yield", [0; 3]);
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::degraded::{Condition, ONSET_US};
 use crate::net::Quality;
 use crate::rng::Stream;
 
@@ -116,6 +117,11 @@ pub(super) struct Swarm {
     pub(super) fault_us: u64,
     pub(super) downtime_us: u64,
     pub(super) weights: Vec<u64>,
+    pub(super) log_limits: replica::Limits,
+    /// Bytes that wait for a commit, above which apply pauses.
+    pub(super) backlog_bytes: u64,
+    /// The condition, if this is a degraded run.
+    pub(super) degraded: Option<Condition>,
 }
 
 const SECOND_US: u64 = 1_000_000;
@@ -130,6 +136,12 @@ impl Swarm {
         let rng = &mut Stream::new(seed, "swarm of servers");
         let transfers = &mut Stream::new(seed, "transfers");
         let changes_flags = Stream::new(seed, "changes of flags").percent(20);
+        let has_little_memory = Stream::new(seed, "memory").percent(25);
+        let little = replica::Limits {
+            proposed_bytes: 1_000,
+            applying_bytes: 1_000,
+            ..replica::Limits::DEFAULT
+        };
         let pick = |rng: &mut Stream, from: &[u64]| rng.pick(from).unwrap_or(0);
         let size = |number: u64| usize::try_from(number).unwrap_or(1);
         let founders = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 5]);
@@ -190,6 +202,46 @@ impl Swarm {
             fault_us: pick(rng, &[500_000, 1_500_000, 4_000_000]),
             downtime_us: pick(rng, &[50_000, 300_000, 1_500_000]),
             weights,
+            log_limits: if has_little_memory { little } else { replica::Limits::DEFAULT },
+            backlog_bytes: if has_little_memory { 4_000 } else { u64::MAX },
+            degraded: None,
+        }
+    }
+
+    /// Returns the parameters of a degraded run. Network, clocks and threads are good, so that the condition explains every delay.
+    /// The byte limits are so low that a hung disk reaches them.
+    pub(super) fn with_degradation(self, seed: u64) -> Self {
+        const KIB: u64 = 1024;
+        let rng = &mut Stream::new(seed, "condition");
+        let condition = Condition::draw(rng, u64::from(self.election_ticks) * SECOND_US / 10);
+        Self {
+            founders: if rng.percent(80) { 3 } else { 5 },
+            chaos_us: ONSET_US + condition.duration_us(),
+            // Without it, any number of elections may end with split votes.
+            pre_vote: true,
+            drift_ppm: 0,
+            delay_us: (200, 3_000),
+            loss_ppm: 0,
+            is_ordered: true,
+            node_us: (0, 1_000),
+            write_us: (300, 3_000),
+            apply_us: (0, 1_000),
+            commit_us: (100, 20_000),
+            flags: Flags { commit_interval_us: 100_000, ..self.flags },
+            changes_flags: false,
+            transfer_us: 0,
+            think_us: 40_000,
+            mix: MIX,
+            weights: vec![0; Fault::ALL.len()],
+            log_limits: replica::Limits {
+                proposed_bytes: 64 * KIB,
+                applying_bytes: 4 * KIB,
+                spare_bytes: 32 * KIB,
+                needed_bytes: 256 * KIB,
+            },
+            backlog_bytes: 192 * KIB,
+            degraded: Some(condition),
+            ..self
         }
     }
 

@@ -22,8 +22,9 @@ use stages::apply::{Order, Output};
 use stages::commit::{AfterCommit, Job};
 use stages::log::LogWork;
 use stages::node::{Effect, Input};
+use stages::stall::Sample;
 use stages::watch::Work;
-use stages::{ApplyStage, UNCOMMITTED_BYTES_MAX, commit};
+use stages::{ApplyStage, commit};
 
 use super::client::Answer;
 use super::env::{Actor, Env, Step, Stop};
@@ -31,7 +32,7 @@ use super::marks::Mark;
 use super::node::Live;
 use super::plant::{CLOCK_LATE, PlantedBug};
 use super::surroundings::Surroundings;
-use super::witness::of_outcome;
+use super::witness::{HEARTBEAT, of_outcome};
 use crate::violation::broken;
 
 impl Live {
@@ -48,7 +49,7 @@ impl Live {
     /// Runs a turn of the node loop. `is_armed`: the power fails during its first write to the disk.
     pub(super) fn run_node(&mut self, is_armed: bool, env: &mut Env) -> Step {
         let now = self.local(env);
-        self.node.begin_turn(self.seen.uncommitted > UNCOMMITTED_BYTES_MAX);
+        self.node.begin_turn(self.seen.uncommitted > env.swarm.backlog_bytes);
         let mut around = Surroundings::new(self.life, now, &mut self.seen, env);
         for input in self.node_in.drain(..) {
             self.node.take(input, &mut around);
@@ -130,7 +131,9 @@ impl Live {
     fn give_to_apply(&mut self, mut order: Order<()>, env: &mut Env) -> Step {
         match &mut order {
             // The log already has the snapshot, but its database is not installed yet.
-            Order::Install(_) if !env.is_calm && env.schedule.percent(8) => {
+            Order::Install(_)
+                if !env.is_calm && env.swarm.degraded.is_none() && env.schedule.percent(8) =>
+            {
                 return Err(Stop::Power);
             }
             Order::Leadership(false) if env.plant == PlantedBug::DeposedLeaderRevokes => {
@@ -154,7 +157,8 @@ impl Live {
     pub(super) fn run_log(&mut self, env: &mut Env) -> Step {
         let now = self.local(env);
         let Some(log) = &mut self.log else { return Ok(()) };
-        for work in self.log_in.drain(..) {
+        let batch = self.log_batch.take().unwrap_or(self.log_in.len());
+        for work in self.log_in.drain(..batch) {
             log.push(work);
         }
         let mut persisted = Vec::new();
@@ -176,7 +180,34 @@ impl Live {
                 self.push_raft_input(replica::Input::Persisted(append), env);
             }
         }
+        if !self.log_in.is_empty() {
+            self.wake(Actor::Log, env);
+        }
         self.make_segment_ready()
+    }
+
+    /// Samples the stages, as the server's task does once per heartbeat interval.
+    pub(super) fn look_for_stall(&mut self, env: &mut Env) {
+        let mut has_run = mem::take(&mut self.has_run);
+        has_run[Actor::Committer as usize] |=
+            self.first_sync_us.take_if(|at| *at <= env.now_us()).is_some();
+        let samples = [Actor::Log, Actor::Committer, Actor::Apply].map(|actor| {
+            let has_progressed =
+                has_run[actor as usize] && env.plant != PlantedBug::QueueingCountsAsStall;
+            if self.awake[actor as usize] && !has_progressed {
+                Sample::Waiting
+            } else {
+                Sample::Alive
+            }
+        });
+        let stalled = self.detector.tick(samples);
+        if mem::replace(&mut self.stalled, stalled) != stalled
+            && env.plant != PlantedBug::StallNotReported
+        {
+            env.trace(self.id(), "stalled", [stalled.map_or(0, |stage| stage as u64 + 1), 0, 0]);
+            self.push_input(Input::Stalled(stalled), env);
+        }
+        self.wake_at(Actor::Stall, self.local(env) + HEARTBEAT, env);
     }
 
     fn make_segment_ready(&mut self) -> Step {
@@ -208,6 +239,9 @@ impl Live {
             if !goes_on {
                 break;
             }
+        }
+        if self.seen.uncommitted > env.swarm.backlog_bytes {
+            env.mark(Mark::ApplyPaused);
         }
         if let Some(deadline) = self.apply.as_mut().and_then(ApplyStage::deadline) {
             self.wake_at(Actor::Apply, deadline + late, env);
@@ -259,6 +293,10 @@ impl Live {
         if matches!(outcome, Ok(answer) if matches!(answer.response, machine::Response::Members(_)))
         {
             return Ok(());
+        }
+        let now_us = env.now_us();
+        if let Some(degraded) = &mut env.degraded {
+            degraded.acknowledged(self.id(), now_us);
         }
         let told = of_outcome(outcome);
         env.witness.acknowledged(name, &told)?;

@@ -9,6 +9,7 @@ use replica::Input;
 
 use super::Options;
 use super::client::Client;
+use super::degraded::ONSET_US;
 use super::env::{Actor, Env, Event, Life, Step, Stop};
 use super::marks::Mark;
 use super::node::{Live, Node, State, Stopping};
@@ -77,6 +78,7 @@ impl World {
         }
         env.after(1_500_000, Event::Fault);
         env.after(1_500_000, Event::Operate);
+        env.after(ONSET_US, Event::CheckProgress);
         env.after(env.swarm.chaos_us, Event::CheckRecovery);
         Self {
             operator: Operator::new(founding.cluster_id, count + 1, env.swarm.changes_flags),
@@ -150,6 +152,7 @@ impl World {
                 }
             }
             Event::Operate => self.operate(),
+            Event::CheckProgress => return self.check_progress(),
             Event::CheckRecovery => return self.check_recovery(),
         }
         Ok(())
@@ -203,6 +206,10 @@ impl World {
             Actor::Watch => live.run_watch(env),
             Actor::Reads => {
                 live.ask_reads_again(env);
+                Ok(())
+            }
+            Actor::Stall => {
+                live.look_for_stall(env);
                 Ok(())
             }
             Actor::Expiry => {
@@ -265,7 +272,8 @@ impl World {
         if node.state != State::Down {
             return Ok(());
         }
-        let is_cut = !self.env.is_calm && self.env.disk.percent(5);
+        let is_cut =
+            !self.env.is_calm && self.env.swarm.degraded.is_none() && self.env.disk.percent(5);
         if is_cut {
             node.disk.record();
         }

@@ -109,7 +109,8 @@ impl<W> ApplyStage<W> {
         let is_due =
             self.pending_since.is_some_and(|since| now >= since + self.policy.commit_interval)
                 || ops >= self.policy.commit_ops
-                || self.machine.writer().pending_bytes() >= self.policy.commit_bytes;
+                || self.machine.writer().pending_bytes()
+                    >= self.policy.commit_bytes.min(self.policy.backlog_bytes);
         let is_wanted = self.is_commit_wanted
             || self.is_snapshot_wanted
             || !self.after_commit.is_empty()

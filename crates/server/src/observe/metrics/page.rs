@@ -85,6 +85,11 @@ fn add_member(page: &mut Page, core: &Core) {
         flag(raft_status.is_learner()),
     );
     gauge(
+        "retcd_disk_stalled",
+        "Whether a WAL write, a database commit or apply has stopped making progress.",
+        flag(raft_status.stalled().is_some()),
+    );
+    gauge(
         "etcd_server_proposals_committed_total",
         "The index up to which the log is committed.",
         raft_status.commit().0 as f64,

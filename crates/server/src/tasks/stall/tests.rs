@@ -1,0 +1,98 @@
+//! Tests with a member whose syncs hang.
+
+use std::sync::{Mutex, mpsc};
+use std::time::Duration;
+
+use proto::etcdserverpb::internal_raft_request::Request as Op;
+use proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use stages::stall::Stage;
+use tower_service::Service as _;
+
+use crate::config::Config;
+use crate::listen::call_router::CallRouter;
+use crate::member::faulty::{FaultyDisk, Step};
+use crate::member::unconnected;
+
+fn config(dir: &std::path::Path) -> Config {
+    let (heartbeat, election) = (Duration::from_millis(10), Duration::from_millis(100));
+    Config { heartbeat, election, ..unconnected::config(dir) }
+}
+
+/// Lets the syncs of files whose names end like this hang, until the returned sender is dropped.
+fn hang(disk: &FaultyDisk, suffix: &'static str) -> mpsc::Sender<()> {
+    let (sender, ends) = mpsc::channel();
+    let ends = Mutex::new(ends);
+    disk.set_rule(move |step, name| {
+        if step == Step::Sync && name.ends_with(suffix) {
+            let _ = ends.lock().unwrap().recv();
+        }
+        Ok(())
+    });
+    sender
+}
+
+async fn get(routes: &CallRouter, path: &str) -> (u16, String) {
+    let request = http::Request::get(path).body(axum::body::Body::empty()).unwrap();
+    let response = routes.clone().call(request).await.unwrap();
+    let status = response.status().as_u16();
+    let body = axum::body::to_bytes(axum::body::Body::new(response.into_body()), usize::MAX).await;
+    (status, String::from_utf8(body.unwrap().to_vec()).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_with_a_hung_sync_is_alive_but_not_ready() {
+    for (suffix, stage) in [(".wal", Stage::Wal), ("db", Stage::Commit)] {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+        let (member, routes) = unconnected::start_on_disk(config(dir.path()), &disk).await;
+        let requests = unconnected::requests(&member);
+        let mut stalls = requests.raft_status.stalls();
+        let hung = hang(&disk, suffix);
+        let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        let observe = async {
+            stalls.wait_for(|stalled| *stalled == Some(stage)).await.unwrap();
+            for path in ["/readyz", "/readyz/disk"] {
+                let (status, body) = get(&routes, path).await;
+                assert_eq!(status, 503);
+                assert!(body.starts_with(&format!("[-]disk failed: {}", stage.name())), "{body}");
+            }
+            assert_eq!(get(&routes, "/livez").await.0, 200);
+            assert!(get(&routes, "/metrics").await.1.contains("\nretcd_disk_stalled 1\n"));
+            drop(hung);
+            stalls.wait_for(Option::is_none).await.unwrap();
+        };
+        // The put times out if the machine is very slow.
+        let (_, ()) = tokio::join!(requests.propose(put.into()), observe);
+        member.stop().await;
+    }
+}
+
+/// A lease grant is not held back before it is proposed, like the entries that a follower gets.
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_pauses_while_the_commit_backlog_is_full() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+    let config = Config {
+        memory_limit: memory::LIMIT_MIN_BYTES,
+        max_request_bytes: 32 << 20,
+        ..config(dir.path())
+    };
+    let (member, _) = unconnected::start_on_disk(config, &disk).await;
+    let requests = unconnected::requests(&member);
+    let hung = hang(&disk, "db");
+    let put =
+        PutRequest { key: "k".into(), value: vec![0; 16 << 20].into(), ..PutRequest::default() };
+    requests.propose(Op::Put(put).into()).await.unwrap();
+    let applied = requests.raft_status.applied();
+    let grant = requests.propose(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 }).into());
+    let observe = async {
+        while requests.raft_status.commit() == applied {
+            requests.followers().await.unwrap();
+        }
+        requests.followers().await.unwrap();
+        assert_eq!(requests.raft_status.applied(), applied);
+        drop(hung);
+        requests.raft_status.wait_applied(applied.next()).await;
+    };
+    // The grant times out if the machine is very slow.
+    let (_, ()) = tokio::join!(grant, observe);
+    member.stop().await;
+}
