@@ -44,6 +44,7 @@ use crate::access::{Credentials, Identity};
 use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES, Watching};
 use crate::observe::traces;
 use crate::state::request::Requests;
+use crate::tasks::stall::StallGuard;
 use output::Output;
 
 /// Pause before checking again whether a stream's queue has room for the responses to further requests. It is etcd's interval
@@ -104,6 +105,7 @@ impl Watches {
             spans,
             reading: reading.abort_handle(),
             guard,
+            stall: StallGuard::start(&self.requests),
         })
     }
 }
@@ -285,6 +287,7 @@ struct Responses {
     spans: Option<Arc<Spans>>,
     reading: AbortHandle,
     guard: Option<LeaderGuard>,
+    stall: StallGuard,
 }
 
 #[derive(Debug)]
@@ -336,6 +339,9 @@ impl Responses {
             && Pin::new(guard).poll(context).is_ready()
         {
             return Some(Error::NoLeader.into());
+        }
+        if let Poll::Ready(status) = self.stall.poll_end(context) {
+            return Some(status);
         }
         if let Some(error) = &mut self.client_error {
             match Pin::new(error).poll(context) {

@@ -4,7 +4,9 @@ use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use proto::etcdserverpb::internal_raft_request::Request as Op;
-use proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, WatchRequest};
+use rpc::etcdserverpb::lease_client::LeaseClient;
+use rpc::etcdserverpb::watch_client::WatchClient;
 use stages::stall::Stage;
 use tower_service::Service as _;
 
@@ -64,6 +66,36 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
         let (_, ()) = tokio::join!(requests.propose(put.into()), observe);
         member.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_and_keep_alive_streams_end_while_the_disk_is_stalled() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = unconnected::start_without_leader(config(dir.path()));
+    let requests = unconnected::requests(&member);
+    requests.raft_status.wait_applied(raft::LogIndex(2)).await;
+    let watches = tokio_stream::pending::<WatchRequest>();
+    let mut watch = WatchClient::new(routes.clone()).watch(watches).await.unwrap().into_inner();
+    let renewals = tokio_stream::pending::<LeaseKeepAliveRequest>();
+    let mut keep_alive =
+        LeaseClient::new(routes).lease_keep_alive(renewals).await.unwrap().into_inner();
+    // Repeated, because the task reports what it finds itself.
+    let stall = async {
+        loop {
+            requests.raft_status.set_stalled(Some(Stage::Commit));
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let ends =
+        async { [watch.message().await.unwrap_err(), keep_alive.message().await.unwrap_err()] };
+    let ends = tokio::select! { ends = ends => ends, never = stall => never };
+    for end in ends {
+        assert_eq!(
+            (end.code(), end.message()),
+            (tonic::Code::Unavailable, "etcdserver: disk is stalled")
+        );
+    }
+    member.stop().await;
 }
 
 /// A lease grant is not held back before it is proposed, like the entries that a follower gets.
