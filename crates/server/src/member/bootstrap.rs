@@ -291,7 +291,8 @@ fn options(config: &Config, joining: Option<&Joining>, seed: u64) -> Options {
         machine,
         asked_version: config.emulated_version,
         force_new_cluster: config.force_new_cluster,
-        catchup_bytes: replica::RESTART_BYTES,
+        catchup_bytes: super::stages::log_limits(&memory::Limits::new(config.memory_limit))
+            .restart_bytes(),
         election_ticks: config.election_ticks(),
         pre_vote: config.pre_vote,
         seed,
