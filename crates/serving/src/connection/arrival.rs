@@ -3,6 +3,9 @@
 //! A connection reserves ahead, in steps that cover a whole request of the default maximum size. So connections with one request each
 //! never wait for each other halfway. The part that a slow client has not used is given back at the next check, so a client that stops
 //! sending holds no more than it has sent.
+//!
+//! A connection that interleaves many large requests needs several steps before the first request is complete. Such connections could
+//! fill the pool and wait for each other. So they may overdraw it, within a bound, when they have waited until a check.
 
 use std::fmt;
 use std::future::Future;
@@ -21,8 +24,9 @@ pub(super) const FREE_BYTES: usize = 128 * 1024;
 const STEP_BYTES: usize = 2 * 1024 * 1024;
 /// A client that sends less within [`STALL_LIMIT`] is stalled.
 const PROGRESS_BYTES: usize = 16 * 1024;
-/// Longest wait for memory. Longer than it takes to drop stalled clients. It also ends a deadlock of connections that each hold a part of
-/// the pool and need more.
+/// An overdraft takes the pool to at most this multiple of its capacity, which is a quarter of the memory limit.
+const OVERDRAFT_FACTOR: usize = 4;
+/// Longest wait for memory. Longer than it takes to drop stalled clients. It also ends a deadlock that the overdraft cannot resolve.
 const WAIT_LIMIT: Duration = Duration::from_secs(6);
 
 /// The reservation for the incomplete requests of a connection.
@@ -92,12 +96,14 @@ impl Arrival {
             return Poll::Ready(());
         }
         loop {
-            if let Some(reservation) =
-                self.reservation.as_mut().filter(|held| held.bytes() >= bytes)
-            {
-                reservation.shrink_to(bytes + STEP_BYTES);
-                self.waiting = None;
-                return Poll::Ready(());
+            if let Some(reservation) = &mut self.reservation {
+                if reservation.bytes() >= bytes {
+                    self.waiting = None;
+                    return Poll::Ready(());
+                }
+                if reservation.try_grow(STEP_BYTES) {
+                    continue;
+                }
             }
             let waiting = self.waiting.get_or_insert_with(|| {
                 let pool = self.pool.clone();
@@ -118,6 +124,19 @@ impl Arrival {
     /// Gives back the memory that was reserved ahead, and decides whether the incomplete requests may go on.
     pub(super) fn check(&mut self, bytes: usize) -> Verdict {
         if let Some(waiting) = &self.waiting {
+            let held = self.reservation.as_ref().map_or(0, Reservation::bytes);
+            let room = self
+                .pool
+                .capacity()
+                .saturating_mul(OVERDRAFT_FACTOR)
+                .saturating_sub(self.pool.used());
+            if held > 0 && room >= STEP_BYTES {
+                let more = held.saturating_mul(OVERDRAFT_FACTOR).clamp(STEP_BYTES, room);
+                self.reservation = Some(self.pool.force(held + more));
+                self.waiting = None;
+                self.progress = (Instant::now(), 0);
+                return Verdict::Continue;
+            }
             let is_late = waiting.since.elapsed() >= WAIT_LIMIT;
             return if is_late { Verdict::NoMemory } else { Verdict::Continue };
         }

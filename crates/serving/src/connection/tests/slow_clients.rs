@@ -296,6 +296,27 @@ async fn large_request_waits_for_memory_and_a_small_one_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn interleaved_requests_that_exceed_the_pool_are_completed() {
+    let mut test = Test::http2(1000).await;
+    let _others = test.budget.requests.force(1);
+    let mut streams = Vec::new();
+    for _ in 0..16 {
+        streams.push(test.request("/1", false, &[]).await);
+    }
+    for last in (0..60).map(|part| u8::from(part == 59)) {
+        for stream in &streams {
+            test.write(&frame(DATA, last, *stream, &[0; 16_000])).await;
+        }
+    }
+    let mut answered = 0;
+    while answered < streams.len() {
+        let kind = test.frame().await.unwrap().0;
+        assert_ne!(kind, RST_STREAM);
+        answered += usize::from(kind == DATA);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiting_http1_call_is_cancelled_when_its_client_leaves() {
     // Some clients send a line break after the body, which stays in hyper's buffer.
     for (path, after) in [("/lock", ""), ("/watch", ""), ("/lock", "\r\n")] {
