@@ -9,6 +9,7 @@
 //! | elections are bounded | no election unless the leader is the victim, and then only a few |
 //! | slow is not stalled | no member but the victim reports a stall |
 //! | a stalled leader hands over | within three election timeouts, if the other disks are fast |
+//! | forwarded proposals outlast a handover | raft drops none, unless syncs are slow |
 //! | bytes sent are bounded | no member is sent the same entries again and again |
 //! | queues are bounded | the victim's raft log and commit backlog stay within their limits |
 //!
@@ -145,6 +146,11 @@ impl Degraded {
             Slow::Followers => id != self.leader.0,
         };
         if is_slow { self.condition.sync_us } else { 0 }
+    }
+
+    /// Returns whether a new leader is in place long before a forwarded proposal stops waiting for one.
+    pub(super) fn has_quick_elections(&self) -> bool {
+        self.condition.sync_us <= self.condition.election_us / 10
     }
 
     pub(super) fn proposed(&mut self, bytes: usize) {

@@ -400,6 +400,9 @@ impl Live {
         if matches!(actor, Actor::Log | Actor::Committer) {
             span = span.max(self.slow_until_us.saturating_sub(env.now_us()));
         }
+        if actor == Actor::Committer && self.id() == 1 && !env.is_calm {
+            span += swarm.first_member_commit_us;
+        }
         span += self.begin_slow_work(actor, env);
         env.after(span, Event::Run(self.life, actor));
     }

@@ -9,6 +9,7 @@ use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
 use stages::stall::Stage;
 use stages::{Environment, LogWrite};
 
+use super::degraded::Degraded;
 use super::env::{Env, Event, Life, Step};
 use super::marks::Mark;
 use super::plant::PlantedBug;
@@ -115,6 +116,11 @@ impl Environment for Surroundings<'_> {
     fn message_refused(&mut self, error: &StepError) {
         self.trace("refused", [0; 3]);
         let why = error.to_string();
+        if matches!(error, StepError::Dropped(_))
+            && self.env.degraded.as_ref().is_some_and(Degraded::has_quick_elections)
+        {
+            self.check(broken("forwarded proposals outlast a handover", why.clone()));
+        }
         // A leader that was deposed while it sent a snapshot may send one of a later term than its own.
         let is_late = why.contains("snapshot is out of reach");
         if why.contains("malformed") && !is_late {

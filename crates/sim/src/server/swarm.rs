@@ -86,6 +86,8 @@ pub(super) struct Swarm {
     pub(super) apply_us: (u64, u64),
     pub(super) commit_us: (u64, u64),
     pub(super) watch_us: (u64, u64),
+    /// Added to each commit of the first member, while faults last.
+    pub(super) first_member_commit_us: u64,
     /// Flags of all members, unless `changes_flags` is set.
     pub(super) flags: Flags,
     /// Whether each start of a member has different flags, and `--max-learners` is raised and lowered. Then the members
@@ -174,6 +176,7 @@ impl Swarm {
             apply_us: (0, pick(rng, &[0, 100, 1_000, 20_000])),
             commit_us: (100, pick(rng, &[1_000, 20_000, 200_000])),
             watch_us: (0, pick(rng, &[0, 1_000, 50_000])),
+            first_member_commit_us: 0,
             flags: Flags {
                 learners_max: 1,
                 commit_interval_us: pick(rng, &[100_000, 100_000, 1_000_000, 5_000_000]),
@@ -246,17 +249,13 @@ impl Swarm {
     }
 
     /// Returns parameters with which a member often gets a second database before it has installed the first one: members
-    /// are isolated again and again, disks are slow, and senders do not learn that the first database has arrived.
+    /// are isolated again and again, and the first member's installations wait for very slow commits.
     pub(super) fn with_databases_sent_twice(self) -> Self {
-        let weight = |fault: &Fault| match fault {
-            Fault::SlowDisk => 3,
-            Fault::Isolate => 1,
-            _ => 0,
-        };
+        let weight = |fault: &Fault| u64::from(*fault == Fault::Isolate);
         Self {
             founders: 3,
-            lost_answer_percent: 50,
-            fault_us: SECOND_US / 2,
+            first_member_commit_us: 15 * SECOND_US,
+            fault_us: 3 * SECOND_US,
             downtime_us: SECOND_US,
             weights: Fault::ALL.iter().map(weight).collect(),
             flags: Flags { snapshot_count: 10, catch_up: 0, ..self.flags },
