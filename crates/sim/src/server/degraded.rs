@@ -97,6 +97,12 @@ impl Condition {
         20_000_000 + 15 * self.sync_us
     }
 
+    /// Returns a limit for the raft log that a hung disk reaches, and a slow one does not: a member that needs more than the limit
+    /// for the writes of a few syncs can only follow by snapshots.
+    pub(super) fn log_bytes(&self) -> u64 {
+        if self.looks_stalled() { 1024 * 1024 } else { 256 * 1024 }
+    }
+
     fn looks_stalled(&self) -> bool {
         self.sync_us >= 2 * self.election_us
     }

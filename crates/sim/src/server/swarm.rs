@@ -240,7 +240,7 @@ impl Swarm {
                 proposed_bytes: 64 * KIB,
                 applying_bytes: 4 * KIB,
                 spare_bytes: 32 * KIB,
-                needed_bytes: 256 * KIB,
+                needed_bytes: condition.log_bytes(),
             },
             backlog_bytes: 192 * KIB,
             degraded: Some(condition),
