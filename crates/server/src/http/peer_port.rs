@@ -2,8 +2,6 @@
 //!
 //! Paths, codes and bodies are etcd's: see `server/etcdserver/api/etcdhttp/peer.go`, `lease/leasehttp` (3.5.30).
 
-use std::time::Duration;
-
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
@@ -28,8 +26,6 @@ use crate::state::request::Requests;
 
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
-/// Longest wait until this member has applied all committed entries.
-const APPLY_WAIT: Duration = Duration::from_secs(1);
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
@@ -186,22 +182,14 @@ async fn hash_kv(State(core): State<Core>, request: Request) -> Response {
     with_cluster_id(&core.requests, (headers, answer.to_string()).into_response())
 }
 
-/// Reads a request about a lease, and waits until this member has applied all committed entries.
-async fn read_lease_request(requests: &Requests, request: Request) -> Result<Bytes, Response> {
+/// Reads a request about a lease.
+async fn read_lease_request(request: Request) -> Result<Bytes, Response> {
     if request.method() != Method::POST {
         return Err(error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
     }
-    let body = to_bytes(request.into_body(), BODY_BYTES_MAX)
+    to_bytes(request.into_body(), BODY_BYTES_MAX)
         .await
-        .map_err(|_| error(StatusCode::PAYLOAD_TOO_LARGE, "http: request body too large"))?;
-    let applied = requests.raft_status.wait_applied(requests.raft_status.commit());
-    if tokio::time::timeout(APPLY_WAIT, applied).await.is_err() {
-        return Err(error(
-            StatusCode::REQUEST_TIMEOUT,
-            "waiting for node to catch up its applied index has timed out",
-        ));
-    }
-    Ok(body)
+        .map_err(|_| error(StatusCode::PAYLOAD_TOO_LARGE, "http: request body too large"))
 }
 
 fn unreadable() -> Response {
@@ -215,7 +203,7 @@ fn protobuf(body: Vec<u8>) -> Response {
 }
 
 async fn keep_alive(State(core): State<Core>, request: Request) -> Response {
-    let body = match read_lease_request(&core.requests, request).await {
+    let body = match read_lease_request(request).await {
         Ok(body) => body,
         Err(refused) => return refused,
     };
@@ -233,11 +221,20 @@ async fn keep_alive(State(core): State<Core>, request: Request) -> Response {
 }
 
 async fn time_to_live(State(core): State<Core>, request: Request) -> Response {
-    let body = match read_lease_request(&core.requests, request).await {
+    let body = match read_lease_request(request).await {
         Ok(body) => body,
         Err(refused) => return refused,
     };
     let Some(request) = requests::time_to_live_request(body) else { return unreadable() };
+    // A committed entry may grant or revoke the lease. On a slow disk, the leader applies it up to two syncs later.
+    let status = &core.requests.raft_status;
+    let applied = status.wait_applied(status.commit());
+    if tokio::time::timeout(core.requests.config.request_timeout(), applied).await.is_err() {
+        return error(
+            StatusCode::REQUEST_TIMEOUT,
+            "waiting for node to catch up its applied index has timed out",
+        );
+    }
     match grpc::time_to_live_here(&core.leases, &request) {
         grpc::TimeToLive::Known(response) => {
             let response =
