@@ -31,6 +31,7 @@ pub mod roll;
 mod seccomp;
 mod setup;
 pub mod snapshot;
+mod socket_owner;
 mod sync_delay;
 pub mod tokens;
 mod trace;

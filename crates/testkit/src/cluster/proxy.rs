@@ -1,18 +1,17 @@
 //! A TCP proxy between the members that can inject faults: it has a listener in front of each member's peer port.
 //!
 //! All members reach a member by the same URL, so the port does not tell which of them has connected. The proxy looks
-//! that up instead: `/proc/net/tcp` has the inode of the socket, and one of the members' processes has it open. So the
-//! proxy does not need to parse the traffic, and TLS passes through. Reading that table takes tens of milliseconds, so
-//! the lookup waits until a link has a fault, and connections share a reading.
+//! up which member's process has the socket instead (`socket_owner`), as soon as a link has a fault. So the proxy does
+//! not need to parse the traffic, and TLS passes through.
 //!
 //! A link is one *direction* between two members: the bytes that a member sends to the other, on the connections that
 //! it has opened and on those that it has accepted. (etcd sends most of its messages on the latter.)
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,6 +19,8 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+
+use super::socket_owner;
 
 /// Size of the copy buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -55,8 +56,6 @@ struct State {
     /// By sender and receiver, as indexes of nodes.
     links: BTreeMap<(usize, usize), Link>,
     processes: BTreeMap<usize, u32>,
-    /// The text of `/proc/net/tcp`, and when reading it began.
-    sockets: Option<(Instant, String)>,
 }
 
 #[derive(Debug)]
@@ -82,18 +81,18 @@ struct Accepted {
     from: SocketAddr,
     front: SocketAddr,
     target: usize,
-    time: Instant,
     dialler: OnceLock<Option<usize>>,
 }
 
 impl Accepted {
     fn link(&self, direction: Direction) -> Link {
-        let mut state = self.shared.lock();
+        let state = self.shared.lock();
         if state.links.is_empty() {
             return Link::Pass;
         }
+        let find = || socket_owner::find(&state.processes, self.from, self.front);
         // The connection is not from a member, or was closed already.
-        let Some(dialler) = *self.dialler.get_or_init(|| self.find_dialler(&mut state)) else {
+        let Some(dialler) = *self.dialler.get_or_init(find) else {
             return Link::Cut;
         };
         let nodes = match direction {
@@ -106,26 +105,6 @@ impl Accepted {
     fn is_cut(&self) -> bool {
         self.link(Direction::FromDialler) == Link::Cut
             || self.link(Direction::ToDialler) == Link::Cut
-    }
-
-    /// Finds the node whose process has opened the connection.
-    fn find_dialler(&self, state: &mut State) -> Option<usize> {
-        let is_recent = state.sockets.as_ref().is_some_and(|(read, _)| *read > self.time);
-        if !is_recent {
-            state.sockets = Some((Instant::now(), std::fs::read_to_string("/proc/net/tcp").ok()?));
-        }
-        let (_, table) = state.sockets.as_ref()?;
-        let wanted = format!("socket:[{}]", inode_of(table, self.from, self.front)?);
-        let holds = |pid: u32| {
-            std::fs::read_dir(format!("/proc/{pid}/fd")).is_ok_and(|mut entries| {
-                entries.any(|entry| {
-                    entry
-                        .and_then(|entry| std::fs::read_link(entry.path()))
-                        .is_ok_and(|target| target.as_os_str() == wanted.as_str())
-                })
-            })
-        };
-        state.processes.iter().find(|(_, pid)| holds(**pid)).map(|(node, _)| *node)
     }
 }
 
@@ -166,9 +145,8 @@ impl Proxy {
             // An error concerns a single connection only.
             loop {
                 if let Ok((stream, from)) = listener.accept().await {
-                    let (shared, time, dialler) =
-                        (Arc::clone(&shared), Instant::now(), OnceLock::new());
-                    let accepted = Accepted { shared, from, front, target, time, dialler };
+                    let (shared, dialler) = (Arc::clone(&shared), OnceLock::new());
+                    let accepted = Accepted { shared, from, front, target, dialler };
                     tokio::spawn(carry(accepted, stream, back));
                 }
             }
@@ -220,7 +198,7 @@ impl Drop for Proxy {
 /// Forwards a connection until either side or a fault ends it.
 async fn carry(accepted: Accepted, stream: TcpStream, back: SocketAddr) {
     if accepted.is_cut() {
-        // A refused member connects again at once, and each search in `/proc/net/tcp` takes as long as many messages.
+        // A refused member connects again at once, and each lookup of a dialler takes as long as many messages.
         tokio::time::sleep(REFUSE_AFTER).await;
         return;
     }
@@ -301,22 +279,4 @@ async fn pump(
             }
         }
     }
-}
-
-/// Returns the inode of the socket with these local and remote addresses.
-fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
-    let (local, remote) = (in_table(local), in_table(remote));
-    table.lines().find_map(|line| {
-        // sl, local_address, rem_address, st, queues, timer, retransmissions, uid, timeout, inode
-        let mut fields = line.split_whitespace().skip(1);
-        let is_found = fields.next() == Some(&local) && fields.next() == Some(&remote);
-        if is_found { fields.nth(6)?.parse().ok() } else { None }
-    })
-}
-
-/// Formats an address as `/proc/net/tcp` does, `0100007F:1F90`: IP address in the machine's byte order, then the port.
-fn in_table(address: SocketAddrV4) -> String {
-    let ip: &Ipv4Addr = address.ip();
-    format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port())
 }
