@@ -46,6 +46,7 @@ pub(super) struct Condition {
 pub(super) const CHECKED: &[(&str, &[(Figure, f64)])] = &[
     ("wal-1.1s-all-leader-killed", &[]),
     ("wal-0.6s-all", &[(Figure::Elections, 1.0), (Figure::ExpiredLeases, 0.0)]),
+    ("wal-1.1s-leader", &[(Figure::ExpiredLeases, 0.0)]),
     ("wal-hung-leader", &[(Figure::Elections, 4.0), (Figure::PeerBytesPerPut, 20_000.0)]),
     ("db-hung-leader", &[(Figure::Elections, 4.0), (Figure::PeerBytesPerPut, 20_000.0)]),
     ("paused-leader", &[(Figure::Elections, 4.0), (Figure::PeerBytesPerPut, 20_000.0)]),
