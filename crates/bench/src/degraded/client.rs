@@ -26,8 +26,9 @@ const TICK: Duration = Duration::from_millis(50);
 const TICKS_PER_LIST: usize = 20;
 const PAGE_KEYS: usize = 300;
 
-/// Leases are renewed after a third of their TTL.
-const LEASE_TTL_SECONDS: u8 = 5;
+/// Leases are renewed after a third of their TTL. A member that is cut off ends its streams after up to five seconds;
+/// with a shorter TTL, chance would decide whether their leases survive.
+const LEASE_TTL_SECONDS: u8 = 7;
 
 /// etcd's client waits this long before it repeats an unanswered keep-alive, or reopens the stream.
 const KEEP_ALIVE_RETRY: Duration = Duration::from_millis(500);
@@ -143,9 +144,10 @@ impl Client {
     }
 
     async fn put(self: Rc<Self>, turn: Turn) -> Result<()> {
+        let sent = Instant::now();
         if let Some(response) = self.request(Operation::Put, &turn, frame(&self.own.put(0))).await {
             let header = pb::PutResponse::decode(response)?.header.context("no header")?;
-            self.history.lock().puts.insert(header.revision, Instant::now());
+            self.history.lock().puts.insert(header.revision, sent);
         }
         Ok(())
     }

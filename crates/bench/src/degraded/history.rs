@@ -25,7 +25,7 @@ pub(super) struct Request {
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) requests: Vec<Request>,
-    /// When the put of each revision was acknowledged.
+    /// When the put of each revision was sent; only acknowledged puts.
     pub(super) puts: BTreeMap<i64, Instant>,
     /// For each watch, when the event of each revision arrived.
     pub(super) events: Vec<BTreeMap<i64, Instant>>,
@@ -92,7 +92,7 @@ impl History {
         self.events.iter().all(|events| events.contains_key(last))
     }
 
-    /// The longest time from the acknowledgement of a put until a watch had its event.
+    /// The longest time from sending a put until a watch had its event.
     pub(super) fn longest_watch_delay(&self) -> Duration {
         let events = self.events.iter().flatten();
         let delays = events.filter_map(|(revision, arrived)| {
