@@ -2,7 +2,8 @@
 //!
 //! The node loop adds messages and never waits: a full queue refuses them. A task removes them in batches. Appends have a
 //! separate lane that is emptied last, so that heartbeats and votes need not wait for entries when they share a connection.
-//! (Raft tolerates any order.) That lane is also limited in bytes, so a peer that does not read cannot fill the memory.
+//! (Raft tolerates any order.) Appends are also limited in bytes, so a peer that does not read cannot fill the memory. Proposals are
+//! not: raft never repeats one, and the member limits those that its clients have in progress.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,7 +22,7 @@ const PROPOSALS_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct Queue {
     capacity: usize,
-    /// Limit on the bulk lane. An empty lane accepts a message of any size.
+    /// Limit on appends. A queue without appends accepts one of any size.
     bulk_bytes_max: usize,
     /// Locked to add a message or take a batch, never while encoding.
     state: Mutex<State>,
@@ -33,7 +34,7 @@ struct State {
     urgent: VecDeque<Message>,
     /// Appends and forwarded proposals.
     bulk: VecDeque<Message>,
-    /// Estimated size of `bulk`.
+    /// Estimated size of the appends in `bulk`.
     bulk_bytes: usize,
     is_closed: bool,
     /// Wakers of tasks that found the queue empty.
@@ -50,7 +51,7 @@ pub(crate) enum Refused {
 }
 
 impl Queue {
-    /// Creates an empty queue for `capacity` messages, with at most `bulk_bytes_max` in appends and proposals.
+    /// Creates an empty queue for `capacity` messages, with at most `bulk_bytes_max` in appends.
     pub(crate) fn new(capacity: usize, bulk_bytes_max: usize) -> Self {
         Self { capacity, bulk_bytes_max, state: Mutex::default() }
     }
@@ -66,9 +67,11 @@ impl Queue {
         if state.urgent.len() + state.bulk.len() >= capacity {
             return Err(Refused::Full);
         }
-        if is_proposal || matches!(message.body, Body::Append { .. }) {
+        if is_proposal {
+            state.bulk.push_back(message);
+        } else if matches!(message.body, Body::Append { .. }) {
             let bulk_bytes = state.bulk_bytes + estimated_bytes(&message);
-            if bulk_bytes > self.bulk_bytes_max && !state.bulk.is_empty() {
+            if bulk_bytes > self.bulk_bytes_max && state.bulk_bytes > 0 {
                 return Err(Refused::Full);
             }
             state.bulk_bytes = bulk_bytes;
@@ -93,12 +96,11 @@ impl Queue {
         let mut state = self.lock();
         let mut bytes = 0;
         while bytes < bytes_max {
-            let is_bulk = state.urgent.is_empty();
             let Some(message) = state.urgent.pop_front().or_else(|| state.bulk.pop_front()) else {
                 break;
             };
             let message_bytes = estimated_bytes(&message);
-            if is_bulk {
+            if matches!(message.body, Body::Append { .. }) {
                 state.bulk_bytes -= message_bytes;
             }
             bytes += message_bytes;
@@ -179,7 +181,7 @@ mod tests {
 
     #[test]
     fn proposal_is_queued_where_other_messages_are_refused() {
-        let queue = Queue::new(2, usize::MAX);
+        let queue = Queue::new(2, 1);
         let heartbeat = || message(Body::HeartbeatResponse { context: Bytes::new() });
         let proposal = || message(Body::Propose { entries: vec![Entry::default()] });
         assert_eq!([queue.push(heartbeat()), queue.push(heartbeat())], [Ok(()), Ok(())]);

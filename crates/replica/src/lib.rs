@@ -528,7 +528,7 @@ impl Replica {
 
     /// Removes the entries that [`Retention`] does not keep from memory.
     fn compact_log(&mut self) {
-        let Some(LogCompaction { last, abandoned }) =
+        let Some(LogCompaction { last, abandoned, limit_bytes }) =
             self.retention.due_compaction(&self.core, &self.limits)
         else {
             return;
@@ -539,7 +539,7 @@ impl Replica {
                     "{} compacted log up to {last}, because it took more than {} bytes of memory; \
                      {follower} lacks entries before that and will need a snapshot",
                     self.core.id(),
-                    self.limits.needed_bytes
+                    limit_bytes
                 );
                 self.trace.line(Level::Warn, text);
             }

@@ -49,6 +49,21 @@ impl Limits {
         self.spare_bytes / 4 * 3
     }
 
+    /// All entries, while a follower gets the database. This is more than `needed_bytes`: if the leader drops the entries that are written
+    /// during the transfer, the follower needs another database, and never catches up.
+    #[must_use]
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.needed_bytes.saturating_mul(4).min(Self::DEFAULT.needed_bytes).max(self.needed_bytes)
+    }
+
+    /// Proposals that may wait at a leader. Other members may have higher limits, and members of etcd have none.
+    #[must_use]
+    pub fn waiting_bytes(&self, members: u64) -> u64 {
+        // One more share is for small proposals, which the members do not count.
+        let shares = self.proposed_bytes.saturating_mul(members + 1);
+        shares.max(self.proposed_bytes.saturating_mul(16).min(Self::DEFAULT.proposed_bytes))
+    }
+
     /// Unacknowledged entries for one follower. Less than a follower accepts, so that one with a slow WAL ignores none, and
     /// less than the transport queues for it.
     pub(crate) fn inflight_bytes(&self) -> u64 {

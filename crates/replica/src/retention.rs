@@ -22,7 +22,8 @@
 //!
 //! Invariants
 //! - entries that are not applied are never compacted;
-//! - applied entries take at most [`Limits::needed_bytes`], even if followers lack more.
+//! - applied entries take at most [`Limits::needed_bytes`], even if followers lack more. While a follower gets the database or
+//!   restarts with it, they may take [`Limits::snapshot_bytes`].
 //!
 //! Upstream: `snapshot` in server/etcdserver/server.go (3.6), which compacts nothing while it sends a database, and for 30 s
 //! after that. Differs: considers which entries each follower lacks, and limits the memory.
@@ -46,6 +47,8 @@ pub(crate) struct Retention {
     compactable: LogIndex,
     /// Tick until which entries are kept for each follower, even if it is silent.
     kept_until: BTreeMap<NodeId, u64>,
+    /// Tick until which a follower may still be restarting with a database.
+    restarting_until: u64,
 }
 
 /// Log entries to remove from memory.
@@ -53,8 +56,9 @@ pub(crate) struct Retention {
 pub(crate) struct LogCompaction {
     /// The last of them.
     pub(crate) last: LogIndex,
-    /// Followers that lack some of them and will need the database, because [`Limits::needed_bytes`] was exceeded.
+    /// Followers that lack some of them and will need the database, because `limit_bytes` was exceeded.
     pub(crate) abandoned: Vec<NodeId>,
+    pub(crate) limit_bytes: u64,
 }
 
 impl Retention {
@@ -64,6 +68,7 @@ impl Retention {
             election_ticks: u64::from(election_ticks),
             compactable: LogIndex::ZERO,
             kept_until: BTreeMap::new(),
+            restarting_until: 0,
         }
     }
 
@@ -83,6 +88,7 @@ impl Retention {
     /// Records that a follower has received the database.
     pub(crate) fn database_taken(&mut self, by: NodeId) {
         self.keep_for(by, RESTART_TIMEOUTS * self.election_ticks);
+        self.restarting_until = self.now + RESTART_TIMEOUTS * self.election_ticks;
     }
 
     /// Records that a raft snapshot allows compaction up to `last`.
@@ -101,7 +107,7 @@ impl Retention {
         core: &Core<MemoryStorage>,
         limits: &Limits,
     ) -> Option<LogCompaction> {
-        let Limits { spare_bytes, needed_bytes, .. } = *limits;
+        let spare_bytes = limits.spare_bytes;
         let storage = core.storage();
         let size_bytes = storage.size_bytes();
         if self.compactable < storage.first_index() && size_bytes <= spare_bytes {
@@ -120,6 +126,9 @@ impl Retention {
         if size_bytes > spare_bytes {
             last = last.max(storage.excess(limits.restart_bytes(), not_lacked));
         }
+        let is_restoring = self.restarting_until > self.now
+            || core.progress().any(|(_, progress)| progress.state == ProgressState::Snapshot);
+        let needed_bytes = if is_restoring { limits.snapshot_bytes() } else { limits.needed_bytes };
         if size_bytes > needed_bytes && storage.excess(needed_bytes, applied) > last {
             last = storage.excess(needed_bytes / 4 * 3, applied);
         }
@@ -127,7 +136,7 @@ impl Retention {
             return None;
         }
         let abandoned = lacking.iter().filter(|&&(_, held)| held < last).map(|&(id, _)| id);
-        Some(LogCompaction { last, abandoned: abandoned.collect() })
+        Some(LogCompaction { last, abandoned: abandoned.collect(), limit_bytes: needed_bytes })
     }
 
     /// Whether entries are kept for a follower: it has responded within an election timeout, or is getting the database.

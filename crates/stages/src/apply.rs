@@ -53,7 +53,7 @@ pub enum Order<W> {
     Install(raft::Snapshot),
     /// This member became the leader, or stopped being the leader.
     Leadership(bool),
-    /// A request, which overtakes entries and installations that wait for the end of a job. So does a change of leadership.
+    /// A request, which overtakes entries and installations that wait for the end of a job. So does the loss of leadership.
     Request(Request<W>),
     /// Finish the present job, make the last commit, and end.
     Stop,
@@ -216,6 +216,11 @@ impl<W> ApplyStage<W> {
 
     /// Adds an order, to be carried out by [`ApplyStage::step`].
     pub fn push(&mut self, order: Order<W>) {
+        if matches!(order, Order::Leadership(false)) {
+            // This order may overtake the beginning of the leadership that it ends.
+            self.orders.retain(|order| !matches!(order, Order::Leadership(true)));
+            self.waiting_orders = 0;
+        }
         self.orders.push_back(order);
     }
 
@@ -253,7 +258,7 @@ impl<W> ApplyStage<W> {
         }
         // The end of the job is a request too. And a former leader must stop counting the time of leases at once.
         let overtakes =
-            |order: &Order<W>| matches!(order, Order::Request(_) | Order::Leadership(_));
+            |order: &Order<W>| matches!(order, Order::Request(_) | Order::Leadership(false));
         let waiting =
             self.orders.range(self.waiting_orders..).take_while(|order| !overtakes(order));
         self.waiting_orders += waiting.count();

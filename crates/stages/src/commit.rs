@@ -50,6 +50,10 @@ pub enum AfterCommit<W> {
 
 /// Result of a job.
 #[derive(Debug)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "nearly all values are the large variant; a box would cost each an allocation"
+)]
 pub enum Effect<W> {
     /// For the node loop.
     Node(node::Input<W>),

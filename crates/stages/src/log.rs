@@ -19,6 +19,10 @@ use crate::{Environment, LogWrite, snapshot_file};
 
 /// Work for the log writer.
 #[derive(Debug)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "nearly all values are the large variant; a box would cost each an allocation"
+)]
 pub enum LogWork {
     /// Make this durable, and give it back to raft with [`replica::Input::Persisted`].
     Write(Append),

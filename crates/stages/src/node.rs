@@ -43,6 +43,10 @@ const LEADER_WAIT_TIMEOUTS: u32 = 5;
 
 /// Input of the node loop. `W` is a caller who waits for the end of a commit or a defragmentation.
 #[derive(Debug)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "nearly all values are the large variant; a box would cost each an allocation"
+)]
 pub enum Input<W> {
     /// For raft.
     Replica(replica::Input),
@@ -129,8 +133,7 @@ pub struct NodeLoop<W> {
     leaderless_ticks: u32,
     handover: Handover,
     admission: Admission,
-    /// Room in `admission` for each member's proposals.
-    proposed_bytes: u64,
+    limits: replica::Limits,
     /// Whether large proposals have to wait.
     is_backlogged: bool,
     /// Whether the clock must still be checked in this turn.
@@ -167,7 +170,7 @@ impl<W> NodeLoop<W> {
             leaderless_ticks: 0,
             handover: Handover::new(election_ticks),
             admission: Admission::default(),
-            proposed_bytes: replica::Limits::DEFAULT.proposed_bytes,
+            limits: replica::Limits::DEFAULT,
             is_backlogged: false,
             is_clock_due: true,
             is_work_due: true,
@@ -180,7 +183,7 @@ impl<W> NodeLoop<W> {
 
     /// Replaces the default byte limits of the raft log. Call it before the first turn.
     pub fn set_limits(&mut self, limits: replica::Limits) {
-        self.proposed_bytes = limits.proposed_bytes;
+        self.limits = limits;
         self.replica.set_limits(limits);
     }
 
@@ -323,11 +326,10 @@ impl<W> NodeLoop<W> {
 
     /// Lets a proposal wait, or drops it if too many wait already.
     fn hold_back(&mut self, proposal: replica::Input, bytes: usize, env: &mut impl Environment) {
-        let has_room = self.admission.bytes() < self.proposed_bytes || {
+        let has_room = self.admission.bytes() < self.limits.proposed_bytes || {
             let state = self.replica.conf_state();
             let members = (state.voters.len() + state.learners.len()) as u64;
-            // One more share is for small proposals, which the members do not count.
-            self.admission.bytes() < self.proposed_bytes.saturating_mul(members + 1)
+            self.admission.bytes() < self.limits.waiting_bytes(members)
         };
         if has_room {
             self.admission.push(proposal, bytes);

@@ -70,28 +70,32 @@ pub struct StallDetector {
     election_ticks: u32,
     /// Length of each stage's current wait.
     waited: [u32; 3],
-    /// The longest recent wait that has ended, and the ticks until it is forgotten.
-    slowest: (u32, u32),
+    /// Each stage's longest recent wait that has ended, and the ticks until it is forgotten.
+    slowest: [(u32, u32); 3],
 }
 
 impl StallDetector {
     /// Creates a detector for a member with this many heartbeat intervals in an election timeout.
     #[must_use]
     pub fn new(election_ticks: u32) -> Self {
-        Self { election_ticks, waited: [0; 3], slowest: (0, 0) }
+        Self { election_ticks, waited: [0; 3], slowest: [(0, 0); 3] }
     }
 
     /// Takes the samples of one heartbeat interval. Returns the first stage that is stalled.
     pub fn tick(&mut self, samples: [Sample; 3]) -> Option<Stage> {
         let timeouts = |count| self.election_ticks.saturating_mul(count);
-        let (slowest, remembered) = &mut self.slowest;
-        *remembered = remembered.saturating_sub(1);
-        if *remembered == 0 {
-            *slowest = 0;
-        }
-        for (waited, sample) in self.waited.iter_mut().zip(samples) {
+        let mut stalled = None;
+        for (at, sample) in samples.into_iter().enumerate() {
+            let (waited, (slowest, remembered)) = (&mut self.waited[at], &mut self.slowest[at]);
+            *remembered = remembered.saturating_sub(1);
+            if *remembered == 0 {
+                *slowest = 0;
+            }
             if sample == Sample::Waiting {
                 *waited = waited.saturating_add(1);
+                if *waited >= timeouts(STALL_TIMEOUTS).max(slowest.saturating_add(*slowest / 2)) {
+                    stalled = stalled.or(Some(Stage::ALL[at]));
+                }
                 continue;
             }
             let ended = std::mem::take(waited);
@@ -99,9 +103,7 @@ impl StallDetector {
                 (*slowest, *remembered) = (ended.max(*slowest), timeouts(MEMORY_TIMEOUTS));
             }
         }
-        let timeout = timeouts(STALL_TIMEOUTS).max(slowest.saturating_add(*slowest / 2));
-        let mut stages = Stage::ALL.into_iter().zip(self.waited);
-        stages.find(|&(_, waited)| waited >= timeout).map(|(stage, _)| stage)
+        stalled
     }
 }
 
@@ -119,6 +121,8 @@ pub(crate) struct Handover {
     /// Ticks until the next attempt.
     pause: u32,
     attempts: u32,
+    /// Ticks since the last stall.
+    healthy_ticks: u32,
     /// The target of the current attempt.
     target: Option<NodeId>,
     /// Ticks that the target has spent catching up, and ticks since it has caught up.
@@ -132,6 +136,7 @@ impl Handover {
             stalled: None,
             pause: 0,
             attempts: 0,
+            healthy_ticks: 0,
             target: None,
             target_ticks: (0, 0),
         }
@@ -141,7 +146,6 @@ impl Handover {
         if self.stalled.is_none() {
             // If all disks stall together, the targets need a moment to notice that they must refuse.
             self.pause = self.pause.max(self.election_ticks / 3);
-            self.attempts = 0;
         }
         self.stalled = stalled;
     }
@@ -149,6 +153,12 @@ impl Handover {
     /// Counts ticks. Returns the stalled stage if an attempt is due.
     pub(crate) fn tick(&mut self, ticks: u32) -> Option<Stage> {
         self.pause = self.pause.saturating_sub(ticks);
+        self.healthy_ticks =
+            if self.stalled.is_some() { 0 } else { self.healthy_ticks.saturating_add(ticks) };
+        // Not at the end of each stall: if all disks are very slow, every sync is one.
+        if self.healthy_ticks >= self.election_ticks.saturating_mul(MEMORY_TIMEOUTS) {
+            self.attempts = 0;
+        }
         self.stalled.filter(|_| self.pause == 0 && self.target.is_none())
     }
 
@@ -205,6 +215,25 @@ mod tests {
         assert!((0..100).all(|_| wait(&mut detector, 30) == 0));
         (0..300).for_each(|_| assert_eq!(wait(&mut detector, 0), 0));
         assert_eq!(wait(&mut detector, 30), 11, "the disk was fast for a long time");
+    }
+
+    #[test]
+    fn slow_commits_do_not_delay_the_detection_of_a_stalled_wal() {
+        let mut detector = StallDetector::new(10);
+        wait(&mut detector, 30);
+        let samples = [Sample::Waiting, Sample::Alive, Sample::Alive];
+        assert_eq!((1..100).find(|_| detector.tick(samples).is_some()), Some(20));
+    }
+
+    #[test]
+    fn repeated_stalls_do_not_reset_the_pause_between_handovers() {
+        let mut handover = Handover::new(10);
+        let attempts = (0..600).filter(|tick| {
+            handover.set_stalled((tick % 50 >= 20).then_some(Stage::Commit));
+            handover.renew(1, |_| false);
+            handover.tick(1).and_then(|_| handover.attempt(&[NodeId(2)])).is_some()
+        });
+        assert_eq!(attempts.count(), 5);
     }
 
     #[test]

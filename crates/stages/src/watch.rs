@@ -59,7 +59,10 @@ impl WatchStage {
         for work in gathered {
             match work {
                 Work::Events(events) => self.hub.publish(&events, store)?,
-                Work::Reloaded(revision) => self.hub.resync(revision),
+                // A later `Skipped` may have overtaken this.
+                Work::Reloaded(revision) => {
+                    self.hub.resync(revision.max(self.hub.current_revision()));
+                }
                 Work::Skipped(revision) if revision > self.hub.current_revision() => {
                     self.hub.resync(revision);
                 }

@@ -476,6 +476,21 @@ fn follower_that_is_silent_keeps_no_entries() {
 }
 
 #[test]
+fn entries_after_a_snapshot_in_transfer_may_exceed_the_usual_limit() {
+    let mut group = Group::new();
+    let limits =
+        crate::Limits { spare_bytes: 100_000, needed_bytes: 400_000, ..crate::Limits::DEFAULT };
+    group.members.get_mut(&LEADER).unwrap().set_limits(limits);
+    group.fall_behind(3);
+    let database = group.complete_snapshot(3);
+    for _ in 0..12 {
+        group.put(Bytes::from(vec![1; 100_000]));
+    }
+    group.deliver_snapshot(database);
+    group.assert_caught_up(3);
+}
+
+#[test]
 fn follower_that_lags_keeps_entries_up_to_memory_limit() {
     let mut group = Group::new();
     group.fall_behind(3);

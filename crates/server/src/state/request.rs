@@ -628,11 +628,12 @@ mod tests {
             ProposalTimeout::ConnectionLoss
         );
         // The leader asks this member to replace it, and votes for it.
-        receive(9, raft::Body::TimeoutNow);
-        receive(10, raft::Body::VoteResponse { reject: false });
-        let mut leadership = requests.raft_status.leadership();
+        // Raft ignores that until it knows that the first membership changes are applied.
         while requests.raft_status.elected().is_none() {
-            leadership.changed().await.unwrap();
+            assert!(proposed.elapsed() < Duration::from_secs(60), "not elected");
+            receive(9, raft::Body::TimeoutNow);
+            receive(10, raft::Body::VoteResponse { reject: false });
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let refusal = Refusal::from(requests.leader_view().explain_timeout(proposed));
         assert_eq!(

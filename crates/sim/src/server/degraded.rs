@@ -250,7 +250,9 @@ impl World {
         let Some(live) = &node.live else { return Ok(()) };
         if id == degraded.victim {
             let (swarm, log_bytes) = (&self.env.swarm, live.node.replica().log_bytes());
-            let log_max = swarm.log_limits.needed_bytes + SLACK_BYTES;
+            let limits = swarm.log_limits;
+            let log_max = SLACK_BYTES
+                + if node.is_leader() { limits.snapshot_bytes() } else { limits.needed_bytes };
             require(log_bytes <= log_max, "queues are bounded", log_bytes)?;
             let backlog = live.seen.uncommitted;
             require(backlog <= swarm.backlog_bytes + SLACK_BYTES, "queues are bounded", backlog)?;
