@@ -13,7 +13,7 @@ pub const LIMIT_MIN_BYTES: u64 = 128 * MIB;
 pub struct Limits {
     /// The limit itself.
     pub total_bytes: u64,
-    /// The largest single reservation. One that is larger than its pool has the pool to itself.
+    /// The largest single reservation. It may exceed the capacity of its pool; see [`crate::Pool::new`].
     pub reservation_bytes: usize,
     /// Capacity of [`crate::Budget::requests`].
     pub requests_bytes: usize,

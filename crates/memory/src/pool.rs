@@ -1,6 +1,8 @@
 //! A number of bytes that many clients share.
 //!
-//! Waiters are served in order, so small reservations cannot starve a large one. Short requests should not reserve at all.
+//! Reservations above a quarter of the capacity are large. They have a capacity and a queue of their own, so a slow client with a large
+//! response delays only other large responses. Within each class, waiters are served in order, so none starves. Short requests should
+//! not reserve at all.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,18 +33,40 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
+    ordinary: Account,
+    large: Account,
+}
+
+/// The reservations of one class.
+#[derive(Debug, Default)]
+struct Account {
     used: usize,
     waiters: VecDeque<(usize, oneshot::Sender<Reservation>)>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Ordinary,
+    Large,
+}
+
+impl State {
+    fn of(&mut self, class: Class) -> &mut Account {
+        match class {
+            Class::Ordinary => &mut self.ordinary,
+            Class::Large => &mut self.large,
+        }
+    }
+}
+
 impl Pool {
-    /// Creates a pool. A reservation above `capacity`, up to `reservation_max`, is granted when the pool is unused.
+    /// Creates a pool. A reservation above `capacity`, up to `reservation_max`, is granted when there is no other large one.
     #[must_use]
     pub fn new(capacity: usize, reservation_max: usize) -> Self {
         Self(Arc::new(Shared { capacity, reservation_max, state: Mutex::default() }))
     }
 
-    /// Returns the capacity.
+    /// Returns the capacity of each class.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.0.capacity
@@ -51,22 +75,34 @@ impl Pool {
     /// Returns the bytes that are reserved at the moment.
     #[must_use]
     pub fn used(&self) -> usize {
-        self.lock().used
+        let state = self.lock();
+        state.ordinary.used + state.large.used
     }
 
-    /// Returns true if a caller waits for room, or if less than an eighth of the pool is free.
+    /// Returns true if a caller waits for room, or if ordinary reservations leave less than an eighth of the capacity.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
-        let state = self.lock();
-        !state.waiters.is_empty() || state.used > self.0.capacity - self.0.capacity / 8
+        let State { ordinary, large } = &*self.lock();
+        !(ordinary.waiters.is_empty() && large.waiters.is_empty())
+            || ordinary.used > self.0.capacity - self.0.capacity / 8
+    }
+
+    /// Returns true if these bytes would leave half of the capacity for ordinary reservations. For callers that can do with less.
+    #[must_use]
+    pub fn can_spare(&self, bytes: usize) -> bool {
+        self.lock().ordinary.used.saturating_add(bytes) <= self.0.capacity / 2
     }
 
     /// Reserves bytes if they fit at once, and no caller waits.
     #[must_use]
     pub fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        let class = self.class_of(bytes);
         let mut state = self.lock();
-        (bytes <= self.0.reservation_max && state.waiters.is_empty() && self.fits(&state, bytes))
-            .then(|| self.take(&mut state, bytes))
+        let account = state.of(class);
+        (bytes <= self.0.reservation_max
+            && account.waiters.is_empty()
+            && self.fits(account.used, bytes))
+        .then(|| self.take(account, class, bytes))
     }
 
     /// Waits until the bytes fit, and reserves them. Dropping the future gives up its place in the queue.
@@ -79,47 +115,62 @@ impl Pool {
         if bytes > self.0.reservation_max {
             return Err(TooLarge { bytes, bytes_max: self.0.reservation_max });
         }
+        let class = self.class_of(bytes);
         let mut waiter = {
             let mut state = self.lock();
-            if state.waiters.is_empty() && self.fits(&state, bytes) {
-                return Ok(self.take(&mut state, bytes));
+            let account = state.of(class);
+            if account.waiters.is_empty() && self.fits(account.used, bytes) {
+                return Ok(self.take(account, class, bytes));
             }
             let (sender, receiver) = oneshot::channel();
-            state.waiters.push_back((bytes, sender));
-            Waiter { pool: self, receiver }
+            account.waiters.push_back((bytes, sender));
+            Waiter { pool: self, class, receiver }
         };
         Ok((&mut waiter.receiver).await.expect("the pool only drops the senders of closed waiters"))
     }
 
-    /// Counts bytes that are allocated already, even if they do not fit. Other callers then wait longer.
+    /// Counts bytes that are allocated already, even if they do not fit. They count as ordinary, whatever their number, so other callers
+    /// then wait longer.
     #[must_use]
     pub fn force(&self, bytes: usize) -> Reservation {
-        self.take(&mut self.lock(), bytes)
+        self.take(self.lock().of(Class::Ordinary), Class::Ordinary, bytes)
     }
 
-    fn fits(&self, state: &State, bytes: usize) -> bool {
-        state.used == 0 || state.used.saturating_add(bytes) <= self.0.capacity
+    /// Like [`Pool::force`], for a single response that may be large.
+    #[must_use]
+    pub fn force_one(&self, bytes: usize) -> Reservation {
+        let class = self.class_of(bytes);
+        self.take(self.lock().of(class), class, bytes)
     }
 
-    fn take(&self, state: &mut State, bytes: usize) -> Reservation {
-        state.used += bytes;
-        Reservation { pool: self.clone(), bytes }
+    fn class_of(&self, bytes: usize) -> Class {
+        if bytes > self.0.capacity / 4 { Class::Large } else { Class::Ordinary }
+    }
+
+    fn fits(&self, used: usize, bytes: usize) -> bool {
+        used == 0 || used.saturating_add(bytes) <= self.0.capacity
+    }
+
+    fn take(&self, account: &mut Account, class: Class, bytes: usize) -> Reservation {
+        account.used += bytes;
+        Reservation { pool: self.clone(), class, bytes }
     }
 
     /// Gives bytes back, and serves the waiters that fit now.
-    fn release(&self, bytes: usize) {
+    fn release(&self, class: Class, bytes: usize) {
         let mut granted = Vec::new();
         let mut state = self.lock();
-        state.used -= bytes;
-        while let Some((bytes, sender)) = state.waiters.pop_front() {
+        let account = state.of(class);
+        account.used -= bytes;
+        while let Some((bytes, sender)) = account.waiters.pop_front() {
             if sender.is_closed() {
                 continue;
             }
-            if !self.fits(&state, bytes) {
-                state.waiters.push_front((bytes, sender));
+            if !self.fits(account.used, bytes) {
+                account.waiters.push_front((bytes, sender));
                 break;
             }
-            granted.push((sender, self.take(&mut state, bytes)));
+            granted.push((sender, self.take(account, class, bytes)));
         }
         drop(state);
         for (sender, reservation) in granted {
@@ -137,13 +188,14 @@ impl Pool {
 /// A place in the queue. When a waiter leaves, those behind it may fit.
 struct Waiter<'p> {
     pool: &'p Pool,
+    class: Class,
     receiver: oneshot::Receiver<Reservation>,
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         self.receiver.close();
-        self.pool.release(0);
+        self.pool.release(self.class, 0);
     }
 }
 
@@ -151,6 +203,7 @@ impl Drop for Waiter<'_> {
 #[derive(Debug)]
 pub struct Reservation {
     pool: Pool,
+    class: Class,
     bytes: usize,
 }
 
@@ -163,39 +216,53 @@ impl Reservation {
 
     /// Gives back all but `bytes`. Does nothing if fewer are reserved.
     pub fn shrink_to(&mut self, bytes: usize) {
-        if bytes < self.bytes {
-            self.pool.release(self.bytes - bytes);
+        if bytes >= self.bytes {
+            return;
+        }
+        if self.class == Class::Large && self.pool.class_of(bytes) == Class::Ordinary {
+            *self = self.pool.force(bytes);
+        } else {
+            self.pool.release(self.class, self.bytes - bytes);
             self.bytes = bytes;
         }
     }
 
-    /// Reserves `more` bytes if they fit at once, or if this is the pool's only reservation and may be that large.
+    /// Reserves `more` bytes if they fit at once. A reservation that becomes large does not overtake the waiters of that class.
     #[must_use]
     pub fn try_grow(&mut self, more: usize) -> bool {
-        let mut state = self.pool.lock();
-        let is_alone = state.used == self.bytes;
-        let fits = self.bytes.saturating_add(more) <= self.pool.0.reservation_max
-            && (is_alone || self.pool.fits(&state, more));
-        if fits {
-            state.used += more;
-            self.bytes += more;
-        }
-        fits
+        self.grow_if(more, |pool, others, bytes, overtakes| !overtakes && pool.fits(others, bytes))
     }
 
-    /// Reserves `more` bytes beyond the capacity, for a caller that cannot wait. The pool may be overdrawn by the size of the
-    /// largest reservation.
+    /// Reserves `more` bytes beyond the capacity, for a caller that cannot wait. A class may be overdrawn up to the size of the largest
+    /// reservation.
     #[must_use]
     pub fn try_overdraw(&mut self, more: usize) -> bool {
-        let Shared { capacity, reservation_max, .. } = *self.pool.0;
+        self.grow_if(more, |pool, others, bytes, _| {
+            others.saturating_add(bytes) <= pool.0.reservation_max
+        })
+    }
+
+    /// `allows` gets the bytes of the other reservations in the new class, the new size, and whether callers wait for that class.
+    fn grow_if(&mut self, more: usize, allows: impl Fn(&Pool, usize, usize, bool) -> bool) -> bool {
+        let bytes = self.bytes.saturating_add(more);
+        let class = self.pool.class_of(bytes);
         let mut state = self.pool.lock();
-        let fits = self.bytes.saturating_add(more) <= reservation_max
-            && state.used.saturating_add(more) <= capacity.saturating_add(reservation_max);
-        if fits {
-            state.used += more;
-            self.bytes += more;
+        let account = state.of(class);
+        let is_same = class == self.class;
+        let others = account.used - if is_same { self.bytes } else { 0 };
+        let overtakes = !is_same && !account.waiters.is_empty();
+        if bytes > self.pool.0.reservation_max || !allows(&self.pool, others, bytes, overtakes) {
+            return false;
         }
-        fits
+        if is_same {
+            account.used += more;
+            self.bytes = bytes;
+        } else {
+            let moved = self.pool.take(account, class, bytes);
+            drop(state);
+            *self = moved;
+        }
+        true
     }
 
     /// Returns `data`, not copied. The reservation lasts until all clones and slices of the result are dropped.
@@ -207,7 +274,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.pool.release(self.bytes);
+        self.pool.release(self.class, self.bytes);
     }
 }
 
@@ -236,31 +303,31 @@ mod tests {
     #[test]
     fn waiters_are_served_in_order_and_a_cancelled_one_blocks_no_other() {
         let pool = Pool::new(100, 200);
-        let held = pool.try_reserve(60).unwrap();
-        let mut large = Box::pin(pool.reserve(50));
-        let mut small = Box::pin(pool.reserve(10));
-        assert!(poll(&mut large).is_pending() && poll(&mut small).is_pending());
+        let held = pool.force(85);
+        let mut first = Box::pin(pool.reserve(25));
+        let mut second = Box::pin(pool.reserve(10));
+        assert!(poll(&mut first).is_pending() && poll(&mut second).is_pending());
         assert!(pool.try_reserve(1).is_none() && pool.is_exhausted());
-        drop(large);
-        assert_eq!(pool.used(), 70);
-        drop((small, held));
+        drop(first);
+        assert_eq!(pool.used(), 95);
+        drop((second, held));
         assert!(pool.used() == 0 && !pool.is_exhausted());
     }
 
     #[test]
-    fn reservation_above_the_capacity_has_the_pool_to_itself() {
+    fn large_and_ordinary_reservations_do_not_wait_for_each_other() {
         let pool = Pool::new(100, 200);
-        let held = pool.try_reserve(1).unwrap();
-        let mut large = Box::pin(pool.reserve(200));
-        assert!(poll(&mut large).is_pending());
-        drop(held);
-        let Poll::Ready(Ok(mut large)) = poll(&mut large) else { panic!("not granted") };
-        assert!(pool.try_reserve(1).is_none() && !large.try_grow(1));
-        large.shrink_to(90);
-        let other = pool.try_reserve(5).unwrap();
-        assert!(large.try_grow(5) && !large.try_grow(1));
-        drop(other);
-        assert!(large.try_grow(100));
+        let mut ordinary = pool.try_reserve(25).unwrap();
+        let mut large = pool.try_reserve(200).unwrap();
+        let mut next = Box::pin(pool.reserve(50));
+        assert!(poll(&mut next).is_pending() && pool.try_reserve(25).is_some());
+        assert!(!large.try_grow(1) && !ordinary.try_grow(1) && !ordinary.try_overdraw(1));
+        large.shrink_to(10);
+        assert!(matches!(poll(&mut next), Poll::Ready(Ok(_))));
+        assert!(ordinary.try_grow(100) && large.try_overdraw(50));
+        assert_eq!(pool.used(), 185);
+        drop((ordinary, large));
+        assert_eq!(pool.used(), 0);
         let refused = poll(&mut Box::pin(pool.reserve(201)));
         assert!(matches!(refused, Poll::Ready(Err(TooLarge { bytes: 201, bytes_max: 200 }))));
     }

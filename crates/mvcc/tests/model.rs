@@ -578,21 +578,26 @@ fn store_with_large_pairs() -> (Fixture, RangeRequest) {
             value: vec![b'v'; 65_500 + number].into(),
             ..PutRequest::default()
         };
-        fixture.put(&put, &BTreeSet::new()).unwrap();
+        fixture.put(&put, &BTreeSet::new()).expect("accepted");
     }
     (fixture, RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() })
 }
 
 fn chunks_of(fixture: &Fixture, request: &RangeRequest) -> mvcc::RangeChunks {
-    let selected = fixture.reader.select_range(request, &|bytes| bytes < 100_000).unwrap().unwrap();
+    let selected = fixture
+        .reader
+        .select_range(request, &|bytes| bytes < 100_000)
+        .expect("readable")
+        .expect("small");
     assert!(selected.held_bytes() < 1000);
     selected.encode(&ResponseHeader::default())
 }
 
 fn delete_and_compact(fixture: &mut Fixture) {
     let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
-    let (_, changes) = fixture.store.delete_range(&mut fixture.writer, &all).unwrap();
-    let compaction = fixture.store.compact(&mut fixture.writer, changes.revision).unwrap();
+    let (_, changes) = fixture.store.delete_range(&mut fixture.writer, &all).expect("accepted");
+    let compaction =
+        fixture.store.compact(&mut fixture.writer, changes.revision).expect("accepted");
     fixture.compactions.push(compaction);
     fixture.finish_compactions();
     fixture.commit();

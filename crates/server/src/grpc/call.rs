@@ -26,7 +26,7 @@ use crate::observe::slow::OtherCall;
 use crate::state::request::Requests;
 
 /// Header with the compression of a request's messages.
-const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+pub(super) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Length of a message's prefix: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
 

@@ -493,7 +493,7 @@ impl Called for KvEndpoint {
         macro_rules! unary {
             ($method:ident) => {{
                 let service = Arc::clone(&self.service);
-                let received = receive::message(request, self.bytes_max);
+                let received = receive::message(request, &service.requests, self.bytes_max);
                 return Box::pin(async move {
                     let reply = match received.await {
                         Ok(request) => service.$method(request).await,

@@ -82,8 +82,10 @@ impl LargeReads {
                 if needed > bytes_max {
                     return Err(status::of_too_large(TooLarge { bytes: needed, bytes_max }));
                 }
-                // Doubling keeps the number of attempts small.
-                bytes = needed.saturating_mul(2).min(bytes_max);
+                // Doubling keeps the number of attempts small. A read that fits the pool must not wait for it to be empty.
+                let capacity = self.pool.capacity();
+                let ceiling = if needed <= capacity { capacity } else { bytes_max };
+                bytes = needed.saturating_mul(2).min(ceiling);
             }
         }
     }

@@ -39,6 +39,7 @@ pub(crate) use lease::{
 };
 pub(crate) use limits::CLIENT_API_VERSION;
 pub(crate) use maintenance::alarm_text;
+pub(crate) use receive::reserve as reserve_request;
 pub(crate) use services::Services;
 
 use std::sync::Arc;

@@ -39,6 +39,9 @@ const FIRST_KEYS: i64 = 10;
 /// Maximum size of a page with several pairs. Ten pairs of the default maximum size fit.
 const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// While memory is short, pages shrink to this size.
+const FREE_BYTES: usize = 64 * 1024;
+
 /// `RangeStreamResponse.range_response`.
 const RANGE_RESPONSE: u32 = 1;
 
@@ -120,6 +123,8 @@ pub(crate) struct Pages {
     /// The store's revision when the first page was read.
     first_seen: Option<i64>,
     is_over: bool,
+    /// Stands for the last page, until the connection has sent it and asks for the next.
+    reservation: Option<memory::Reservation>,
     /// Present if the client requires a leader.
     guard: Option<LeaderGuard>,
     /// Trace span, which ends when the response does.
@@ -151,6 +156,7 @@ impl Pages {
             sent: 0,
             first_seen: None,
             is_over: false,
+            reservation: None,
             guard: None,
             _span: Span::NONE,
         })
@@ -158,7 +164,9 @@ impl Pages {
 
     /// Reads the next page.
     fn page(&mut self) -> Result<Bytes, Status> {
+        self.reservation = None;
         let page = self.read_page().map_err(|error| status::of_read(&error))?;
+        self.reservation = Some(self.requests.memory.responses.force(page.len()));
         // Refuse the page if the permissions changed while it was read.
         self.requests.access.recheck(self.rights_at).map_err(status::of_auth)?;
         Ok(page)
@@ -174,9 +182,13 @@ impl Pages {
                 break store.range(&self.rest)?;
             }
             // The number of keys follows the previous page, whose pairs may have been much smaller.
-            match store
-                .range_page_metered(&self.rest, &|bytes| limit == 1 || bytes <= PAGE_BYTES_MAX)?
-            {
+            let pool = &requests.memory.responses;
+            let meter = |bytes| {
+                limit == 1
+                    || bytes <= FREE_BYTES
+                    || (bytes <= PAGE_BYTES_MAX && pool.can_spare(bytes))
+            };
+            match store.range_page_metered(&self.rest, &meter)? {
                 Some(page) => break page,
                 None => self.page_keys = limit / 2,
             }

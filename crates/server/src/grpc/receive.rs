@@ -1,10 +1,12 @@
 //! Receives and decodes the request of a unary KV call, and counts a large one against the memory budget while it is executed.
 
 use std::future::{Future, Ready, ready};
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::future::Either;
-use memory::Reservation;
+use http_body_util::BodyExt as _;
+use memory::{Pool, Reservation};
 use prost::Message;
 use proto::etcdserverpb::{RequestOp, ResponseOp, TxnRequest};
 use proto::nested::{Nested as _, NestedError, TxnShape};
@@ -29,14 +31,21 @@ const MANY_ELEMENTS: usize = 2048;
 /// Memory for a compare or an operation: its place in a list that may be half empty, and its response.
 const ELEMENT_BYTES: usize = 2 * size_of::<RequestOp>() + size_of::<ResponseOp>();
 
+/// The most that gzip can compress.
+const GZIP_RATIO_MAX: usize = 1032;
+
+/// Longest wait for memory. Longer than it takes to drop stalled clients.
+const WAIT_LIMIT: Duration = Duration::from_secs(6);
+
 /// The response to a request whose message cannot be received.
 type Refusal = Box<http::Response<Body>>;
 
 /// Returns the only message of a request, decompressed but not decoded, with the request's metadata and extensions.
 pub(super) fn message(
     request: http::Request<CallBody>,
+    requests: &Requests,
     bytes_max: usize,
-) -> impl Future<Output = Result<Request<Bytes>, Refusal>> + Send {
+) -> impl Future<Output = Result<Request<Bytes>, Refusal>> + Send + use<> {
     match call::plain_message(request.headers(), request.body(), bytes_max) {
         Some(message) => {
             let (head, _) = request.into_parts();
@@ -44,20 +53,52 @@ pub(super) fn message(
             Either::Left(ready(Ok(Request::from_parts(metadata, head.extensions, message))))
         }
         // Boxed, so that ordinary calls do not pay for the size of this future.
-        None => Either::Right(Box::pin(through_tonic(request, bytes_max))),
+        None => Either::Right(Box::pin(through_tonic(
+            request,
+            requests.memory.requests.clone(),
+            bytes_max,
+        ))),
     }
 }
 
 /// Receives a message that is compressed, large, or still arriving.
 async fn through_tonic(
-    request: http::Request<CallBody>,
+    mut request: http::Request<CallBody>,
+    pool: Pool,
     bytes_max: usize,
 ) -> Result<Request<Bytes>, Refusal> {
+    let mut _reservation = None;
+    if request.headers().contains_key(call::ENCODING) {
+        let reserved = reserve_for_gzip(request.body_mut(), &pool, bytes_max).await;
+        _reservation = reserved.map_err(|status| Box::new(status.into_http()))?;
+    }
     let mut received = None;
     let mut grpc =
         Grpc::new(Undecoded).max_decoding_message_size(bytes_max).accept_compressed(super::GZIP);
     let refusal = grpc.unary(Capture(&mut received), request.map(Body::from)).await;
     received.ok_or_else(|| Box::new(wording::with_grpc_go_error(None, refusal)))
+}
+
+/// Receives a compressed body, and reserves the memory that decompressing it can take.
+async fn reserve_for_gzip(
+    body: &mut CallBody,
+    pool: &Pool,
+    bytes_max: usize,
+) -> Result<Option<Reservation>, Status> {
+    let mut arriving = Body::from(std::mem::replace(body, CallBody::Whole(Bytes::new())));
+    let mut compressed = Vec::new();
+    // tonic refuses a longer message by its prefix.
+    while compressed.len() <= bytes_max + LARGE_BYTES
+        && let Some(frame) = arriving.frame().await
+    {
+        compressed.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    let bytes = compressed.len().saturating_mul(GZIP_RATIO_MAX).min(bytes_max);
+    *body = CallBody::Whole(compressed.into());
+    if bytes <= 4 * LARGE_BYTES {
+        return Ok(None);
+    }
+    reserve(pool, bytes).await.map(Some)
 }
 
 /// Counts a large message against the budget until the result is dropped. New requests wait while the pool is full.
@@ -87,7 +128,13 @@ pub(super) async fn decode_txn(
             if shape.longest_list > requests.config.max_txn_ops as usize {
                 return Err(Error::TooManyOps.into());
             }
-            Some(Box::pin(reserve(requests, message.len() + shape.elements * ELEMENT_BYTES)).await?)
+            Some(
+                Box::pin(reserve(
+                    &requests.memory.requests,
+                    message.len() + shape.elements * ELEMENT_BYTES,
+                ))
+                .await?,
+            )
         }
     };
     match TxnRequest::decode_nested(message) {
@@ -98,9 +145,9 @@ pub(super) async fn decode_txn(
     }
 }
 
-async fn reserve(requests: &Requests, bytes: usize) -> Result<Reservation, Status> {
-    let reserving = requests.memory.requests.reserve(bytes);
-    match tokio::time::timeout(requests.config.request_timeout(), reserving).await {
+/// Reserves memory for a request, or fails with an error that names the limit.
+pub(crate) async fn reserve(pool: &Pool, bytes: usize) -> Result<Reservation, Status> {
+    match tokio::time::timeout(WAIT_LIMIT, pool.reserve(bytes)).await {
         Ok(reserved) => reserved.map_err(status::of_too_large),
         Err(_) => Err(Status::unavailable(
             "etcdserver: other requests use all the memory that --memory-limit allows; try again",

@@ -40,7 +40,7 @@ pub(super) async fn of_message(
         return Ok(Reply::Message(encode()));
     }
     check_length(bytes)?;
-    let mut reservation = reservation.unwrap_or_else(|| budget.responses.force(2 * bytes));
+    let mut reservation = reservation.unwrap_or_else(|| budget.responses.force_one(2 * bytes));
     let encoding = tokio::task::spawn_blocking(move || {
         let encoded = encode();
         reservation.shrink_to(bytes);

@@ -62,7 +62,7 @@ impl ClientRoutes {
                     bytes_max,
                     core.requests.version,
                     &core.requests.config,
-                    &core.requests.memory.responses,
+                    &core.requests.memory,
                     websocket_tasks,
                 )
             })

@@ -5,7 +5,8 @@
 //! sending holds no more than it has sent.
 //!
 //! A connection that interleaves many large requests needs several steps before the first request is complete. Such connections could
-//! fill the pool and wait for each other. So they may overdraw it, within a bound, when they have waited until a check.
+//! fill the pool and wait for each other. So they overdraw it, within a bound. Beyond that, the connection refuses its newest requests,
+//! so that the older ones can complete: a connection that is not read also holds up its small calls and its keep-alives.
 
 use std::fmt;
 use std::future::Future;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use memory::{Pool, Reservation};
 use tokio::time::Instant;
 
-use super::STALL_LIMIT;
+use super::{CHECK_INTERVAL, STALL_LIMIT};
 
 /// Bytes that need no reservation. Ordinary requests are much smaller, so they never wait behind large ones.
 pub(super) const FREE_BYTES: usize = 128 * 1024;
@@ -26,7 +27,7 @@ const STEP_BYTES: usize = 2 * 1024 * 1024;
 const PROGRESS_BYTES: usize = 16 * 1024;
 /// An overdraft takes the pool to at most this multiple of its capacity, which is a quarter of the memory limit.
 const OVERDRAFT_FACTOR: usize = 4;
-/// Longest wait for memory. Longer than it takes to drop stalled clients. It also ends a deadlock that the overdraft cannot resolve.
+/// Longest wait for memory. Longer than it takes to drop stalled clients.
 const WAIT_LIMIT: Duration = Duration::from_secs(6);
 
 /// The reservation for the incomplete requests of a connection.
@@ -49,6 +50,8 @@ pub(super) enum Verdict {
     Continue,
     /// The client has stopped sending, and other clients need the memory.
     Stalled,
+    /// The overdraft is used up, and the connection should refuse some of its requests.
+    TooMany,
     /// The wait for memory took too long.
     NoMemory,
 }
@@ -56,6 +59,15 @@ pub(super) enum Verdict {
 /// The error of a request body that was given up because memory is short. The client may repeat the request.
 #[derive(Debug, Clone, Copy)]
 pub struct NoRequestMemory;
+
+impl NoRequestMemory {
+    /// Returns true if this error is among the causes of a body's error.
+    #[must_use]
+    pub fn caused(error: &(dyn std::error::Error + 'static)) -> bool {
+        std::iter::successors(Some(error), |error| error.source())
+            .any(<dyn std::error::Error>::is::<Self>)
+    }
+}
 
 impl fmt::Display for NoRequestMemory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -96,14 +108,14 @@ impl Arrival {
             return Poll::Ready(());
         }
         loop {
-            if let Some(reservation) = &mut self.reservation {
-                if reservation.bytes() >= bytes {
-                    self.waiting = None;
-                    return Poll::Ready(());
-                }
-                if reservation.try_grow(STEP_BYTES) {
-                    continue;
-                }
+            let held = self.held();
+            if held >= bytes {
+                self.waiting = None;
+                return Poll::Ready(());
+            }
+            if held > 0 && bytes > STEP_BYTES && self.may_overdraw() {
+                self.reservation = Some(self.pool.force(held + STEP_BYTES));
+                continue;
             }
             let waiting = self.waiting.get_or_insert_with(|| {
                 let pool = self.pool.clone();
@@ -112,7 +124,6 @@ impl Arrival {
                 Waiting { since: Instant::now(), step }
             });
             let step = ready!(waiting.step.as_mut().poll(context));
-            let held = self.reservation.as_ref().map_or(0, Reservation::bytes);
             // One reservation replaces both.
             self.reservation = Some(self.pool.force(held + STEP_BYTES));
             drop(step);
@@ -121,24 +132,34 @@ impl Arrival {
         }
     }
 
+    fn held(&self) -> usize {
+        self.reservation.as_ref().map_or(0, Reservation::bytes)
+    }
+
+    fn may_overdraw(&self) -> bool {
+        self.pool.used() + STEP_BYTES <= self.pool.capacity().saturating_mul(OVERDRAFT_FACTOR)
+    }
+
+    /// Returns true if the connection waits for memory, most of which it holds itself.
+    pub(super) fn waits_for_itself(&self) -> bool {
+        self.waiting.is_some() && self.held() > self.pool.capacity().max(self.pool.used() / 2)
+    }
+
     /// Gives back the memory that was reserved ahead, and decides whether the incomplete requests may go on.
     pub(super) fn check(&mut self, bytes: usize) -> Verdict {
-        if let Some(waiting) = &self.waiting {
-            let held = self.reservation.as_ref().map_or(0, Reservation::bytes);
-            let room = self
-                .pool
-                .capacity()
-                .saturating_mul(OVERDRAFT_FACTOR)
-                .saturating_sub(self.pool.used());
-            if held > 0 && room >= STEP_BYTES {
-                let more = held.saturating_mul(OVERDRAFT_FACTOR).clamp(STEP_BYTES, room);
-                self.reservation = Some(self.pool.force(held + more));
+        if let Some(waited) = self.waiting.as_ref().map(|waiting| waiting.since.elapsed()) {
+            let held = self.held();
+            if held > 0 && self.may_overdraw() {
+                self.reservation = Some(self.pool.force(held + STEP_BYTES));
                 self.waiting = None;
                 self.progress = (Instant::now(), 0);
                 return Verdict::Continue;
             }
-            let is_late = waiting.since.elapsed() >= WAIT_LIMIT;
-            return if is_late { Verdict::NoMemory } else { Verdict::Continue };
+            return match waited {
+                _ if waited >= WAIT_LIMIT => Verdict::NoMemory,
+                _ if held > 0 && waited >= CHECK_INTERVAL => Verdict::TooMany,
+                _ => Verdict::Continue,
+            };
         }
         let Some(reservation) = &mut self.reservation else { return Verdict::Continue };
         reservation.shrink_to(bytes);

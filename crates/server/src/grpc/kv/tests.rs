@@ -129,3 +129,39 @@ async fn txn_with_very_many_operations_is_refused_before_it_is_decoded() {
     assert!(refusal(&nested).await.contains("--memory-limit allows"));
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compressed_request_waits_for_the_memory_to_decompress_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _, client) = start(dir.path()).await;
+    let mut client = client.send_compressed(crate::grpc::GZIP);
+    let pool = &unconnected::requests(&member).memory.requests;
+    let others = pool.force(pool.capacity());
+    client.put(put("small", 1)).await.unwrap();
+    let mut large = std::pin::pin!(client.put(put("large", 1_000_000)));
+    assert!(tokio::time::timeout(Duration::from_millis(500), &mut large).await.is_err());
+    drop(others);
+    large.await.unwrap();
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_stream_pages_shrink_while_memory_is_short() {
+    let dir = tempfile::tempdir().unwrap();
+    let emulated_version = Some(crate::member::version::parse_emulated("3.7").unwrap());
+    let config = Config { emulated_version, ..unconnected::config(dir.path()) };
+    let (member, router) = unconnected::start(config).await;
+    let mut client = KvClient::new(router);
+    for key in ["k1", "k2", "k3"] {
+        client.put(put(key, VALUE_BYTES)).await.unwrap();
+    }
+    let pool = &unconnected::requests(&member).memory.responses;
+    for (others, pairs) in [(0, 3), (pool.capacity(), 1)] {
+        let _others = pool.force(others);
+        let mut pages = client.range_stream(all()).await.unwrap().into_inner();
+        let page = pages.message().await.unwrap().unwrap().range_response.unwrap();
+        assert_eq!(page.kvs.len(), pairs);
+        assert!(pool.used() > others + pairs * VALUE_BYTES);
+    }
+    member.stop().await;
+}

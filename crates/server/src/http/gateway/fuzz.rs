@@ -56,7 +56,8 @@ fn read(
     let pieces: Vec<Result<Bytes, Infallible>> =
         body.chunks(piece_bytes).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
     let body = Body::from_stream(tokio_stream::iter(pieces));
-    let (requests, _rest) = Requests::new(body, call.request.clone(), dialect, usize::MAX);
+    let pool = memory::Pool::new(usize::MAX, usize::MAX);
+    let (requests, _rest) = Requests::new(body, call.request.clone(), dialect, usize::MAX, &pool);
     let read = requests.map(|message| message.map_err(|status| status.message().to_owned()));
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().build() else {
         return Vec::new();

@@ -48,7 +48,7 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use machine::Version;
-use memory::Pool;
+use memory::Budget;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
@@ -89,14 +89,13 @@ pub(crate) struct Gateway {
     value_bytes_max: usize,
     /// Permits for concurrent calls.
     permits: Arc<Semaphore>,
-    /// Memory for responses.
-    pool: Pool,
+    budget: Budget,
     websocket_tasks: Arc<WebSocketTasks>,
 }
 
 /// A stream that has sent its first response, failed, or ended.
 struct Opened {
-    /// The first line.
+    /// The first line, or its first part.
     first: Result<Option<Bytes>, Status>,
     responses: Responses,
     permit: OwnedSemaphorePermit,
@@ -109,7 +108,7 @@ impl Gateway {
         message_bytes_max: usize,
         version: Version,
         config: &Config,
-        pool: &Pool,
+        budget: &Budget,
         websocket_tasks: Arc<WebSocketTasks>,
     ) -> Self {
         let streams = usize::try_from(config.max_concurrent_streams).unwrap_or(usize::MAX);
@@ -121,7 +120,7 @@ impl Gateway {
             // large. The service itself checks the size of the message.
             value_bytes_max: message_bytes_max.saturating_mul(2),
             permits: Arc::new(Semaphore::new(streams.min(Semaphore::MAX_PERMITS))),
-            pool: pool.clone(),
+            budget: budget.clone(),
             websocket_tasks,
         }
     }
@@ -151,8 +150,13 @@ impl Gateway {
         let headers = &head.headers;
         let deadline = headers::deadline(headers)?;
         headers::check_binary(headers)?;
-        let (requests, mut rest) =
-            Requests::new(body, call.request.clone(), self.dialect, self.value_bytes_max);
+        let (requests, mut rest) = Requests::new(
+            body,
+            call.request.clone(),
+            self.dialect,
+            self.value_bytes_max,
+            &self.budget.requests,
+        );
         if call.streams_answers {
             let opened = until(deadline, self.open(call, headers, requests));
             let opened = tokio::select! {
@@ -192,7 +196,7 @@ impl Gateway {
         *request.version_mut() = axum::http::Version::HTTP_2;
         *request.uri_mut() = call.grpc_path.clone().into();
         *request.headers_mut() = headers::of_call(headers);
-        Responses::new(self.services.answer(request).await, &call.response, &self.pool)
+        Responses::new(self.services.answer(request).await, &call.response, &self.budget.responses)
     }
 
     /// Starts a stream and waits for its first response. Only then is the HTTP status sent, so an error that comes first can

@@ -5,12 +5,12 @@
 //! in the middle of a body would leave its call and its file descriptor behind.
 
 use std::convert::Infallible;
-use std::error::Error;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, BodyDataStream};
 use bytes::{Bytes, BytesMut};
+use memory::Pool;
 use prost_reflect::MessageDescriptor;
 use serving::connection::NoRequestMemory;
 use tokio::sync::{Semaphore, oneshot};
@@ -28,6 +28,12 @@ const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// while a thread works, never while a client is awaited.
 static DECODERS: Semaphore = Semaphore::const_new(2);
 
+/// Memory for each object while a value is decoded. Its JSON can be as short as `{},`.
+const OBJECT_BYTES: usize = 256;
+
+/// A value with no more objects than this is decoded without a reservation.
+const FEW_OBJECTS: usize = 4096;
+
 /// The decoding of a long value.
 type Decoding = Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send>>;
 
@@ -40,6 +46,8 @@ pub(super) struct Requests {
     descriptor: MessageDescriptor,
     dialect: Dialect,
     value_bytes_max: usize,
+    /// The pool for requests.
+    pool: Pool,
     /// Received bytes that are not part of a returned message.
     arrived: BytesMut,
     /// Number of bytes in `arrived` that `scanner` has seen.
@@ -57,6 +65,7 @@ impl Requests {
         descriptor: MessageDescriptor,
         dialect: Dialect,
         value_bytes_max: usize,
+        pool: &Pool,
     ) -> (Self, Rest) {
         let (rest, left) = oneshot::channel::<BodyDataStream>();
         let requests = Self {
@@ -64,6 +73,7 @@ impl Requests {
             descriptor,
             dialect,
             value_bytes_max,
+            pool: pool.clone(),
             arrived: BytesMut::new(),
             scanned_bytes: 0,
             scanner: Scanner::new(),
@@ -148,7 +158,12 @@ impl Requests {
             }
             // The rest must not keep the long value's buffer.
             self.arrived = BytesMut::from(&self.arrived[..]);
-            self.decoding = Some(Box::pin(decode(self.dialect, self.descriptor.clone(), json)));
+            self.decoding = Some(Box::pin(decode(
+                self.dialect,
+                self.descriptor.clone(),
+                json,
+                self.pool.clone(),
+            )));
         }
     }
 }
@@ -157,31 +172,40 @@ async fn decode(
     dialect: Dialect,
     descriptor: MessageDescriptor,
     json: BytesMut,
+    pool: Pool,
 ) -> Result<Bytes, Status> {
     // The task goes on while this future is not polled, as happens to a stream whose client does not read. Dropping the set aborts it.
     let mut task = JoinSet::new();
     task.spawn(async move {
+        // Braces in strings are counted too. Base64, which makes values long, has none.
+        let objects = json.iter().filter(|byte| **byte == b'{').count();
+        let reservation = match objects {
+            0..=FEW_OBJECTS => None,
+            _ => Some(crate::grpc::reserve_request(&pool, objects * OBJECT_BYTES).await?),
+        };
+        // Counted, so that further large requests wait while this one waits for a decoder.
+        let _json = pool.force(json.len());
         let permit = DECODERS.acquire().await;
         let decoding = move || {
-            let _permit = permit;
+            let _held = (permit, reservation);
             messages::from_json(dialect, &descriptor, &json)
         };
-        tokio::task::spawn_blocking(decoding).await
+        let decoded = tokio::task::spawn_blocking(decoding).await;
+        decoded.map_err(|error| Status::internal(error.to_string()))?
     });
     match task.join_next().await {
-        Some(Ok(Ok(message))) => message,
-        Some(Ok(Err(error)) | Err(error)) => Err(Status::internal(error.to_string())),
+        Some(Ok(message)) => message,
+        Some(Err(error)) => Err(Status::internal(error.to_string())),
         None => Err(super::stopped_error()),
     }
 }
 
 fn body_error(error: &axum::Error) -> Status {
-    let mut causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
-    match causes.find_map(|cause| cause.downcast_ref::<NoRequestMemory>()) {
-        Some(cause) => Status::unavailable(cause.to_string()),
-        // Go gives the same error when the client disconnects in the middle of a body.
-        None => Status::invalid_argument(error.to_string()),
+    if NoRequestMemory::caused(error) {
+        return Status::unavailable(NoRequestMemory.to_string());
     }
+    // Go gives the same error when the client disconnects in the middle of a body.
+    Status::invalid_argument(error.to_string())
 }
 
 impl Stream for Requests {

@@ -1,9 +1,8 @@
 //! Reads the messages of a gRPC response as JSON.
 //!
 //! A large message is converted in parts, and other tasks run between them. The JSON of a large unary response is sent part by part,
-//! as its client reads. A line of a stream is sent in one piece, because some clients parse each HTTP chunk on its own.
-
-use std::convert::Infallible;
+//! as its client reads. A line of a stream is sent in one piece, because some clients parse each HTTP chunk on its own. While memory
+//! is short, large lines are sent in parts too: waiting for memory would let clients that do not read delay all others.
 
 use axum::body::Body;
 use axum::http::HeaderMap;
@@ -23,6 +22,8 @@ use super::{Dialect, PREFIX_BYTES, errors, messages, until};
 
 /// Bytes of a message that are converted before other tasks get their turn.
 const PART_BYTES: usize = 64 * 1024;
+/// The same for a line that is sent in parts. hyper queues up to 16 of them for a client that does not read.
+const LINE_PART_BYTES: usize = 4 * 1024;
 /// Largest unary response whose JSON is built whole, and so has a `Content-Length`.
 const BUFFERED_BYTES_MAX: usize = 256 * 1024;
 
@@ -39,6 +40,8 @@ pub(super) struct Responses {
     transcoder: Option<Transcoder>,
     /// Whether the current message has come without a prefix, and is not announced yet.
     is_bare: bool,
+    /// Whether the beginning of a line has been returned, and its end has not.
+    is_within_line: bool,
     pool: Pool,
 }
 
@@ -58,6 +61,7 @@ impl Responses {
         };
         Ok(Self {
             is_bare: body.is_none(),
+            is_within_line: false,
             body,
             left: unread.len(),
             unread,
@@ -108,8 +112,8 @@ impl Responses {
         Ok(true)
     }
 
-    /// Appends the next part of the current message's JSON. Returns true if more follows.
-    async fn write_part(&mut self, json: &mut Vec<u8>) -> Result<bool, Status> {
+    /// Converts up to `part_bytes` of the current message, and appends the JSON. Returns true if more follows.
+    async fn write_part(&mut self, json: &mut Vec<u8>, part_bytes: usize) -> Result<bool, Status> {
         let mut transcoder = match self.transcoder.take() {
             Some(transcoder) => {
                 tokio::task::yield_now().await;
@@ -122,7 +126,7 @@ impl Responses {
             }
             None => Transcoder::new(self.descriptor.clone(), self.left, json),
         };
-        let part = self.take(self.left.min(PART_BYTES)).await?;
+        let part = self.take(self.left.min(part_bytes)).await?;
         self.left -= part.len();
         transcoder.push(&part, json)?;
         self.transcoder = (self.left > 0).then_some(transcoder);
@@ -145,14 +149,14 @@ impl Responses {
         }
         if self.left <= BUFFERED_BYTES_MAX {
             let mut json = Vec::new();
-            while self.write_part(&mut json).await? {}
+            while self.write_part(&mut json, PART_BYTES).await? {}
             self.fill().await?;
             return Ok(self.counted(json).into());
         }
         Ok(Body::from_stream(stream::try_unfold(Some(self), |responses| async move {
             let Some(mut responses) = responses else { return Ok::<_, Status>(None) };
             let mut json = Vec::new();
-            let has_more = responses.write_part(&mut json).await?;
+            let has_more = responses.write_part(&mut json, PART_BYTES).await?;
             if !has_more {
                 responses.fill().await?;
             }
@@ -160,26 +164,35 @@ impl Responses {
         })))
     }
 
-    /// Returns the next message of a stream as a line `{"result":...}`; `None` after the last.
+    /// Returns the next message of a stream as a line `{"result":...}`, or the next part of such a line; `None` after the last.
     pub(super) async fn next_line(&mut self) -> Result<Option<Bytes>, Status> {
-        if !self.begin_message().await? {
-            return Ok(None);
+        let mut line = Vec::new();
+        if !self.is_within_line {
+            if !self.begin_message().await? {
+                return Ok(None);
+            }
+            line.extend_from_slice(br#"{"result":"#);
+            let capacity = self.left / 2 * 3 + 256;
+            if self.left <= PART_BYTES || self.pool.can_spare(capacity) {
+                let _building = (self.left > PART_BYTES).then(|| self.pool.force(capacity));
+                line.reserve_exact(capacity);
+                while self.write_part(&mut line, PART_BYTES).await? {}
+                line.extend_from_slice(b"}\n");
+                return Ok(Some(self.counted(line)));
+            }
         }
-        let capacity = self.left / 2 * 3 + 256;
-        // No stream holds a reservation of this pool for its message, so waiting is safe.
-        let building = if self.left > PART_BYTES {
-            let reserved = self.pool.reserve(capacity).await;
-            Some(reserved.map_err(|error| Status::resource_exhausted(error.to_string()))?)
-        } else {
-            None
-        };
-        let mut line = Vec::with_capacity(capacity);
-        line.extend_from_slice(br#"{"result":"#);
-        while self.write_part(&mut line).await? {}
-        line.extend_from_slice(b"}\n");
-        let line = self.counted(line);
-        drop(building);
-        Ok(Some(line))
+        // A part in the middle of a field may give no JSON yet.
+        loop {
+            if !self.write_part(&mut line, LINE_PART_BYTES).await? {
+                self.is_within_line = false;
+                line.extend_from_slice(b"}\n");
+                return Ok(Some(line.into()));
+            }
+            if !line.is_empty() {
+                self.is_within_line = true;
+                return Ok(Some(line.into()));
+            }
+        }
     }
 }
 
@@ -209,10 +222,12 @@ impl Lines {
                 line = until(lines.deadline, lines.responses.next_line()) => line,
             };
             match line {
-                Ok(line) => Some((line?, Some(lines))),
-                Err(status) => Some((errors::line(lines.dialect, &status).into(), None)),
+                Ok(line) => Some((Ok(line?), Some(lines))),
+                // An error line cannot follow half a line, so the body is aborted.
+                Err(status) if lines.responses.is_within_line => Some((Err(status), None)),
+                Err(status) => Some((Ok(errors::line(lines.dialect, &status).into()), None)),
             }
         });
-        Body::from_stream(stream::iter([first]).chain(others).map(Ok::<_, Infallible>))
+        Body::from_stream(stream::iter([Ok(first)]).chain(others))
     }
 }

@@ -840,3 +840,35 @@ async fn large_json_response_is_produced_in_parts() {
     assert!(list["count"] == "2" && list["kvs"][1]["value"] == value);
     server.member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_watch_line_is_sent_in_parts_while_memory_is_short() {
+    let server = Server::start().await;
+    let value = "abcd".repeat(100_000);
+    server.call("/v3/kv/put", &json!({ "key": "YQ==", "value": value })).await;
+    let pool = &unconnected::requests(&server.member).memory.responses;
+    for (others, is_whole) in [(0, true), (pool.capacity(), false)] {
+        let _others = pool.force(others);
+        let watch = json!({ "create_request": { "key": "YQ==", "start_revision": 1 } });
+        let mut parts = server.post("/v3/watch", watch.to_string()).await.body.into_data_stream();
+        let _created = parts.next().await.unwrap().unwrap();
+        let mut line = parts.next().await.unwrap().unwrap().to_vec();
+        assert_eq!(line.ends_with(b"\n"), is_whole);
+        while !line.ends_with(b"\n") {
+            line.extend_from_slice(&parts.next().await.unwrap().unwrap());
+        }
+        let line: Value = serde_json::from_slice(&line).unwrap();
+        assert!(line["result"]["events"][0]["kv"]["value"] == value);
+    }
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_with_too_many_objects_for_the_memory_limit_is_not_decoded() {
+    let server = Server::with(|config| config.memory_limit = memory::LIMIT_MIN_BYTES).await;
+    let txn = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(300_000));
+    let (status, error) = server.refusal("/v3/kv/txn", &txn).await;
+    assert_eq!(status, 429);
+    assert!(error["message"].as_str().unwrap().contains("--memory-limit"), "{error}");
+    server.member.stop().await;
+}

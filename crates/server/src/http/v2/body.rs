@@ -1,20 +1,18 @@
-//! Reads the body of a request. A large body takes its memory from the `requests` pool.
+//! Reads the body of a request. The connection reserves memory while it arrives, and this module for its values afterwards.
 
-use std::time::Duration;
-
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use memory::{Pool, Reservation};
-use tokio::time::{Instant, timeout, timeout_at};
+use memory::Pool;
+use serving::connection::NoRequestMemory;
 
 use super::Failure;
 
 /// Largest accepted body, as in Go's forms. A request in the log has its own, smaller limit (`--max-request-bytes`).
 const BODY_BYTES_MAX: usize = 10 * 1024 * 1024;
 
-/// A body reserves memory when this much of it has arrived, so a client cannot reserve by sending only headers.
+/// A shorter body is not counted.
 const UNRESERVED_BYTES: usize = 64 * 1024;
 
 /// Memory for each byte of a body: the byte, its unescaped copy, and three bytes if that is not valid UTF-8.
@@ -42,82 +40,48 @@ impl BodyError {
     }
 }
 
-/// Reads a body. The reservation lasts until the result is dropped, and also covers the values that are parsed from it.
-///
-/// `wait` limits the wait for memory. It also limits the time that a slow client may keep a reservation while the pool is exhausted.
-pub(super) async fn read(mut body: Body, pool: &Pool, wait: Duration) -> Result<Bytes, BodyError> {
-    let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
-    let expected = announced.unwrap_or(usize::MAX).min(BODY_BYTES_MAX);
+/// Reads a body. A large one counts against the pool until the result is dropped, so that further large requests wait.
+pub(super) async fn read(mut body: Body, pool: &Pool) -> Result<Bytes, BodyError> {
     let mut bytes = Vec::new();
-    let mut reserved: Option<(Reservation, Instant)> = None;
-    loop {
-        let frame = match &mut reserved {
-            None => body.frame().await,
-            Some((_, deadline)) => match timeout_at(*deadline, body.frame()).await {
-                Ok(frame) => frame,
-                Err(_) if pool.is_exhausted() => return Err(BodyError::NoMemory),
-                Err(_) => {
-                    *deadline += wait;
-                    continue;
-                }
-            },
-        };
-        let Some(frame) = frame else { break };
-        let frame = frame.map_err(|error| BodyError::Invalid(error.to_string()))?;
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| match NoRequestMemory::caused(&error) {
+            true => BodyError::NoMemory,
+            false => BodyError::Invalid(error.to_string()),
+        })?;
         let Ok(data) = frame.into_data() else { continue };
-        let len = bytes.len() + data.len();
-        if len > BODY_BYTES_MAX {
+        if bytes.len() + data.len() > BODY_BYTES_MAX {
             return Err(BodyError::Invalid("http: POST too large".to_owned()));
-        }
-        if len > UNRESERVED_BYTES && reserved.is_none() {
-            // The lowest memory limit allows a reservation for the largest body, so only the wait can fail.
-            let Ok(Ok(reservation)) = timeout(wait, pool.reserve(expected * MEMORY_FACTOR)).await
-            else {
-                return Err(BodyError::NoMemory);
-            };
-            reserved = Some((reservation, Instant::now() + wait));
-            bytes.reserve_exact(expected.saturating_sub(bytes.len()));
         }
         bytes.extend_from_slice(&data);
     }
-    let Some((mut reservation, _)) = reserved else { return Ok(bytes.into()) };
-    bytes.shrink_to_fit();
-    reservation.shrink_to(bytes.len() * MEMORY_FACTOR);
-    Ok(reservation.attach(bytes.into()))
+    if bytes.len() <= UNRESERVED_BYTES {
+        return Ok(bytes.into());
+    }
+    Ok(pool.force(bytes.len() * MEMORY_FACTOR).attach(bytes.into()))
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::{StreamExt as _, stream};
+    use futures_util::stream;
 
     use super::*;
 
-    const WAIT: Duration = Duration::from_secs(7);
-
-    #[tokio::test(start_paused = true)]
-    async fn v2_large_body_waits_for_the_pool_and_a_small_one_does_not() {
+    #[tokio::test]
+    async fn v2_large_body_is_counted_once_it_is_complete() {
         let pool = memory::Budget::new(memory::LIMIT_MIN_BYTES).requests;
-        let body = |len| Body::from(vec![b'a'; len]);
-        let largest = read(body(BODY_BYTES_MAX), &pool, WAIT).await.unwrap();
+        // A reservation before the end would make the connection wait for its own request.
+        let seen = pool.clone();
+        let parts = (0..10).map(move |_| {
+            assert_eq!(seen.used(), 0);
+            Ok::<_, NoRequestMemory>(vec![b'a'; BODY_BYTES_MAX / 10])
+        });
+        let largest = read(Body::from_stream(stream::iter(parts)), &pool).await.unwrap();
         assert_eq!(pool.used(), MEMORY_FACTOR * BODY_BYTES_MAX);
-        assert!(matches!(read(body(100_000), &pool, WAIT).await, Err(BodyError::NoMemory)));
-        assert_eq!(read(body(1000), &pool, WAIT).await.unwrap().len(), 1000);
-        let (waited, ()) =
-            tokio::join!(biased; read(body(100_000), &pool, WAIT), async { drop(largest) });
-        assert_eq!(waited.unwrap().len(), 100_000);
-        assert!(matches!(
-            read(body(BODY_BYTES_MAX + 1), &pool, WAIT).await,
-            Err(BodyError::Invalid(_))
-        ));
-        assert_eq!(pool.used(), 0);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn v2_stalled_body_loses_its_reservation_if_the_pool_is_exhausted() {
-        let pool = memory::Budget::new(memory::LIMIT_MIN_BYTES).requests;
-        let start = stream::iter([Ok::<_, std::io::Error>(vec![b'a'; 100_000])]);
-        let stalled = Body::from_stream(start.chain(stream::pending()));
-        assert!(matches!(read(stalled, &pool, WAIT).await, Err(BodyError::NoMemory)));
+        drop(largest);
+        let too_large = read(Body::from(vec![b'a'; BODY_BYTES_MAX + 1]), &pool).await;
+        assert!(matches!(too_large, Err(BodyError::Invalid(_))));
+        let refused = Body::from_stream(stream::iter([Err::<Bytes, _>(NoRequestMemory)]));
+        assert!(matches!(read(refused, &pool).await, Err(BodyError::NoMemory)));
         assert_eq!(pool.used(), 0);
     }
 }

@@ -139,8 +139,8 @@ impl Api<'_> {
 
     /// Reads the body of a request. Keep the result while values that were parsed from it are in use.
     async fn read_body(self, request: Request) -> Result<Bytes, BodyError> {
-        let Requests { memory, config, .. } = self.requests;
-        body::read(request.into_body(), &memory.requests, config.request_timeout()).await
+        let Requests { memory, .. } = self.requests;
+        body::read(request.into_body(), &memory.requests).await
     }
 
     fn with_cluster_id(self, mut response: Response) -> Response {

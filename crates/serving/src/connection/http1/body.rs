@@ -50,7 +50,7 @@ impl Http1Body {
             ready!(check.as_mut().poll(context));
             self.check = None;
             match arrival.check(self.received_bytes) {
-                Verdict::Continue => continue,
+                Verdict::Continue | Verdict::TooMany => continue,
                 Verdict::Stalled => warn_stalled(self.remote, "failed its incomplete request"),
                 Verdict::NoMemory => {}
             }

@@ -3,10 +3,10 @@
 //! | When | Then |
 //! | --- | --- |
 //! | the backlog of responses exceeds [`BACKLOG_MAX`], or [`SHORT_BACKLOG_MAX`] while the pool is exhausted | new calls start later |
-//! | it exceeds twice [`SHORT_BACKLOG_MAX`] while the pool is overdrawn | calls in progress get `Unavailable` for a mid-size response |
+//! | it exceeds twice [`SHORT_BACKLOG_MAX`] while the pool is far overdrawn | calls in progress get `Unavailable` for a mid-size response |
 //! | a response is stalled while any pool is exhausted | the client is pinged; if it is alive the stream is reset, else the connection closed |
 //! | a response is stalled beyond its deadline | the stream is reset |
-//! | incomplete requests are stalled, or get no memory | their streams are reset |
+//! | incomplete requests are stalled, or get no memory | their streams are reset, the newest first |
 //!
 //! gRPC clients report a closed connection and `REFUSED_STREAM` as `Unavailable`, after which they repeat reads and resume watches.
 //! `REFUSED_STREAM` makes them repeat writes too, so it is only for calls that cannot have had an effect.
@@ -30,6 +30,8 @@ use crate::connection::{CHECK_INTERVAL, RequestHandler, STALL_LIMIT, warn_stalle
 const BACKLOG_MAX: usize = 128 * 1024 * 1024;
 /// The same for complete responses while memory is short. It leaves room for a few large responses, which must not delay small calls.
 const SHORT_BACKLOG_MAX: usize = 4 * COUNTED_BYTES_MAX + 64 * 1024;
+/// Unread responses take the pool to at most this multiple of its capacity, which is half of the memory limit.
+const OVERDRAFT_FACTOR: usize = 4;
 /// A response up to this size is always sent. It takes hardly more memory than a refusal.
 const SMALL_BYTES: usize = 1024;
 /// The backlog is counted in these units, so that a few small responses do not touch the shared pool.
@@ -110,7 +112,8 @@ where
                 && self.pressure.budget.responses.is_exhausted()
     }
 
-    /// Whether the response of a unary call may be queued. A large one has its own reservation.
+    /// Whether the response of a unary call may be queued. A large one has its own reservation. The bound is generous, because the call
+    /// may have written, and its client cannot repeat it.
     pub(super) fn has_room_for(&mut self, message: &[u8]) -> bool {
         if self.connection.finished_bytes() <= 2 * SHORT_BACKLOG_MAX
             || !(SMALL_BYTES..COUNTED_BYTES_MAX).contains(&message.len())
@@ -119,7 +122,7 @@ where
         }
         self.account_for_memory();
         let pool = &self.pressure.budget.responses;
-        pool.used() <= pool.capacity()
+        pool.used() <= pool.capacity().saturating_mul(OVERDRAFT_FACTOR)
     }
 
     pub(super) fn refuse_response(&mut self, stream: u32) {
@@ -135,7 +138,15 @@ where
     /// Ready when the incomplete requests are covered by a reservation.
     pub(super) fn poll_request_memory(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let bytes = self.incomplete_bytes();
-        self.pressure.arrival.poll_cover(bytes, context)
+        let covered = self.pressure.arrival.poll_cover(bytes, context);
+        if covered.is_pending()
+            && self.pressure.arrival.waits_for_itself()
+            && self.refuse_requests(Verdict::TooMany)
+        {
+            // Another round sends the resets, and goes on reading.
+            context.waker().wake_by_ref();
+        }
+        covered
     }
 
     /// Brings the backlog's reservation up to date, and starts the checks if the connection holds memory.
@@ -186,9 +197,13 @@ where
     fn check_requests(&mut self) {
         let bytes = self.incomplete_bytes();
         let verdict = self.pressure.arrival.check(bytes);
-        if verdict == Verdict::Continue {
-            return;
+        if verdict != Verdict::Continue {
+            self.refuse_requests(verdict);
         }
+    }
+
+    /// Resets the incomplete requests, or the newer half of them for [`Verdict::TooMany`]. Returns false if there were none to reset.
+    fn refuse_requests(&mut self, verdict: Verdict) -> bool {
         let reason = |call: &Call<H>| match &call.state {
             State::Arriving(arriving) => (!arriving.is_complete).then_some(Reason::REFUSED_STREAM),
             State::Answering(_) | State::Sending(_) => call.collected.map(|_| {
@@ -196,10 +211,14 @@ where
                 if has_no_effect { Reason::REFUSED_STREAM } else { Reason::INTERNAL_ERROR }
             }),
         };
-        let incomplete: Vec<_> =
+        let mut incomplete: Vec<_> =
             self.calls.iter().filter_map(|call| Some((call.stream, reason(call)?))).collect();
+        if verdict == Verdict::TooMany {
+            incomplete.sort_unstable_by_key(|(stream, _)| std::cmp::Reverse(*stream));
+            incomplete.truncate(incomplete.len() / 2);
+        }
         if incomplete.is_empty() {
-            return;
+            return false;
         }
         if verdict == Verdict::Stalled {
             warn_stalled(self.handler.remote(), "reset its incomplete requests");
@@ -212,6 +231,7 @@ where
         for (stream, reason) in incomplete {
             self.abort(stream, reason);
         }
+        true
     }
 
     fn check_responses(&mut self) -> io::Result<()> {

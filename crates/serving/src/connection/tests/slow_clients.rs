@@ -196,6 +196,7 @@ async fn ping_and_small_call_pass_a_large_response() {
 #[tokio::test(start_paused = true)]
 async fn unread_mid_size_responses_are_bounded() {
     let mut test = Test::http2(0).await;
+    let others = test.budget.responses.force(3 * test.budget.responses.capacity());
     for _ in 0..400 {
         test.call("/100000").await;
     }
@@ -205,6 +206,7 @@ async fn unread_mid_size_responses_are_bounded() {
         answered += 1;
         refused += usize::from(head.windows(14).any(|text| text == b"--memory-limit"));
     }
+    drop(others);
     let pool = test.budget.responses.clone();
     assert!(pool.is_exhausted() && pool.used() < pool.capacity() + 200_000, "{}", pool.used());
     assert!((400 - refused) * 100_000 < pool.capacity() + 200_000, "{refused}");
@@ -270,7 +272,8 @@ async fn client_that_stops_sending_holds_what_it_sent_until_memory_is_short() {
     for test in [&http2, &http1] {
         let pool = &test.budget.requests;
         assert_eq!((test.calls_in_progress(), pool.used()), (1, SENT));
-        timeout(LONG, pool.reserve(pool.capacity())).await.unwrap().unwrap();
+        let _others = Test::exhaust(pool);
+        sleep(LONG).await;
         assert_eq!(test.calls_in_progress(), 0);
     }
     assert_eq!(http2.until(RST_STREAM, stream).await.0, [0, 0, 0, 7]);
@@ -314,6 +317,33 @@ async fn interleaved_requests_that_exceed_the_pool_are_completed() {
         assert_ne!(kind, RST_STREAM);
         answered += usize::from(kind == DATA);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn interleaved_requests_beyond_the_overdraft_lose_only_the_newest_and_at_once() {
+    let mut test = Test::http2(1000).await;
+    let mut streams = Vec::new();
+    for _ in 0..48 {
+        streams.push(test.request("/1", false, &[]).await);
+    }
+    let begun = tokio::time::Instant::now();
+    for last in (0..60).map(|part| u8::from(part == 59)) {
+        for stream in &streams {
+            test.write(&frame(DATA, last, *stream, &[0; 16_000])).await;
+            assert!(test.budget.requests.used() <= 4 * test.budget.requests.capacity());
+        }
+    }
+    assert_eq!(begun.elapsed(), Duration::ZERO, "the connection was not read for a while");
+    let (mut answered, mut refused) = (Vec::new(), Vec::new());
+    while answered.len() + refused.len() < streams.len() {
+        match test.frame().await.unwrap() {
+            (DATA, stream, _) => answered.push(stream),
+            (RST_STREAM, stream, _) => refused.push(stream),
+            _ => {}
+        }
+    }
+    assert_eq!(answered.len(), 24);
+    assert!(answered.iter().max() < refused.iter().min());
 }
 
 #[tokio::test(start_paused = true)]
