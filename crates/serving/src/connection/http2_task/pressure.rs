@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::{Call, Http2Task, State};
-use crate::connection::arrival::{self, Arrival, Verdict};
+use crate::connection::arrival::{self, Arrival, NoRequestMemory, Verdict};
 use crate::connection::head::grpc_timeout;
 use crate::connection::{CHECK_INTERVAL, RequestHandler, STALL_LIMIT, warn_stalled};
 
@@ -126,12 +126,14 @@ where
     }
 
     pub(super) fn refuse_response(&mut self, stream: u32) {
+        let text = "etcdserver: unread responses of this connection exceed --memory-limit; the request may have been applied";
+        self.respond_unavailable(stream, text);
+    }
+
+    fn respond_unavailable(&mut self, stream: u32, text: &str) {
         self.connection.respond(stream, true, |headers| {
             headers.field(":status", b"200").field("content-type", b"application/grpc");
-            headers.field("grpc-status", b"14").field(
-                "grpc-message",
-                b"etcdserver: unread responses of this connection exceed --memory-limit; the request may have been applied",
-            );
+            headers.field("grpc-status", b"14").field("grpc-message", text.as_bytes());
         });
     }
 
@@ -229,7 +231,15 @@ where
             );
         }
         for (stream, reason) in incomplete {
-            self.abort(stream, reason);
+            let call = self.slots.get(&stream).and_then(|slot| self.calls.get_mut(*slot));
+            let is_unary = call.is_some_and(|call| self.handler.needs_whole_body(&call.head.path));
+            if verdict == Verdict::NoMemory && is_unary {
+                // After so long a wait, a repetition at once would not help. The user should learn the reason.
+                self.respond_unavailable(stream, &NoRequestMemory.to_string());
+                self.end(stream);
+            } else {
+                self.abort(stream, reason);
+            }
         }
         true
     }

@@ -299,6 +299,17 @@ async fn large_request_waits_for_memory_and_a_small_one_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn request_that_gets_no_memory_is_told_the_limit() {
+    let mut test = Test::http2(1000).await;
+    let _others = Test::exhaust(&test.budget.requests);
+    let large = test.request("/1", false, &[]).await;
+    test.write(&frame(DATA, 0, large, &[0; 16_000]).repeat(30)).await;
+    let head = test.until(HEADERS, large).await.0;
+    assert!(head.windows(14).any(|text| text == b"--memory-limit"));
+    assert_eq!(test.calls_in_progress(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn interleaved_requests_that_exceed_the_pool_are_completed() {
     let mut test = Test::http2(1000).await;
     let _others = test.budget.requests.force(1);
