@@ -312,7 +312,7 @@ pub(super) fn build(
         max_txn_ops: get.count("max-txn-ops")?,
         max_concurrent_streams: get.integer("max-concurrent-streams")?,
         quota_backend_bytes: get.integer("quota-backend-bytes")?,
-        memory_limit: memory_limit(&get.text("memory-limit"))?,
+        memory_limit: memory_limit(&get, notices)?,
         backend_batch_interval: get
             .duration_or("backend-batch-interval", Duration::from_millis(100))?,
         backend_batch_limit: match get.integer::<i64>("backend-batch-limit")? {
@@ -502,7 +502,20 @@ fn warn_about_deprecated_flags(
 }
 
 /// Returns the bytes that `--memory-limit` stands for.
-fn memory_limit(text: &str) -> Result<u64, String> {
+///
+/// An invalid variable only gives a warning: etcd ignores `ETCD_MEMORY_LIMIT`, so deployments may have one for another purpose.
+fn memory_limit(get: &Lookup<'_>, notices: &mut Vec<Notice>) -> Result<u64, String> {
+    let source = get.values.get("memory-limit").map(|given| &given.source);
+    match parse_memory_limit(&get.text("memory-limit")) {
+        Err(why) if matches!(source, Some(Source::Environment)) => {
+            notices.push(Notice::Warning(format!("ETCD_MEMORY_LIMIT is ignored: {why}")));
+            Ok(memory::detect())
+        }
+        parsed => parsed,
+    }
+}
+
+fn parse_memory_limit(text: &str) -> Result<u64, String> {
     if text.is_empty() || text == "auto" {
         return Ok(memory::detect());
     }

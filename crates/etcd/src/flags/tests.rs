@@ -624,6 +624,9 @@ fn memory_limit_is_a_size_or_detected() {
     assert_eq!(file("memory-limit: 536870912").unwrap().config.memory_limit, 512 << 20);
     assert_eq!(file("memory-limit: 2GiB").unwrap().config.memory_limit, 2 << 30);
     assert!(refused(&["--memory-limit=512"]).contains("the minimum is 128MiB"));
+    let foreign = run_with(&[], &[("ETCD_MEMORY_LIMIT", "0.5g")]).unwrap();
+    assert_eq!(foreign.config.memory_limit, memory::detect());
+    assert!(format!("{:?}", foreign.notices).contains("ETCD_MEMORY_LIMIT is ignored"));
     assert!(refused(&["--memory-limit=1.5G"]).contains("such as 512MiB"));
 }
 

@@ -134,6 +134,10 @@ impl Member {
         })
         .await?;
         tracing::info!(
+            memory_limit_bytes = memory::Limits::new(config.memory_limit).total_bytes,
+            "configuring memory limit"
+        );
+        tracing::info!(
             listen_peer_urls = ?log_format::urls(&config.listen_peer_urls),
             "configuring peer listeners"
         );
