@@ -181,7 +181,7 @@ pub enum Effect {
         /// Identifies the request.
         context: Bytes,
     },
-    /// The proposal was dropped, for example because there is no leader. It will never be in the log.
+    /// The proposal will never be committed: there is no leader, for example, or a new leader has replaced its entry.
     Dropped {
         /// Id of the request.
         request_id: u64,
@@ -360,10 +360,6 @@ impl Replica {
         }
         let status = self.current_status();
         if status != self.status {
-            if status.term != self.status.term || status.leader != self.status.leader {
-                // Another leader may have replaced the entries of earlier terms.
-                self.proposed.remove_before(status.term);
-            }
             self.status = status;
             effects.push(Effect::Status(status));
         }
@@ -476,7 +472,7 @@ impl Replica {
         // A follower forwards the proposal to the leader and does not learn its index.
         if was_leader {
             let id = EntryId { term: self.core.term(), index: self.core.last_index() };
-            self.proposed.push(id, proposal.request);
+            self.proposed.push(id, proposal.request_id, proposal.request);
         }
     }
 
@@ -571,7 +567,10 @@ impl Replica {
             let entries = apply
                 .entries
                 .into_iter()
-                .map(|entry| Committed { request: self.proposed.take(entry.id()), entry })
+                .map(|entry| {
+                    let lost = |request_id| effects.push(Effect::Dropped { request_id });
+                    Committed { request: self.proposed.take(entry.id(), lost), entry }
+                })
                 .collect();
             effects.push(Effect::Apply(Apply { entries, done: apply.done }));
         }

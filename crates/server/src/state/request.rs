@@ -41,7 +41,7 @@ const PRIORITY_GAP_MAX: u64 = 2 * APPLY_GAP_MAX;
 pub(crate) enum Outcome {
     /// It was applied, with this result.
     Applied(ApplyOutcome),
-    /// It never got into the log.
+    /// It never got into the log, or can never be committed.
     Dropped,
 }
 
@@ -268,8 +268,8 @@ impl Requests {
 
     /// Brings a request through the log and returns the state machine's answer.
     ///
-    /// A request that the log did not take is proposed again until its time is up: it never left this member, so it cannot take effect
-    /// twice. A request that was sent to a leader and got lost with it is not repeated, since it may still take effect.
+    /// A request that the log did not take, or whose entry was replaced by that of a new leader, is proposed again until its time is up:
+    /// it cannot take effect twice. A request that was sent to a leader and got lost with it is not repeated, since it may still take effect.
     pub(crate) async fn propose(&self, proposal: Proposal<'_>) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let answer = async {
