@@ -210,8 +210,9 @@ impl NodeThread {
         self.env.raft_status.update(status);
         if leader_before != status.leader {
             log_leader(self.env.apply_log.member_id, leader_before, status);
-            self.reads.leader_changed();
             if status.leader != raft::NodeId::NONE {
+                // Not when the leader is lost: a round that began then would fail too, with all reads that had waited for it.
+                self.reads.leader_changed();
                 self.env.metrics.consensus.leader_changes.count();
             }
         }

@@ -642,6 +642,40 @@ mod tests {
         );
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn read_fails_when_a_new_leader_is_known_and_not_when_the_old_one_is_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let config =
+            Config { election: Duration::from_secs(3600), ..unconnected::config(dir.path()) };
+        let (member, _) = unconnected::start_without_leader(config);
+        let requests = unconnected::requests(&member);
+        let mut changes = requests.cluster.changes();
+        let known = changes.wait_for(|known| known.membership.members().len() == 2).await;
+        let ids: Vec<u64> = known.unwrap().membership.members().map(|found| found.id).collect();
+        let other = ids.into_iter().find(|id| *id != requests.member_id).unwrap();
+        let receive = async |term, body| {
+            let (to, from) = (raft::NodeId(requests.member_id), raft::NodeId(other));
+            let message = raft::Message { to, from, term: raft::Term(term), body };
+            requests.node.send_all([Input::Received(message).into()]);
+            while requests.raft_status.term() != raft::Term(term) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            // The node loop has finished that turn when it responds to this.
+            requests.followers().await.unwrap();
+        };
+        let heartbeat =
+            || raft::Body::Heartbeat { commit: raft::LogIndex::ZERO, context: Bytes::new() };
+        receive(9, heartbeat()).await;
+        let mut read = std::pin::pin!(requests.linearizable());
+        let wait = Duration::from_millis(20);
+        assert!(tokio::time::timeout(wait, &mut read).await.is_err());
+        receive(10, raft::Body::VoteResponse { reject: true }).await;
+        assert_eq!(requests.raft_status.leader(), raft::NodeId::NONE);
+        assert!(tokio::time::timeout(wait, &mut read).await.is_err());
+        receive(11, heartbeat()).await;
+        assert_eq!(read.await, Err(Refusal::Read(ReadError::LeaderChanged)));
+    }
+
     /// The caller of a membership change decides how long to wait.
     #[tokio::test(flavor = "multi_thread")]
     async fn conf_change_waits_for_a_leader() {

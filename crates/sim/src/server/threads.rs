@@ -399,9 +399,10 @@ impl Live {
             env.mark(Mark::Deposed);
         }
         if before.leader != status.leader {
-            self.void_reads(env);
             if status.leader == NodeId::NONE {
                 env.trace(self.id(), "leaderless", [status.term.0, 0, 0]);
+            } else {
+                self.void_reads(env);
             }
         }
         Ok(())
