@@ -71,6 +71,8 @@ async fn start_proxy(cluster: &Cluster, kind: &Kind) -> Result<Proxy> {
     let mut command = bound_command(&kind.etcd);
     command
         .arg("--proxy=on")
+        // By default a proxy leaves a killed member out for 5 s. All three can be killed within that time.
+        .arg("--proxy-failure-wait=1")
         .arg(format!("--data-dir={}", folder.display()))
         .arg(format!("--listen-client-urls=http://{endpoint}"))
         .arg(format!("--initial-cluster={}", urls.collect::<Vec<_>>().join(",")));
