@@ -26,10 +26,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Time for requests to leave before their client stops or vanishes.
 const SEND_TIME: Duration = Duration::from_millis(100);
 
-/// What the clients of each member do.
+/// The behaviour of the misbehaving clients at each member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
-    /// One client requests 30 lists of 10 MB and stops reading.
+    /// A client requests 30 lists of 10 MB and stops reading.
     StalledLists,
     /// 100 watchers stop reading, and another client writes 1 MB a second to their keys.
     StalledWatches,
@@ -43,7 +43,7 @@ pub(crate) enum Load {
     SortedLists,
     /// The same, unsorted, through the JSON gateway.
     JsonLists,
-    /// One client puts a value of 1 MB ten times a second.
+    /// A client puts a value of 1 MB ten times a second.
     LargeWrites,
 }
 

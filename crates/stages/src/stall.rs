@@ -55,7 +55,7 @@ impl Stage {
     }
 }
 
-/// What a stage did since the last sample.
+/// A stage's activity since the last sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sample {
     /// It has no work, or has made progress.

@@ -89,7 +89,7 @@ pub struct Repair {
     pub file: String,
     /// Offset at which the log ends now.
     pub offset: u64,
-    /// What was found at that offset.
+    /// A description of the data at that offset.
     pub what: String,
     /// Name of the copy that was made before the repair; `None` in read-only mode.
     pub copy: Option<String>,

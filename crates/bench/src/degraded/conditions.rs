@@ -13,13 +13,13 @@ use crate::bad_clients::Load;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Members {
     Leader,
-    /// One of the followers, always the same.
+    /// A single follower, always the same.
     Follower,
     Followers,
     All,
 }
 
-/// One thing that goes wrong.
+/// A fault that a condition injects.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Syncs(Members, SyncDelays),

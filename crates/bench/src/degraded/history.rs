@@ -1,4 +1,4 @@
-//! What the well-behaved client has observed, and the figures that follow from it.
+//! The observations of the well-behaved client, and the statistics that follow from them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 pub(super) enum Operation {
     Put,
     Get,
-    /// One page of a list.
+    /// A page of a list.
     Page,
 }
 

@@ -1,4 +1,4 @@
-//! One run: a new cluster of three, the well-behaved client, and the faults of one condition.
+//! A run: a new cluster of three, the well-behaved client, and the faults of one condition.
 //!
 //! ```text
 //! start, store keys │ client warms up │ faults │ recovery │ requests in progress end; leases and watches are checked

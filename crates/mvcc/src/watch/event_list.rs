@@ -283,7 +283,7 @@ fn add_to_blocks(blocks: &mut Vec<Block>, part: &Part) {
     }
 }
 
-/// Of the items that start after the offset `after`, returns the start of the last one below `limit`, and that of the first one.
+/// Looks at the items that start after the offset `after`. Returns the start of the last one below `limit`, and that of the first one.
 fn boundaries<T>(
     items: &[T],
     start: impl Fn(&T) -> usize,

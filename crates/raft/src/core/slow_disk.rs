@@ -27,7 +27,7 @@ const SYNC_TIMEOUTS_MAX: u32 = 10;
 /// Election timeouts after a stall during which a member still campaigns late. A disk that stalled often stalls again.
 const PROBATION_TIMEOUTS: u32 = 30;
 
-/// What a member knows about the speed of its own disk and those of its voters.
+/// A member's knowledge of the speed of its own disk and those of its voters.
 #[derive(Debug, Default)]
 pub(super) struct SlowDisk {
     /// The last term in which this member's vote is durable.

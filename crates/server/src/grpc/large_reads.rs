@@ -91,7 +91,7 @@ impl LargeReads {
     }
 }
 
-/// One attempt at a read.
+/// An attempt at a read.
 struct Attempt {
     reads: LargeReads,
     /// Gone when the call has ended.

@@ -127,7 +127,7 @@ pub(super) fn in_chunks(
     response
 }
 
-/// One gRPC message, and the trailers. An error resets the stream, since trailers cannot follow a part of a message.
+/// A body with one gRPC message and the trailers. An error resets the stream, since trailers cannot follow a part of a message.
 struct MessageBody<I> {
     prefix: Bytes,
     /// `None` after the end.

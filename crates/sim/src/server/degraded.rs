@@ -55,7 +55,7 @@ enum Slow {
     Followers,
 }
 
-/// What happens to the victim.
+/// The victim's fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Harm {
     /// This thread never returns from the disk.
