@@ -73,7 +73,7 @@ impl Machine {
     /// the outcome do not depend on it; see [`Applied::is_response_cut`].
     ///
     /// # Errors
-    /// Those of [`Machine::apply`].
+    /// Returns the same errors as [`Machine::apply`].
     pub fn apply_metered(
         &mut self,
         committed: &Committed,

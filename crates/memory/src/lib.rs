@@ -9,7 +9,7 @@
 //! memory is in use. [`Reservation::attach`] ties it to the bytes of a response, so it ends when the last byte is sent.
 //!
 //! A reservation can fail in two ways: the pool is full at the moment, or the size can never fit ([`TooLarge`]). Callers that wait
-//! for room set their own timeout.
+//! for room set their own timeout, or rely on the client's deadline.
 //!
 //! The budget counts anonymous memory that depends on the load. It does not count the key index, leases, the v2 store or the
 //! mapped database file. About half of the limit is left for the first three.

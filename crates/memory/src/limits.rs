@@ -5,7 +5,7 @@ const MIB: u64 = 1024 * 1024;
 /// The lowest limit. Each queue on the write path then still holds a request of the default maximum size, 1.5 MiB.
 pub const LIMIT_MIN_BYTES: u64 = 128 * MIB;
 
-/// Byte caps, derived from one limit. Together they take about half of it.
+/// Byte caps, derived from one limit. Together they take about half of it; large reservations and overdrafts come on top.
 ///
 /// Queues on the write path stop growing at a limit of 4 GiB: longer queues only add latency. An empty queue must accept an item that
 /// is larger than its cap.

@@ -80,7 +80,7 @@ impl Reader {
     /// Executes a range request whose response may be too large to build in memory. Returns `None` if `meter` stops it.
     ///
     /// # Errors
-    /// Those of [`Reader::range`].
+    /// Returns the same errors as [`Reader::range`].
     pub fn select_range(
         &self,
         request: &RangeRequest,
@@ -114,7 +114,7 @@ impl Reader {
     /// Like [`Reader::range_page`], but returns `None` if `meter` stops it.
     ///
     /// # Errors
-    /// Those of [`Reader::range`].
+    /// Returns the same errors as [`Reader::range`].
     pub fn range_page_metered(
         &self,
         request: &RangeRequest,
@@ -163,7 +163,7 @@ impl Reader {
     /// Like [`Reader::txn`], but returns `None` if `meter` stops it. The metered bytes include the encoded response.
     ///
     /// # Errors
-    /// Those of [`Reader::txn`].
+    /// Returns the same errors as [`Reader::txn`].
     pub fn txn_metered(
         &self,
         request: &TxnRequest,

@@ -102,7 +102,7 @@ impl Store {
     /// Like [`Store::put`]. If `meter` refuses, the put is executed all the same, but its response is incomplete.
     ///
     /// # Errors
-    /// Those of [`Store::put`].
+    /// Returns the same errors as [`Store::put`].
     pub fn put_metered(
         &mut self,
         writer: &mut backend::Writer,
@@ -133,7 +133,7 @@ impl Store {
     /// Like [`Store::delete_range`]. If `meter` refuses, the delete is executed all the same, but its response is incomplete.
     ///
     /// # Errors
-    /// Those of [`Store::delete_range`].
+    /// Returns the same errors as [`Store::delete_range`].
     pub fn delete_range_metered(
         &mut self,
         writer: &mut backend::Writer,
@@ -161,7 +161,7 @@ impl Store {
     /// Like [`Store::txn`]. If `meter` refuses, the txn is executed all the same, but its response is incomplete.
     ///
     /// # Errors
-    /// Those of [`Store::txn`].
+    /// Returns the same errors as [`Store::txn`].
     pub fn txn_metered(
         &mut self,
         writer: &mut backend::Writer,
