@@ -6,6 +6,8 @@
 //!
 //! A flag or a variable that the operator set is never changed.
 
+mod config_keys;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
@@ -92,7 +94,7 @@ impl Member {
             member.arguments.push(format!("--config-file={}", config_file.display()));
         }
         member.read_files()?;
-        member.rename_config_variables();
+        member.rename_config_variables()?;
 
         let allows_none = member.is_yes("ALLOW_NONE_AUTHENTICATION");
         let password = member.variables.get("ETCD_ROOT_PASSWORD").cloned();
@@ -190,20 +192,32 @@ impl Member {
         Ok(())
     }
 
-    /// `ETCD_CFG_X` set the key `x` of the configuration file, with `CLIENT_` and `PEER_` for the sections about certificates.
-    fn rename_config_variables(&mut self) {
-        let start = "ETCD_CFG_";
-        let names: Vec<String> =
-            self.variables.keys().filter(|name| name.starts_with(start)).cloned().collect();
+    /// Replaces each `ETCD_CFG_` variable by etcd's own. An empty one sets nothing.
+    fn rename_config_variables(&mut self) -> Result<()> {
+        let names = self.variables.keys().filter(|name| name.starts_with(config_keys::PREFIX));
+        let names: Vec<String> = names.cloned().collect();
+        let config_file = self.value("config-file").map(str::to_owned);
+        let mut sources = BTreeMap::new();
         for name in names {
-            let value = self.remove(&name).unwrap_or_default();
-            let key = name.strip_prefix(start).unwrap_or(&name);
-            let key = match key {
-                "CLIENT_CERT_AUTH" => key,
-                _ => key.strip_prefix("CLIENT_").unwrap_or(key),
+            let Some(value) = self.remove(&name).filter(|value| !value.is_empty()) else {
+                continue;
             };
-            self.variables.insert(format!("ETCD_{key}"), value);
+            if let Some(file) = &config_file {
+                let note = format!(
+                    "{name} has no effect next to a configuration file: move the setting into {file}"
+                );
+                if config_keys::restricts_access(&name) {
+                    bail!(note);
+                }
+                self.notes.push(note);
+            }
+            let variable = config_keys::variable_of(&name);
+            if let Some(earlier) = sources.insert(variable.clone(), name.clone()) {
+                self.notes.push(format!("{name} overrides {earlier}: both set {variable}"));
+            }
+            self.variables.insert(variable, value);
         }
+        Ok(())
     }
 
     /// The variable could hold host names only. Each then stands for the member of that name.

@@ -81,23 +81,50 @@ fn image_uses_the_data_and_the_configuration_file_of_bitnami() {
 
 #[test]
 fn image_understands_names_of_configuration_keys() {
-    let member = member(
-        &[],
-        &[
-            ("ETCD_CFG_AUTO_COMPACTION_RETENTION", "1"),
-            ("ETCD_CFG_CLIENT_CERT_AUTH", "true"),
-            ("ETCD_CFG_CLIENT_CERT_FILE", "/c"),
-            ("ETCD_CFG_PEER_CERT_FILE", "/p"),
-        ],
-    )
-    .unwrap();
-    let expected = [
-        ("ETCD_AUTO_COMPACTION_RETENTION", "1"),
-        ("ETCD_CERT_FILE", "/c"),
-        ("ETCD_CLIENT_CERT_AUTH", "true"),
-        ("ETCD_PEER_CERT_FILE", "/p"),
-    ];
-    assert_eq!(variables(&member), expected);
+    for (key, flag) in [
+        ("AUTO_COMPACTION_RETENTION", "auto-compaction-retention"),
+        ("CERT_FILE", "cert-file"),
+        ("CLIENT_CERT_FILE", "cert-file"),
+        ("CLIENT_CLIENT_CERT_FILE", "client-cert-file"),
+        ("CLIENT_TRUSTED_CA_FILE", "trusted-ca-file"),
+        ("CLIENT_CERT_AUTH", "client-cert-auth"),
+        ("CLIENT_CLIENT_CERT_AUTH", "client-cert-auth"),
+        ("CLIENT_CRL_FILE", "client-crl-file"),
+        ("CLIENT_ALLOWED_CN", "client-cert-allowed-cn"),
+        ("CLIENT_CERT_ALLOWED_CN", "client-cert-allowed-cn"),
+        ("CLIENT_ALLOWED_HOSTNAME", "client-cert-allowed-hostname"),
+        ("CLIENT_CERT_ALLOWED_HOSTNAME", "client-cert-allowed-hostname"),
+        ("PEER_CERT_FILE", "peer-cert-file"),
+        ("PEER_CRL_FILE", "peer-crl-file"),
+        ("PEER_ALLOWED_CN", "peer-cert-allowed-cn"),
+        ("PEER_CERT_ALLOWED_CN", "peer-cert-allowed-cn"),
+        ("PEER_ALLOWED_HOSTNAME", "peer-cert-allowed-hostname"),
+    ] {
+        let member = member(&[], &[(&format!("ETCD_CFG_{key}"), "value")]).unwrap();
+        assert_eq!(variables(&member), [(variable_of(flag).as_str(), "value")], "{key}");
+    }
+}
+
+#[test]
+fn empty_cfg_variable_sets_nothing() {
+    let given = [("ETCD_CFG_NAME", ""), ("ETCD_NAME", "a"), ("ETCD_CFG_DATA_DIR", "")];
+    let member = member(&["--data-dir=/data"], &given).unwrap();
+    assert_eq!(variables(&member), [("ETCD_NAME", "a")]);
+}
+
+#[test]
+fn cfg_variable_without_effect_is_reported_and_refused_if_it_restricts_access() {
+    let file = ["--config-file=/etcd.yaml"];
+    for key in ["CLIENT_CERT_AUTH", "CLIENT_CRL_FILE", "PEER_ALLOWED_CN", "LISTEN_CLIENT_URLS"] {
+        let why = member(&file, &[(&format!("ETCD_CFG_{key}"), "x")]).unwrap_err().to_string();
+        assert!(why.contains(key) && why.contains("into /etcd.yaml"), "{why}");
+    }
+    let notes = member(&file, &[("ETCD_CFG_LOG_LEVEL", "debug")]).unwrap().notes;
+    assert!(notes[0].starts_with("ETCD_CFG_LOG_LEVEL has no effect"), "{notes:?}");
+
+    let twice = [("ETCD_CFG_CERT_FILE", "/a"), ("ETCD_CFG_CLIENT_CERT_FILE", "/b")];
+    let notes = member(&[], &twice).unwrap().notes;
+    assert!(notes[0].contains("CLIENT_CERT_FILE overrides ETCD_CFG_CERT_FILE"), "{notes:?}");
 }
 
 #[test]
