@@ -101,6 +101,16 @@ impl Url {
         &self.host
     }
 
+    /// The name that a certificate for this URL contains. As in etcd, that of a Unix socket is its file name without a port.
+    #[must_use]
+    pub fn tls_name(&self) -> &str {
+        if self.socket_path().is_none() {
+            return &self.host;
+        }
+        let file = self.host.rsplit('/').next().unwrap_or_default();
+        file.rsplit_once(':').map_or(file, |(name, _)| name)
+    }
+
     /// The port; 0 where there is none.
     #[must_use]
     pub fn port(&self) -> u16 {
@@ -244,6 +254,19 @@ mod tests {
         assert_eq!(Url::parse("https://localhost:1").unwrap().socket_path(), None);
         for (text, path) in [("unix://localhost:1", "localhost:1"), ("unixs:///run/x", "/run/x")] {
             assert_eq!(Url::parse(text).unwrap().socket_path(), Some(Path::new(path)), "{text}");
+        }
+    }
+
+    #[test]
+    fn tls_name_of_a_unix_socket_has_no_directory_and_no_port() {
+        for (text, name) in [
+            ("https://m1:2380", "m1"),
+            ("https://[::1]:2380", "::1"),
+            ("unixs://localhost:2380", "localhost"),
+            ("unixs:///run/etcd/m1:2380", "m1"),
+            ("unixs:///run/etcd/peer.sock", "peer.sock"),
+        ] {
+            assert_eq!(Url::parse(text).unwrap().tls_name(), name);
         }
     }
 }
