@@ -51,8 +51,11 @@ pub struct Options {
     pub lease: lease::Config,
     /// Whether lease checkpoints are stored in the backend (`--experimental-enable-lease-checkpoint-persist` of 3.5).
     pub persists_checkpoints: bool,
-    /// Whether a member of 3.5 refuses a raft snapshot with keys of the v2 API (`--v2-deprecation=write-only`). Later versions always do.
+    /// Whether a member of 3.5 refuses a raft snapshot with keys of the v2 API (`--v2-deprecation=write-only`). Later versions do by default.
     pub refuses_v2_content: bool,
+    /// Whether a member of 3.6 or later accepts such a snapshot (`--v2-deprecation=write-only-skip-check`). Its own snapshots do
+    /// not contain the keys.
+    pub skips_v2_check: bool,
 }
 
 impl Options {
@@ -67,6 +70,7 @@ impl Options {
             lease: lease::Config::default(),
             persists_checkpoints: false,
             refuses_v2_content: false,
+            skips_v2_check: false,
         }
     }
 }
@@ -388,7 +392,17 @@ impl Content {
         let (membership, membership_index) = if !document.is_empty() {
             let store = document::load(document)?;
             if options.refuses_v2_content || !options.version.has_v2() {
-                document::check_no_v2_content(&store)?;
+                match document::check_no_v2_content(&store) {
+                    Err(OpenError::V2Data { path, keys }) if options.skips_v2_check => {
+                        tracing::warn!(
+                            path,
+                            keys,
+                            "WARNING: --v2-deprecation=write-only-skip-check is enabled; v2 content detected, but validation \
+                             check is being bypassed"
+                        );
+                    }
+                    checked => checked?,
+                }
             }
             (document::membership_of(v2.insert(store))?, snapshot_index)
         } else if snapshot_index > 0 {

@@ -267,3 +267,23 @@ fn name_too_long_for_the_database_is_refused_when_it_is_applied() {
     fixture.commit();
     assert_eq!(fixture.restart().machine.auth().revision(), 1);
 }
+
+#[test]
+fn v2_keys_stop_later_versions_unless_the_check_is_skipped() {
+    let mut snapshot = Fixture::with(Options::new(MEMBER, V3_5)).machine.snapshot();
+    let keys =
+        r#"{"Root":{"Path":"/","Children":{"1":{"Path":"/1","Children":{"a":{"Path":"/1/a"}}}}}}"#;
+    snapshot.data = Some(keys.into());
+    for version in Version::EMULATED {
+        for skips_v2_check in [false, true] {
+            let options = Options { skips_v2_check, ..Options::new(MEMBER, version) };
+            let dir = vfs::sim::SimDisk::new().dir();
+            let refusal = common::try_open(&dir, &options, &snapshot).err();
+            if version == V3_5 || skips_v2_check {
+                assert!(refusal.is_none(), "{version}: {refusal:?}");
+            } else {
+                assert!(matches!(refusal, Some(machine::OpenError::V2Data { keys: 1, .. })));
+            }
+        }
+    }
+}
