@@ -213,7 +213,7 @@ async fn endpoints_of(
     invocation: &Invocation<'_>,
     globals: &Globals,
 ) -> Result<Vec<String>, Failure> {
-    if !invocation.flags.bool("cluster") {
+    if !crate::globals::is_for_cluster(invocation) {
         return Ok(globals.endpoints.clone());
     }
     let list = globals.client().await?.member_list(true).await.map_err(|error| {

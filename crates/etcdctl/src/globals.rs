@@ -1,7 +1,7 @@
 //! Global flags and their environment variables, and the client that they configure.
 //!
 //! The flag `--some-name` may also be given as `ETCDCTL_SOME_NAME`. Giving both is an error, an unknown `ETCDCTL_` variable
-//! gets a warning, and a value that does not parse is ignored.
+//! gets a warning, and a value that does not parse is ignored. The `endpoint` commands also read `ETCDCTL_CLUSTER`.
 //!
 //! `--command-timeout` limits a command as a whole, however many calls it makes. `defrag` has that time for each member. Commands
 //! that wait or follow (`watch`, `lock`, `elect`, `lease keep-alive`) have no limit.
@@ -75,7 +75,7 @@ impl Globals {
     pub fn read(invocation: &Invocation<'_>) -> Result<Self, Failure> {
         let flags = &invocation.flags;
         let environment = Environment::of_process();
-        environment.verify(flags, is_watch(invocation))?;
+        environment.verify(invocation)?;
         let values = Values { flags, environment: &environment };
         let debug = values.bool("debug");
         if debug {
@@ -209,8 +209,18 @@ fn size_limits(values: &Values<'_>) -> Result<(Option<usize>, Option<usize>), Fa
     Ok((request, response))
 }
 
-fn is_watch(invocation: &Invocation<'_>) -> bool {
-    invocation.path.last().is_some_and(|command| command.name == "watch")
+/// Whether the command is for all members of the cluster (`--cluster`).
+pub(crate) fn is_for_cluster(invocation: &Invocation<'_>) -> bool {
+    let flags = &invocation.flags;
+    if !is_of(invocation, "endpoint") {
+        return flags.bool("cluster");
+    }
+    Values { flags, environment: &Environment::of_process() }.bool("cluster")
+}
+
+/// Whether the command, or its group, has this name.
+fn is_of(invocation: &Invocation<'_>, name: &str) -> bool {
+    invocation.path.iter().any(|command| command.name == name)
 }
 
 fn log_attempt(logger: &str, attempt: &FailedAttempt<'_>) {
@@ -256,9 +266,13 @@ impl Environment {
         Some(value).filter(|value| !value.is_empty())
     }
 
-    fn verify(&self, flags: &Flags, is_watch: bool) -> Result<(), Failure> {
+    fn verify(&self, invocation: &Invocation<'_>) -> Result<(), Failure> {
+        let flags = &invocation.flags;
         let mut known: BTreeSet<String> = GLOBAL.iter().map(|flag| variable(flag.name)).collect();
-        if is_watch {
+        if is_of(invocation, "endpoint") {
+            known.insert(variable("cluster"));
+        }
+        if is_of(invocation, "watch") {
             known.extend([WATCH_KEY.to_owned(), WATCH_RANGE_END.to_owned()]);
         }
         for (name, value) in &self.variables {
