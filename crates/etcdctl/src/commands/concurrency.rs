@@ -21,8 +21,8 @@ use crate::output::Answer;
 use crate::terminal;
 use crate::{Exit, Failure};
 
-/// Time to live of an election's session, in seconds.
-const ELECT_TTL: i64 = 60;
+/// Time to live of a session in seconds, for an election and for a lock whose `--ttl` is not positive.
+const SESSION_TTL: i64 = 60;
 
 /// Pause after a renewal that was refused.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
@@ -33,7 +33,7 @@ pub(super) fn lock(invocation: &Invocation<'_>) -> Outcome {
             "lock takes a lock name argument and an optional command to execute",
         ));
     };
-    let ttl = invocation.flags.int("ttl");
+    let ttl = Some(invocation.flags.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(SESSION_TTL);
     run(invocation, async |globals| {
         let session = Session::open(&globals, ttl).await?;
         let held = async {
@@ -81,7 +81,7 @@ pub(super) fn elect(invocation: &Invocation<'_>) -> Outcome {
             };
             return until_interrupted(interruptions()?, following).await;
         };
-        let session = Session::open(&globals, ELECT_TTL).await?;
+        let session = Session::open(&globals, SESSION_TTL).await?;
         let leading = async {
             let held = session.acquire(name, proposal, "elect: session expired").await?;
             let found = session.client.get(held.key).await.map_err(Failure::error)?;
