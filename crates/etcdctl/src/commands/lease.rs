@@ -63,8 +63,8 @@ pub(super) fn keep_alive(invocation: &Invocation<'_>) -> Outcome {
         }
         let mut renewals = globals.client_without_timeout().await?.lease_keep_alive(id);
         while let Some(renewal) = renewals.next().await {
-            // As in etcd's client, an error ends the renewals and is not reported.
-            let Ok(response) = renewal else { break };
+            // After an error the lease may still exist, so it must not be reported as expired.
+            let response = renewal.map_err(bad_connection)?;
             show(Answer::LeaseKeepAlive(&response), globals.style)?;
         }
         if globals.style.format == Format::Simple {
