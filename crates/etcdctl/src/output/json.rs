@@ -12,7 +12,7 @@ use proto::mvccpb;
 use serde::{Serialize, Serializer};
 use serde_json::ser::{CharEscape, Formatter};
 
-use super::{Answer, Health, header};
+use super::{Answer, Health, header, shows_fields_of_3_6};
 
 /// Renders any answer.
 pub fn render(answer: Answer<'_>, hex: bool) -> String {
@@ -549,7 +549,6 @@ struct EndpointStatus<'a> {
     status: StatusView<'a>,
 }
 
-/// The fields of 3.5. Fields that later versions added are left out.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct StatusView<'a> {
@@ -573,6 +572,28 @@ struct StatusView<'a> {
     db_size_in_use: i64,
     #[serde(skip_serializing_if = "is_zero")]
     is_learner: bool,
+    #[serde(flatten)]
+    since_3_6: Option<StatusSince36<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusSince36<'a> {
+    #[serde(skip_serializing_if = "str::is_empty")]
+    storage_version: &'a str,
+    #[serde(skip_serializing_if = "is_zero")]
+    db_size_quota: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    downgrade_info: Option<DowngradeInfo<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DowngradeInfo<'a> {
+    #[serde(skip_serializing_if = "is_zero")]
+    enabled: bool,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    target_version: &'a str,
 }
 
 impl<'a> From<&'a (String, pb::StatusResponse)> for EndpointStatus<'a> {
@@ -588,6 +609,14 @@ impl<'a> From<&'a (String, pb::StatusResponse)> for EndpointStatus<'a> {
             errors: &status.errors,
             db_size_in_use: status.db_size_in_use,
             is_learner: status.is_learner,
+            since_3_6: shows_fields_of_3_6().then(|| StatusSince36 {
+                storage_version: &status.storage_version,
+                db_size_quota: status.db_size_quota,
+                downgrade_info: status.downgrade_info.as_ref().map(|info| DowngradeInfo {
+                    enabled: info.enabled,
+                    target_version: &info.target_version,
+                }),
+            }),
         };
         Self { endpoint, status }
     }
@@ -609,6 +638,8 @@ struct HashView {
     hash: u32,
     #[serde(skip_serializing_if = "is_zero")]
     compact_revision: i64,
+    #[serde(skip_serializing_if = "is_zero")]
+    hash_revision: i64,
 }
 
 impl<'a> From<&'a (String, pb::HashKvResponse)> for EndpointHash<'a> {
@@ -617,6 +648,7 @@ impl<'a> From<&'a (String, pb::HashKvResponse)> for EndpointHash<'a> {
             header: response.header.as_ref().map(Header::from),
             hash: response.hash,
             compact_revision: response.compact_revision,
+            hash_revision: if shows_fields_of_3_6() { response.hash_revision } else { 0 },
         };
         Self { endpoint, hash_kv }
     }
