@@ -16,6 +16,11 @@ use client::{Client, Options};
 use proto::etcdserverpb as pb;
 use serde_json::Value;
 
+#[path = "program/connections.rs"]
+mod connections;
+#[path = "program/settings.rs"]
+mod settings;
+
 /// Limit of all waits. It is long enough for a slow machine, and only a failing test uses it up.
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -15,6 +15,8 @@ use testkit::programs;
 
 #[path = "etcdctl/check.rs"]
 mod check;
+#[path = "etcdctl/endpoints.rs"]
+mod endpoints;
 #[path = "etcdctl/later_versions.rs"]
 mod later_versions;
 #[path = "etcdctl/make_mirror.rs"]
@@ -120,6 +122,40 @@ fn lock_is_held_until_its_command_has_ended_also_after_sigterm() {
 }
 
 #[test]
+fn lock_without_a_positive_ttl_lasts_a_minute_and_an_interrupted_wait_leaves_no_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &[]);
+    let run = |arguments: &[&str]| output(etcdctl(&member.endpoint(), arguments));
+    let keys = || run(&["get", "l/", "--prefix", "--keys-only"]);
+    run(&["put", "l/holder", ""]);
+    let mut waiting = Running::of(etcdctl(&member.endpoint(), &["lock", "--ttl=0", "l"]));
+    until("the candidate", || keys().matches("l/").count() == 2);
+    let lease = run(&["lease", "timetolive", run(&["lease", "list"]).lines().last().unwrap()]);
+    assert!(lease.contains(" granted with TTL(60s)"), "{lease}");
+    kill_process(Pid::from_child(&waiting.0), Signal::INT).unwrap();
+    assert_eq!(waiting.exit_code(), Some(1));
+    assert_eq!(keys().trim(), "l/holder");
+}
+
+#[test]
+fn lease_keep_alive_that_is_refused_does_not_report_the_lease_as_expired() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &["--bcrypt-cost=4"]);
+    let run = |arguments: &[&str]| output(etcdctl(&member.endpoint(), arguments));
+    let granted = run(&["lease", "grant", "600"]);
+    let lease = granted.split(' ').nth(1).unwrap();
+    run(&["put", "k", "v", "--lease", lease]);
+    run(&["user", "add", "root:p"]);
+    run(&["user", "add", "a:b", "--new-user-password=c:d"]);
+    run(&["auth", "enable"]);
+    let renew = ["lease", "keep-alive", lease, "--user=a:b", "--password=c:d"];
+    let refused = (Some(2), "Error: etcdserver: permission denied".to_owned());
+    assert_eq!(failure(etcdctl(&member.endpoint(), &renew)), refused);
+    let gone = run(&["lease", "keep-alive", "7", "--user=root:p"]);
+    assert_eq!(gone, "lease 0000000000000007 expired or revoked.\n");
+}
+
+#[test]
 fn lock_and_elect_continue_after_a_member_has_restarted() {
     let folder = tempfile::tempdir().unwrap();
     // Tokens expire all the time, and a member may forget them when it restarts.
@@ -220,6 +256,58 @@ fn snapshot_save_names_the_storage_version() {
     assert_eq!(saved, format!("Snapshot saved at {path}\nServer version 3.6.0\n"));
     let status = run(&["snapshot", "status", &path, "--write-out=json"]);
     assert!(status.ends_with(",\"version\":\"3.6.0\"}\n"), "{status}");
+}
+
+#[test]
+fn snapshot_status_fails_for_damaged_pages() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &[]);
+    let path = folder.path().join("snapshot").display().to_string();
+    output(etcdctl(&member.endpoint(), &["put", "k", "v"]));
+    output(etcdctl(&member.endpoint(), &["snapshot", "save", &path]));
+    let status = || etcdctl(&member.endpoint(), &["snapshot", "status", &path]);
+    output(status());
+    // The two meta pages and the checksum stay.
+    let mut bytes = std::fs::read(&path).unwrap();
+    let pages = 2 * rustix::param::page_size()..bytes.len() - 32;
+    bytes[pages].fill(0);
+    std::fs::write(&path, bytes).unwrap();
+    assert_eq!(failure(status()).0, Some(1));
+}
+
+#[test]
+fn member_promote_prints_json() {
+    let folder = tempfile::tempdir().unwrap();
+    let peer = |name: &str| format!("unix://{name}:2380");
+    let spawn = |name: &str, cluster: String, state: &str| {
+        let mut command = Command::new(programs::ours().unwrap().etcd);
+        let clients = format!("unix://{name}:2379");
+        command.current_dir(folder.path()).stderr(Stdio::null()).args([
+            format!("--name={name}"),
+            format!("--listen-client-urls={clients}"),
+            format!("--advertise-client-urls={clients}"),
+            format!("--listen-peer-urls={}", peer(name)),
+            format!("--initial-advertise-peer-urls={}", peer(name)),
+            format!("--initial-cluster={cluster}"),
+            format!("--initial-cluster-state={state}"),
+        ]);
+        Running::of(command)
+    };
+    let _voter = spawn("m1", format!("m1={}", peer("m1")), "new");
+    let endpoint = format!("unix://{}", folder.path().join("m1:2379").display());
+    let add = ["member", "add", "m2", "--learner", "--command-timeout=60s", "--peer-urls"];
+    let added = output(etcdctl(&endpoint, &[&add[..], &[&peer("m2")]].concat()));
+    let id = added.split_whitespace().nth(1).unwrap();
+    let _learner = spawn("m2", format!("m1={},m2={}", peer("m1"), peer("m2")), "existing");
+    let mut promoted = Vec::new();
+    until("the promotion", || {
+        promoted =
+            etcdctl(&endpoint, &["member", "promote", id, "-w=json"]).output().unwrap().stdout;
+        !promoted.is_empty()
+    });
+    let promoted: serde_json::Value = serde_json::from_slice(&promoted).unwrap();
+    let members = promoted["members"].as_array().unwrap();
+    assert!(members.len() == 2 && members.iter().all(|member| member["isLearner"].is_null()));
 }
 
 #[test]

@@ -318,4 +318,52 @@ mod tests {
         assert_eq!(lines.with(&told), 1);
         member.stop().await;
     }
+
+    async fn status(requests: &Requests, path: &str, query: &str) -> u16 {
+        answer(requests, &Method::GET, path, query).await.unwrap().status().as_u16()
+    }
+
+    #[tokio::test]
+    async fn health_excludes_an_alarm_of_several_members() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+        let requests = unconnected::requests(&member);
+        for member_id in [7, 8] {
+            let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
+            let raise = AlarmRequest { action, member_id, alarm };
+            requests.propose(Op::Alarm(raise).into()).await.unwrap();
+        }
+        assert_eq!(reason(requests, "exclude=CORRUPT").await, "ALARM NOSPACE");
+        assert_eq!(status(requests, "/health", "exclude=NOSPACE").await, 200);
+        member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn health_checks_need_no_token() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+        unconnected::guard(&routes, &[]).await;
+        for path in ["/health", "/livez", "/readyz"] {
+            assert_eq!(status(unconnected::requests(&member), path, "").await, 200, "{path}");
+        }
+        member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn member_without_a_leader_is_alive_and_a_learner_is_not_ready() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
+        let requests = unconnected::requests(&member);
+        assert_eq!(status(requests, "/health", "serializable=true").await, 200);
+        assert_eq!(status(requests, "/livez", "").await, 200);
+        assert_eq!(status(requests, "/readyz", "exclude=linearizable_read").await, 200);
+        // The node loop may overwrite the status before the check reads it; then try again.
+        let learner = replica::Status { is_learner: true, ..replica::Status::default() };
+        let is_refused = async || {
+            requests.raft_status.update(&learner);
+            status(requests, "/readyz", "exclude=linearizable_read").await == 503
+        };
+        assert!(is_refused().await || is_refused().await || is_refused().await);
+        member.stop().await;
+    }
 }

@@ -76,3 +76,31 @@ fn downgrade_is_checked_enabled_and_canceled() {
         assert_eq!((code, text.as_str()), expected, "{arguments:?}");
     }
 }
+
+#[test]
+fn endpoint_status_and_hashkv_have_the_named_fields_of_3_6() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &["--emulated-version=3.6", "--quota-backend-bytes=7000000"]);
+    let run = |version: &str, arguments: &[&str]| {
+        let mut command = etcdctl(&member.endpoint(), arguments);
+        command.env("ETCD_EMULATED_VERSION", version);
+        output(command)
+    };
+    until("the storage version", || {
+        run("3.6", &["endpoint", "status", "-w=json"]).contains(r#""storageVersion":"3.6.0""#)
+    });
+    for (command, format, added) in [
+        ("status", "json", r#","dbSizeQuota":7000000,"downgradeInfo":{}}}]"#),
+        ("status", "fields", "\"DBSizeQuota\" : 7000000\n"),
+        ("status", "fields", "\"DowngradeTargetVersion\" : \"\"\n\"DowngradeEnabled\" : false\n"),
+        ("hashkv", "json", r#","hash_revision":1}}]"#),
+        ("hashkv", "fields", "\"HashRevision\" : 1\n"),
+    ] {
+        for version in ["3.5", "3.6"] {
+            let shown = run(version, &["endpoint", command, "-w", format]);
+            assert_eq!(shown.contains(added), version == "3.6", "{version}: {shown}");
+        }
+    }
+    let fields = run("3.6", &["endpoint", "status", "-w=fields"]);
+    assert_eq!(fields.matches("\"RaftTerm\"").count(), 1, "{fields}");
+}

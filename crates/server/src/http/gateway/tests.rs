@@ -872,3 +872,24 @@ async fn json_with_too_many_objects_for_the_memory_limit_is_not_decoded() {
     assert!(error["message"].as_str().unwrap().contains("--memory-limit"), "{error}");
     server.member.stop().await;
 }
+
+#[tokio::test]
+async fn gateway_response_may_exceed_the_default_limit_of_grpc() {
+    let server = Server::start().await;
+    let value = "abcd".repeat(370_000);
+    for key in ["YQ==", "Yg==", "Yw==", "ZA=="] {
+        server.call("/v3/kv/put", &json!({ "key": key, "value": value })).await;
+    }
+    let list = server.call("/v3/kv/range", &json!({ "key": "YQ==", "range_end": "ZQ==" })).await;
+    assert!(list["count"] == "4" && list["kvs"][3]["value"] == value);
+    server.member.stop().await;
+}
+
+#[tokio::test]
+async fn gateway_has_different_paths_for_hash_and_hashkv() {
+    let server = Server::start().await;
+    let hash = server.call("/v3/maintenance/hash", &json!({})).await;
+    assert!(hash["hash"].is_number() && hash["compact_revision"].is_null(), "{hash}");
+    assert_eq!(server.call("/v3/maintenance/hashkv", &json!({})).await["compact_revision"], "-1");
+    server.member.stop().await;
+}

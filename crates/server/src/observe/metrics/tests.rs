@@ -1,7 +1,9 @@
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseRevokeRequest, MemberPromoteRequest, PutRequest, RangeRequest,
+    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberPromoteRequest, PutRequest,
+    RangeRequest,
 };
 use rpc::health::{HealthCheckResponse, HealthListRequest, HealthListResponse};
+use tokio::io::AsyncWriteExt as _;
 use tonic::Code;
 
 use crate::listen::served::{Served, framed};
@@ -57,5 +59,57 @@ async fn health_list_returns_the_servers_status() {
     let serving = HealthCheckResponse { status: 1 };
     let expected = HealthListResponse { statuses: [(String::new(), serving)].into() };
     assert_eq!(answer.body, framed(&expected));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_count_refused_calls_cancelled_watches_and_background_work() {
+    let server = Served::start(|_| {}).await;
+    let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+    let compact = CompactionRequest { revision: 2, physical: true };
+    for (path, body) in [
+        ("/etcdserverpb.Lease/LeaseGrant", framed(&LeaseGrantRequest { ttl: 1, id: 5 })),
+        ("/etcdserverpb.KV/Put", framed(&put)),
+        ("/etcdserverpb.KV/Compact", framed(&compact)),
+    ] {
+        assert_eq!(server.grpc(path, &[], body.into()).await.status.code(), Code::Ok, "{path}");
+    }
+    let has = async |line: &str| {
+        server.until_metrics(|page| page.lines().any(|found| found == line)).await;
+    };
+    let handled = |code: &str, method: &str, service: &str, kind: &str| {
+        format!(
+            "grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"{method}\",\
+             grpc_service=\"etcdserverpb.{service}\",grpc_type=\"{kind}\"}} 1"
+        )
+    };
+
+    let mut client = server.connect().await;
+    let watch = r#"{"create_request":{"key":"aw=="}}"#;
+    let head = format!("POST /v3/watch HTTP/1.1\r\nhost: a\r\ncontent-length: {}", watch.len());
+    client.write_all(format!("{head}\r\n\r\n{watch}").as_bytes()).await.unwrap();
+    has("etcd_debugging_mvcc_watcher_total 1").await;
+    drop(client);
+    has(&handled("Canceled", "Watch", "Watch", "bidi_stream")).await;
+    has("etcd_debugging_mvcc_watcher_total 0").await;
+
+    has("etcd_cluster_version{cluster_version=\"3.5\"} 1").await;
+    has("etcd_debugging_server_lease_expired_total 1").await;
+    server
+        .until_metrics(|page| {
+            let is_positive = |name: &str| {
+                let value = page.lines().find_map(|line| line.strip_prefix(name));
+                value.is_some_and(|value| value.trim().parse::<f64>().unwrap() > 0.0)
+            };
+            is_positive("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_count")
+                && is_positive("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_sum")
+                && is_positive("etcd_disk_wal_write_duration_seconds_count")
+        })
+        .await;
+
+    let range = framed(&RangeRequest { key: "k".into(), ..RangeRequest::default() });
+    server.enable_auth().await;
+    server.grpc("/etcdserverpb.KV/Range", &[("token", "wrong")], range.into()).await;
+    has(&handled("Unauthenticated", "Range", "KV", "unary")).await;
     server.stop().await;
 }
