@@ -118,6 +118,8 @@ pub struct Connection {
     /// Frames for the client.
     output: BytesMut,
     decoder: Decoder,
+    /// Whether the next header block must begin with a table size update, because the client has lowered its limit.
+    must_resize_table: bool,
     /// The oldest first.
     repeated: VecDeque<Repeated>,
     unfinished: Option<Unfinished>,
@@ -183,6 +185,7 @@ impl Connection {
             settings,
             output,
             decoder: Decoder::new(TABLE_BYTES),
+            must_resize_table: false,
             repeated: VecDeque::new(),
             unfinished: None,
             has_preface: false,

@@ -6,7 +6,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::{
     Connection, DEFAULT_WINDOW, Event, LEAVING, PREFACE, REPEATED_BYTES_MAX, REPEATED_MAX,
-    Repeated, Unfinished, WASTED_REQUESTS_MAX,
+    Repeated, TABLE_BYTES, Unfinished, WASTED_REQUESTS_MAX,
 };
 use crate::frame::{self, HEAD_BYTES, Head, PAYLOAD_MAX, Reason, U31_MAX, flag, kind, setting};
 use crate::request::{Request, are_trailers};
@@ -335,6 +335,9 @@ impl Connection {
         while payload.has_remaining() {
             let (name, value) = (payload.get_u16(), payload.get_u32());
             match name {
+                setting::HEADER_TABLE_SIZE if (value as usize) < TABLE_BYTES => {
+                    self.must_resize_table = true;
+                }
                 setting::ENABLE_PUSH if value > 1 => return Err(Reason::PROTOCOL_ERROR),
                 setting::INITIAL_WINDOW_SIZE if value > U31_MAX => {
                     return Err(Reason::FLOW_CONTROL_ERROR);
@@ -431,7 +434,9 @@ impl Connection {
 
     fn release_connection(&mut self, bytes: u32) {
         self.released += bytes;
-        if self.released > self.settings.connection_window.max(DEFAULT_WINDOW) / 2 {
+        // The update is due when half of the usable window is spent. Bytes that are not released are left out of that window, so
+        // that a call which reads slowly cannot hold back the update for the others.
+        if i64::from(self.released) > self.receivable {
             self.receivable += i64::from(self.released);
             let more = std::mem::take(&mut self.released);
             frame::write(&mut self.output, kind::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());

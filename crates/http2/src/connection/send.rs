@@ -27,6 +27,13 @@ impl Connection {
         }
     }
 
+    /// Sends the interim response `100 Continue`. Call it before [`Self::respond`].
+    pub fn send_continue(&mut self, stream: u32) {
+        self.respond(stream, false, |headers| {
+            headers.field(":status", b"100");
+        });
+    }
+
     /// Sends a part of a response's body, as far as the windows allow. The rest follows by itself; `false` says that the caller
     /// should wait for [`Self::next_writable`] before it sends more.
     pub fn send(&mut self, stream: u32, mut data: Bytes) -> bool {
@@ -151,6 +158,9 @@ impl Connection {
         self.output.reserve(RESPONSE_BYTES);
         let begin = self.output.len();
         self.output.put_slice(&[0; HEAD_BYTES]);
+        if std::mem::take(&mut self.must_resize_table) {
+            Encoder(&mut self.output).empty_table();
+        }
         headers(&mut Encoder(&mut self.output));
         let length = self.output.len() - begin - HEAD_BYTES;
         if length <= PAYLOAD_MAX {

@@ -143,6 +143,38 @@ fn request_with_body_and_response_with_trailers() {
 }
 
 #[test]
+fn lower_header_table_size_is_confirmed_once_in_the_next_header_block() {
+    for (size, first) in [(0_u32, &[0x20, 0x88][..]), (4095, &[0x20, 0x88]), (4096, &[0x88])] {
+        let mut client = Client::new(SETTINGS);
+        client.send(kind::SETTINGS, 0, 0, &[&[0, 1], &size.to_be_bytes()[..]].concat()).unwrap();
+        for (stream, block) in [(1, first), (3, &[0x88])] {
+            client.request(stream, flag::END_STREAM, &[]).unwrap();
+            client.read();
+            client.server.respond(stream, true, |headers| {
+                headers.field(":status", b"200");
+            });
+            assert_eq!(&client.server.output()[HEAD_BYTES..], block, "{size}");
+        }
+    }
+}
+
+#[test]
+fn request_that_is_not_read_leaves_the_rest_of_the_window_to_others() {
+    let mut client = Client::new(SETTINGS);
+    for stream in [1, 3] {
+        client.request(stream, 0, &[]).unwrap();
+    }
+    for _ in 0..7 {
+        client.send(kind::DATA, 0, 1, &[0; 10_000]).unwrap();
+    }
+    // The server fails the connection if these exceed the window that it has announced.
+    for _ in 0..20 {
+        assert_eq!(client.send(kind::DATA, 0, 3, &[0; 10_000]).unwrap().len(), 1);
+        client.server.release(3, 10_000);
+    }
+}
+
+#[test]
 fn headers_repeat_without_decoding_and_continue_in_more_frames() {
     let mut client = Client::new(SETTINGS);
     let mut seen = Vec::new();

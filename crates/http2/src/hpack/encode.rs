@@ -44,6 +44,11 @@ impl Encoder<'_> {
         self
     }
 
+    /// Appends a dynamic table size update to 0 (RFC 7541, section 4.2). This encoder never uses the table, so 0 suits any limit.
+    pub(crate) fn empty_table(&mut self) {
+        self.integer(0b0010_0000, 5, 0);
+    }
+
     fn string(&mut self, text: &[u8]) {
         self.integer(0, 7, text.len());
         self.0.put_slice(text);
