@@ -43,8 +43,15 @@ pub(super) fn grpc_timeout(head: &http2::Request) -> Option<Duration> {
     crate::grpc_timeout(&convert(head)?.headers).ok()?
 }
 
+/// Whether the client waits for `100 Continue` before it sends the body.
+pub(super) fn expects_continue(head: &http2::Request) -> bool {
+    head.header("expect").is_some_and(|value| value.eq_ignore_ascii_case(b"100-continue"))
+}
+
 fn convert(head: &http2::Request) -> Option<Converted> {
-    let path = PathAndQuery::from_maybe_shared(head.path.clone()).ok()?;
+    let path = PathAndQuery::from_maybe_shared(head.path.clone())
+        .or_else(|_| PathAndQuery::from_maybe_shared(escape_target(&head.path)))
+        .ok()?;
     let mut headers = HeaderMap::with_capacity(head.headers.len() + 1);
     // Many clients send no valid authority, so it is no part of the URI.
     if let Some(authority) = &head.authority
@@ -63,6 +70,18 @@ fn convert(head: &http2::Request) -> Option<Converted> {
         }
     }
     Some(Converted { method: Method::from_bytes(&head.method).ok()?, uri: path.into(), headers })
+}
+
+/// Percent-encodes the characters that Go accepts in a request target and `http` does not. curl sends them as they are typed.
+fn escape_target(target: &[u8]) -> Bytes {
+    let mut escaped = Vec::with_capacity(target.len());
+    for byte in target {
+        match byte {
+            b'"' | b'<' | b'>' | b'`' => escaped.extend(format!("%{byte:02X}").bytes()),
+            _ => escaped.push(*byte),
+        }
+    }
+    escaped.into()
 }
 
 /// Encodes the head of a response.

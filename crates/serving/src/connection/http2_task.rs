@@ -30,7 +30,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::body::{BodyWriter, RequestBody};
 use super::calls::{Calls, Signal, Wakeups, Woken};
-use super::head::{RequestHeads, encode_headers, encode_response};
+use super::head::{RequestHeads, encode_headers, encode_response, expects_continue};
 use super::pings::PingPolicy;
 use super::{
     ARRIVING_BYTES_MAX, CONNECTION_WINDOW_BYTES, ConnectionOptions, HEADERS_BYTES_MAX, Reply,
@@ -201,7 +201,8 @@ where
         // The timer and the end of the server are polled once, to be registered.
         signal.for_poll().wake_by_ref();
         let now = Instant::now();
-        let silence = now + options.keepalive_interval.unwrap_or(NEVER);
+        let keepalive = options.keepalive();
+        let silence = now + keepalive.map_or(NEVER, |(interval, _)| interval);
         let settings = http2::Settings {
             max_streams: options.max_streams,
             stream_window: STREAM_WINDOW_BYTES,
@@ -227,7 +228,7 @@ where
             wakeups,
             woken: Woken::default(),
             pings: options.ping_interval_min.map(PingPolicy::new),
-            keepalive: options.keepalive_interval.map(|time| (time, options.keepalive_timeout)),
+            keepalive,
             last_read: now,
             is_silent: false,
             phase: Phase::Open,
@@ -272,6 +273,9 @@ where
     fn handle(&mut self, event: Event) -> bool {
         match event {
             Event::Request { stream, request, is_complete } => {
+                if !is_complete && expects_continue(&request) {
+                    self.connection.send_continue(stream);
+                }
                 let arriving = Arriving { body: Bytes::new(), is_complete };
                 let state = State::Arriving(arriving);
                 let slot = self.calls.add(Call {

@@ -63,9 +63,9 @@ use http2_task::Http2Task;
 /// Beginning of HTTP/2's preface, `PRI * HTTP/2.0`. It is not the beginning of any request of HTTP/1.1.
 const HTTP2_BEGIN: &[u8; 4] = b"PRI ";
 
-/// Flow-control window of a stream. Large enough that a large request need not wait for acknowledgements; idle streams use no
-/// memory for it.
-const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+/// Flow-control window of a stream. A request of the default `--max-request-bytes` (1.5 MiB) fits, so it need not wait for a
+/// window update. [`CONNECTION_WINDOW_BYTES`] limits the memory of all streams together.
+const STREAM_WINDOW_BYTES: u32 = 1600 * 1024;
 /// Flow-control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Largest headers of a request. The largest that real clients send is a token.
@@ -78,6 +78,8 @@ const ARRIVING_BYTES_MAX: u32 = CONNECTION_WINDOW_BYTES / 4;
 const STALL_LIMIT: Duration = Duration::from_secs(3);
 /// Interval at which a connection that holds memory for its client checks for a stall.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest keep-alive interval. Same as grpc-go.
+const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Settings of the connections of a listener.
 #[derive(Debug, Clone, Copy)]
@@ -88,10 +90,18 @@ pub struct ConnectionOptions {
     pub max_streams: u32,
     /// Time without a sign of life after which the client is pinged; `None` if it never is.
     pub keepalive_interval: Option<Duration>,
-    /// Time to answer that ping.
+    /// Time to answer that ping. Zero turns the pings off.
     pub keepalive_timeout: Duration,
     /// Shortest allowed time between two pings of a client; `None` if it may ping as it likes.
     pub ping_interval_min: Option<Duration>,
+}
+
+impl ConnectionOptions {
+    /// Returns the interval and the timeout of keep-alive pings; `None` if they are off.
+    fn keepalive(&self) -> Option<(Duration, Duration)> {
+        let interval = self.keepalive_interval.filter(|_| !self.keepalive_timeout.is_zero())?;
+        Some((interval.max(KEEPALIVE_INTERVAL_MIN), self.keepalive_timeout))
+    }
 }
 
 /// The response to a request.

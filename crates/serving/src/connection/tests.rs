@@ -88,14 +88,20 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
+/// Reads a frame, and returns its kind, flags, stream and payload.
+async fn read_frame(client: &mut (impl AsyncRead + Unpin)) -> (u8, u8, u32, Vec<u8>) {
+    let mut head = [0; 9];
+    client.read_exact(&mut head).await.unwrap();
+    let [_, high, low, kind, flags, stream @ ..] = head;
+    let mut payload = vec![0; usize::from(u16::from_be_bytes([high, low]))];
+    client.read_exact(&mut payload).await.unwrap();
+    (kind, flags, u32::from_be_bytes(stream), payload)
+}
+
 /// Reads frames until one is of this kind, and returns its flags.
 async fn read_until(client: &mut (impl AsyncRead + Unpin), kind: u8) -> u8 {
     loop {
-        let mut head = [0; 9];
-        client.read_exact(&mut head).await.unwrap();
-        let [_, high, low, found, flags, ..] = head;
-        let mut payload = vec![0; usize::from(u16::from_be_bytes([high, low]))];
-        client.read_exact(&mut payload).await.unwrap();
+        let (found, flags, _, payload) = read_frame(client).await;
         if found == kind {
             return flags;
         }
@@ -215,6 +221,99 @@ async fn keepalive_closes_the_connection_of_a_silent_client() {
         tokio::time::sleep(interval * 10).await;
         assert_eq!(connection.is_finished(), !answers);
         answering.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keepalive_timeout_of_zero_turns_pings_off() {
+    let keepalive_interval = Some(Duration::from_secs(2));
+    let options =
+        ConnectionOptions { keepalive_interval, keepalive_timeout: Duration::ZERO, ..OPTIONS };
+    let Served { mut client, connection, stopping: _stopping } = serve(options);
+    client.write_all(PREFACE).await.unwrap();
+    let ping = tokio::time::timeout(Duration::from_secs(600), read_until(&mut client, 6));
+    assert!(ping.await.is_err() && !connection.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn keepalive_interval_is_at_least_a_second() {
+    let keepalive_interval = Some(Duration::from_nanos(1));
+    let begun = tokio::time::Instant::now();
+    let Served { mut client, stopping: _stopping, .. } =
+        serve(ConnectionOptions { keepalive_interval, ..OPTIONS });
+    client.write_all(PREFACE).await.unwrap();
+    read_until(&mut client, 6).await;
+    assert_eq!(begun.elapsed().as_secs(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn expect_100_continue_is_answered_before_the_body_arrives() {
+    let Served { mut client, stopping: _stopping, .. } = serve(OPTIONS);
+    let head = [POST, b"\0\x06expect\x0c100-Continue"].concat();
+    client.write_all(&[PREFACE, &frame(1, 4, 1, &head)].concat()).await.unwrap();
+    let next_headers = async |client: &mut DuplexStream| loop {
+        if let (1, flags, 1, block) = read_frame(client).await {
+            return (flags, block);
+        }
+    };
+    let interim = tokio::time::timeout(Duration::from_secs(1), next_headers(&mut client));
+    assert_eq!(interim.await.unwrap(), (4, b"\x08\x03100".to_vec()));
+    client.write_all(&frame(0, 1, 1, b"body")).await.unwrap();
+    assert_eq!(next_headers(&mut client).await, (4, vec![0x88]));
+    assert_eq!(read_frame(&mut client).await.3, b"body");
+}
+
+#[tokio::test]
+async fn http2_query_may_have_unescaped_quotes() {
+    struct Query;
+    impl RequestHandler for Query {
+        type Body = Full<Bytes>;
+        type Answer = BoxedAnswer;
+        fn needs_whole_body(&self, _: &[u8]) -> bool {
+            true
+        }
+        fn call(&self, request: Request<RequestBody>) -> BoxedAnswer {
+            let query = request.uri().query().unwrap().to_owned();
+            Box::pin(async move { Reply::Http(Response::new(Full::from(query))) })
+        }
+    }
+    let Served { mut client, stopping: _stopping, .. } = serve_with(Query, OPTIONS);
+    let head = frame(1, 5, 1, b"\x82\x86\x04\x08/a?v=\"x\"");
+    client.write_all(&[PREFACE, &head].concat()).await.unwrap();
+    let (kind, .., payload) = loop {
+        if let found @ (0 | 3, ..) = read_frame(&mut client).await {
+            break found;
+        }
+    };
+    assert_eq!((kind, &payload[..]), (0, &b"v=%22x%22"[..]));
+}
+
+#[tokio::test]
+async fn largest_default_request_fits_into_the_windows_without_an_update() {
+    const FRAMES: u32 = 97;
+    const FRAME_BYTES: u32 = 16 * 1024;
+    let served = serve_with(Answering(Bytes::new), OPTIONS);
+    let (mut reader, mut writer) = tokio::io::split(served.client);
+    writer.write_all(PREFACE).await.unwrap();
+    let number = |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().unwrap());
+    let settings = read_frame(&mut reader).await.3;
+    let initial = settings.chunks(6).find(|setting| setting[1] == 4).unwrap();
+    assert!(number(&initial[2..]) >= FRAMES * FRAME_BYTES);
+    let mut window = 65_535 + number(&read_frame(&mut reader).await.3);
+    for stream in [1, 3, 5, 7] {
+        window = window.checked_sub(FRAMES * FRAME_BYTES).expect("room on the connection");
+        writer.write_all(&frame(1, 4, stream, POST)).await.unwrap();
+        for count in 1..=FRAMES {
+            let data = frame(0, u8::from(count == FRAMES), stream, &[0; FRAME_BYTES as usize]);
+            writer.write_all(&data).await.unwrap();
+        }
+        loop {
+            match read_frame(&mut reader).await {
+                (8, _, 0, more) => window += number(&more),
+                (1, ..) => break,
+                _ => {}
+            }
+        }
     }
 }
 
