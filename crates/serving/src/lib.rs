@@ -5,6 +5,7 @@
 //! - [`socket`], the options of all TCP connections, and [`tls_handshake`].
 //! - [`connection`], the task of a connection: it reads requests, polls their calls, and writes the responses.
 //! - [`is_grpc_call`], which tells gRPC calls from other HTTP requests, [`is_endless_call`] and [`grpc_timeout`].
+//! - [`metrics_response`], which compresses a page of metrics.
 //! - [`profile`], the pages below `/debug/pprof/`.
 //!
 //! This crate does not read certificates or implement a service.
@@ -13,9 +14,11 @@ mod bound;
 mod calls;
 pub mod connection;
 mod handshake;
+mod metrics;
 pub mod profile;
 pub mod socket;
 
 pub use bound::{BoundSocket, ListenOptions, UnixSocket, bind_error, bind_tcp};
 pub use calls::{grpc_timeout, has_grpc_content_type, is_endless_call, is_grpc_call};
 pub use handshake::tls_handshake;
+pub use metrics::metrics_response;

@@ -16,10 +16,11 @@ mod v2;
 use std::sync::Arc;
 
 use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
-use serving::{has_grpc_content_type, profile};
+use serving::{has_grpc_content_type, metrics_response, profile};
 use tonic::Status;
 
 use crate::access::ConnectionInfo;
@@ -125,8 +126,8 @@ pub(crate) fn metrics_entrance(core: &Core, watching: &Arc<Watching>) -> CallRou
     CallRouter::new(None, move |request: Request| {
         let front = Arc::clone(&front);
         async move {
-            let (method, uri) = (request.method(), request.uri());
-            front.look(method, uri.path(), uri.query()).await.unwrap_or_else(not_found)
+            let (head, _) = request.into_parts();
+            front.look(&head, head.uri.path()).await.unwrap_or_else(not_found)
         }
     })
 }
@@ -209,9 +210,11 @@ impl Front {
         if let Some(cleaned) = cleaned(&path) {
             return moved(&cleaned, &request);
         }
-        if let Some(answer) = self.look(request.method(), &path, request.uri().query()).await {
+        let (head, body) = request.into_parts();
+        if let Some(answer) = self.look(&head, &path).await {
             return answer;
         }
+        let request = Request::from_parts(head, body);
         if path.starts_with("/v2/")
             && self.core.requests.config.v2 == V2Api::Served
             && let Some(store) = &self.core.requests.v2
@@ -268,12 +271,13 @@ impl Front {
     }
 
     /// Answers requests for health and metrics; `None` for any other path.
-    async fn look(&self, method: &Method, path: &str, query: Option<&str>) -> Option<Response> {
+    async fn look(&self, head: &Parts, path: &str) -> Option<Response> {
         if path == "/metrics" {
             let text = metrics::page(&self.core, &self.watching);
-            return Some(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response());
+            return Some(metrics_response(&head.headers, metrics::CONTENT_TYPE, text.into()).await);
         }
-        health::answer(&self.core.requests, method, path, query.unwrap_or_default()).await
+        let query = head.uri.query().unwrap_or_default();
+        health::answer(&self.core.requests, &head.method, path, query).await
     }
 }
 
@@ -702,6 +706,19 @@ mod tests {
         let (head, found) = answered(&routes, http::Request::get("//a&b"), "").await;
         assert_eq!(head.headers[header::CONTENT_TYPE], "text/html; charset=utf-8");
         assert_eq!(found, "<a href=\"/a&amp;b\">Temporary Redirect</a>.\n\n");
+        member.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn metrics_are_compressed_on_request() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let (member, mut routes) = unconnected::start(unconnected::config(data_dir.path())).await;
+        let request = http::Request::get("/metrics").header(header::ACCEPT_ENCODING, "gzip");
+        let response = routes.call(request.body(Body::empty()).unwrap()).await.unwrap();
+        assert_eq!(response.headers()[header::CONTENT_ENCODING], "gzip");
+        let body = to_bytes(Body::new(response.into_body()), usize::MAX).await.unwrap();
+        let page = std::io::read_to_string(flate2::read::GzDecoder::new(&body[..])).unwrap();
+        assert!(page.contains("\netcd_server_has_leader "), "{page}");
         member.stop().await;
     }
 
