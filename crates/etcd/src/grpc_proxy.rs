@@ -239,6 +239,14 @@ mod tests {
     }
 
     #[test]
+    fn grpc_proxy_keepalive_timeouts_of_zero_are_the_default() {
+        let options =
+            options_of(&["--grpc-keepalive-timeout=0", "--dial-keepalive-timeout=0"]).unwrap();
+        let default = Duration::from_secs(20);
+        assert_eq!((options.keepalive_timeout, options.dial_keepalive_timeout), (default, default));
+    }
+
+    #[test]
     fn grpc_proxy_refuses_invalid_flags_with_the_errors_of_etcd() {
         for (flags, text) in [
             (&["--resolver-prefix=p"][..], "invalid resolver-ttl 0"),

@@ -14,7 +14,8 @@
 //!
 //! The size is limited by [`ENTRIES_MAX`] and in bytes; the least recently used response is removed first. The cache keeps copies,
 //! because a decoded key or value is a slice that keeps its whole message in memory. Only
-//! members check permissions, so a response is reused only for requests with the same token.
+//! members check permissions, so a response is reused only for requests with the same token, and the KV service asks a member
+//! before it does so.
 //!
 //! Upstream: `server/proxy/grpcproxy/cache` (3.6.16). Differs: tokens, tickets and the limit in bytes; ranges in
 //! transactions are not cached.
@@ -373,6 +374,23 @@ mod tests {
         assert_eq!(cache.len(), ENTRIES_MAX);
         assert!(has(&cache, &request("a", "", 1)));
         assert!(!has(&cache, &request("a", "", 2)));
+    }
+
+    #[test]
+    fn cache_does_not_grow_when_a_read_is_repeated() {
+        let cache = cache();
+        let size = || {
+            let inner = cache.lock();
+            (inner.entries.len(), inner.uses.len(), inner.size_bytes)
+        };
+        fill(&cache, &request("a", "", 0));
+        let once = size();
+        for _ in 0..100 {
+            fill(&cache, &request("a", "", 0));
+        }
+        assert_eq!(size(), once);
+        drop(cache.write(vec![interval("a", "")]));
+        assert_eq!(size(), (0, 0, 0));
     }
 
     #[test]

@@ -29,11 +29,11 @@ const SERVICES: &[&str] = &[
 ];
 
 /// The only forwarded call whose response fills its window as soon as its client pauses.
-const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
+pub(crate) const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Headers that concern a single connection; the next connection sets its own.
 const HOP_BY_HOP_HEADERS: &[header::HeaderName] =
-    &[header::HOST, header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE];
+    &[header::HOST, header::CONNECTION, header::EXPECT, header::TRANSFER_ENCODING, header::UPGRADE];
 
 /// Forwards a call, or answers that the service is unknown.
 pub(crate) async fn forward(
@@ -72,11 +72,17 @@ fn strip(headers: &mut HeaderMap) {
 /// Returns the error for a path that names no known service, with grpc-go's text.
 fn unknown(path: &str) -> Option<Status> {
     let malformed = || Status::unimplemented(format!("malformed method name: {path:?}"));
-    let Some((service, _)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) else {
+    let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'))
+    else {
         return Some(malformed());
     };
-    let is_known = SERVICES.contains(&service);
-    (!is_known).then(|| Status::unimplemented(format!("unknown service {service}")))
+    if !SERVICES.contains(&service) {
+        return Some(Status::unimplemented(format!("unknown service {service}")));
+    }
+    // A Go member with TLS decodes `%` escapes, so an escaped name would get past the routes that apply the namespace.
+    let is_plain = method.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    (!is_plain)
+        .then(|| Status::unimplemented(format!("unknown method {method} for service {service}")))
 }
 
 #[cfg(test)]
@@ -89,6 +95,10 @@ mod tests {
         assert!(unknown("/v3lockpb.Lock/Lock").is_none());
         let text = |path| unknown(path).unwrap().message().to_owned();
         assert_eq!(text("/a.B/C"), "unknown service a.B");
+        assert_eq!(
+            text("/etcdserverpb.Maintenance/%53napshot"),
+            "unknown method %53napshot for service etcdserverpb.Maintenance"
+        );
         assert_eq!(text("/x"), "malformed method name: \"/x\"");
     }
 }

@@ -7,19 +7,23 @@
 //! With a leasing prefix, reads of keys that this proxy owns are answered from memory, linearizable ones too. Writes
 //! first ask other owners to give up their keys (`leasing`).
 //!
+//! The cluster confirms the caller's permission for each response from memory: with a read that returns no keys if the caller has a
+//! token, otherwise with a probe that callers share (`auth_probe`).
+//!
 //! Upstream: `server/proxy/grpcproxy/kv.go` (3.6.16). Differs: errors keep their code, which upstream turns into `Unknown`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::retry::Policy;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::response_op::Response as Answer;
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
-    TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseHeader,
+    TxnRequest, TxnResponse,
 };
 use rpc::errors::Error;
 use rpc::etcdserverpb::kv_client::KvClient;
@@ -27,6 +31,7 @@ use rpc::etcdserverpb::kv_server::Kv;
 use tokio_stream::Empty;
 use tonic::{Code, Request, Response, Status};
 
+use crate::auth_probe::AuthProbe;
 use crate::cache::{Cache, Interval};
 use crate::leasing::Leasing;
 use crate::metrics::{Metrics, count};
@@ -50,6 +55,7 @@ struct Shared {
     upstream: Upstream,
     namespace: Namespace,
     cache: Cache,
+    auth_probe: AuthProbe,
     metrics: Arc<Metrics>,
     /// `None` without a leasing prefix.
     leasing: Option<Leasing>,
@@ -63,6 +69,7 @@ impl Service {
         namespace: &Namespace,
         metrics: &Arc<Metrics>,
         cache: Cache,
+        auth_probe: AuthProbe,
         leasing: Option<Leasing>,
         is_ordered: bool,
     ) -> Self {
@@ -70,6 +77,7 @@ impl Service {
             upstream: upstream.clone(),
             namespace: namespace.clone(),
             cache,
+            auth_probe,
             metrics: Arc::clone(metrics),
             leasing,
             seen_revision: is_ordered.then(AtomicI64::default),
@@ -107,6 +115,46 @@ impl Service {
         Err(Status::unknown(
             "etcdclient: no cluster members have a revision higher than the previously received revision",
         ))
+    }
+
+    /// Checks that the caller may read a range, with a read that returns no keys. Returns the header of the response.
+    pub(crate) async fn check_read(
+        &self,
+        caller: &Caller,
+        key: Bytes,
+        range_end: Bytes,
+    ) -> Result<ResponseHeader, Status> {
+        let request = RangeRequest {
+            key,
+            range_end,
+            serializable: true,
+            count_only: true,
+            limit: 1,
+            ..RangeRequest::default()
+        };
+        Ok(self.read(caller, request).await?.header.unwrap_or_default())
+    }
+
+    /// Returns the cached response to a serializable read; `None` if the cluster has to answer it.
+    async fn cached(
+        &self,
+        caller: &Caller,
+        request: &RangeRequest,
+    ) -> Result<Option<RangeResponse>, Status> {
+        let Shared { cache, auth_probe, metrics, .. } = self.shared.as_ref();
+        let is_recent =
+            |found: &RangeResponse| found.header.as_ref().map_or(0, |h| h.revision) >= self.seen();
+        let found = cache.get(&caller.identity(), request).map(|found| found.filter(is_recent));
+        let is_hit = if matches!(found, Ok(None)) {
+            false
+        } else if caller.token().is_some() {
+            self.check_read(caller, request.key.clone(), request.range_end.clone()).await?;
+            true
+        } else {
+            auth_probe.is_auth_off().await
+        };
+        count(if is_hit { &metrics.cache_hits } else { &metrics.cache_misses });
+        Ok(if is_hit { found? } else { None })
     }
 
     /// Returns the oldest revision that a response may have; 0 if any will do.
@@ -153,13 +201,12 @@ fn mismatch() -> Status {
 
 /// Collects the keys that a transaction compares, and those that it may write in either branch.
 fn intervals(txn: &TxnRequest, into: &mut Vec<Interval>) {
-    let interval =
-        |key: &bytes::Bytes, end: &bytes::Bytes| Interval { key: key.clone(), end: end.clone() };
+    let interval = |key: &Bytes, end: &Bytes| Interval { key: key.clone(), end: end.clone() };
     // A client that compares a key may know a newer value than the cache, so compared keys are invalidated too.
     into.extend(txn.compare.iter().map(|compare| interval(&compare.key, &compare.range_end)));
     for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
         match request {
-            Some(Op::RequestPut(put)) => into.push(interval(&put.key, &bytes::Bytes::new())),
+            Some(Op::RequestPut(put)) => into.push(interval(&put.key, &Bytes::new())),
             Some(Op::RequestDeleteRange(delete)) => {
                 into.push(interval(&delete.key, &delete.range_end));
             }
@@ -182,27 +229,22 @@ impl Kv for Service {
         if request.key.is_empty() {
             return Err(Error::EmptyKey.into());
         }
-        let Shared { cache, metrics, leasing, .. } = self.shared.as_ref();
+        let Shared { cache, auth_probe, leasing, .. } = self.shared.as_ref();
         if let Some(leasing) = leasing
             && let Some(response) = leasing.range(&caller, &request).await
+            && auth_probe.is_auth_off().await
         {
             self.see(response.header.as_ref().map_or(0, |header| header.revision));
             return Ok(Response::new(response));
         }
-        let identity = caller.identity();
-        if request.serializable {
-            let found =
-                cache.get(&identity, &request).inspect_err(|_| count(&metrics.cache_hits))?;
-            let revision = |found: &RangeResponse| found.header.as_ref().map_or(0, |h| h.revision);
-            if let Some(response) = found.filter(|found| revision(found) >= self.seen()) {
-                count(&metrics.cache_hits);
-                return Ok(Response::new(response));
-            }
-            count(&metrics.cache_misses);
+        if request.serializable
+            && let Some(response) = self.cached(&caller, &request).await?
+        {
+            return Ok(Response::new(response));
         }
         let ticket = cache.ticket();
         let response = self.read(&caller, request.clone()).await?;
-        cache.add(ticket, &identity, &request, &response);
+        cache.add(ticket, &caller.identity(), &request, &response);
         self.publish_size();
         Ok(Response::new(response))
     }
@@ -221,7 +263,7 @@ impl Kv for Service {
             return Err(Error::EmptyKey.into());
         }
         let Shared { upstream, namespace, cache, .. } = self.shared.as_ref();
-        let interval = Interval { key: request.key.clone(), end: bytes::Bytes::new() };
+        let interval = Interval { key: request.key.clone(), end: Bytes::new() };
         let write = cache.write(vec![interval]);
         if let Some(leasing) = &self.shared.leasing {
             let written = leasing.write(&caller, Op::RequestPut(request)).await;
@@ -292,6 +334,7 @@ impl Kv for Service {
         let Shared { upstream, namespace, cache, .. } = self.shared.as_ref();
         if let Some(response) =
             self.shared.leasing.as_ref().and_then(|leasing| leasing.evaluate(&request))
+            && self.shared.auth_probe.is_auth_off().await
         {
             self.see(response.header.as_ref().map_or(0, |header| header.revision));
             return Ok(Response::new(response));

@@ -5,7 +5,7 @@
 //!
 //!  client ──gRPC─► grpc ─┬─ kv       cache, leasing        ─┬─► client::Client ─► members
 //!                        ├─ watch    shared watches        ─┤
-//!                        ├─ lease    one keep-alive stream ─┤
+//!                        ├─ lease    keep-alive streams    ─┤
 //!                        └─ forward  all other calls       ─┘
 //! ```
 //!
@@ -22,9 +22,11 @@
 pub mod gateway;
 pub mod grpc;
 
+mod auth_probe;
 mod cache;
 mod call_log;
 mod cluster;
+mod concurrency;
 mod forward;
 mod kv;
 mod leader;
@@ -36,5 +38,6 @@ mod namespace;
 mod register;
 mod response_queue;
 mod upstream;
+mod users;
 mod watch;
 mod web;

@@ -3,7 +3,8 @@
 //! The end of a range gets the prefix too, and an open end becomes the end of the namespace. So clients can neither
 //! access nor see keys outside.
 //!
-//! Upstream: `client/v3/namespace` (3.6.16). As upstream, locks and elections are not in the namespace.
+//! Upstream: `client/v3/namespace` (3.6.16). Differs: locks and elections are in the namespace (`concurrency`), and snapshots
+//! and revocations of leases with keys outside are refused.
 
 use bytes::Bytes;
 use client::prefix_end;
@@ -31,6 +32,11 @@ impl Namespace {
 
     pub(crate) fn is_none(&self) -> bool {
         self.prefix.is_empty()
+    }
+
+    /// Whether a key of the cluster lies in the namespace.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.prefix)
     }
 
     /// Returns the key with the prefix.
@@ -102,7 +108,7 @@ impl Namespace {
 
     /// Returns the keys that lie in the namespace, without the prefix.
     pub(crate) fn strip_all(&self, keys: Vec<Bytes>) -> Vec<Bytes> {
-        let inside = keys.into_iter().filter(|key| key.starts_with(&self.prefix));
+        let inside = keys.into_iter().filter(|key| self.contains(key));
         inside.map(|key| key.slice(self.prefix.len()..)).collect()
     }
 

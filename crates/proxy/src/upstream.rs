@@ -96,7 +96,7 @@ impl Upstream {
             }
             let error = match invoke(self.client.transport(), request).await {
                 Ok(response) => return Ok(response.into_inner()),
-                Err(status) => Error::from(status),
+                Err(status) => Error::from(with_grpc_go_text(status)),
             };
             attempt += 1;
             let endpoints = self.client.endpoints().len();
@@ -111,4 +111,9 @@ impl Upstream {
 /// Converts an error into the status that the proxy's client gets.
 pub(crate) fn status_of(error: &Error) -> Status {
     Status::new(error.code(), error.message())
+}
+
+/// Gives an error about a message that cannot be received the code and text of grpc-go.
+pub(crate) fn with_grpc_go_text(status: Status) -> Status {
+    rpc::wording::reworded(&status).unwrap_or(status)
 }

@@ -18,13 +18,13 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use client::{Client, Endpoint, Scheme};
-use http::{Method, StatusCode, Uri, header};
+use http::{HeaderMap, Method, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use rpc::errors::Error;
 use serde_json::json;
-use serving::{profile, socket};
+use serving::{metrics_response, profile, socket};
 use tls::{Connector, Settings};
 use tokio::time::timeout;
 
@@ -87,16 +87,17 @@ impl Web {
 
     pub(crate) async fn answer(&self, request: Request) -> Response {
         let Shared { metrics, .. } = self.shared.as_ref();
-        if let Some(response) = self.profile(request.uri()).await {
+        let (head, _) = request.into_parts();
+        if let Some(response) = self.profile(&head.uri).await {
             return response;
         }
-        match request.uri().path() {
-            "/metrics" => self.members_metrics().await,
+        match head.uri.path() {
+            "/metrics" => self.members_metrics(&head.headers).await,
             "/proxy/metrics" => {
                 let kind = "text/plain; version=0.0.4; charset=utf-8";
-                ([(header::CONTENT_TYPE, kind)], metrics.text()).into_response()
+                metrics_response(&head.headers, kind, metrics.text().into()).await
             }
-            "/health" | "/proxy/health" if request.method() != Method::GET => {
+            "/health" | "/proxy/health" if head.method != Method::GET => {
                 let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
                 let get = header::HeaderValue::from_static("GET");
                 response.headers_mut().insert(header::ALLOW, get);
@@ -127,8 +128,7 @@ impl Web {
         let read = timeout(READ_LIMIT, self.shared.kv.read(&caller, request)).await;
         match read {
             Ok(Ok(_)) => Ok(()),
-            // A member that answers "permission denied" is healthy.
-            Ok(Err(status)) if status.message() == Error::PermissionDenied.message() => Ok(()),
+            Ok(Err(status)) if needs_user(status.message()) => Ok(()),
             Ok(Err(status)) => Err(format!("GET ERROR:{}", client::Error::from(status))),
             Err(_) => Err("GET ERROR:context deadline exceeded".to_owned()),
         }
@@ -142,7 +142,7 @@ impl Web {
         let client = client.clone().with_timeout(Some(READ_LIMIT));
         match client.get(HEALTH_KEY).await {
             Ok(_) => {}
-            Err(error) if error.etcd() == Some(Error::PermissionDenied) => {}
+            Err(error) if needs_user(&error.message()) => {}
             Err(error) => return Err(format!("GET ERROR:{error}")),
         }
         let request =
@@ -157,13 +157,12 @@ impl Web {
     }
 
     /// Returns the metrics of the first member that answers.
-    async fn members_metrics(&self) -> Response {
+    async fn members_metrics(&self, request: &HeaderMap) -> Response {
         let endpoints = self.shared.client.endpoints();
         for endpoint in &endpoints {
             match timeout(METRICS_LIMIT, self.metrics_of(endpoint)).await {
                 Ok(Ok(body)) => {
-                    let kind = "text/plain; version=0.0.4";
-                    return ([(header::CONTENT_TYPE, kind)], body).into_response();
+                    return metrics_response(request, "text/plain; version=0.0.4", body).await;
                 }
                 Ok(Err(why)) => {
                     tracing::debug!(endpoint, why, "failed to fetch metrics");
@@ -225,6 +224,11 @@ async fn get(stream: tls::Stream, host: &str, path: &str) -> Result<Bytes, Strin
             Err(error) => Err(error.to_string()),
         },
     }
+}
+
+/// Whether a read failed only because authentication is on and the proxy has no user. Such a member is healthy.
+fn needs_user(error: &str) -> bool {
+    [Error::PermissionDenied, Error::UserEmpty].iter().any(|known| known.message() == error)
 }
 
 fn health(outcome: Result<(), String>) -> Response {

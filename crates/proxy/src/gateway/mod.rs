@@ -138,6 +138,7 @@ impl Gateway {
         let listen_error = || StartError::ListenAddress(listen_address.clone());
         let (host, port) = listen::split_host_port(&listen_address).ok_or_else(listen_error)?;
         let own = addresses(host).await.ok_or_else(|| StartError::ListenHost(host.to_owned()))?;
+        let is_wildcard = own.iter().any(IpAddr::is_unspecified);
         for target in &targets {
             let found = addresses(&target.host)
                 .await
@@ -145,7 +146,12 @@ impl Gateway {
             if port.parse() != Ok(target.port) {
                 continue;
             }
-            if let Some(ip) = found.intersection(&own).next() {
+            // A wildcard listener is also reached over loopback. With a second endpoint, connections get there in the end.
+            let is_own = |ip: &&IpAddr| {
+                own.contains(ip)
+                    || is_wildcard && targets.len() == 1 && ip.is_loopback() && ip.is_ipv4()
+            };
+            if let Some(ip) = found.iter().find(is_own) {
                 let (target, ip) = (target.clone(), *ip);
                 return Err(StartError::Loop { target, ip, listen_address });
             }

@@ -1,15 +1,19 @@
 //! The gRPC proxy: its options, and how its services are put together.
 //!
 //! ```text
-//!  listener ─► routes ─┬─ KV, Watch, MemberList, LeaseTimeToLive, LeaseKeepAlive   decoded
-//!                      ├─ other methods of etcd's services                         forwarded
+//!  listener ─► routes ─┬─ KV, Watch, MemberList, Authenticate, LeaseTimeToLive, LeaseKeepAlive   decoded
+//!                      ├─ with a namespace also Lock, Election, LeaseRevoke                      decoded
+//!                      ├─ other methods of etcd's services                                       forwarded
 //!                      └─ HTTP: /metrics, /health, /proxy/metrics, /proxy/health, /debug/pprof
 //! ```
 //!
-//! Background tasks track the leader, register the proxy, follow the other registered proxies, and update the
+//! Background tasks track the leader, probe for authentication, register the proxy, follow the other registered proxies, and update the
 //! endpoints. They live as long as the proxy: dropping the future of [`GrpcProxy::run`] ends them.
 //!
 //! Upstream: `server/etcdmain/grpc_proxy.go` (3.6.16).
+
+mod receive;
+mod routes;
 
 use std::future::Future;
 use std::io;
@@ -19,36 +23,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::middleware::{Next, from_fn};
-use axum::response::{IntoResponse as _, Response};
-use axum::routing::any;
 use client::Client;
-use memory::{Budget, Pool};
-use rpc::etcdserverpb::kv_server::KvServer;
-use rpc::etcdserverpb::watch_server::WatchServer;
+use memory::Budget;
 use serving::connection::ConnectionOptions;
-use serving::is_grpc_call;
 use tls::{Acceptor, Settings};
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
-use tonic::body::Body;
-use tonic::server::Grpc;
 use tonic::service::Routes;
-use tonic_prost::ProstCodec;
 
+use crate::auth_probe::AuthProbe;
 use crate::cache::Cache;
-use crate::call_log::CallLog;
-use crate::cluster::{self, MEMBER_LIST_PATH, MemberList, Proxies};
-use crate::forward;
+use crate::cluster::{self, MemberList, Proxies};
 use crate::leader::Tracker;
-use crate::lease::{KEEP_ALIVE_PATH, KeepAlive, TIME_TO_LIVE_PATH, TimeToLive};
+use crate::lease::KeepAlive;
 use crate::leasing::Leasing;
 use crate::metrics::Metrics;
 use crate::namespace::Namespace;
 use crate::register;
 use crate::upstream::Upstream;
+use crate::users::Users;
 use crate::web::Web;
 use crate::{kv, listen, watch};
+use routes::{DecodedServices, routes};
 
 pub use crate::register::Registration;
 
@@ -224,11 +220,14 @@ impl GrpcProxy {
                 Some(leasing)
             }
         };
+        let (auth_probe, probing) = AuthProbe::start(&client, &namespace);
+        tasks.0.push(probing);
         let kv = kv::Service::new(
             &upstream,
             &namespace,
             &metrics,
             Cache::new(&memory.limits),
+            auth_probe,
             leasing,
             options.is_ordered,
         );
@@ -252,17 +251,24 @@ impl GrpcProxy {
         let web = Web::new(client.clone(), kv.clone(), own_client, Arc::clone(&metrics), &options);
         let member_list =
             MemberList { upstream: upstream.clone(), advertised: options.advertised, proxies };
-        let time_to_live = TimeToLive { upstream: upstream.clone(), namespace: namespace.clone() };
-        let watch =
-            watch::Service::new(&upstream, &kv, &namespace, &leader, &metrics, &memory.watch);
-        let decoded = DecodedServices { kv, watch, member_list, time_to_live, keep_alive };
+        let users = Users::default();
+        let watch = watch::Service::new(
+            &upstream,
+            &kv,
+            &namespace,
+            &leader,
+            &users,
+            &metrics,
+            &memory.watch,
+        );
+        let decoded =
+            DecodedServices { upstream, namespace, users, kv, watch, member_list, keep_alive };
         let profiled = options.profiled.map(Into::into);
         if profiled.is_some() {
             tracing::info!(path = "/debug/pprof", "gRPC proxy enabled pprof");
         }
         let web_of_all = web.clone().with_profiles(profiled);
-        let routes =
-            routes(decoded, client, web_of_all, memory.responses.clone(), options.logs_calls);
+        let routes = routes(decoded, client, web_of_all, &memory, options.logs_calls);
         let connections = ConnectionOptions {
             accepts_http1: true,
             max_streams: options.max_concurrent_streams,
@@ -310,85 +316,6 @@ impl Drop for Tasks {
             task.abort();
         }
     }
-}
-
-/// Services whose calls are decoded. All other calls are forwarded.
-struct DecodedServices {
-    kv: kv::Service,
-    watch: watch::Service,
-    member_list: MemberList,
-    time_to_live: TimeToLive,
-    keep_alive: KeepAlive,
-}
-
-/// Routes gRPC calls to the services above or to the cluster, and other requests to `web`.
-fn routes(
-    services: DecodedServices,
-    client: Client,
-    web: Web,
-    pool: Pool,
-    logs_calls: bool,
-) -> Routes {
-    let DecodedServices { kv, watch, member_list, time_to_live, keep_alive } = services;
-    let mut services = Routes::builder();
-    services.add_service(KvServer::new(kv)).add_service(WatchServer::new(watch));
-    let members = any(move |request: Request| {
-        let service = member_list.clone();
-        async move {
-            Grpc::new(ProstCodec::default())
-                .unary(service, request)
-                .await
-                .map(axum::body::Body::new)
-        }
-    });
-    let lives = any(move |request: Request| {
-        let service = time_to_live.clone();
-        async move {
-            Grpc::new(ProstCodec::default())
-                .unary(service, request)
-                .await
-                .map(axum::body::Body::new)
-        }
-    });
-    let renewals = any(move |request: Request| {
-        let service = keep_alive.clone();
-        async move {
-            Grpc::new(ProstCodec::default())
-                .streaming(service, request)
-                .await
-                .map(axum::body::Body::new)
-        }
-    });
-    // The path alone does not identify a gRPC call: any web page can make a browser post to any path.
-    let own_web = web.clone();
-    let calls_alone = from_fn(move |request: Request, next: Next| {
-        let web = own_web.clone();
-        async move {
-            if is_grpc_call(&request) { next.run(request).await } else { web.answer(request).await }
-        }
-    });
-    let rest = move |request: Request| {
-        let (transport, web, pool) = (client.transport(), web.clone(), pool.clone());
-        async move { answer(transport, web, &pool, request).await }
-    };
-    let router = services.routes().into_axum_router();
-    let router = router
-        .route(MEMBER_LIST_PATH, members)
-        .route(TIME_TO_LIVE_PATH, lives)
-        .route(KEEP_ALIVE_PATH, renewals);
-    let router = router.route_layer(calls_alone).fallback(rest);
-    if !logs_calls {
-        return Routes::from(router);
-    }
-    let log = CallLog::new();
-    Routes::from(router.layer(from_fn(move |request, next| log.clone().observe(request, next))))
-}
-
-async fn answer(transport: client::Transport, web: Web, pool: &Pool, request: Request) -> Response {
-    if is_grpc_call(&request) {
-        return forward::forward(transport, pool, request.map(Body::new)).await.into_response();
-    }
-    web.answer(request).await
 }
 
 async fn bind(address: &str) -> Result<TcpListener, StartError> {

@@ -1,4 +1,4 @@
-//! Lease keep-alives: the requests of all clients share one stream to the cluster. The proxy reopens it when its
+//! Lease keep-alives: the requests of all clients without a token share one stream to the cluster. The proxy reopens it when its
 //! member fails.
 //!
 //! ```text
@@ -12,8 +12,10 @@
 //! Each request reserves a place in the response queue of its client before it is sent ([`RESPONSES_MAX`]). So the
 //! proxy stops reading from a client that does not take its responses.
 //!
-//! Members renew leases without checking permissions, so no token is passed. Upstream: `server/proxy/grpcproxy/lease.go`
-//! (3.6.16), which renews leases on its own timer and answers clients with the results.
+//! The stream of a client with a token gets a stream to the cluster of its own, with that token. A member ends the whole stream when it
+//! refuses one renewal, which must not affect other clients.
+//!
+//! Upstream: `server/proxy/grpcproxy/lease.go` (3.6.16), which renews leases on its own timer and answers clients with the results.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -25,12 +27,13 @@ use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use rpc::errors::Error;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::server::StreamingService;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::leader::Tracker;
-use crate::response_queue::{ResponseQueue, response_queue};
-use crate::upstream::{Caller, status_of};
+use crate::response_queue::response_queue;
+use crate::upstream::{Caller, status_of, with_grpc_go_text};
 
 /// Path of Lease.LeaseKeepAlive.
 pub(crate) const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -38,68 +41,92 @@ pub(crate) const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// Capacity of the response queue of a client.
 const RESPONSES_MAX: usize = 256;
 
-/// Capacity of the request queue, which all clients share.
+/// Capacity of the request queue of a stream to the cluster.
 const REQUESTS_MAX: usize = 1024;
 
 /// Pause before a broken stream is reopened. Same as etcd's client.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
+/// A response, or the error that ends the client's stream after the responses before it.
+type Outcome = Result<LeaseKeepAliveResponse, Status>;
+
 /// A keep-alive request, and the queue for its response.
 #[derive(Debug)]
 struct Renewal {
     id: i64,
-    place: mpsc::OwnedPermit<LeaseKeepAliveResponse>,
-    end: mpsc::Sender<Status>,
+    place: mpsc::OwnedPermit<Outcome>,
 }
 
 /// Serves Lease.LeaseKeepAlive. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct KeepAlive {
-    renewals: mpsc::Sender<Renewal>,
+    client: Client,
+    /// The inbox of the task for clients without a token.
+    shared: mpsc::Sender<Renewal>,
     leader: Tracker,
 }
 
 impl KeepAlive {
-    /// Starts the task that sends the requests to the cluster.
+    /// Starts the task that sends the requests of clients without a token to the cluster.
     pub(crate) fn start(client: &Client, leader: &Tracker) -> (Self, AbortHandle) {
-        let (renewals, requests) = mpsc::channel(REQUESTS_MAX);
-        let run = RenewalTask { client: client.clone(), requests, waiting: BTreeMap::new() };
-        let task = tokio::spawn(run.run()).abort_handle();
-        (Self { renewals, leader: leader.clone() }, task)
+        let (shared, task) = RenewalTask::new(client.clone());
+        let task = tokio::spawn(task.run()).abort_handle();
+        (Self { client: client.clone(), shared, leader: leader.clone() }, task)
     }
 
-    /// Reads the requests of a client until its stream ends.
-    async fn read(
+    /// Passes on the requests of a client until its stream ends.
+    async fn serve(
         &self,
-        requests: &mut Streaming<LeaseKeepAliveRequest>,
-        queue: mpsc::Sender<LeaseKeepAliveResponse>,
-        end: &mpsc::Sender<Status>,
+        caller: &Caller,
+        requests: Streaming<LeaseKeepAliveRequest>,
+        queue: mpsc::Sender<Outcome>,
     ) {
-        while let Ok(Some(LeaseKeepAliveRequest { id })) = requests.message().await {
-            let Ok(place) = queue.clone().reserve_owned().await else { return };
-            let renewal = Renewal { id, place, end: end.clone() };
-            if self.renewals.send(renewal).await.is_err() {
+        match caller.token() {
+            None => read(requests, queue, self.shared.clone()).await,
+            Some(token) => {
+                let (own, task) = RenewalTask::new(self.client.clone().with_token(Some(token)));
+                tokio::join!(read(requests, queue, own), task.run());
+            }
+        }
+    }
+}
+
+/// Reads the requests of a client until its stream ends.
+async fn read(
+    mut requests: Streaming<LeaseKeepAliveRequest>,
+    queue: mpsc::Sender<Outcome>,
+    renewals: mpsc::Sender<Renewal>,
+) {
+    while let Some(request) = requests.next().await {
+        let Ok(place) = queue.clone().reserve_owned().await else { return };
+        let id = match request {
+            Ok(request) => request.id,
+            Err(status) => {
+                place.send(Err(with_grpc_go_text(status)));
                 return;
             }
+        };
+        if renewals.send(Renewal { id, place }).await.is_err() {
+            return;
         }
     }
 }
 
 impl StreamingService<LeaseKeepAliveRequest> for KeepAlive {
     type Response = LeaseKeepAliveResponse;
-    type ResponseStream = ResponseQueue<LeaseKeepAliveResponse>;
+    type ResponseStream = Pin<Box<dyn Stream<Item = Outcome> + Send>>;
     type Future =
         Pin<Box<dyn Future<Output = Result<Response<Self::ResponseStream>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<Streaming<LeaseKeepAliveRequest>>) -> Self::Future {
         let this = self.clone();
-        let needs_leader = Caller::of(request.metadata()).needs_leader();
+        let caller = Caller::of(request.metadata());
         let (queue, end, response_queue) = response_queue(RESPONSES_MAX);
         tokio::spawn(async move {
-            let mut requests = request.into_inner();
+            let requests = request.into_inner();
             let listening = queue.clone();
             let leader_lost = async {
-                match needs_leader {
+                match caller.needs_leader() {
                     true => this.leader.lost().await,
                     false => std::future::pending().await,
                 }
@@ -112,10 +139,11 @@ impl StreamingService<LeaseKeepAliveRequest> for KeepAlive {
                 }
                 () = listening.closed() => {}
                 // A client that has sent its last request still gets the pending responses; then its stream ends.
-                () = this.read(&mut requests, queue, &end) => {}
+                () = this.serve(&caller, requests, queue) => {}
             }
         });
-        Box::pin(async move { Ok(Response::new(response_queue)) })
+        let responses: Self::ResponseStream = Box::pin(response_queue.map(|outcome| outcome?));
+        Box::pin(async move { Ok(Response::new(responses)) })
     }
 }
 
@@ -128,6 +156,13 @@ struct RenewalTask {
 }
 
 impl RenewalTask {
+    /// Returns the task and its inbox.
+    fn new(client: Client) -> (mpsc::Sender<Renewal>, Self) {
+        let (inbox, requests) = mpsc::channel(REQUESTS_MAX);
+        (inbox, Self { client, requests, waiting: BTreeMap::new() })
+    }
+
+    /// Runs until the inbox is dropped and all requests have their responses.
     async fn run(mut self) {
         loop {
             // Open a stream only once there is a request.
@@ -142,8 +177,7 @@ impl RenewalTask {
             if !matches!(error.code(), Code::Unavailable | Code::Internal) {
                 let status = status_of(&error);
                 for renewal in std::mem::take(&mut self.waiting).into_values().flatten() {
-                    // Fails if the stream is already ending for another reason.
-                    let _ = renewal.end.try_send(status.clone());
+                    renewal.place.send(Err(status.clone()));
                 }
             }
             tokio::time::sleep(REOPEN_PAUSE).await;
@@ -157,17 +191,21 @@ impl RenewalTask {
         waiting.len() == 1
     }
 
-    /// Sends requests on one stream until it breaks. Returns `Ok` when the proxy stops.
+    /// Sends requests on one stream until it breaks. Returns `Ok` when the task is finished.
     async fn one_stream(&mut self) -> client::Result<()> {
         let (sender, mut stream): (KeepAliveSender, Answering<LeaseKeepAliveResponse>) =
             self.client.lease_keep_alive_stream().await?;
         // Sent in the loop, not here: the stream takes requests only while its responses are read.
         let mut asked: VecDeque<i64> = self.waiting.keys().copied().collect();
-        loop {
+        let mut is_open = true;
+        while is_open || !self.waiting.is_empty() {
             let next = asked.front().copied();
             tokio::select! {
-                renewal = self.requests.recv() => {
-                    let Some(renewal) = renewal else { return Ok(()) };
+                renewal = self.requests.recv(), if is_open => {
+                    let Some(renewal) = renewal else {
+                        is_open = false;
+                        continue;
+                    };
                     let id = renewal.id;
                     if self.wait(renewal) {
                         asked.push_back(id);
@@ -181,10 +219,11 @@ impl RenewalTask {
                     let ended = || client::Error::rpc(Code::Unavailable, "the stream is closed");
                     let answer = answer?.ok_or_else(ended)?;
                     for renewal in self.waiting.remove(&answer.id).unwrap_or_default() {
-                        renewal.place.send(answer);
+                        renewal.place.send(Ok(answer));
                     }
                 }
             }
         }
+        Ok(())
     }
 }

@@ -42,7 +42,8 @@
 //!   ends, its lease is revoked.
 //! - A key that gets a lease is given up, since it could expire without notice.
 //! - A session has no user. With authentication enabled its watch is rejected, or it ends at the next renewal, and
-//!   nothing is answered from memory. Clients that write need permission for the lease keys of the keys that they write.
+//!   no key is owned. Until then the KV service drops responses from memory (`auth_probe`).
+//!   Clients that write need permission for the lease keys of the keys that they write.
 //! - The number and the size of owned keys are limited ([`keys`]); the least recently used key is given up first.
 //!
 //! Writes of clients that do not follow the protocol go unnoticed: reads may return the old value until the key is given up.

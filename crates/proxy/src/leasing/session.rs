@@ -155,7 +155,7 @@ async fn renew(
         if Instant::now() >= valid_until {
             return ended("the lease could not be renewed, or the watch is silent");
         }
-        // Members renew leases without checking permissions. A session that may not read must not answer reads either.
+        // Older members renew leases without checking permissions. A session that may not read must not own keys either.
         let key = shared.namespace.key(&shared.prefix);
         let probe =
             RangeRequest { key, serializable: true, keys_only: true, ..RangeRequest::default() };

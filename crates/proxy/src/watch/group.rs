@@ -21,7 +21,6 @@ use client::Client;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
-use tonic::Code;
 
 use super::watcher::Watcher;
 use super::{Range, WatchGroups};
@@ -199,15 +198,6 @@ impl Group {
     ) -> Option<Broadcast> {
         let mut response = match outcome {
             Ok(response) => response,
-            // The user whose token this watch has was deleted or has lost the permission. Each watcher goes on with the token
-            // of its own user, or is refused for it.
-            Err(error) if error.code() == Code::PermissionDenied && broadcast.is_confirmed => {
-                for mut watcher in std::mem::take(&mut broadcast.watchers) {
-                    watcher.start_revision = watcher.next_revision;
-                    self.begin(watcher);
-                }
-                return None;
-            }
             Err(error) => {
                 cancel_all(&mut broadcast, &error.to_string(), 0).await;
                 return None;

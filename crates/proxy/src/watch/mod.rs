@@ -1,4 +1,4 @@
-//! The Watch service: watchers of the same range share one watch of the cluster.
+//! The Watch service: watchers of the same range and the same user share one watch of the cluster.
 //!
 //! ```text
 //!  client's stream ─► session ──join, leave──► group (a range) ◄── watch of the cluster
@@ -21,8 +21,8 @@
 //!
 //! Failures: a client whose queue of [`QUEUE_RESPONSES_MAX`] responses stays full for [`SLOW_LIMIT`] loses its
 //! stream, so it cannot delay the other watchers for longer. When the cluster cancels a watch, all its watchers are
-//! canceled. But if it ends because the user whose token it has lost the permission, each watcher goes on with the token of
-//! its own user. After a lost connection `client::Watch` resumes the watch without a gap.
+//! canceled, for example because their user has lost the permission. Different users share no watch: the member would check only
+//! one of them. After a lost connection `client::Watch` resumes the watch without a gap.
 //!
 //! Upstream: `server/proxy/grpcproxy/watch*.go` (3.6.16). Differs: watchers without a start revision join at once,
 //! headers contain the member id, and `watch_id` and `fragment` in create requests work. As upstream, progress
@@ -50,6 +50,7 @@ use crate::metrics::Metrics;
 use crate::namespace::Namespace;
 use crate::response_queue::{ResponseQueue, response_queue};
 use crate::upstream::{Caller, Upstream};
+use crate::users::{Principal, Users};
 use group::{Group, Input};
 use session::Session;
 
@@ -65,11 +66,12 @@ const COUNTED_VALUE_BYTES_MIN: usize = 1024;
 /// Capacity of a group's inbox.
 const GROUP_INPUTS_MAX: usize = 64;
 
-/// A key range, without the namespace.
+/// A key range, without the namespace, and who watches it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Range {
     key: Bytes,
     end: Bytes,
+    principal: Principal,
 }
 
 impl Range {
@@ -160,6 +162,7 @@ impl WatchGroups {
 pub(crate) struct Service {
     kv: kv::Service,
     leader: Tracker,
+    users: Users,
     watch_groups: Arc<WatchGroups>,
 }
 
@@ -169,6 +172,7 @@ impl Service {
         kv: &kv::Service,
         namespace: &Namespace,
         leader: &Tracker,
+        users: &Users,
         metrics: &Arc<Metrics>,
         pool: &Pool,
     ) -> Self {
@@ -179,7 +183,12 @@ impl Service {
             pool: pool.clone(),
             groups: Mutex::default(),
         };
-        Self { kv: kv.clone(), leader: leader.clone(), watch_groups: Arc::new(watch_groups) }
+        Self {
+            kv: kv.clone(),
+            leader: leader.clone(),
+            users: users.clone(),
+            watch_groups: Arc::new(watch_groups),
+        }
     }
 }
 

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{
-    RangeRequest, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
-};
+use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use rpc::errors::Error;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
@@ -17,7 +15,8 @@ use super::watcher::Watcher;
 use super::{Range, Service, WatchGroups};
 use crate::kv;
 use crate::leader::Tracker;
-use crate::upstream::Caller;
+use crate::upstream::{Caller, with_grpc_go_text};
+use crate::users::Principal;
 
 /// `watch_id` in the response to a rejected create request.
 const NO_WATCH: i64 = -1;
@@ -28,6 +27,7 @@ static LAST_NUMBER: AtomicU64 = AtomicU64::new(0);
 /// See the module.
 pub(super) struct Session {
     caller: Caller,
+    principal: Principal,
     kv: kv::Service,
     leader: Tracker,
     watch_groups: Arc<WatchGroups>,
@@ -50,6 +50,7 @@ impl Session {
         end: mpsc::Sender<Status>,
     ) -> Self {
         Self {
+            principal: service.users.principal(caller.identity()),
             caller,
             kv: service.kv.clone(),
             leader: service.leader.clone(),
@@ -92,7 +93,11 @@ impl Session {
             let outcome = match requests.message().await {
                 Ok(Some(request)) => self.request(request).await,
                 Ok(None) => std::future::pending().await,
-                Err(_) => Err(StreamEnded),
+                Err(status) => {
+                    // Fails if the stream is already ending for another reason.
+                    let _ = self.end.try_send(with_grpc_go_text(status));
+                    Err(StreamEnded)
+                }
             };
             if let Err(gone) = outcome {
                 return gone;
@@ -122,7 +127,11 @@ impl Session {
                 return self.refuse(ResponseHeader::default(), status.message()).await;
             }
         };
-        let range = Range { key: request.key.clone(), end: request.range_end.clone() };
+        let range = Range {
+            key: request.key.clone(),
+            end: request.range_end.clone(),
+            principal: self.principal.clone(),
+        };
         if !range.is_valid() {
             return self.refuse(header, "mvcc: watcher range is empty").await;
         }
@@ -163,16 +172,7 @@ impl Session {
             true => ("\0".into(), "\0".into()),
             false => (request.key.clone(), request.range_end.clone()),
         };
-        let request = RangeRequest {
-            key,
-            range_end,
-            serializable: true,
-            count_only: true,
-            limit: 1,
-            ..RangeRequest::default()
-        };
-        let response = self.kv.read(&self.caller, request).await?;
-        Ok(response.header.unwrap_or_default())
+        self.kv.check_read(&self.caller, key, range_end).await
     }
 
     async fn cancel(&mut self, watch_id: i64) -> Result<(), StreamEnded> {

@@ -79,11 +79,8 @@ impl Watcher {
     }
 
     /// Sends the response to the create request. `position` is the last revision that the watch has delivered.
-    /// Returns false if the client's stream has ended. Does nothing for a watcher that was confirmed before.
+    /// Returns false if the client's stream has ended.
     pub(super) async fn confirm(&mut self, header: &ResponseHeader, position: i64) -> bool {
-        if self.created.is_none() {
-            return !self.queue.is_closed();
-        }
         if self.start_revision == 0 {
             self.next_revision = self.next_revision.max(position.saturating_add(1));
         }

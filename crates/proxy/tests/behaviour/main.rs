@@ -2,6 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod access;
+mod namespace;
+mod protocol;
+
 use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,9 +15,9 @@ use client::{Client, Watch, Watcher};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::response_op::Response as Answer;
 use proto::etcdserverpb::{
-    AuthEnableRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchResponse,
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, CompactionRequest,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchResponse,
 };
 use proto::mvccpb::Event;
 use proxy::gateway::{self, Gateway, Target};
@@ -220,38 +224,6 @@ async fn watch_of_the_cluster_is_shared_by_all_watchers_of_a_key() {
     assert_eq!(seen(&next(&mut past).await.events), [pair("k", "4")]);
 }
 
-/// The shared watch of the cluster has the token of the first user.
-#[tokio::test]
-async fn watch_that_users_share_goes_on_without_a_deleted_user() {
-    let cluster = Cluster::start();
-    let member = cluster.client().await;
-    for name in ["root", "alice", "bob"].map(str::to_owned) {
-        let password = "pw".to_owned();
-        let user = AuthUserAddRequest { name: name.clone(), password, ..Default::default() };
-        member.user_add(user).await.unwrap();
-        let root = AuthUserGrantRoleRequest { user: name, role: "root".to_owned() };
-        member.user_grant_role(root).await.unwrap();
-    }
-    member.auth_enable(AuthEnableRequest {}).await.unwrap();
-    let proxy = cluster.proxy().await;
-    let log_in = async |name: &str| {
-        let user = Some((name.to_owned(), "pw".to_owned()));
-        let options = client::Options { user, timeout: Some(LIMIT), ..Default::default() };
-        Client::connect([proxy.address.to_string()], options).await.unwrap()
-    };
-    let (root, alice, bob) = (log_in("root").await, log_in("alice").await, log_in("bob").await);
-    let mut alices = watch(&alice.watcher(), "k", 0).await;
-    let mut bobs = watch(&bob.watcher(), "k", 0).await;
-    proxy.wait_for_metric("watchers_coalescing", 1).await;
-    root.user_delete(AuthUserDeleteRequest { name: "alice".to_owned() }).await.unwrap();
-    let end = next(&mut alices).await;
-    assert!(end.canceled && !end.cancel_reason.is_empty(), "{end:?}");
-    for value in ["1", "2"] {
-        root.put("k", value).await.unwrap();
-        assert_eq!(seen(&next(&mut bobs).await.events), [pair("k", value)]);
-    }
-}
-
 #[tokio::test]
 async fn watch_options_apply_to_each_watcher_separately() {
     let cluster = Cluster::start();
@@ -299,6 +271,31 @@ async fn watch_options_apply_to_each_watcher_separately() {
     };
     sender.create(empty).await.unwrap();
     assert!(message().await.canceled);
+}
+
+#[tokio::test]
+async fn watch_cancellations_never_block_the_stream() {
+    let cluster = Cluster::start();
+    let proxy = cluster.proxy().await;
+    let client = proxy.client().await;
+    let (sender, mut stream) = client.watch_stream().await.unwrap();
+    let request = |watch_id| WatchCreateRequest { key: "k".into(), watch_id, ..Default::default() };
+    // Each watch is canceled twice, and its group ends while the next watch is created.
+    for id in 1..=30 {
+        sender.create(request(id)).await.unwrap();
+        for id in [id, id, 999] {
+            sender.cancel(id).await.unwrap();
+        }
+    }
+    sender.create(request(100)).await.unwrap();
+    let mut message = async || within("response", stream.message()).await.unwrap().unwrap();
+    for id in 1..=30 {
+        let both = [message().await, message().await].map(|r| (r.watch_id, r.created, r.canceled));
+        assert_eq!(both, [(id, true, false), (id, false, true)]);
+    }
+    assert!(message().await.created);
+    client.put("k", "1").await.unwrap();
+    assert_eq!(seen(&message().await.events), [pair("k", "1")]);
 }
 
 #[tokio::test]
@@ -418,7 +415,7 @@ async fn member_list_names_all_registered_proxies() {
         registration: Some(Registration { prefix: "proxies".to_owned(), ttl: 60 }),
         ..cluster.options()
     };
-    let _first = Proxy::start(registered("127.0.0.1:1")).await;
+    let first = Proxy::start(registered("127.0.0.1:1")).await;
     let second = Proxy::start(registered("127.0.0.1:2")).await;
     let client = second.client().await;
     let urls = async || -> Vec<String> {
@@ -435,6 +432,18 @@ async fn member_list_names_all_registered_proxies() {
     let key = RangeRequest { key: "proxies/127.0.0.1:1".into(), ..RangeRequest::default() };
     let entry = value(&cluster.client().await, key).await;
     assert!(entry.starts_with(br#"{"Op":0,"Addr":"127.0.0.1:1","Metadata":"{\"name\":"#));
+
+    // A proxy that is down leaves the list when its lease ends.
+    drop(first);
+    let member = cluster.client().await;
+    let lease = member.get("proxies/127.0.0.1:1").await.unwrap().kvs[0].lease;
+    member.lease_revoke(lease).await.unwrap();
+    within("list of one", async { while urls().await != ["127.0.0.1:2"] {} }).await;
+
+    // The member ends the proxy's watch when authentication is turned on. The proxy starts another one.
+    access::enable_auth(&cluster).await.auth_disable(Default::default()).await.unwrap();
+    let _third = Proxy::start(registered("127.0.0.1:3")).await;
+    within("new list", async { while urls().await != ["127.0.0.1:2", "127.0.0.1:3"] {} }).await;
 }
 
 /// CVE-2018-1098: any web page can make a browser post this request, and it was executed as a put.
@@ -539,16 +548,16 @@ async fn gateway_skips_a_failed_endpoint_until_it_is_back() {
 
 #[tokio::test]
 async fn cve_2020_15114_gateway_refuses_itself_as_an_endpoint() {
-    let options = gateway::Options {
-        listen_address: "127.0.0.1:1".to_owned(),
-        targets: vec![Target::parse("localhost:1").unwrap()],
-        retry_delay: LIMIT,
-    };
-    let error = Gateway::bind(options).await.unwrap_err().to_string();
-    assert!(
-        error.contains("should not resolve to the gateway listen addr (127.0.0.1:1)"),
-        "{error}"
-    );
+    for listen_address in ["127.0.0.1:1", "0.0.0.0:1"] {
+        let options = gateway::Options {
+            listen_address: listen_address.to_owned(),
+            targets: vec![Target::parse("localhost:1").unwrap()],
+            retry_delay: LIMIT,
+        };
+        let error = Gateway::bind(options).await.unwrap_err().to_string();
+        let expected = format!("should not resolve to the gateway listen addr ({listen_address})");
+        assert!(error.contains(&expected), "{error}");
+    }
 }
 
 /// Returns all lease keys of the cluster, each with its value and whether it has a lease.

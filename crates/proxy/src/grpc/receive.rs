@@ -1,0 +1,64 @@
+//! The steps around each decoded call: memory for a compressed request, and grpc-go's errors for a request that cannot be received.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
+use http_body_util::BodyExt as _;
+use memory::{Pool, Reservation};
+use rpc::wording::reworded;
+use serving::connection::NoRequestMemory;
+use serving::is_endless_call;
+use tonic::Status;
+
+/// Largest request, also after decompression: the default of tonic and of grpc-go, which etcd's proxy keeps.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Length of the header before a message.
+const PREFIX_BYTES: usize = 5;
+/// The most that gzip can compress.
+const GZIP_RATIO_MAX: usize = 1032;
+/// Requests that cannot grow beyond this size need no reservation.
+const FREE_BYTES: usize = 128 * 1024;
+/// Longest wait for memory. Same as a member's.
+const WAIT_LIMIT: Duration = Duration::from_secs(6);
+
+/// Runs a call. `pool` is the pool of requests.
+pub(super) async fn call(pool: &Pool, mut request: Request, next: Next) -> Response {
+    let is_compressed = request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip");
+    let mut _reservation = None;
+    if is_compressed && !is_endless_call(request.uri().path().as_bytes()) {
+        match reserve_for_gzip(pool, request.body_mut()).await {
+            Ok(reserved) => _reservation = reserved,
+            Err(status) => return status.into_http(),
+        }
+    }
+    let response = next.run(request).await;
+    // If a call fails before its first message, the status is in the headers.
+    match Status::from_header_map(response.headers()).as_ref().and_then(reworded) {
+        Some(status) => status.into_http(),
+        None => response,
+    }
+}
+
+/// Receives a compressed body, and reserves the memory that decompressing it can take.
+async fn reserve_for_gzip(pool: &Pool, body: &mut Body) -> Result<Option<Reservation>, Status> {
+    let mut compressed = Vec::new();
+    // tonic refuses a longer message by its prefix.
+    while compressed.len() <= PREFIX_BYTES + MESSAGE_BYTES_MAX
+        && let Some(frame) = body.frame().await
+    {
+        let frame = frame.map_err(|error| Status::from_error(error.into_inner()))?;
+        compressed.extend_from_slice(&frame.into_data().unwrap_or_default());
+    }
+    let bytes = compressed.len().saturating_mul(GZIP_RATIO_MAX).min(MESSAGE_BYTES_MAX);
+    *body = compressed.into();
+    if bytes <= FREE_BYTES {
+        return Ok(None);
+    }
+    match tokio::time::timeout(WAIT_LIMIT, pool.reserve(bytes)).await {
+        Ok(Ok(reservation)) => Ok(Some(reservation)),
+        Ok(Err(_)) | Err(_) => Err(Status::unavailable(NoRequestMemory.to_string())),
+    }
+}

@@ -1,0 +1,115 @@
+//! Learns which user a token stands for from the Authenticate calls that pass through the proxy.
+//!
+//! Clients of the same user have the same permissions, so they may share a watch of the cluster. A token that was issued elsewhere,
+//! or that the bounded table has forgotten, shares only with itself. The table never says that a token is valid: members do.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use client::retry::Policy;
+use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use rpc::etcdserverpb::auth_client::AuthClient;
+use tonic::server::UnaryService;
+use tonic::{Request, Response, Status};
+
+use crate::upstream::{Caller, Upstream};
+
+/// Path of Auth.Authenticate.
+pub(crate) const AUTHENTICATE_PATH: &str = "/etcdserverpb.Auth/Authenticate";
+
+/// Tokens in each of the table's two generations. Clients usually start their watches soon after they authenticate.
+const TOKENS_MAX: usize = 4096;
+/// Longest token and name together. A JWT signed with 4096 bits of RSA fits.
+const ENTRY_BYTES_MAX: usize = 1024;
+
+/// Callers with equal principals have the same permissions.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Principal {
+    User(String),
+    /// A token whose user is unknown; empty for callers without a token.
+    Token(Bytes),
+}
+
+/// The users of recent tokens. Clones share the table.
+#[derive(Clone, Default)]
+pub(crate) struct Users {
+    /// Guards the newer and the older generation; held only for a lookup or a change.
+    generations: Arc<Mutex<[HashMap<Bytes, String>; 2]>>,
+}
+
+impl std::fmt::Debug for Users {
+    /// Leaves the tokens out.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Users").finish_non_exhaustive()
+    }
+}
+
+impl Users {
+    pub(crate) fn principal(&self, token: Bytes) -> Principal {
+        let user = self.lock().iter().find_map(|users| users.get(&token)).cloned();
+        user.map_or(Principal::Token(token), Principal::User)
+    }
+
+    fn add(&self, token: &str, user: String) {
+        if token.is_empty() || token.len() + user.len() > ENTRY_BYTES_MAX {
+            return;
+        }
+        let [newer, older] = &mut *self.lock();
+        if newer.len() == TOKENS_MAX {
+            *older = std::mem::take(newer);
+        }
+        newer.insert(Bytes::copy_from_slice(token.as_bytes()), user);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, [HashMap<Bytes, String>; 2]> {
+        self.generations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Serves Auth.Authenticate.
+#[derive(Debug, Clone)]
+pub(crate) struct Authenticate {
+    pub(crate) upstream: Upstream,
+    pub(crate) users: Users,
+}
+
+impl UnaryService<AuthenticateRequest> for Authenticate {
+    type Response = AuthenticateResponse;
+    type Future =
+        Pin<Box<dyn Future<Output = Result<Response<AuthenticateResponse>, Status>> + Send>>;
+
+    fn call(&mut self, request: Request<AuthenticateRequest>) -> Self::Future {
+        let Self { upstream, users } = self.clone();
+        Box::pin(async move {
+            let caller = Caller::of(request.metadata());
+            let request = request.into_inner();
+            let user = request.name.clone();
+            let response = upstream
+                .call(&caller, Policy::NonRepeatable, request, |transport, request| async move {
+                    AuthClient::new(transport).authenticate(request).await
+                })
+                .await?;
+            users.add(&response.token, user);
+            Ok(Response::new(response))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_of_old_tokens_are_forgotten() {
+        let users = Users::default();
+        for number in 0..=2 * TOKENS_MAX {
+            users.add(&number.to_string(), "alice".to_owned());
+        }
+        assert_eq!(users.principal("0".into()), Principal::Token("0".into()));
+        let recent = TOKENS_MAX.to_string().into();
+        assert_eq!(users.principal(recent), Principal::User("alice".to_owned()));
+    }
+}

@@ -1,0 +1,176 @@
+//! The proxy with authentication: it serves no caller that the cluster refuses.
+
+use proto::authpb::Permission;
+use proto::authpb::permission::Type;
+use proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest,
+    AuthUserDeleteRequest, AuthenticateRequest,
+};
+use rpc::errors::Error;
+
+use super::*;
+
+fn start_cluster() -> Cluster {
+    Cluster::with(&["--bcrypt-cost=4", "--unsafe-no-fsync"])
+}
+
+/// Adds root, and the users alice and bob, who may read and write the key `k`. Turns authentication on at the member, and returns
+/// root's client of it.
+pub(super) async fn enable_auth(cluster: &Cluster) -> Client {
+    let member = cluster.client().await;
+    for name in ["root", "alice", "bob"].map(str::to_owned) {
+        let password = "pw".to_owned();
+        let user = AuthUserAddRequest { name: name.clone(), password, ..Default::default() };
+        member.user_add(user).await.unwrap();
+        member.role_add(AuthRoleAddRequest { name: name.clone() }).await.unwrap();
+        let perm_type = Type::Readwrite.into();
+        let perm = Some(Permission { perm_type, key: "k".into(), ..Default::default() });
+        let grant = AuthRoleGrantPermissionRequest { name: name.clone(), perm };
+        member.role_grant_permission(grant).await.unwrap();
+        let grant = AuthUserGrantRoleRequest { user: name.clone(), role: name };
+        member.user_grant_role(grant).await.unwrap();
+    }
+    member.auth_enable(AuthEnableRequest {}).await.unwrap();
+    log_in(member, "root").await
+}
+
+/// Returns a client with a new token, which it never renews.
+async fn log_in(client: Client, name: &str) -> Client {
+    let request = AuthenticateRequest { name: name.to_owned(), password: "pw".to_owned() };
+    let token = client.authenticate(request).await.unwrap().token;
+    client.with_token(Some(token.parse().unwrap()))
+}
+
+async fn revoke_permission(root: &Client, role: &str) {
+    let (role, key) = (role.to_owned(), "k".into());
+    let request = AuthRoleRevokePermissionRequest { role, key, ..Default::default() };
+    root.role_revoke_permission(request).await.unwrap();
+}
+
+async fn refusal(client: &Client, request: RangeRequest) -> Option<Error> {
+    client.range(request).await.unwrap_err().etcd()
+}
+
+#[tokio::test]
+async fn cache_answers_no_caller_that_the_cluster_refuses() {
+    let cluster = start_cluster();
+    let proxy = cluster.proxy().await;
+    let anonymous = proxy.client().await;
+    anonymous.put("k", "1").await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(value(&anonymous, serializable("k")).await, "1");
+    }
+    let root = enable_auth(&cluster).await;
+    assert_eq!(refusal(&anonymous, serializable("k")).await, Some(Error::UserEmpty));
+
+    let alice = log_in(anonymous.clone(), "alice").await;
+    let bob = log_in(anonymous.clone(), "bob").await;
+    for user in [&alice, &bob, &alice, &bob] {
+        assert_eq!(value(user, serializable("k")).await, "1");
+    }
+    assert_eq!(proxy.metric("cache_hits").await, 3);
+    revoke_permission(&root, "alice").await;
+    assert_eq!(refusal(&alice, serializable("k")).await, Some(Error::PermissionDenied));
+    root.user_delete(AuthUserDeleteRequest { name: "bob".to_owned() }).await.unwrap();
+    assert_eq!(refusal(&bob, serializable("k")).await, Some(Error::InvalidAuthToken));
+}
+
+#[tokio::test]
+async fn cache_answers_during_an_outage_only_if_authentication_was_off() {
+    let check = async |is_auth_on: bool| {
+        let cluster = start_cluster();
+        let proxy = cluster.proxy().await;
+        let client = proxy.client().await;
+        client.put("k", "1").await.unwrap();
+        assert_eq!(value(&client, serializable("k")).await, "1");
+        if is_auth_on {
+            enable_auth(&cluster).await;
+            assert_eq!(refusal(&client, serializable("k")).await, Some(Error::UserEmpty));
+        }
+        let Cluster { member, _folder } = cluster;
+        member.kill().unwrap();
+        let timeout = if is_auth_on { Duration::from_secs(3) } else { LIMIT };
+        let read = client.with_timeout(Some(timeout)).range(serializable("k")).await;
+        assert_eq!(read.is_err(), is_auth_on, "{read:?}");
+    };
+    tokio::join!(check(false), check(true));
+}
+
+#[tokio::test]
+async fn leasing_stops_answering_as_soon_as_authentication_is_on() {
+    let cluster = start_cluster();
+    let options = Options { leasing_prefix: "lp/".to_owned(), ..cluster.options() };
+    let proxy = Proxy::start(options).await;
+    let anonymous = proxy.client().await;
+    for key in ["k", "secret"] {
+        assert_eq!(get(&anonymous, key).await, "absent");
+    }
+    let root = enable_auth(&cluster).await;
+    assert_eq!(lease_keys(&root).await, [owned("lp/k"), owned("lp/secret")]);
+    assert_eq!(refusal(&anonymous, range_of("k")).await, Some(Error::UserEmpty));
+    let alice = log_in(anonymous, "alice").await;
+    assert_eq!(refusal(&alice, range_of("secret")).await, Some(Error::PermissionDenied));
+    let read = RequestOp { request: Some(Op::RequestRange(range_of("secret"))) };
+    let txn = alice.txn(TxnRequest { success: vec![read], ..TxnRequest::default() }).await;
+    assert_eq!(txn.unwrap_err().etcd(), Some(Error::PermissionDenied));
+}
+
+#[tokio::test]
+async fn watch_is_shared_within_a_user_and_ends_with_that_users_permission() {
+    let cluster = start_cluster();
+    let root = enable_auth(&cluster).await;
+    let proxy = cluster.proxy().await;
+    let watch_as = async |name| {
+        let user = log_in(proxy.client().await, name).await;
+        watch(&user.watcher(), "k", 0).await
+    };
+    let mut roots = watch_as("root").await;
+    let mut others = [watch_as("alice").await, watch_as("alice").await, watch_as("bob").await];
+    proxy.wait_for_metric("watchers_coalescing", 1).await;
+    revoke_permission(&root, "alice").await;
+    root.user_delete(AuthUserDeleteRequest { name: "bob".to_owned() }).await.unwrap();
+    root.put("k", "1").await.unwrap();
+    for watch in &mut others {
+        let end = next(watch).await;
+        assert!(end.canceled && end.cancel_reason.ends_with("permission denied"), "{end:?}");
+    }
+    assert_eq!(seen(&next(&mut roots).await.events), [pair("k", "1")]);
+}
+
+#[tokio::test]
+async fn lease_keep_alive_has_the_token_of_its_caller() {
+    let cluster = start_cluster();
+    let root = enable_auth(&cluster).await;
+    let mut leases = Vec::new();
+    for key in ["k", "secret"] {
+        let lease = root.lease_grant(600, 0).await.unwrap().id;
+        root.put_with(PutRequest { key: key.into(), lease, ..Default::default() }).await.unwrap();
+        leases.push(lease);
+    }
+    let (allowed, forbidden) = (leases[0], leases[1]);
+    let proxy = cluster.proxy().await;
+    let anonymous = proxy.client().await;
+    let alice = log_in(anonymous.clone(), "alice").await;
+    let (sender, mut stream) = alice.lease_keep_alive_stream().await.unwrap();
+    sender.send(allowed).await.unwrap();
+    assert_eq!(within("renewal", stream.message()).await.unwrap().unwrap().ttl, 600);
+
+    let refused = anonymous.lease_keep_alive_once(allowed).await.unwrap_err();
+    assert_eq!(refused.etcd(), Some(Error::UserEmpty));
+    let refused = alice.lease_keep_alive_once(forbidden).await.unwrap_err();
+    assert_eq!(refused.etcd(), Some(Error::PermissionDenied));
+
+    // The first stream is not affected, and gets its last response after the client has closed its side.
+    sender.send(allowed).await.unwrap();
+    drop(sender);
+    assert_eq!(within("renewal", stream.message()).await.unwrap().unwrap().ttl, 600);
+    assert!(within("end", stream.message()).await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn health_is_true_with_authentication() {
+    let cluster = start_cluster();
+    enable_auth(&cluster).await;
+    let (status, body) = cluster.proxy().await.http("/health").await;
+    assert!(status.contains("200"), "{status} {body}");
+}
