@@ -74,7 +74,7 @@ pub(crate) fn address_of(url: &Url) -> String {
 #[derive(Debug, Clone)]
 pub struct Dialler {
     limit: Duration,
-    tls: Option<Connector>,
+    pub(crate) tls: Option<Connector>,
     /// Local address of outgoing connections; the system chooses it if `None`.
     from: Option<IpAddr>,
     pub(crate) timeouts: Timeouts,
