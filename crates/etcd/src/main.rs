@@ -48,7 +48,12 @@ fn run_command(args: &[String], environment: &[(String, String)]) -> ExitCode {
         Some("grpc-proxy") => return grpc_proxy::run(args),
         Some(_) | None => {}
     }
+    let (only_asks, own_args) = match own_args {
+        [first, rest @ ..] if first == "ask-peers" => (true, rest),
+        all => (false, all),
+    };
     match flags::read(own_args, environment) {
+        Ok(parsed) if only_asks => ask_peers(&parsed.config),
         Ok(parsed) => run(args, parsed),
         Err(Stop::Help) => {
             print_stderr(flags::USAGE);
@@ -95,6 +100,29 @@ fn refuse(args: &[String], stop: &Stop) -> ExitCode {
         tracing::warn!(error = why, "advertise client URLs are not set");
     }
     ExitCode::from(FAILED)
+}
+
+/// `etcd ask-peers`: prints whether the other members have seen this one run. See [`server::Verdict`].
+fn ask_peers(config: &server::Config) -> ExitCode {
+    // The log goes to standard error, whatever the flags say.
+    log::install_default(log::Level::Info);
+    let ask = || -> anyhow::Result<server::Verdict> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let verdict = runtime.block_on(server::ask_peers(config));
+        runtime.shutdown_background();
+        Ok(verdict?)
+    };
+    match ask() {
+        Ok(verdict) => {
+            print_stdout(&format!("{}\n", verdict.name()));
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            let error = with_causes(&error);
+            tracing::error!(zap_level = "fatal", error, "failed to ask the other members");
+            ExitCode::from(FAILED)
+        }
+    }
 }
 
 fn run(args: &[String], mut parsed: Parsed) -> ExitCode {

@@ -34,6 +34,7 @@ mod v2_proxy;
 pub use access::TokenOptionsError;
 pub use config::Config;
 pub use driver::Failure;
+pub use member::ask_peers::{Verdict, ask_peers};
 pub use member::bootstrap::StartError;
 pub use member::{Member, RunError, signal, systemd, version};
 pub use v2_proxy::{V2ProxyOptions, run_v2_proxy};

@@ -1,5 +1,6 @@
 //! A running member: how it starts, why it ends, and how it stops.
 
+pub(crate) mod ask_peers;
 pub(crate) mod bootstrap;
 #[cfg(test)]
 mod drain_tests;

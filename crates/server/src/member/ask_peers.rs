@@ -1,0 +1,247 @@
+//! Asks the other members whether a member without data may be restored from a snapshot (`etcd ask-peers`).
+//!
+//! A restored member gets the id that `--initial-cluster` and the token give it, and a raft log that matches the beginning of its
+//! cluster's. If that cluster has run with this member before, nothing detects that the snapshot holds other data.
+//!
+//! ```text
+//! each round: GET /members at all peer URLs ─► one Reply for each member ─► decide ─► Verdict, or another round
+//! meanwhile:  this member's peer URLs answer 503 with the header WAITING
+//! ```
+//!
+//! A peer that is down proves nothing, so the rounds go on until a majority, this member included, knows of no earlier start. The
+//! cluster could not serve with fewer. Members that start together count each other by the header. Requests use the peer TLS
+//! settings and need no user. No file is written, except generated certificates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use machine::bootstrap::Founding;
+use peer::{Answer, MemberRow, PeerClient, Question, answers};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::bootstrap::StartError;
+use super::secure::Secured;
+use crate::config::Config;
+use crate::listen;
+
+/// Response header of a member that is asking too. Its value is the id of the cluster to be restored.
+const WAITING: &str = "x-retcd-waiting-for-cluster";
+
+/// Pause between two rounds.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The other members' knowledge of this member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// It has never run, so it may be restored.
+    New,
+    /// It has run before, and has lost its data.
+    Started,
+    /// It was removed from the cluster.
+    Removed,
+    /// It was added with `member add`, and gets its data from the leader.
+    Added,
+}
+
+impl Verdict {
+    /// The output of `etcd ask-peers`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::New => "new",
+            Self::Started => "started",
+            Self::Removed => "removed",
+            Self::Added => "added",
+        }
+    }
+}
+
+/// A peer's verdict, or why it has none.
+type Reply = Result<Verdict, String>;
+
+/// This member as a restore would create it.
+#[derive(Debug)]
+struct Identity {
+    cluster_id: u64,
+    member_id: u64,
+    peer_urls: BTreeSet<String>,
+}
+
+/// Asks the other members until there is a verdict, however long that takes.
+///
+/// # Errors
+/// `--initial-cluster` does not name this member, a certificate cannot be used, or a peer listener cannot be opened.
+pub async fn ask_peers(config: &Config) -> Result<Verdict, StartError> {
+    let own = Identity::new(config).ok_or_else(|| StartError::System {
+        what: "find this member in --initial-cluster",
+        source: std::io::Error::other(format!("no member is named {}", config.name)),
+    })?;
+    // This reads files, but nothing is served yet.
+    let secured = Secured::of(config)?;
+    let (_stop, stopping) = watch::channel(false);
+    let header = [(WAITING, format!("{:x}", own.cluster_id))];
+    let routes = Router::new()
+        .fallback(move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, header.clone())));
+    let mut listeners = JoinSet::new();
+    for listener in listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await? {
+        let (socket, tls) = listener.into_parts(secured.peers.as_ref());
+        listeners.spawn(peer::serve(socket, tls, routes.clone(), None, stopping.clone()));
+    }
+
+    let (own, client) = (Arc::new(own), Arc::new(PeerClient::new(secured.dialler.clone())));
+    let mut logged = BTreeMap::new();
+    loop {
+        let replies = ask_all(config, &own, &client).await;
+        if let Some(verdict) = decide(&replies) {
+            return Ok(verdict);
+        }
+        for (name, reply) in &replies {
+            if let Err(error) = reply
+                && logged.get(name) != Some(reply)
+            {
+                tracing::warn!(member = name, error, "waiting for a majority of the members");
+            }
+        }
+        logged = replies;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns the reply of each other member, by name.
+async fn ask_all(
+    config: &Config,
+    own: &Arc<Identity>,
+    client: &Arc<PeerClient>,
+) -> BTreeMap<String, Reply> {
+    let limit = config.peer_dial_limit();
+    let mut requests = JoinSet::new();
+    for (name, urls) in config.initial_cluster.iter().filter(|(name, _)| *name != config.name) {
+        let (name, urls) = (name.clone(), urls.clone());
+        let (own, client) = (Arc::clone(own), Arc::clone(client));
+        requests.spawn(async move {
+            let mut reply = Err("no peer URL".to_owned());
+            for url in urls {
+                let response =
+                    client.call(&url.to_string(), Question::get("/members"), limit).await;
+                reply = response.map_err(|error| error.to_string()).and_then(|r| own.read(&r));
+                if reply.is_ok() {
+                    break;
+                }
+            }
+            (name, reply)
+        });
+    }
+    requests.join_all().await.into_iter().collect()
+}
+
+/// Combines the replies of all other members. A peer may lag behind, so the latest stage in a member's life wins.
+fn decide(replies: &BTreeMap<String, Reply>) -> Option<Verdict> {
+    let verdicts = || replies.values().flatten().copied();
+    let verdict = verdicts().max().unwrap_or(Verdict::New);
+    let is_majority = 2 * (verdicts().count() + 1) > replies.len() + 1;
+    (verdict != Verdict::New || is_majority).then_some(verdict)
+}
+
+impl Identity {
+    fn new(config: &Config) -> Option<Self> {
+        let members = config.initial_cluster.iter().map(|(name, urls)| {
+            (name.clone(), urls.iter().map(ToString::to_string).collect::<Vec<_>>())
+        });
+        let founding = Founding::new(members, &config.initial_cluster_token);
+        let member = founding.member(&config.name)?;
+        let peer_urls = member.peer_urls.iter().cloned().collect();
+        Some(Self { cluster_id: founding.cluster_id, member_id: member.id, peer_urls })
+    }
+
+    /// Reads a response to `GET /members`.
+    fn read(&self, response: &Answer) -> Reply {
+        let id =
+            |header| u64::from_str_radix(response.headers.get(header)?.to_str().ok()?, 16).ok();
+        match (id(WAITING), id("x-etcd-cluster-id")) {
+            (Some(cluster_id), _) => self.check_cluster(cluster_id).map(|()| Verdict::New),
+            (None, Some(cluster_id)) if response.status == StatusCode::OK => {
+                let rows = answers::members(&response.body).map_err(|error| error.to_string())?;
+                self.find(cluster_id, &rows)
+            }
+            (None, _) => Err(format!("unexpected response: {}", response.status)),
+        }
+    }
+
+    /// Looks for this member among the members of a running cluster.
+    fn find(&self, cluster_id: u64, rows: &[MemberRow]) -> Reply {
+        // A restored cluster lists its members without names too, until they start.
+        let is_added = |row: &MemberRow| {
+            row.id != self.member_id
+                && row.name.is_empty()
+                && row.peer_urls.iter().any(|url| self.peer_urls.contains(url))
+        };
+        if rows.iter().any(is_added) {
+            return Ok(Verdict::Added);
+        }
+        self.check_cluster(cluster_id)?;
+        Ok(match rows.iter().find(|row| row.id == self.member_id) {
+            Some(row) if row.client_urls.is_empty() => Verdict::New,
+            Some(_) => Verdict::Started,
+            None => Verdict::Removed,
+        })
+    }
+
+    fn check_cluster(&self, cluster_id: u64) -> Result<(), String> {
+        if cluster_id == self.cluster_id {
+            return Ok(());
+        }
+        Err(format!(
+            "it belongs to cluster {cluster_id:x}, but --initial-cluster and --initial-cluster-token describe cluster {:x}",
+            self.cluster_id
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Verdict::{Added, New, Removed, Started};
+    use super::*;
+
+    #[test]
+    fn restore_needs_a_majority_and_no_peer_that_has_seen_the_member() {
+        for (peers, expected) in [
+            (&[][..], Some(New)),
+            (&[None], None),
+            (&[None, None], None),
+            (&[Some(New), None], Some(New)),
+            (&[Some(New), None, None], None),
+            (&[Some(New), None, None, None], None),
+            (&[Some(New), Some(New), None, None], Some(New)),
+            (&[Some(New), Some(Started)], Some(Started)),
+            (&[Some(Started), None, None, None], Some(Started)),
+            (&[Some(Started), Some(Removed), Some(Added)], Some(Added)),
+        ] {
+            let replies = peers.iter().enumerate().map(|(number, verdict)| {
+                (number.to_string(), verdict.ok_or_else(|| "down".to_owned()))
+            });
+            assert_eq!(decide(&replies.collect()), expected, "{peers:?}");
+        }
+    }
+
+    #[test]
+    fn member_list_of_a_peer_shows_whether_the_member_has_run() {
+        let url = "http://a:2380".to_owned();
+        let own = Identity { cluster_id: 1, member_id: 7, peer_urls: [url.clone()].into() };
+        let row = |id, name: &str, has_run: bool| MemberRow {
+            id,
+            peer_urls: vec![url.clone()],
+            is_learner: false,
+            name: name.to_owned(),
+            client_urls: has_run.then(|| "http://a:2379".to_owned()).into_iter().collect(),
+        };
+        assert_eq!(own.find(1, &[row(7, "", false)]), Ok(New));
+        assert_eq!(own.find(1, &[row(7, "a", true)]), Ok(Started));
+        assert_eq!(own.find(1, &[row(8, "a", true)]), Ok(Removed));
+        assert_eq!(own.find(2, &[row(8, "", false)]), Ok(Added));
+        assert!(own.find(2, &[row(7, "a", false)]).unwrap_err().contains("belongs to cluster 2"));
+    }
+}
