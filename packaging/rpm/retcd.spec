@@ -16,7 +16,9 @@ Summary: etcd, written in Rust
 License: Apache-2.0
 # The programs are static.
 AutoReqProv: no
-Requires(pre): /usr/sbin/useradd
+Requires(pre): /usr/sbin/useradd /usr/sbin/groupadd coreutils grep sed
+# From 4.19 on, rpm requires the owners of a package's files.
+Provides: user(etcd) group(etcd)
 Provides: etcd = %{version}-%{release}
 Conflicts: etcd
 
@@ -29,29 +31,83 @@ This package has the server etcd and the tools etcdctl and etcdutl.
 %install
 cp -a %{prepared_files}/. %{buildroot}/
 find %{buildroot} -type f -printf '/%%P\n' | grep -v '^/etc/' >files
+# The package owns its own directories, and those of shells that may not be installed.
+find %{buildroot} -type d -printf '%%%%dir /%%P\n' | grep -E ' /usr/share/(doc/retcd|bash-completion|zsh|fish)' >>files
+mkdir -p %{buildroot}/var/lib/etcd
+touch %{buildroot}/etc/etcd/data-dir.conf
 
 %files -f files
 %defattr(-,root,root)
+%dir /etc/etcd
 %config(noreplace) /etc/etcd/etcd.conf
+%ghost %attr(0644,root,root) /etc/etcd/data-dir.conf
+# A ghost: rpm must not replace a symbolic link or change the owner of a directory that is there.
+%ghost %dir %attr(0700,etcd,etcd) /var/lib/etcd
 
+# In all scripts, $1 is the number of versions that are installed afterwards.
 %pre
+getent group etcd >/dev/null || groupadd --system etcd || exit
 getent passwd etcd >/dev/null ||
-    useradd --system --user-group --home-dir /var/lib/etcd --no-create-home --shell /usr/sbin/nologin etcd
+    useradd --system --gid etcd --home-dir /var/lib/etcd --no-create-home --shell /usr/sbin/nologin etcd || exit
 
-# $1 is the number of versions that are installed afterwards.
+if /usr/bin/etcd --version 2>/dev/null | grep -q '^etcd Version: 3\.[0-4]\.'; then
+    echo "retcd: WARNING: the installed etcd is older than 3.5, and cannot read its data again after retcd has run on it." >&2
+    echo "retcd: Stop the service and copy its data directory before you start retcd." >&2
+fi
+
+# Fedora's package keeps its data in default.etcd, by a line in the etcd.conf that this package replaces. The unit's default is
+# another directory, so existing data is recorded in data-dir.conf. Other settings override that file.
+record=/etc/etcd/data-dir.conf
+default=/var/lib/etcd/default
+
+# Prints the data directory that a file of settings names.
+named_in() {
+    sed -n 's/^[[:space:]]*ETCD_DATA_DIR=//p' "$1" 2>/dev/null | tail -n 1 | tr -d "\"'\r" |
+        sed 's|[[:space:]/]*$||; s|^[^/]|/var/lib/etcd/&|'
+}
+
+use() {
+    [ "$1" != $default ] || return 0
+    mkdir -p /etc/etcd && echo "ETCD_DATA_DIR=\"$1\"" >$record || exit
+    echo "retcd: the service uses the existing data in $1 (see $record)." >&2
+}
+
+named=$(named_in /etc/etcd/etcd.conf)
+if [ -n "$named" ]; then
+    # An update keeps a changed etcd.conf.
+    [ "$1" != 1 ] || [ ! -d "$named/member" ] || use "$named"
+elif [ ! -e $record ] && ! grep -rqs ETCD_DATA_DIR /etc/default/etcd /etc/systemd/system/etcd.service.d; then
+    found=$(for dir in $default /var/lib/etcd/*.etcd "$(named_in /etc/etcd/etcd.conf.rpmsave)"; do
+        [ -z "$dir" ] || [ ! -d "$dir/member" ] || echo "$dir"
+    done | sort -u)
+    if [ "$(echo "$found" | wc -l)" -gt 1 ]; then
+        echo "retcd: several directories have a member's data:" $found >&2
+        echo "retcd: to choose one, write ETCD_DATA_DIR=DIRECTORY into $record." >&2
+        [ "$1" != 1 ] || exit 1
+        echo "retcd: until then, the service goes on using $default." >&2
+    elif [ -n "$found" ]; then
+        use "$found"
+    fi
+fi
+
 %post
+[ -e /var/lib/etcd ] || install -d -o etcd -g etcd -m 0700 /var/lib/etcd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
     # Does not wait for the member, which may wait for others.
     [ "$1" = 1 ] || systemctl --no-block try-restart etcd.service
 fi
 
+# The service stays enabled, for the package that takes this one's place.
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-    systemctl disable --now etcd.service
+    systemctl stop etcd.service
 fi
+# rpm keeps a directory with data, but would delete a symbolic link to it.
+[ "$1" != 0 ] || [ ! -L /var/lib/etcd ] || cp -PT /var/lib/etcd /var/lib/etcd.rpmlink
 
 %postun
+[ ! -L /var/lib/etcd.rpmlink ] || mv -T /var/lib/etcd.rpmlink /var/lib/etcd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
 fi

@@ -8,7 +8,7 @@ use anyhow::Result;
 use super::{Packages, tools};
 
 /// Scripts that dpkg runs, in `packaging/deb`.
-const SCRIPTS: &[&str] = &["postinst", "prerm", "postrm"];
+const SCRIPTS: &[&str] = &["preinst", "postinst", "prerm", "postrm"];
 
 /// Builds `retcd_3.5.36-retcd0.1_amd64.deb`.
 pub(super) fn build(packages: &Packages<'_>, system: &Path, folder: &Path) -> Result<()> {
