@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! arguments, environment ─► member::Member ─► snapshot restored ─► authentication enabled ─► etcd
-//!                           (decides)         (new members only)    (setup::enable_authentication)
+//!                           (decides)         (setup::snapshot)     (setup::authentication)
 //! ```
 
 mod member;
@@ -40,27 +40,21 @@ fn run(mut arguments: Vec<String>) -> Result<std::convert::Infallible> {
         arguments.insert(0, "etcd".to_owned());
     }
     let program = arguments.remove(0);
-    let mut command = if starts_member(&program, &arguments) {
-        let member = Member::new(arguments, std::env::vars_os(), Path::new("/"))?;
+    let mut command = Command::new(&program);
+    if starts_member(&program, &arguments) {
+        let mut member = Member::new(arguments, std::env::vars_os(), Path::new("/"))?;
         for note in &member.notes {
             eprintln!("entrypoint: {note}");
         }
-        if let Some(snapshot) = &member.snapshot {
-            setup::restore(&member, snapshot)?;
-        }
-        if let Some(password) = &member.root_password {
-            setup::enable_authentication(&member, password)?;
-        }
-        member.command(&program)
+        setup::run(&mut member)?;
+        member.configure(&mut command);
     } else {
-        let mut command = Command::new(&program);
         command.args(arguments);
         let password_file = std::env::var_os("ETCDCTL_PASSWORD_FILE");
         if let Some(path) = password_file.filter(|path| !path.is_empty()) {
             add_password(&mut command, Path::new(&path))?;
         }
-        command
-    };
+    }
     Err(command.exec()).with_context(|| format!("run {program}"))
 }
 
@@ -74,7 +68,8 @@ fn add_password(command: &mut Command, path: &Path) -> Result<()> {
 /// Returns whether the command runs a member, and not a proxy or another program.
 fn starts_member(program: &str, arguments: &[String]) -> bool {
     let is_etcd = Path::new(program).file_name().is_some_and(|name| name == "etcd");
-    let other = ["gateway", "grpc-proxy", "--version", "-version", "--help", "-help", "-h"];
+    let other =
+        ["gateway", "grpc-proxy", "ask-peers", "--version", "-version", "--help", "-help", "-h"];
     is_etcd && !arguments.first().is_some_and(|first| other.contains(&first.as_str()))
 }
 

@@ -4,9 +4,10 @@
 //! `_FILE` at its end. Without `ALLOW_NONE_AUTHENTICATION` and `ETCD_ROOT_PASSWORD`, that image did not start: either of them
 //! therefore shows that its defaults are expected.
 //!
-//! A flag or a variable that the operator set is never changed.
+//! A flag or a variable that the operator set is never changed, except `ETCD_DATA_DIR` if the data is elsewhere ([`data_dir`]).
 
 mod config_keys;
+pub(crate) mod data_dir;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -71,7 +72,7 @@ pub(crate) struct Member {
     removed: Vec<String>,
     /// The snapshot to start from; `None` if there is none, or if the member has data.
     pub(crate) snapshot: Option<PathBuf>,
-    /// The password for the user root, if this member has to enable authentication.
+    /// The password for the user root, if authentication has to be enabled.
     pub(crate) root_password: Option<String>,
     /// Notes for the operator.
     pub(crate) notes: Vec<String>,
@@ -84,16 +85,24 @@ impl Member {
         environment: impl Iterator<Item = (OsString, OsString)>,
         root: &Path,
     ) -> Result<Self> {
-        // Variables that are not text reach etcd as they are, and it says so.
-        let texts = environment.filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        });
-        let mut member = Self { arguments, variables: texts.collect(), ..Self::default() };
+        let mut member = Self { arguments, ..Self::default() };
+        for (name, value) in environment {
+            let Ok(name) = name.into_string() else { continue };
+            if let Ok(value) = value.into_string() {
+                member.variables.insert(name, value);
+            } else if name.starts_with(config_keys::PREFIX)
+                || OWN_VARIABLES.iter().any(|own| name.starts_with(own))
+            {
+                // Other variables reach etcd as they are, and it reports them.
+                bail!("{name} is not valid UTF-8");
+            }
+        }
         let config_file = root.join(CONFIG_FILE);
         if member.value("config-file").is_none() && config_file.is_file() {
             member.arguments.push(format!("--config-file={}", config_file.display()));
         }
         member.read_files()?;
+        member.find_bitnami_data(root)?;
         member.rename_config_variables()?;
 
         let allows_none = member.is_yes("ALLOW_NONE_AUTHENTICATION");
@@ -101,7 +110,8 @@ impl Member {
         let is_bitnami =
             password.is_some() || member.variables.contains_key("ALLOW_NONE_AUTHENTICATION");
         let password = password.filter(|password| !password.is_empty());
-        if is_bitnami && !allows_none && password.is_none() {
+        let password = password.map(|password| data_dir::without_line_end(&password).to_owned());
+        if password.as_ref().map_or(is_bitnami && !allows_none, String::is_empty) {
             bail!(
                 "ETCD_ROOT_PASSWORD is empty: set it, or ALLOW_NONE_AUTHENTICATION=yes for a member without authentication"
             );
@@ -124,7 +134,7 @@ impl Member {
             }
             member.complete_initial_cluster();
             member.snapshot = member.find_snapshot()?;
-            member.root_password = password.filter(|_| member.is_first());
+            member.root_password = password;
         }
         for (name, instead) in WITHOUT_EFFECT {
             if member.is_yes(name) {
@@ -137,14 +147,31 @@ impl Member {
         Ok(member)
     }
 
-    /// Returns a command that runs a program with this member's arguments and environment.
-    pub(crate) fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(program);
+    /// Adds this member's arguments and environment to a command.
+    pub(crate) fn configure(&self, command: &mut Command) {
         for name in &self.removed {
             command.env_remove(name);
         }
         command.envs(&self.variables).args(&self.arguments);
-        command
+    }
+
+    /// Returns the data directory that etcd will use.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        match self.value("data-dir") {
+            Some(setting) => data_dir::resolve(setting).to_owned(),
+            None => format!("{}.etcd", self.value("name").unwrap_or("default")).into(),
+        }
+    }
+
+    /// Makes the member join a running cluster, to which it was added.
+    pub(crate) fn join_existing_cluster(&mut self) -> Result<()> {
+        self.set_default("initial-cluster-state", "existing");
+        if self.value("initial-cluster-state") != Some("existing") {
+            bail!(
+                "this member was added to a running cluster: set ETCD_INITIAL_CLUSTER_STATE=existing"
+            );
+        }
+        Ok(())
     }
 
     /// Returns the value of a flag, from the command line or the environment. An empty variable counts as absent, as in etcd.
@@ -188,6 +215,24 @@ impl Member {
                 continue;
             };
             self.variables.insert((*name).to_owned(), read_value(name, Path::new(&path))?);
+        }
+        Ok(())
+    }
+
+    /// Replaces `ETCD_DATA_DIR` if the data is in Bitnami's directory. Its image did honour the other ways to name a directory.
+    fn find_bitnami_data(&mut self, root: &Path) -> Result<()> {
+        let text = |name: &str| self.variables.get(name).filter(|value| !value.is_empty());
+        let Some(named) = text("ETCD_DATA_DIR") else { return Ok(()) };
+        if text("ETCD_CFG_DATA_DIR").is_some() || self.value("config-file").is_some() {
+            return Ok(());
+        }
+        let bitnami = root.join(DATA);
+        if data_dir::is_in_bitnami_dir(data_dir::resolve(named), &bitnami)? {
+            let bitnami = bitnami.display().to_string();
+            self.notes.push(format!(
+                "ETCD_DATA_DIR is ignored, as in Bitnami's image: {named:?} has no data, and {bitnami} has"
+            ));
+            self.variables.insert("ETCD_DATA_DIR".to_owned(), bitnami);
         }
         Ok(())
     }
@@ -239,7 +284,7 @@ impl Member {
 
     /// Returns the path of the snapshot that a new member starts from.
     fn find_snapshot(&self) -> Result<Option<PathBuf>> {
-        if !self.is_yes("ETCD_START_FROM_SNAPSHOT") || self.has_data() {
+        if !self.is_yes("ETCD_START_FROM_SNAPSHOT") || data_dir::has_data(&self.data_dir()) {
             return Ok(None);
         }
         let text = |name: &str| self.variables.get(name).filter(|value| !value.is_empty());
@@ -253,12 +298,8 @@ impl Member {
         Ok(Some(path))
     }
 
-    fn has_data(&self) -> bool {
-        self.value("data-dir").is_some_and(|data| Path::new(data).join("member").exists())
-    }
-
-    /// Returns whether this is the first member of the initial cluster, which enables authentication for all.
-    fn is_first(&self) -> bool {
+    /// Returns whether this is the first member of the initial cluster.
+    pub(crate) fn is_first(&self) -> bool {
         let Some(cluster) = self.value("initial-cluster") else { return true };
         let name = self.value("name").unwrap_or("default");
         let first = cluster.split(',').next().unwrap_or_default();
@@ -270,7 +311,7 @@ impl Member {
 pub(crate) fn read_value(name: &str, path: &Path) -> Result<String> {
     let text = fs::read_to_string(path)
         .with_context(|| format!("read the file of {name}_FILE, {}", path.display()))?;
-    Ok(text.trim_end_matches('\n').to_owned())
+    Ok(data_dir::without_line_end(&text).to_owned())
 }
 
 /// Returns the port of the first URL in a list.
@@ -278,7 +319,8 @@ fn port_of(urls: &str) -> Option<u16> {
     urls.split(',').next()?.trim().trim_end_matches('/').rsplit(':').next()?.parse().ok()
 }
 
-fn variable_of(flag: &str) -> String {
+/// Returns the variable that sets a flag.
+pub(crate) fn variable_of(flag: &str) -> String {
     format!("ETCD_{}", flag.to_uppercase().replace('-', "_"))
 }
 

@@ -128,7 +128,7 @@ fn cfg_variable_without_effect_is_reported_and_refused_if_it_restricts_access() 
 }
 
 #[test]
-fn image_enables_authentication_on_the_first_member() {
+fn image_requires_authentication_on_every_member() {
     for (name, is_first) in [("a", true), ("b", false)] {
         let given = [
             ("ETCD_ROOT_PASSWORD", "secret"),
@@ -138,7 +138,10 @@ fn image_enables_authentication_on_the_first_member() {
         ];
         let member = member(&[], &given).unwrap();
         assert_eq!(member.value("initial-cluster"), Some("a=https://a:7,b=https://b:7"));
-        assert_eq!(member.root_password.is_some(), is_first);
+        assert_eq!(
+            (member.root_password.as_deref(), member.is_first()),
+            (Some("secret"), is_first)
+        );
     }
 }
 
@@ -156,8 +159,71 @@ fn image_restores_a_snapshot_for_new_members_only() {
     assert!(member(&[], &given).unwrap_err().to_string().contains("is not there"));
     fs::write(root.path().join("db"), "").unwrap();
     assert_eq!(member(&[], &given).unwrap().snapshot, Some(root.path().join("db")));
-    fs::create_dir_all(data.join("member")).unwrap();
+    fs::create_dir_all(data.join("member/snap")).unwrap();
+    assert!(member(&[], &given).unwrap().snapshot.is_some(), "a refused start left empty folders");
+    write_data(&data);
     assert_eq!(member(&[], &given).unwrap().snapshot, None);
+    let with_line_end = format!("{}\r", data.display());
+    let given = [given[0], given[1], given[2], ("ETCD_DATA_DIR", &with_line_end)];
+    assert_eq!(member(&[], &given).unwrap().snapshot, None);
+}
+
+fn write_data(data: &Path) {
+    fs::create_dir_all(data.join("member/snap")).unwrap();
+    fs::write(data.join("member/snap/db"), "").unwrap();
+}
+
+#[test]
+fn existing_data_is_found_in_the_named_directory_or_in_that_of_bitnami() {
+    let root = tempfile::tempdir().unwrap();
+    let (bitnami, named) = (root.path().join(DATA), root.path().join("named"));
+    let variable = ("ETCD_DATA_DIR", named.to_str().unwrap());
+    let chosen = |variables: &[_]| member_in(root.path(), &[], variables).map(|m| m.data_dir());
+    fs::create_dir_all(&bitnami).unwrap();
+    assert_eq!(chosen(&[variable]).unwrap(), named);
+    write_data(&bitnami);
+    assert_eq!(chosen(&[variable]).unwrap(), bitnami);
+
+    std::os::unix::fs::symlink(&bitnami, &named).unwrap();
+    assert_eq!(chosen(&[variable]).unwrap(), named, "two names of one directory");
+    fs::remove_file(&named).unwrap();
+
+    write_data(&named);
+    let why = chosen(&[variable]).unwrap_err().to_string();
+    assert!(why.starts_with("both ") && why.contains(variable.1) && why.contains(DATA), "{why}");
+    assert_eq!(chosen(&[variable, ("ETCD_CFG_DATA_DIR", variable.1)]).unwrap(), named);
+    fs::remove_dir_all(&bitnami).unwrap();
+    assert_eq!(chosen(&[variable]).unwrap(), named);
+}
+
+#[test]
+fn password_is_taken_whole_except_for_a_line_end() {
+    for (given, expected) in [(" a b ", " a b "), ("secret\n", "secret"), ("a b\r\n", "a b")] {
+        let member = member(&[], &[("ETCD_ROOT_PASSWORD", given)]).unwrap();
+        assert_eq!(member.root_password.as_deref(), Some(expected));
+    }
+    let blank = [("ETCD_ROOT_PASSWORD", "\n"), ("ALLOW_NONE_AUTHENTICATION", "yes")];
+    assert!(member(&[], &blank).unwrap_err().to_string().contains("is empty"));
+}
+
+#[test]
+fn variable_of_the_image_that_is_not_utf8_is_refused() {
+    use std::os::unix::ffi::OsStringExt as _;
+    for name in ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE", "ETCD_CFG_CLIENT_CRL_FILE"] {
+        let variables = [(name.into(), OsString::from_vec(vec![0xff]))].into_iter();
+        let why = Member::new(Vec::new(), variables, Path::new("/nonexistent")).unwrap_err();
+        assert_eq!(why.to_string(), format!("{name} is not valid UTF-8"));
+    }
+}
+
+#[test]
+fn added_member_joins_unless_its_settings_say_new() {
+    let mut added = member(&[], &[]).unwrap();
+    added.join_existing_cluster().unwrap();
+    assert_eq!(added.value("initial-cluster-state"), Some("existing"));
+    assert!(
+        member(&["--initial-cluster-state=new"], &[]).unwrap().join_existing_cluster().is_err()
+    );
 }
 
 #[test]

@@ -1,0 +1,88 @@
+//! Steps before a member's start that run other binaries: restoring a snapshot, and enabling authentication.
+//!
+//! Both may wait for other members without a time limit. SIGTERM and SIGINT end the wait, and the child process with it.
+
+mod authentication;
+mod snapshot;
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ExitStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use crate::member::Member;
+
+/// Pause between two checks whether a child process has ended.
+const POLL: Duration = Duration::from_millis(20);
+
+/// Runs the steps that the member needs.
+pub(crate) fn run(member: &mut Member) -> Result<()> {
+    if member.snapshot.is_none() && member.root_password.is_none() {
+        return Ok(());
+    }
+    let signals = Signals::register()?;
+    if let Some(snapshot) = member.snapshot.take() {
+        snapshot::restore(member, &snapshot, &signals)?;
+    }
+    if let Some(password) = &member.root_password {
+        authentication::enable(member, password, &signals)?;
+    }
+    signals.check()
+}
+
+/// Records SIGTERM and SIGINT. Process 1 gets a signal only if it handles it.
+struct Signals(Arc<AtomicBool>);
+
+impl Signals {
+    fn register() -> Result<Self> {
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        for signal in [SIGTERM, SIGINT] {
+            signal_hook::flag::register(signal, Arc::clone(&is_stopped))
+                .context("handle signals")?;
+        }
+        Ok(Self(is_stopped))
+    }
+
+    /// Fails if a signal has arrived.
+    fn check(&self) -> Result<()> {
+        ensure!(!self.0.load(Ordering::Relaxed), "stopped by a signal before the member started");
+        Ok(())
+    }
+
+    /// Waits for a child process to end. A signal stops it.
+    fn wait(&self, child: &mut Child) -> Result<ExitStatus> {
+        loop {
+            if let Some(status) = child.try_wait().context("wait for a child process")? {
+                return Ok(status);
+            }
+            if let Err(stopped) = self.check() {
+                stop(child)?;
+                return Err(stopped);
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+}
+
+/// Stops a child process, unless it has ended.
+fn stop(child: &mut Child) -> Result<()> {
+    if child.try_wait().context("wait for a child process")?.is_none() {
+        kill_process(Pid::from_child(child), Signal::TERM).context("stop a child process")?;
+    }
+    child.wait().context("wait for a child process").map(drop)
+}
+
+/// Creates the data directory with the mode that etcd wants. Returns its absolute path.
+fn create_data_dir(data: &Path) -> Result<PathBuf> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(data);
+    created
+        .and_then(|()| std::path::absolute(data))
+        .with_context(|| format!("create the data directory {}", data.display()))
+}

@@ -1,0 +1,86 @@
+//! `ETCD_START_FROM_SNAPSHOT`: restores a member without data, unless the other members have seen it run.
+//!
+//! The variable usually stays set. A member that then loses its volume would restore the file, which may be a newer one by then,
+//! under its old id, and serve other data than its peers.
+
+use std::fs;
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::{Signals, create_data_dir};
+use crate::member::{Member, data_dir};
+
+/// Flags that `etcdutl snapshot restore` has too, other than directories.
+const RESTORE_FLAGS: &[&str] =
+    &["name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
+
+/// A temporary folder in the data directory, for certificates that `etcd ask-peers` generates. A restore needs an empty directory,
+/// and the container may have no other place to write to.
+const SCRATCH: &str = "ask-peers.tmp";
+
+/// Writes the member's data directory from a snapshot, or lets the member join its cluster if it was added to that.
+pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -> Result<()> {
+    let data = create_data_dir(&member.data_dir())?;
+    // A refused start leaves these behind, empty.
+    for folder in ["member/snap", "member"] {
+        allow_missing(fs::remove_dir(data.join(folder)))
+            .with_context(|| format!("remove {folder} in {}", data.display()))?;
+    }
+    match ask_peers(member, &data, signals)?.trim() {
+        "new" => {}
+        "added" => {
+            eprintln!(
+                "entrypoint: the snapshot is not restored: this member joins a running cluster"
+            );
+            return member.join_existing_cluster();
+        }
+        verdict @ ("started" | "removed") => bail!(
+            "{} is not restored: the other members report that this member was {verdict} before, so its data would differ from \
+             theirs. To replace it, run `etcdctl member remove` (if it is still listed) and `etcdctl member add`, and start it \
+             again. To restore the whole cluster, stop all members and empty their data directories first",
+            snapshot.display()
+        ),
+        other => bail!("unexpected output of etcd ask-peers: {other:?}"),
+    }
+
+    let mut command = Command::new("etcdutl");
+    command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(&data);
+    if let Some(wal) = member.value("wal-dir") {
+        command.arg("--wal-dir").arg(data_dir::without_line_end(wal));
+    }
+    for flag in RESTORE_FLAGS {
+        command.args(member.value(flag).map(|value| format!("--{flag}={value}")));
+    }
+    let status = signals.wait(&mut command.spawn().context("run etcdutl")?)?;
+    ensure!(status.success(), "etcdutl could not restore {}: {status}", snapshot.display());
+    Ok(())
+}
+
+/// Returns the output of `etcd ask-peers`, which waits until a majority of the members is there.
+fn ask_peers(member: &Member, data: &Path, signals: &Signals) -> Result<String> {
+    if !member.value("initial-cluster").is_some_and(|members| members.contains(',')) {
+        return Ok("new".to_owned());
+    }
+    let scratch = data.join(SCRATCH);
+    let mut command = Command::new("etcd");
+    member.configure(command.arg("ask-peers"));
+    command.env_remove("ETCD_DATA_DIR").arg("--data-dir").arg(&scratch).stdout(Stdio::piped());
+    let mut child = command.spawn().context("run etcd")?;
+    let status = signals.wait(&mut child);
+    allow_missing(fs::remove_dir_all(&scratch))
+        .with_context(|| format!("remove {}", scratch.display()))?;
+    let status = status?;
+    ensure!(status.success(), "etcd could not ask the other members: {status}");
+    let mut verdict = String::new();
+    let mut output = child.stdout.take().context("etcd has no output")?;
+    output.read_to_string(&mut verdict).context("read the output of etcd")?;
+    Ok(verdict)
+}
+
+fn allow_missing(removed: io::Result<()>) -> io::Result<()> {
+    removed
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
