@@ -23,6 +23,8 @@ use super::{Delivery, Shared, Url, client};
 
 /// Shortest time between two attempts, as in etcd.
 const TRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A peer that is not admitted after this many attempts gets a warning. The first attempts of a good peer may fail too.
+const ADMISSION_TRIES: u64 = 10;
 /// After this many bytes the task yields, because it shares its thread with the node loop.
 const AT_ONCE_BYTES: usize = 256 * 1024;
 /// Largest error text that is read from a refusal.
@@ -53,6 +55,8 @@ enum AskError {
     NoStreams,
     #[error("failed to find remote peer in cluster")]
     Unknown,
+    #[error("the peer has not connected with an allowed certificate")]
+    NotAdmitted,
     #[error("{0}")]
     Incompatible(String),
     #[error("unhandled http status {0}")]
@@ -82,6 +86,7 @@ impl StreamReader {
         let channel = self.kind.to_string();
         // A failing peer is tried ten times a second, so the log line is rate-limited.
         let refusals = LogThrottle::default();
+        let mut not_admitted = 0_u64;
         loop {
             let next_try = Instant::now() + TRY_INTERVAL;
             tracing::debug!(
@@ -105,6 +110,12 @@ impl StreamReader {
                 }
                 // The peer is reachable, but only supports POST.
                 Err(AskError::NoStreams) => {}
+                Err(error @ AskError::NotAdmitted) => {
+                    not_admitted += 1;
+                    if not_admitted >= ADMISSION_TRIES && refusals.is_due().is_some() {
+                        tracing::warn!(remote_peer_id = %self.peer, %error, "ignored stream of remote peer");
+                    }
+                }
                 Err(error) => {
                     if let (AskError::Incompatible(_), Some(count)) = (&error, refusals.is_due()) {
                         tracing::warn!(
@@ -160,6 +171,10 @@ impl StreamReader {
         };
         let read_timeout = self.shared.options.dialler.timeouts.read;
         let response = timeout(read_timeout, answer).await.map_err(|_| AskError::TimedOut)??;
+        // Checked after the request, because the peer may be waiting for a request of this member in the same way.
+        if !self.shared.callers.admits(self.peer.0) {
+            return Err(AskError::NotAdmitted);
+        }
         let (head, body) = response.into_parts();
         let stream = Stream::new(driver, body, read_timeout);
         if !self.shared.identity.is_streaming(&head.headers) {

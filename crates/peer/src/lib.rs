@@ -13,6 +13,7 @@
 //! - [`Transport`] knows the other members and picks the channel for each message. It makes no raft decisions.
 //! - It is enough if one of two members can dial the other: its own messages go by POST, and the other member's messages through
 //!   the streams that it has dialled. Only a database always needs a connection that its sender has opened.
+//!   `callers` describes the exception: certificates that can be checked in only one direction.
 //! - Sending never waits. If a queue is full ([`SizeLimits`]), the message is dropped and the peer reported unreachable; raft
 //!   sends it again.
 //! - Input from peers is checked before it is used: bytes by `codec`, the caller's identity by `headers`, requests by
@@ -40,6 +41,7 @@
 //! twice (`prober` says why).
 
 pub mod answers;
+mod callers;
 mod channels;
 mod client;
 mod codec;
@@ -76,6 +78,7 @@ use raft::{Body, Message, MessageKind, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use self::callers::Callers;
 use self::channels::{Channels, MemberKind};
 pub use self::client::{Answer, CallError, PeerClient, Question};
 pub use self::dial::{DialError, Dialler};
@@ -142,6 +145,7 @@ struct Shared {
     sizes: SizeLimits,
     host: Arc<dyn Host>,
     client: PeerClient,
+    callers: Callers,
     /// Limits log lines about messages dropped because a queue was full, here or at the host.
     dropped: LogThrottle,
     /// Limits log lines about rejected messages and requests.
@@ -268,6 +272,7 @@ impl Transport {
             sizes,
             request_headers: identity.request_headers(),
             client: PeerClient::new(options.dialler.clone()),
+            callers: Callers::new(&options.dialler),
             identity,
             options,
             host,
@@ -296,6 +301,9 @@ impl Transport {
                 continue;
             }
             match known.get(message.to.0) {
+                Some(_) if !self.shared.callers.admits(message.to.0) => {
+                    self.shared.host.unreachable(message.to);
+                }
                 Some(remote) => remote.send(message),
                 None => tracing::debug!(
                     message_type = %message.body.kind(),
@@ -314,6 +322,10 @@ impl Transport {
             tracing::warn!(remote_peer_id = %to, "dropped snapshot; unknown peer");
             return;
         };
+        if !self.shared.callers.admits(to.0) {
+            tracing::warn!(remote_peer_id = %to, "dropped snapshot; peer has not connected with an allowed certificate");
+            return;
+        }
         let Ok(permit) = Arc::clone(&self.shared.sending).try_acquire_owned() else {
             tracing::warn!(remote_peer_id = %to, "dropped snapshot; too many concurrent transfers");
             return;
@@ -464,7 +476,7 @@ impl Transport {
 
     /// Returns the handlers of `/raft` and all paths below it, for [`serve()`].
     pub fn routes(self: &Arc<Self>) -> axum::Router {
-        routes::routes(self)
+        callers::record(self, routes::routes(self))
     }
 
     fn peer(&self, id: u64) -> Option<Arc<Channels>> {

@@ -11,6 +11,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::file_backed::FileBacked;
 use crate::pair::Current;
+use crate::rules::{self, Rules};
 use crate::verify::ServerVerifier;
 use crate::{Error, HANDSHAKE_LIMIT, Settings, Socket, Stream, go_errors, provider_with};
 
@@ -19,6 +20,9 @@ use crate::{Error, HANDSHAKE_LIMIT, Settings, Socket, Stream, go_errors, provide
 pub struct Connector {
     settings: Arc<Settings>,
     protocols: Arc<[Vec<u8>]>,
+    /// The rules for server certificates.
+    rules: Arc<Rules>,
+    skips_names: bool,
     /// Rebuilt when the trusted CA file changes.
     config: Arc<FileBacked<Arc<ClientConfig>>>,
 }
@@ -30,30 +34,63 @@ impl std::fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// Reads the files. `protocols` are the ALPN protocols to request; if there are none, the server chooses.
+    /// Reads the files. `protocols` are the ALPN protocols to request; if there are none, the server chooses. The allowed
+    /// names and the CRL of the settings do not apply to servers.
     ///
     /// # Errors
     /// A file is missing or has the wrong content.
     pub fn new(settings: &Settings, protocols: &[&str]) -> Result<Self, Error> {
+        Self::with_rules(settings, protocols, Rules::default())
+    }
+
+    /// Creates a connector for other members. Raft messages flow both ways on a connection, so the allowed names and the CRL
+    /// apply to their server certificates too, except as [`Self::skips_names`] says.
+    ///
+    /// # Errors
+    /// A file is missing or has the wrong content.
+    pub fn for_peers(settings: &Settings) -> Result<Self, Error> {
+        let skips_names = rules::names_only_clients(settings)?;
+        let rules = Rules::new(settings);
+        let rules = if skips_names { rules.without_names() } else { rules };
+        Ok(Self { skips_names, ..Self::with_rules(settings, &[], rules)? })
+    }
+
+    /// Returns true if names are restricted, but cannot be checked in server certificates: members have separate client
+    /// certificates, and this member's own server certificate has no allowed name. The caller must then trust a dialled member
+    /// only after that member has connected with its client certificate.
+    #[must_use]
+    pub fn skips_names(&self) -> bool {
+        self.skips_names
+    }
+
+    fn with_rules(settings: &Settings, protocols: &[&str], rules: Rules) -> Result<Self, Error> {
         settings.ciphers.check(std::iter::empty())?;
         let settings = Arc::new(settings.clone());
         let protocols: Arc<[Vec<u8>]> =
             protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         let files = settings.trusted_ca.iter().cloned().collect();
-        let config = FileBacked::new(files, || config(&settings, &protocols))?;
-        Ok(Self { settings, protocols, config: Arc::new(config) })
+        let config = FileBacked::new(files, || config(&settings, &protocols, &rules))?;
+        Ok(Self {
+            settings,
+            protocols,
+            rules: Arc::new(rules),
+            skips_names: false,
+            config: Arc::new(config),
+        })
     }
 
     /// Performs the handshake with a server of this name, which is a host name or an IP address.
     ///
     /// # Errors
-    /// The server sends nothing for too long, does not use TLS, or has a certificate that is not trusted or is for
-    /// another host.
+    /// The server sends nothing for too long, does not use TLS, or has a certificate that is not trusted, not allowed, or
+    /// for another host.
     pub async fn connect(&self, socket: impl Into<Socket>, name: &str) -> io::Result<Stream> {
+        let name = self.settings.server_name.as_deref().unwrap_or(name);
         let name = ServerName::try_from(name.to_owned()).map_err(|_| {
             io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is no name of a host"))
         })?;
-        let config = self.config.get_or_last(|| config(&self.settings, &self.protocols));
+        let config =
+            self.config.get_or_last(|| config(&self.settings, &self.protocols, &self.rules));
         let connecting = TlsConnector::from(config).connect(name, socket.into());
         match timeout(HANDSHAKE_LIMIT, connecting).await {
             Ok(stream) => Ok(Stream::Dialled(Box::new(stream.map_err(go_errors::as_go)?))),
@@ -63,12 +100,20 @@ impl Connector {
 }
 
 /// Builds the rustls configuration for the settings.
-fn config(settings: &Settings, protocols: &[Vec<u8>]) -> Result<Arc<ClientConfig>, Error> {
+fn config(
+    settings: &Settings,
+    protocols: &[Vec<u8>],
+    rules: &Rules,
+) -> Result<Arc<ClientConfig>, Error> {
     let provider = provider_with(&settings.ciphers);
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&settings.versions.list())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(settings, provider)?));
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(
+            settings,
+            rules.clone(),
+            provider,
+        )?));
     let mut config = match settings.client_pair.as_ref().or(settings.pair.as_ref()) {
         Some(pair) => config.with_client_cert_resolver(Arc::new(Current::new(pair.clone())?)),
         None => config.with_no_client_auth(),

@@ -105,7 +105,7 @@ fn text(error: &Error) -> Option<String> {
             "tls: first record does not look like a TLS handshake".to_owned()
         }
         Error::AlertReceived(alert) => format!("remote error: tls: {}", self::alert(*alert)?),
-        // This error means that the name in a client certificate is not allowed.
+        // This error means that the name in a certificate is not allowed. etcd has this text for servers too.
         Error::InvalidCertificate(CertificateError::NotValidForName) => {
             "client certificate authentication failed".to_owned()
         }

@@ -8,12 +8,14 @@
 //! rustls does the cryptography. This crate adds etcd's rules:
 //!
 //! - The certificate, its key and the trusted CA file are reloaded when their files change, and the revocation list (CRL)
-//!   is read at each handshake, so rotating them needs no restart (`file_backed`, `pair`, `verify`). etcd reads the CA file once.
+//!   is read at each handshake, so rotating them needs no restart (`file_backed`, `pair`, `rules`). etcd reads the CA file once.
 //! - A trusted CA file can also contain certificates in OpenSSL's own form, with trust settings (`pem`).
 //! - Some certificates that Go accepts and rustls rejects are checked a second time (`direct`).
 //! - A listener with a trusted CA file or `client_cert_auth` requires a client certificate; there is no optional mode.
 //! - The names in client certificates can be restricted, and a member's certificate can be checked against its
 //!   address (`origin`).
+//! - Between members, the allowed names and the CRL also apply to the certificate of the member that is dialled
+//!   ([`Connector::for_peers`]). etcd applies only the names there.
 //! - Certificates can be generated, for encryption without a CA (`generated`).
 //! - A handshake has a timeout ([`HANDSHAKE_LIMIT`]). Until its first byte arrives, a connection uses no memory but
 //!   its socket.
@@ -35,6 +37,7 @@ mod origin;
 mod pair;
 mod pem;
 mod refused;
+mod rules;
 mod settings;
 mod socket;
 mod stream;

@@ -27,7 +27,7 @@ impl Pair {
     }
 }
 
-/// Which names a client certificate may have.
+/// Which names the certificate of a client or peer may have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Names {
     /// Any name.
@@ -71,8 +71,10 @@ pub struct Settings {
     pub client_cert_auth: bool,
     /// File of the revocation list (CRL), as DER or PEM.
     pub revoked: Option<PathBuf>,
-    /// Which names client certificates may have.
+    /// Which names the certificates of clients or peers may have.
     pub names: Names,
+    /// The name that server certificates must be valid for, in place of the host that is dialled.
+    pub server_name: Option<String>,
     /// Whether to accept every server certificate, which generated ones need.
     pub skip_server_check: bool,
     /// Whether client certificates must match the remote address.

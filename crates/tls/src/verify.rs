@@ -1,9 +1,8 @@
 //! Verifies the certificates of clients and servers.
 //!
 //! rustls checks the chain, the dates, the key usage, and the signature of the handshake. This module adds etcd's
-//! rules: revoked serial numbers, restricted names, and certificates that Go accepts and rustls does not (`direct`).
+//! rules (`rules`), and certificates that Go accepts and rustls does not (`direct`).
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
@@ -16,11 +15,10 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error as TlsError, RootCertStore,
     SignatureScheme,
 };
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
 use crate::direct::{self, Purpose};
-use crate::subject::common_name_of;
-use crate::{Error, Names, Settings, pem};
+use crate::rules::Rules;
+use crate::{Error, Settings, pem};
 
 /// The trusted certificates.
 pub(crate) struct Trusted {
@@ -85,8 +83,7 @@ pub(crate) struct ClientVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     trusted: Vec<CertificateDer<'static>>,
     subjects: Vec<DistinguishedName>,
-    revoked: Option<PathBuf>,
-    names: Names,
+    rules: Rules,
 }
 
 impl ClientVerifier {
@@ -113,8 +110,7 @@ impl ClientVerifier {
             algorithms,
             trusted: trusted.certificates,
             subjects: trusted.subjects,
-            revoked: settings.revoked.clone(),
-            names: settings.names.clone(),
+            rules: Rules::new(settings),
         })
     }
 }
@@ -141,10 +137,7 @@ impl ClientCertVerifier for ClientVerifier {
                 direct::verify(refusal, leaf, trusted, Purpose::Client, algorithms, now)?;
             }
         }
-        if let Some(path) = &self.revoked {
-            check_revoked(path, std::iter::once(leaf).chain(others))?;
-        }
-        check_names(&self.names, leaf)?;
+        self.rules.check(leaf, others)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -171,71 +164,18 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// Reads the revocation list at each call, since it can be replaced while the member runs.
-fn check_revoked<'a>(
-    path: &Path,
-    presented: impl Iterator<Item = &'a CertificateDer<'a>>,
-) -> Result<(), TlsError> {
-    let refuse = |text: String| TlsError::General(text);
-    let bytes =
-        std::fs::read(path).map_err(|error| refuse(format!("open {}: {error}", path.display())))?;
-    let der = match x509_parser::pem::parse_x509_pem(&bytes) {
-        Ok((_, pem)) => pem.contents,
-        Err(_) => bytes,
-    };
-    let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| {
-        refuse(format!("{}: it is no list of revoked certificates", path.display()))
-    })?;
-    for certificate in presented {
-        let (_, parsed) = X509Certificate::from_der(certificate)
-            .map_err(|_| TlsError::InvalidCertificate(CertificateError::BadEncoding))?;
-        let serial = &parsed.tbs_certificate.serial;
-        if list.iter_revoked_certificates().any(|revoked| &revoked.user_certificate == serial) {
-            return Err(refuse(format!("transport: certificate serial {serial:x} revoked")));
-        }
-    }
-    Ok(())
-}
-
-fn check_names(names: &Names, leaf: &CertificateDer<'_>) -> Result<(), TlsError> {
-    let is_accepted = match names {
-        Names::Any => true,
-        Names::Common(allowed) => {
-            let (_, parsed) = X509Certificate::from_der(leaf)
-                .map_err(|_| TlsError::InvalidCertificate(CertificateError::BadEncoding))?;
-            let name = common_name_of(&parsed);
-            !name.is_empty() && allowed.contains(&name)
-        }
-        Names::Hosts(hosts) => {
-            // A certificate that rustls cannot read (X.509 v1) has no host names.
-            let parsed = ParsedCertificate::try_from(leaf);
-            parsed.is_ok_and(|parsed| {
-                hosts.iter().any(|host| {
-                    ServerName::try_from(host.as_str()).is_ok_and(|name| {
-                        rustls::client::verify_server_name(&parsed, &name).is_ok()
-                    })
-                })
-            })
-        }
-    };
-    match is_accepted {
-        true => Ok(()),
-        // The client gets the alert "bad certificate". For host names, rustls itself uses a variant that contains the names.
-        false => Err(TlsError::InvalidCertificate(CertificateError::NotValidForName)),
-    }
-}
-
 /// Verifies server certificates.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
     chain: Chain,
     trusted: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
+    rules: Rules,
 }
 
 #[derive(Debug)]
 enum Chain {
-    /// Accepts every certificate. The signature of the handshake is still checked.
+    /// Accepts every certificate, whatever the rules say: anybody can generate a certificate that passes them. The signature of the handshake is still checked.
     Unchecked,
     /// There is no CA, but certificates that are trusted themselves.
     Pinned,
@@ -243,12 +183,16 @@ enum Chain {
 }
 
 impl ServerVerifier {
-    pub(crate) fn new(settings: &Settings, provider: Arc<CryptoProvider>) -> Result<Self, Error> {
+    pub(crate) fn new(
+        settings: &Settings,
+        rules: Rules,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, Error> {
         if settings.skip_server_check {
             let algorithms = provider.signature_verification_algorithms;
-            return Ok(Self { chain: Chain::Unchecked, trusted: Vec::new(), algorithms });
+            return Ok(Self { chain: Chain::Unchecked, trusted: Vec::new(), algorithms, rules });
         }
-        Ok(Self::with_trusted(Trusted::of(settings, Purpose::Server)?, provider)?)
+        Ok(Self { rules, ..Self::with_trusted(Trusted::of(settings, Purpose::Server)?, provider)? })
     }
 
     pub(crate) fn with_trusted(
@@ -264,7 +208,7 @@ impl ServerVerifier {
                     .map_err(|error| TlsError::General(error.to_string()))?,
             ),
         };
-        Ok(Self { chain, trusted: trusted.certificates, algorithms })
+        Ok(Self { chain, trusted: trusted.certificates, algorithms, rules: Rules::default() })
     }
 }
 
@@ -283,21 +227,20 @@ impl ServerCertVerifier for ServerVerifier {
             Chain::Checked(chain) => chain.verify_server_cert(leaf, others, name, ocsp, now),
         };
         let (trusted, algorithms) = (&self.trusted, &self.algorithms);
-        let refusal = match verified {
-            Ok(verified) => {
-                direct::check_authorities(leaf, others, trusted, Purpose::Server, now)?;
-                return Ok(verified);
-            }
-            Err(refusal) => refusal,
-        };
-        direct::verify(refusal, leaf, trusted, Purpose::Server, algorithms, now)?;
-        let parsed = ParsedCertificate::try_from(leaf).map_err(|_| {
+        match verified {
+            Ok(_) => direct::check_authorities(leaf, others, trusted, Purpose::Server, now)?,
+            Err(refusal) => {
+                direct::verify(refusal, leaf, trusted, Purpose::Server, algorithms, now)?;
+                let parsed = ParsedCertificate::try_from(leaf).map_err(|_| {
             TlsError::General(
                 "tls: failed to verify certificate: x509: certificate relies on legacy Common Name field, use SANs instead"
                     .to_owned(),
             )
         })?;
-        rustls::client::verify_server_name(&parsed, name)?;
+                rustls::client::verify_server_name(&parsed, name)?;
+            }
+        }
+        self.rules.check(leaf, others)?;
         Ok(ServerCertVerified::assertion())
     }
 

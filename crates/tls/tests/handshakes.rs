@@ -845,3 +845,45 @@ fn tls_error_names_the_invalid_file() {
         "KeyFile and CertFile must both be present[key: , cert: a]"
     );
 }
+
+#[tokio::test]
+async fn tls_rules_apply_to_dialled_peers_but_not_to_other_servers() {
+    let folder = tempfile::tempdir().unwrap();
+    let ours = Authority::new(folder.path(), "ours");
+    // The first certificate has the serial number 0x1f.
+    let [unwanted, member] =
+        ["unwanted", "member"].map(|name| ours.sign(name, &["127.0.0.1", name]));
+    let crl = folder.path().join("crl");
+    fs::write(&crl, ours.revoke(&[0x1f], false)).unwrap();
+    let connects = async |connector: &Connector, pair: &Pair| {
+        let server = Settings { pair: Some(pair.clone()), ..Settings::default() };
+        let acceptor = Acceptor::new(&server, &[]).unwrap();
+        let (near, far) = tokio::net::UnixStream::pair().unwrap();
+        tokio::join!(connector.connect(near, "127.0.0.1"), acceptor.accept(far)).0.is_ok()
+    };
+    let own = Settings { pair: Some(member.clone()), trusted_ca: ours.ca(), ..Settings::default() };
+    let names = vec!["member".to_owned()];
+    let named = Settings { names: Names::Common(names.clone()), ..own.clone() };
+    // Only the client certificate has an allowed name.
+    let split =
+        Settings { pair: Some(unwanted.clone()), client_pair: own.pair.clone(), ..named.clone() };
+    for (settings, skips_names) in [
+        (Settings { client_pair: Some(unwanted.clone()), ..named.clone() }, false),
+        (named, false),
+        (Settings { names: Names::Hosts(names), ..own.clone() }, false),
+        (Settings { revoked: Some(crl.clone()), ..own.clone() }, false),
+        (Settings { revoked: Some(crl), ..split }, true),
+    ] {
+        let for_peers = Connector::for_peers(&settings).unwrap();
+        assert_eq!(for_peers.skips_names(), skips_names, "{settings:?}");
+        assert!(connects(&for_peers, &member).await, "{settings:?}");
+        assert!(!connects(&for_peers, &unwanted).await, "{settings:?}");
+        assert!(
+            connects(&Connector::new(&settings, &[]).unwrap(), &unwanted).await,
+            "{settings:?}"
+        );
+    }
+    let pinned = Settings { server_name: Some("member".to_owned()), ..own };
+    let pinned = Connector::new(&pinned, &[]).unwrap();
+    assert!(connects(&pinned, &member).await && !connects(&pinned, &unwanted).await);
+}

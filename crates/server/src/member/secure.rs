@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use peer::Dialler;
-use tls::{Acceptor, Connector, Settings};
+use tls::{Acceptor, Connector, Names, Settings};
 
 use super::bootstrap::StartError;
 use crate::config::{Config, Url};
@@ -55,9 +55,16 @@ impl Secured {
             || peers.trusted_ca.is_some()
             || config.initial_cluster.iter().flat_map(|(_, urls)| urls).any(Url::is_secure);
         let connector = match dials_securely {
-            true => Some(Connector::new(&peers, &[])?),
+            true => Some(Connector::for_peers(&peers)?),
             false => None,
         };
+        if connector.as_ref().is_some_and(Connector::skips_names) {
+            tracing::warn!(
+                "--peer-cert-file has no allowed name, so a peer is accepted only after it has connected with an allowed client \
+                 certificate; add the names of the peers' server certificates to --peer-cert-allowed-cn or \
+                 --peer-cert-allowed-hostname, as etcd requires"
+            );
+        }
         if let Some(url) = config.listen_metrics_urls.iter().find(|url| url.is_secure())
             && !config.listen_client_urls.iter().any(Url::is_secure)
             && !clients.has_pair()
@@ -104,6 +111,13 @@ fn acceptor(
                 if matches!(side, Side::Peers) { "peer-" } else { "" }
             );
         }
+    }
+    let has_rules = settings.names != Names::Any || settings.revoked.is_some();
+    let is_enforced = settings.asks_for_certificates() && urls.iter().any(Url::is_secure);
+    if has_rules && !is_enforced {
+        tracing::warn!(
+            "the allowed names and the CRL for {name} certificates keep no caller out: they need an https URL and a trusted CA file"
+        );
     }
     let Some(url) = urls.iter().find(|url| url.is_secure()) else { return Ok(None) };
     if !settings.has_pair() {
