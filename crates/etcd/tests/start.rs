@@ -4,8 +4,9 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Output, Stdio};
@@ -132,4 +133,39 @@ fn wal_dir_that_was_forgotten_ends_the_start() {
     run(Some(&wal_dir));
     run(None);
     run(Some(&wal_dir));
+}
+
+/// Runs the member until its log has this text, and stops it.
+fn run_until(etcd: &mut Command, wanted: &str) {
+    let mut etcd = etcd.stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = BufReader::new(etcd.stderr.take().unwrap());
+    wait_for(&mut log, wanted);
+    kill_process(Pid::from_child(&etcd), Signal::TERM).unwrap();
+    std::io::copy(&mut log, &mut std::io::sink()).unwrap();
+    etcd.wait().unwrap();
+}
+
+#[test]
+fn enable_v2_variable_does_not_hide_v2_keys_from_a_member_of_3_6() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("client:1");
+    let with_v2 = || {
+        let mut etcd = command(dir.path().join("data"));
+        etcd.arg(format!("--listen-client-urls=unix://{}", socket.display()));
+        etcd.env("ETCD_ENABLE_V2", "true");
+        etcd
+    };
+    let as_3_5 = |request: &str| {
+        let mut etcd = with_v2().stderr(Stdio::piped()).spawn().unwrap();
+        let mut log = BufReader::new(etcd.stderr.take().unwrap());
+        wait_for(&mut log, "serving client traffic");
+        let mut client = UnixStream::connect(&socket).unwrap();
+        write!(client, "{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
+        let response = std::io::read_to_string(client).unwrap();
+        terminate(etcd, log);
+        assert!(response.contains(r#""value":"kept""#), "{response}");
+    };
+    as_3_5("PUT /v2/keys/k?value=kept");
+    run_until(with_v2().arg("--emulated-version=3.6"), "detected disallowed");
+    as_3_5("GET /v2/keys/k?quorum=true");
 }

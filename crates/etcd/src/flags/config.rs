@@ -13,7 +13,7 @@ use super::gates::Gates;
 use super::parse::{Source, Values};
 use super::security::IsSecure;
 use super::table::{Support, find};
-use super::{Notice, advertised_host, discovery, go, security, suggest};
+use super::{Notice, advertised_host, discovery, go, paths, security, suggest};
 use crate::discovery::{Discovery, V2Discovery};
 
 /// The default of `--name`.
@@ -97,6 +97,17 @@ impl Lookup<'_> {
         text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     }
 
+    /// Like [`Self::list`], but the items of a configuration file stay as they were written, as in etcd.
+    pub(super) fn exact_list(&self, name: &str) -> Vec<String> {
+        let items = self.values.get(name).and_then(|given| given.items.clone());
+        items.unwrap_or_else(|| self.list(name))
+    }
+
+    /// A text; `None` if it is empty.
+    pub(super) fn optional(&self, name: &str) -> Option<String> {
+        Some(self.text(name)).filter(|text| !text.is_empty())
+    }
+
     /// A list of URLs. As in etcd, an empty value stands for the default.
     fn urls(&self, name: &str) -> Result<Vec<Url>, String> {
         let mut text = self.text(name);
@@ -131,7 +142,7 @@ pub(super) fn build(
     let name = get.text("name");
     let data_dir = match get.text("data-dir") {
         path if path.is_empty() => {
-            let path = format!("{name}.etcd");
+            let path = paths::correct("data-dir", &format!("{name}.etcd"), notices);
             notices.push(Notice::DataDirDefault { path: path.clone() });
             PathBuf::from(path)
         }
@@ -302,6 +313,9 @@ pub(super) fn build(
             .then_some(server::config::LEASE_CHECKPOINT_INTERVAL),
         lease_checkpoint_persist: keeps_checkpoints,
         v2: v2_api(&get)?,
+        v2_is_optional: values
+            .get("enable-v2")
+            .is_some_and(|given| given.source != Source::CommandLine),
         v2_over_v3: Some(get.text("experimental-enable-v2v3")).filter(|prefix| !prefix.is_empty()),
         downgrade_check_interval: get.duration("downgrade-check-time")?,
         auto_compaction: auto_compaction(&mode, &get.text("auto-compaction-retention"))?,

@@ -3,6 +3,7 @@
 use server::version::Version;
 
 use super::config::Lookup;
+use super::go_fields::DISCOVERY_SERVER_NAME;
 use crate::discovery::{Discovery, Registry, V2Discovery};
 
 /// Error if settings of v2 and v3 discovery are mixed.
@@ -99,8 +100,11 @@ pub(super) fn build(
         .map_err(|error| error.to_string())?;
     let trusted_ca = path("discovery-cacert");
     let skip_server_check = get.boolean("discovery-insecure-skip-tls-verify")?;
-    let is_secure =
-        !get.boolean("discovery-insecure-transport")? || pair.is_some() || trusted_ca.is_some();
+    let server_name = get.optional(DISCOVERY_SERVER_NAME);
+    let is_secure = !get.boolean("discovery-insecure-transport")?
+        || pair.is_some()
+        || trusted_ca.is_some()
+        || server_name.is_some();
     Ok(Some(Discovery::Registry(Box::new(Registry {
         token,
         endpoints,
@@ -112,6 +116,7 @@ pub(super) fn build(
             pair,
             trusted_ca,
             skip_server_check,
+            server_name,
             ..tls::Settings::default()
         }),
         user: user.map(|name| (name, password)),

@@ -1,9 +1,16 @@
 //! `ETCD_*` variables: each flag has one. As in etcd, it is an error to set a flag on the command line and in the environment,
 //! even to the same value.
+//!
+//! etcd only warns about a variable that it does not know. So a variable of another version than the emulated one never stops
+//! the member: it takes effect if it can, and is otherwise treated as unknown ([`without_other_versions`]).
+
+use std::collections::BTreeMap;
+
+use server::version::Version;
 
 use super::parse::{Given, Source, Values, check, insert};
-use super::table::{find, names};
-use super::{Notice, Stop, suggest};
+use super::table::{ALIASES, find, names};
+use super::{Notice, Parsed, Stop, suggest};
 
 /// The variable with the version to emulate, which etcd does not have. It also works next to a configuration file: etcd may
 /// read the same file, so the version cannot always be there.
@@ -16,13 +23,7 @@ pub(super) fn merge_version(
 ) -> Option<Notice> {
     let (_, value) = environment.iter().find(|(key, value)| key == VERSION && !value.is_empty())?;
     let flag = find("emulated-version").filter(|flag| !values.contains_key(flag.name))?;
-    let given = Given {
-        as_name: flag.name.to_owned(),
-        value: value.clone(),
-        source: Source::Environment,
-        other: None,
-    };
-    insert(values, flag, given);
+    insert(values, flag, Given::new(flag.name, value.clone(), Source::Environment));
     Some(Notice::EnvironmentUsed { name: VERSION.to_owned(), value: value.clone() })
 }
 
@@ -62,18 +63,62 @@ pub(super) fn merge(
             let meant = suggest::in_place_of(flag, value);
             Stop::refused(format!("invalid value {value:?} for {variable}: {why}{meant}"))
         })?;
-        let given = Given {
-            as_name: name.to_owned(),
-            value: value.clone(),
-            source: Source::Environment,
-            other: None,
-        };
-        insert(values, flag, given);
+        insert(values, flag, Given::new(name, value.clone(), Source::Environment));
         let value = redacted(flag.name, value);
         notices.push(Notice::EnvironmentUsed { name: variable, value });
     }
     notices.extend(unknown(environment));
     Ok(notices)
+}
+
+/// Calls `read` without those variables that the emulated version does not have and that cause an error. Returns `None` if the
+/// error has another cause.
+pub(super) fn without_other_versions(
+    environment: &[(String, String)],
+    version: Version,
+    read: impl Fn(&[(String, String)]) -> Result<Parsed, Stop>,
+) -> Option<Parsed> {
+    let mut kept = Vec::new();
+    let mut groups: BTreeMap<&str, Vec<(String, String)>> = BTreeMap::new();
+    for entry in environment {
+        match names().find(|name| variable(name) == entry.0).filter(|name| !has_flag(version, name))
+        {
+            // The settings of discovery work only together.
+            Some(name) if name.starts_with("discovery") => {
+                groups.entry("discovery").or_default().push(entry.clone())
+            }
+            Some(name) => groups.entry(name).or_default().push(entry.clone()),
+            None => kept.push(entry.clone()),
+        }
+    }
+    if groups.is_empty() {
+        return None;
+    }
+    let mut parsed = read(&kept).ok()?;
+    let mut notices = Vec::new();
+    for group in groups.into_values() {
+        let more = [kept.as_slice(), group.as_slice()].concat();
+        match read(&more) {
+            Ok(with_group) => (kept, parsed) = (more, with_group),
+            Err(_) => {
+                notices
+                    .extend(group.into_iter().map(|(name, _)| Notice::EnvironmentUnknown { name }));
+            }
+        }
+    }
+    parsed.notices.extend(notices);
+    Some(parsed)
+}
+
+/// Whether this version of etcd has a flag of this name, which may be an old one.
+fn has_flag(version: Version, name: &str) -> bool {
+    let versions = match ALIASES.iter().find(|alias| alias.old == name) {
+        Some(alias) => Some((alias.since, 6)),
+        None => find(name).map(|flag| (flag.since, flag.until)),
+    };
+    versions.is_some_and(|(since, until)| {
+        (u32::from(since)..=u32::from(until)).contains(&version.minor)
+    })
 }
 
 /// Variables with etcd's prefix that set nothing: most likely a misspelling.

@@ -3,12 +3,13 @@
 //! [`read`] turns the file's bytes into [`Values`], like those of the command line. As in etcd, the letter case of keys does
 //! not matter, durations are nanoseconds, a list of URLs is one string with commas, null leaves the default, and an unknown key
 //! is no error; here it gets a warning. A key that the emulated version does not have takes effect all the same, unless its
-//! value is invalid or may contradict another key: then it is treated as unknown.
+//! value is invalid or may contradict another key: then it is treated as unknown. `go_fields` has the keys that belong to no flag.
 
 use std::borrow::Cow;
 
 use server::version::Version;
 
+use super::go_fields::Field;
 use super::parse::{Given, Source, Values};
 use super::table::{ALIASES, FLAGS, Flag, KEY_ALIASES, Kind, Support, find};
 use super::yaml::{self, Node, Scalar};
@@ -26,7 +27,8 @@ pub(super) fn read(
         decode(bytes).map_err(|why| format!("error converting YAML to JSON: yaml: {why}"))?;
     let (root, has_more) = yaml::parse(text.trim_start_matches('\u{feff}'))?;
     let version = own_version(&root).or(version);
-    let mut reader = Reader { version, values: Values::new(), notices: Vec::new() };
+    let mut reader =
+        Reader { version, values: Values::new(), fields: Vec::new(), notices: Vec::new() };
     match &root {
         Node::Mapping(entries) => reader.mapping("", entries)?,
         Node::Scalar { .. } if root.resolve() == Some(Scalar::Null) => {}
@@ -39,6 +41,9 @@ pub(super) fn read(
         }
     }
     drop_old_gates(&mut reader);
+    for (field, key, node) in &reader.fields {
+        field.read(key, node, &mut reader.values)?;
+    }
     if has_more {
         reader.notices.push(Notice::Warning(
             "the configuration file holds more than one document; only the first is read"
@@ -95,14 +100,20 @@ struct Reader {
     /// The version to emulate, if it is known.
     version: Option<Version>,
     values: Values,
+    /// Keys that belong to no flag, which are read last.
+    fields: Vec<(Field, String, Node)>,
     notices: Vec<Notice>,
 }
 
 impl Reader {
     /// Reads the entries of a mapping. `path` has the keys that lead to it, each followed by a dot.
     fn mapping(&mut self, path: &str, entries: &[(String, Node)]) -> Result<(), String> {
+        // etcd sorts the keys, which decides between two that differ only in case.
+        let mut entries: Vec<_> = entries.iter().collect();
+        entries.sort_by_key(|&(key, _)| key);
         for (key, node) in entries {
-            let full = format!("{path}{}", key.to_lowercase());
+            // Go also takes the long s for an s.
+            let full = format!("{path}{}", key.to_lowercase().replace('\u{17f}', "s"));
             let group = format!("{full}.");
             let is_group =
                 FLAGS.iter().any(|flag| flag.key.is_some_and(|key| key.starts_with(&group)));
@@ -122,6 +133,8 @@ impl Reader {
                     }
                     Err(why) => return Err(why),
                 }
+            } else if let Some(field) = Field::find(&full) {
+                self.fields.push((field, full, node.clone()));
             } else {
                 self.notices.push(Notice::KeyUnknown { key: full });
             }
@@ -139,7 +152,14 @@ impl Reader {
         let value = text_of(flag, node).ok_or_else(|| {
             mismatch(key, node, flag.go_type()) + &suggest::in_file(flag, key, node)
         })?;
-        if means_default(flag, &value) {
+        let items = match node {
+            Node::Sequence(items) => items.iter().map(text).collect::<Option<Vec<_>>>(),
+            Node::Scalar { .. } | Node::Mapping(_) => None,
+        };
+        // A list of allowed names with an empty item is a restriction.
+        let has_names =
+            key.contains(".allowed-") && items.as_ref().is_some_and(|items| !items.is_empty());
+        if means_default(flag, &value) && !has_names {
             return Ok(());
         }
         if self.is_unknown(flag, as_name) && self.must_be_ignored(flag, as_name) {
@@ -159,7 +179,7 @@ impl Reader {
                 }
                 _ => format!("invalid value {value:?} for {key}: {why}"),
             })?;
-        let given = Given { as_name: as_name.to_owned(), value, source: Source::File, other: None };
+        let given = Given { items, ..Given::new(as_name, value, Source::File) };
         if let Some(before) = self.values.get(flag.name)
             && before.as_name != given.as_name
             && self.is_unknown(flag, &before.as_name)
@@ -252,7 +272,7 @@ fn text_of(flag: &Flag, node: &Node) -> Option<String> {
 }
 
 /// The value as a string. Without quotes, something that looks like a number or a boolean is not a string.
-fn text(node: &Node) -> Option<String> {
+pub(super) fn text(node: &Node) -> Option<String> {
     let Node::Scalar { text, .. } = node else { return None };
     match node.resolve()? {
         Scalar::Null => Some(String::new()),

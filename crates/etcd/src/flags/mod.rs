@@ -23,8 +23,10 @@ mod env;
 mod file;
 mod gates;
 pub(crate) mod go;
+mod go_fields;
 mod logging;
 mod parse;
+mod paths;
 mod security;
 mod suggest;
 mod table;
@@ -166,6 +168,20 @@ pub struct Parsed {
 /// Why there is no configuration to run with.
 pub fn read(args: &[String], environment: &[(String, String)]) -> Result<Parsed, Stop> {
     let version = requested_version(args, environment);
+    let read = |environment: &[(String, String)]| read_as(version, args, environment);
+    read(environment).or_else(|stop| {
+        version
+            .and_then(|version| env::without_other_versions(environment, version, read))
+            .ok_or(stop)
+    })
+}
+
+/// Like [`read`], with all of these variables. `version` is the version to emulate.
+fn read_as(
+    version: Option<Version>,
+    args: &[String],
+    environment: &[(String, String)],
+) -> Result<Parsed, Stop> {
     let mut values = parse::arguments(args, version)?;
     let path = values.get("config-file").map(|given| given.value.clone());
     let from_environment =
@@ -173,18 +189,23 @@ pub fn read(args: &[String], environment: &[(String, String)]) -> Result<Parsed,
     let mut notices = Vec::new();
     let path = path.filter(|path| !path.is_empty()).or_else(from_environment);
     if let Some(path) = path.filter(|path| !path.is_empty()) {
+        let path = paths::correct("config-file", &path, &mut notices);
         let ignored = ignored_by_config_file(&values, environment);
         let bytes = std::fs::read(&path).map_err(|error| {
             let meant = table::find("config-file").map(|flag| suggest::in_place_of(flag, &path));
             let why = gotext::system_error(&error);
             Stop::refused(format!("open {path}: {why}{}", meant.unwrap_or_default()))
         })?;
-        (values, notices) = file::read(&bytes, version).map_err(Stop::refused)?;
+        let (of_file, about_file) = file::read(&bytes, version).map_err(Stop::refused)?;
+        values = of_file;
+        notices.extend(about_file);
+        paths::correct_all(&mut values, &mut notices);
         notices.push(Notice::FileLoaded { path });
         notices.extend(env::merge_version(environment, &mut values));
         notices.push(sources(&values, ignored));
     } else {
         notices.extend(env::merge(environment, &mut values)?);
+        paths::correct_all(&mut values, &mut notices);
         notices.extend(values.iter().filter_map(|(name, given)| suggest::warning(name, given)));
         notices.push(sources(&values, Vec::new()));
     }

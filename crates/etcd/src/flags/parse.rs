@@ -17,6 +17,14 @@ pub(super) struct Given {
     pub(super) source: Source,
     /// Another name by which the same flag was given too.
     pub(super) other: Option<String>,
+    /// The items of a list in a configuration file, which may be empty or contain commas.
+    pub(super) items: Option<Vec<String>>,
+}
+
+impl Given {
+    pub(super) fn new(as_name: &str, value: String, source: Source) -> Self {
+        Self { as_name: as_name.to_owned(), value, source, other: None, items: None }
+    }
 }
 
 /// Where a value comes from.
@@ -96,12 +104,7 @@ pub(super) fn arguments(args: &[String], version: Option<Version>) -> Result<Val
             wants_version = go::boolean(&value).unwrap_or(false);
             continue;
         }
-        let as_name = name.to_owned();
-        insert(
-            &mut values,
-            flag,
-            Given { as_name, value, source: Source::CommandLine, other: None },
-        );
+        insert(&mut values, flag, Given::new(name, value, Source::CommandLine));
     }
     if wants_version { Err(Stop::Version) } else { Ok(values) }
 }

@@ -4,6 +4,7 @@ use tls::{Ciphers, Names, Pair, Settings, Versions};
 
 use super::Notice;
 use super::config::Lookup;
+use super::go_fields::PEER_SERVER_NAME;
 
 /// TLS settings from the flags.
 pub(super) struct Security {
@@ -40,10 +41,16 @@ pub(super) fn build(
         let is_peer = !prefix.is_empty();
         // These flags have different names on the two sides.
         let (revoked, common, hosts) = match is_peer {
-            false => ("client-crl-file", None, "client-cert-allowed-hostname"),
-            true => ("peer-crl-file", Some("peer-cert-allowed-cn"), "peer-cert-allowed-hostname"),
+            false => ("client-crl-file", "client-cert-allowed-cn", "client-cert-allowed-hostname"),
+            true => ("peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"),
         };
-        let list = |flag: Option<&str>| flag.map(|flag| get.list(flag)).unwrap_or_default();
+        let [common, hosts] = [common, hosts].map(|flag| get.exact_list(flag));
+        for item in common.iter().chain(&hosts).filter(|item| item.is_empty() || item.contains(','))
+        {
+            notices.push(Notice::Warning(format!(
+                "the allowed name {item:?} is a single name; write several as [a, b], and allow any with []"
+            )));
+        }
         let [certificate, key] = ["cert-file", "key-file"].map(|flag| get.text(&name(flag)));
         let pair = match Pair::of(&certificate, &key) {
             // Only for clients. Peers need the pair in any case, since members also dial each other with it.
@@ -81,7 +88,8 @@ pub(super) fn build(
             trusted_ca: path(&name("trusted-ca-file")),
             client_cert_auth: get.boolean(&name("client-cert-auth"))?,
             revoked: path(revoked),
-            names: Names::of(list(common), list(Some(hosts))).map_err(text)?,
+            names: Names::of(common, hosts).map_err(text)?,
+            server_name: get.optional(PEER_SERVER_NAME).filter(|_| is_peer),
             skip_server_check: false,
             check_origin: is_peer && !get.boolean("peer-skip-client-san-verification")?,
             versions,

@@ -86,7 +86,7 @@ fn meant(flag: &Flag, value: &str) -> Option<String> {
 }
 
 /// The value without the quotes and spaces around it.
-fn bare(value: &str) -> &str {
+pub(super) fn bare(value: &str) -> &str {
     let text = value.trim();
     let unquoted =
         ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));

@@ -449,7 +449,16 @@ pub(super) const FLAGS: &[Flag] = &[
         .key("client-transport-security.client-key-file"),
     flag("client-cert-auth", Bool, "false", Full, "Ask clients for certificates.")
         .key("client-transport-security.client-cert-auth"),
-    flag("client-crl-file", Text, "", Full, "Revoked client certificates.").no_key(),
+    flag("client-crl-file", Text, "", Full, "Revoked client certificates.")
+        .key("clienttlsinfo.crlfile"),
+    flag(
+        "client-cert-allowed-cn",
+        List,
+        "",
+        Full,
+        "Common names that client certificates may carry. etcd has this only in the configuration file.",
+    )
+    .key("client-transport-security.allowed-cn"),
     flag(
         "client-cert-allowed-hostname",
         List,
@@ -482,7 +491,7 @@ pub(super) const FLAGS: &[Flag] = &[
     .key("peer-transport-security.trusted-ca-file"),
     flag("peer-auto-tls", Bool, "false", Full, "Generated certificates for peers.")
         .key("peer-transport-security.auto-tls"),
-    flag("peer-crl-file", Text, "", Full, "Revoked peer certificates.").no_key(),
+    flag("peer-crl-file", Text, "", Full, "Revoked peer certificates.").key("peertlsinfo.crlfile"),
     flag("peer-cert-allowed-cn", List, "", Full, "Common names that peer certificates may carry.")
         .key("peer-transport-security.allowed-cn"),
     flag(

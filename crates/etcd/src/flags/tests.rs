@@ -595,7 +595,7 @@ fn flag_value_in_quotes_gets_a_message_with_the_right_form() {
         let parsed = run_with(args, environment).unwrap();
         let texts = parsed.notices.into_iter().filter_map(|notice| {
             let Notice::Warning(text) = notice else { return None };
-            text.contains("quotes").then_some(text)
+            text.starts_with("the value of").then_some(text)
         });
         (parsed.config.name, texts.collect::<Vec<_>>())
     };
@@ -1015,4 +1015,35 @@ fn v2_proxy_has_the_defaults_of_etcd() {
     assert!(why.contains("etcd 3.6 has no proxy of the v2 API"), "{why}");
     let why = refused(&["--proxy=on", "--discovery-token=t", "--discovery-endpoints=http://a:1"]);
     assert!(why.contains("a proxy cannot register"), "{why}");
+}
+
+#[test]
+fn variable_of_another_version_is_unknown_if_it_would_stop_the_member() {
+    let as_version = |version, variables: &[(&str, &str)]| {
+        run_with(&[], &[variables, &[("ETCD_EMULATED_VERSION", version)]].concat())
+    };
+    let old_limit = ("ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT", "5");
+    // The first variable is the unknown one.
+    for (version, variables) in [
+        ("3.6", &[("ETCD_ENABLE_V2", "true")][..]),
+        ("3.7", &[("ETCD_ENABLE_V2", "maybe")]),
+        ("3.6", &[("ETCD_PROXY", "on"), ("ETCD_ENABLE_V2", "true")]),
+        ("3.6", &[("ETCD_PROXY_DIAL_TIMEOUT", "1s")]),
+        ("3.7", &[old_limit, ("ETCD_COMPACTION_BATCH_LIMIT", "6")]),
+        ("3.7", &[("ETCD_EXPERIMENTAL_ENABLE_LEASE_CHECKPOINT_PERSIST", "true")]),
+        ("3.5", &[("ETCD_COMPACTION_BATCH_LIMIT", "6"), old_limit]),
+        ("3.5", &[("ETCD_FEATURE_GATES", "Nosuch=true")]),
+        ("3.5", &[("ETCD_DISCOVERY_TOKEN", "t")]),
+    ] {
+        let parsed = as_version(version, variables).unwrap();
+        let unknown = Notice::EnvironmentUnknown { name: variables[0].0.to_owned() };
+        assert!(parsed.notices.contains(&unknown), "{version} {variables:?}");
+        assert!(parsed.config.v2 == V2Api::Kept && parsed.v2_proxy.is_none());
+    }
+    // Other old variables still take effect, and other errors still stop the member.
+    let v2 = ("ETCD_ENABLE_V2", "true");
+    assert_eq!(as_version("3.7", &[v2, old_limit]).unwrap().config.compaction_batch_limit, 5);
+    assert!(as_version("3.6", &[v2, ("ETCD_MAX_WALS", "x")]).is_err());
+    assert!(as_version("3.5", &[("ETCD_ENABLE_V2", "maybe")]).is_err());
+    assert!(as_version("3.6", &[old_limit, ("ETCD_COMPACTION_BATCH_LIMIT", "6")]).is_err());
 }

@@ -20,6 +20,9 @@ pub const USAGE: &str = "Usage:
   etcd --config-file FILE
     Start a member as the file says; other flags and the environment are ignored.
 
+  etcd ask-peers [flags]
+    Ask the other members whether this one has run before, and print the result.
+
   etcd gateway
   etcd grpc-proxy
     Run a proxy.

@@ -142,6 +142,9 @@ pub struct Config {
     pub lease_checkpoint_persist: bool,
     /// The v2 API, which only members of 3.5 have.
     pub v2: V2Api,
+    /// Whether the member starts without the v2 API if its cluster's version has none. etcd 3.6 refuses the flag
+    /// `--enable-v2`, but ignores the variable and the key.
+    pub v2_is_optional: bool,
     /// Prefix of the keys of v3 that the v2 API serves; `None` if it has keys of its own.
     pub v2_over_v3: Option<String>,
     /// Interval at which a leader checks whether a downgrade is complete; zero for never.

@@ -77,6 +77,7 @@ pub(crate) fn config(data_dir: &Path) -> Config {
         lease_checkpoint_interval: None,
         lease_checkpoint_persist: false,
         v2: V2Api::Kept,
+        v2_is_optional: false,
         v2_over_v3: None,
         downgrade_check_interval: Duration::from_secs(5),
         initial_corrupt_check: false,
