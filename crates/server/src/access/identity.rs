@@ -78,6 +78,11 @@ impl Credentials {
         Self { span: Some(span.clone()), ..self }
     }
 
+    /// Returns the call's token, for forwarding the call to the leader.
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.given()?.token.as_deref()
+    }
+
     pub(super) fn given(&self) -> Option<&Given> {
         self.given.as_deref()
     }

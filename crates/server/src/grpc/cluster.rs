@@ -134,10 +134,8 @@ impl Cluster for Service {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         limits::admit(&self.requests, request.metadata())?;
-        self.requests
-            .require_admin(&self.requests.credentials(&request))
-            .await
-            .map_err(status::of_auth)?;
+        let credentials = self.requests.credentials(&request);
+        self.requests.require_admin(&credentials).await.map_err(status::of_auth)?;
         let id = request.get_ref().id;
         // Leadership may change while this member waits for the learner. The request is then forwarded to the new leader.
         let mut promoted = None;
@@ -146,7 +144,7 @@ impl Cluster for Service {
         }
         let members = match promoted {
             Some(Err(_)) | None if !self.requests.raft_status.is_leader() => {
-                crate::state::forward::promote(&self.requests, id).await?
+                crate::state::forward::promote(&self.requests, id, credentials.token()).await?
             }
             Some(decided) => decided?,
             None => promote(&self.requests, id).await?,

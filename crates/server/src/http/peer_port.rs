@@ -1,6 +1,11 @@
 //! Paths of the peer port outside `/raft`, for other members and for operators' scripts.
 //!
 //! Paths, codes and bodies are etcd's: see `server/etcdserver/api/etcdhttp/peer.go`, `lease/leasehttp` (3.5.30).
+//!
+//! With authentication on, only a promotion needs credentials, as in etcd. Members send none with their other requests: the member
+//! that forwards a request about a lease has checked its client.
+
+mod promotion;
 
 use axum::Router;
 use axum::body::to_bytes;
@@ -16,7 +21,6 @@ use proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, Respo
 use proto::leasepb::LeaseInternalResponse;
 use rpc::errors::Error;
 use serde_json::json;
-use tonic::{Code, Status};
 
 use super::{error, method_not_allowed, not_found, version_of_cluster};
 use crate::config::{Config, Url};
@@ -43,7 +47,8 @@ pub(crate) fn routes(core: &Core) -> Router {
     Router::new()
         .route("/version", any(version))
         .route("/members", any(members))
-        .route("/members/promote/{id}", any(promote))
+        .route("/members/promote/{id}", any(promotion::promote))
+        .route("/members/promote/{id}/forwarded", any(promotion::is_forwarded))
         .route("/members/hashkv", any(hash_kv))
         .route("/leases", any(keep_alive))
         .route("/leases/internal", any(time_to_live))
@@ -80,56 +85,6 @@ fn with_cluster_id(requests: &Requests, mut response: Response) -> Response {
         response.headers_mut().insert(CLUSTER_ID, id);
     }
     response
-}
-
-async fn promote(
-    State(core): State<Core>,
-    method: Method,
-    axum::extract::Path(id): axum::extract::Path<String>,
-) -> Response {
-    if method != Method::POST {
-        let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-        response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
-        return with_cluster_id(&core.requests, response);
-    }
-    let Ok(id) = id.parse::<u64>() else {
-        let text = format!("member {id} not found in cluster");
-        return with_cluster_id(&core.requests, error(StatusCode::NOT_FOUND, &text));
-    };
-    let promoted = if core.requests.raft_status.is_leader() {
-        tokio::time::timeout(
-            core.requests.config.request_timeout(),
-            grpc::promote(&core.requests, id),
-        )
-        .await
-        .unwrap_or_else(|_| Err(Status::deadline_exceeded("etcdserver: request timed out")))
-    } else {
-        Err(Error::NotLeader.into())
-    };
-    let response = match promoted {
-        Ok(members) => {
-            return list(&core.requests, members.into_iter().map(MemberRow::from).collect());
-        }
-        Err(status) => refused(&status),
-    };
-    with_cluster_id(&core.requests, response)
-}
-
-/// Converts a refused promotion to the response that the forwarding member expects.
-fn refused(status: &Status) -> Response {
-    let text = status.message();
-    let (code, text) = if status.code() == Code::NotFound {
-        (StatusCode::NOT_FOUND, "membership: ID not found")
-    } else if status.code() == Code::DeadlineExceeded {
-        (StatusCode::REQUEST_TIMEOUT, text)
-    } else if text == "etcdserver: can only promote a learner member" {
-        (StatusCode::PRECONDITION_FAILED, "membership: can only promote a learner member")
-    } else if status.code() == Code::FailedPrecondition {
-        (StatusCode::PRECONDITION_FAILED, text)
-    } else {
-        (StatusCode::INTERNAL_SERVER_ERROR, text)
-    };
-    error(code, text)
 }
 
 async fn hash_kv(State(core): State<Core>, request: Request) -> Response {

@@ -2,9 +2,10 @@
 //!
 //! While the leader is unknown or cannot be reached, a request is repeated until its time is up.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use bytes::Bytes;
 use peer::{Answer, Question, answers};
 use prost::Message as _;
@@ -96,16 +97,62 @@ async fn ask_of_lease<T>(
     }
 }
 
-/// Asks the leader to promote a learner.
-pub(crate) async fn promote(requests: &Requests, id: u64) -> Result<Vec<Member>, Status> {
+/// The learners whose promotion this member is forwarding for an authorized client. The leader asks for them if a promotion has no
+/// valid token (`http::peer_port::promotion`).
+#[derive(Debug, Default)]
+pub(crate) struct Promotions(Mutex<Vec<u64>>);
+
+/// Removes its learner from [`Promotions`] when dropped.
+struct Forwarding<'a>(&'a Promotions, u64);
+
+impl Promotions {
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.lock().contains(&id)
+    }
+
+    fn add(&self, id: u64) -> Forwarding<'_> {
+        self.lock().push(id);
+        Forwarding(self, id)
+    }
+
+    /// Poison is ignored, because no code panics while it holds the lock.
+    fn lock(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Forwarding<'_> {
+    fn drop(&mut self) {
+        let mut ids = self.0.lock();
+        if let Some(place) = ids.iter().position(|id| *id == self.1) {
+            ids.swap_remove(place);
+        }
+    }
+}
+
+/// Asks the leader to promote a learner. The caller has checked the client's permission; `token` is the client's.
+pub(crate) async fn promote(
+    requests: &Requests,
+    id: u64,
+    token: Option<&str>,
+) -> Result<Vec<Member>, Status> {
+    let _forwarding = requests.peers.promotions.add(id);
     let path = format!("/members/promote/{id}");
+    let mut headers = HeaderMap::new();
+    if let Some(token) = token {
+        let mut value = HeaderValue::from_str(token).map_err(|_| Error::InvalidAuthToken)?;
+        value.set_sensitive(true);
+        headers.insert(header::AUTHORIZATION, value);
+    }
+    let question = Question::post(&path, "").with_headers(headers);
+    let has_only_certificate = token.is_none() && requests.access.is_enabled();
     let deadline = Instant::now() + requests.config.request_timeout();
     let mut is_told = false;
     loop {
         let urls = leader_urls(requests);
         for url in &urls {
             let left = deadline.saturating_duration_since(Instant::now());
-            match requests.peers.client().call(url, Question::post(&path, ""), left).await {
+            match requests.peers.client().call(url, question.clone(), left).await {
                 Ok(answer) if answer.status == StatusCode::OK => {
                     let rows = answers::members(&answer.body).map_err(|error| {
                         Status::new(
@@ -115,7 +162,7 @@ pub(crate) async fn promote(requests: &Requests, id: u64) -> Result<Vec<Member>,
                     })?;
                     return Ok(rows.into_iter().map(Member::from).collect());
                 }
-                Ok(answer) => return Err(refused(&answer)),
+                Ok(answer) => return Err(refused(&answer, has_only_certificate)),
                 Err(error) if !is_told => {
                     // Log only the first error. The next ones are probably the same.
                     is_told = true;
@@ -138,7 +185,7 @@ async fn pause(deadline: Instant, is_led: bool) -> Result<(), Error> {
 }
 
 /// Translates the leader's refusal of a promotion for the client.
-fn refused(answer: &Answer) -> Status {
+fn refused(answer: &Answer, has_only_certificate: bool) -> Status {
     let text = String::from_utf8_lossy(&answer.body);
     let text = text.trim();
     match answer.status {
@@ -148,6 +195,19 @@ fn refused(answer: &Answer) -> Status {
             Error::LearnerNotReady.into()
         }
         StatusCode::PRECONDITION_FAILED => Error::MemberNotLearner.into(),
+        // The client then logs in again.
+        StatusCode::UNAUTHORIZED if text == Error::InvalidAuthToken.message() => {
+            Error::InvalidAuthToken.into()
+        }
+        // etcd gives no reason for refusing a promotion without a token.
+        StatusCode::INTERNAL_SERVER_ERROR
+            if has_only_certificate && text.contains("Internal Server Error") =>
+        {
+            Status::unknown(
+                "the leader refused the promotion; etcd accepts a client certificate in place of \
+                 a password only if the request is sent to the leader",
+            )
+        }
         _ => Status::new(Code::Unknown, text.to_owned()),
     }
 }
