@@ -1,4 +1,5 @@
-//! Serves a connection of HTTP/1.1 with hyper, and adds what hyper lacks: it notices clients that leave or stall.
+//! Serves a connection of HTTP/1.1 with hyper, and adds what hyper lacks: it notices clients that leave or stall, and accepts
+//! quotes in a URL (`target`).
 //!
 //! hyper does not read while it waits for a response, so the connection's task reads ahead to see the end of the input. That end can
 //! also mean that the client has only shut down its own side and still waits, as `nc` does. So the call is cancelled when nothing has
@@ -6,6 +7,7 @@
 
 mod body;
 mod socket;
+mod target;
 
 use std::convert::Infallible;
 use std::future::{Future as _, poll_fn};
@@ -17,6 +19,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use http::{Request, Response, StatusCode};
+use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -50,18 +53,25 @@ where
 {
     let remote = handler.remote();
     let (socket, reader) = Socket::new(socket, begin, budget, remote);
+    let reader = &reader;
     // Of the latest request. Only this task uses it.
     let is_endless = &AtomicBool::new(false);
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {
+        reader.begin_body(request.body().size_hint().exact());
         let target = request.uri().path_and_query().map_or("", |target| target.as_str());
         let is_stream = handler.is_endless(target.as_bytes());
         is_endless.store(is_stream, Ordering::Relaxed);
         let pool = (!is_stream).then_some(&budget.requests);
         let request = request.map(|body| Box::new(Http1Body::new(body, pool, remote)));
         let answer = handler.call(request.map(RequestBody::Http1));
-        async {
+        async move {
             Ok::<_, Infallible>(match answer.await {
-                Reply::Http(response) => response,
+                Reply::Http(response) => {
+                    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                        reader.switch_protocol();
+                    }
+                    response
+                }
                 Reply::Message(_) => {
                     let mut refusal = Response::new(H::Body::default());
                     *refusal.status_mut() = StatusCode::HTTP_VERSION_NOT_SUPPORTED;

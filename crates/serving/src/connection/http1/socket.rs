@@ -14,6 +14,7 @@ use memory::{Budget, Reservation};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::target::Escaper;
 use crate::connection::{CHECK_INTERVAL, STALL_LIMIT, warn_stalled};
 
 /// Most bytes that are read ahead. A client that has sent more than that is noticed only when a write fails.
@@ -39,6 +40,7 @@ struct Shared<S> {
     socket: S,
     /// Bytes that were read from the socket, and not yet by hyper.
     ahead: BytesMut,
+    escaper: Escaper,
     /// Whether reading ahead has found the end of the input.
     has_ended: bool,
     /// The last read or write; `None` while a write waits.
@@ -54,6 +56,16 @@ pub(super) enum Ahead {
 }
 
 impl<S> Reader<S> {
+    /// Reports that hyper has parsed a head. `length` is that of the body, or `None` if it is chunked.
+    pub(super) fn begin_body(&self, length: Option<u64>) {
+        self.lock().escaper.begin_body(length);
+    }
+
+    /// Reports that the further input is not HTTP.
+    pub(super) fn switch_protocol(&self) {
+        self.lock().escaper.turn_off();
+    }
+
     /// Poison is ignored: a panic ends the only task that uses the socket.
     fn lock(&self) -> MutexGuard<'_, Shared<S>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -96,7 +108,8 @@ impl<S: Unpin> Socket<S> {
         remote: Option<SocketAddr>,
     ) -> (Self, Reader<S>) {
         let last_active = Some(Instant::now());
-        let shared = Shared { socket, ahead: begin, has_ended: false, last_active };
+        let escaper = Escaper::default();
+        let shared = Shared { socket, ahead: begin, escaper, has_ended: false, last_active };
         let shared = Arc::new(Mutex::new(shared));
         let reader = Reader(Arc::clone(&shared));
         (Self { shared: Reader(shared), budget: budget.clone(), remote, blocked: None }, reader)
@@ -139,15 +152,25 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut shared = self.shared.lock();
-        let count = shared.ahead.len().min(buffer.remaining());
-        if count > 0 {
-            buffer.put_slice(&shared.ahead.split_to(count));
-        } else if shared.has_ended {
-            return Poll::Ready(Ok(()));
-        } else {
-            ready!(Pin::new(&mut shared.socket).poll_read(context, buffer))?;
+        let Shared { socket, ahead, escaper, has_ended, last_active } = &mut *shared;
+        let start = buffer.filled().len();
+        if ahead.is_empty() && !escaper.has_output() {
+            if *has_ended {
+                return Poll::Ready(Ok(()));
+            }
+            ready!(Pin::new(socket).poll_read(context, buffer))?;
+            let end = start + escaper.pass(&buffer.filled()[start..]);
+            ahead.extend_from_slice(&buffer.filled()[end..]);
+            buffer.set_filled(end);
         }
-        shared.last_active = shared.last_active.map(|_| Instant::now());
+        if buffer.filled().len() == start {
+            escaper.copy(ahead, buffer);
+            if ahead.is_empty() {
+                // The buffer may have held the beginning of a large body.
+                *ahead = BytesMut::new();
+            }
+        }
+        *last_active = last_active.map(|_| Instant::now());
         Poll::Ready(Ok(()))
     }
 }

@@ -1,0 +1,229 @@
+//! Percent-encodes the characters that Go accepts in a request target and hyper does not. curl sends them as they are typed, as in
+//! `?prevValue={"a":1}`.
+//!
+//! The [`Escaper`] sees all input before hyper, and must know where each request begins. It stops at the end of a head, and learns the
+//! framing of the body from hyper ([`Escaper::begin_body`]), so the two cannot disagree about headers. Input that it does not expect turns
+//! it off for the rest of the connection.
+
+use bytes::{Buf as _, BytesMut};
+use tokio::io::ReadBuf;
+
+/// The position in the input of a connection.
+#[derive(Debug, Default)]
+pub(super) struct Escaper {
+    state: State,
+    /// The part of an escape that hyper has not taken yet.
+    escape: &'static [u8],
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Before the first space of a request.
+    #[default]
+    Method,
+    Target,
+    /// In the lines of a head or of trailers, which end with an empty line.
+    Lines {
+        is_line_empty: bool,
+        is_head: bool,
+    },
+    /// After a head, until hyper has parsed it.
+    HeadEnded,
+    /// In a body, or in a chunk including its line end.
+    Data {
+        left: u64,
+        is_chunk: bool,
+    },
+    /// In the line that begins a chunk.
+    ChunkSize {
+        size: u64,
+        is_complete: bool,
+    },
+    Off,
+}
+
+const CHUNK_START: State = State::ChunkSize { size: 0, is_complete: false };
+
+impl Escaper {
+    /// Continues after a head. `length` is that of the body, or `None` if it is chunked.
+    pub(super) fn begin_body(&mut self, length: Option<u64>) {
+        self.state = match length {
+            _ if self.state != State::HeadEnded => State::Off,
+            Some(0) => State::Method,
+            Some(left) => State::Data { left, is_chunk: false },
+            None => CHUNK_START,
+        };
+    }
+
+    /// Passes all further input unchanged, for a connection that changes its protocol.
+    pub(super) fn turn_off(&mut self) {
+        self.state = State::Off;
+    }
+
+    /// Whether [`Escaper::copy`] has bytes to write even without input.
+    pub(super) const fn has_output(&self) -> bool {
+        !self.escape.is_empty()
+    }
+
+    /// Moves some input to `output`: at least one byte, if both allow it.
+    pub(super) fn copy(&mut self, input: &mut BytesMut, output: &mut ReadBuf<'_>) {
+        if self.escape.is_empty() {
+            let fitting = &input[..input.len().min(output.remaining())];
+            let count = self.pass(fitting);
+            output.put_slice(&fitting[..count]);
+            let escape = fitting.first().filter(|_| count == 0).and_then(|byte| escape_of(*byte));
+            input.advance(count + usize::from(escape.is_some()));
+            self.escape = escape.unwrap_or_default();
+        }
+        let (now, later) = self.escape.split_at(self.escape.len().min(output.remaining()));
+        output.put_slice(now);
+        self.escape = later;
+    }
+
+    /// Returns how many of these bytes hyper may read as they are. Give the others to [`Escaper::copy`].
+    pub(super) fn pass(&mut self, bytes: &[u8]) -> usize {
+        let mut count = 0;
+        while let Some(&byte) = bytes.get(count) {
+            let mut taken = 1;
+            self.state = match (self.state, byte) {
+                (State::HeadEnded, _) if count > 0 => break,
+                (State::HeadEnded | State::Off, _) => {
+                    taken = bytes.len() - count;
+                    State::Off
+                }
+                (State::Method, b' ') => State::Target,
+                (State::Target, b' ') => State::Lines { is_line_empty: false, is_head: true },
+                (State::Target, _) if escape_of(byte).is_some() => break,
+                (State::Method | State::Target, _) | (State::Lines { .. }, b'\r') => self.state,
+                (State::Lines { is_line_empty: true, is_head: true }, b'\n') => State::HeadEnded,
+                (State::Lines { is_line_empty: true, is_head: false }, b'\n') => State::Method,
+                (State::Lines { is_head, .. }, _) => {
+                    State::Lines { is_line_empty: byte == b'\n', is_head }
+                }
+                (State::Data { left, is_chunk }, _) => {
+                    taken = (bytes.len() - count).min(usize::try_from(left).unwrap_or(usize::MAX));
+                    match left - taken as u64 {
+                        0 if is_chunk => CHUNK_START,
+                        0 => State::Method,
+                        left => State::Data { left, is_chunk },
+                    }
+                }
+                (State::ChunkSize { size: 0, .. }, b'\n') => {
+                    State::Lines { is_line_empty: true, is_head: false }
+                }
+                (State::ChunkSize { size, .. }, b'\n') => {
+                    State::Data { left: size.saturating_add(2), is_chunk: true }
+                }
+                (State::ChunkSize { size, is_complete }, _) => {
+                    match char::from(byte).to_digit(16).filter(|_| !is_complete) {
+                        Some(digit) => {
+                            let size = size.saturating_mul(16).saturating_add(digit.into());
+                            State::ChunkSize { size, is_complete }
+                        }
+                        None => State::ChunkSize { size, is_complete: true },
+                    }
+                }
+            };
+            count += taken;
+        }
+        count
+    }
+}
+
+const fn escape_of(byte: u8) -> Option<&'static [u8]> {
+    match byte {
+        b'"' => Some(b"%22"),
+        b'<' => Some(b"%3C"),
+        b'>' => Some(b"%3E"),
+        b'`' => Some(b"%60"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+
+    use bytes::Bytes;
+    use http::{Request, Response, StatusCode, header};
+    use http_body_util::{BodyExt as _, Full};
+    use hyper_util::rt::TokioIo;
+    use memory::Budget;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::connection::{Reply, RequestBody, RequestHandler, http1};
+
+    /// Responds with the target and the body in brackets. After an upgrade, sends back all input.
+    struct Echo;
+
+    impl RequestHandler for Echo {
+        type Body = Full<Bytes>;
+        type Answer = Pin<Box<dyn Future<Output = Reply<Full<Bytes>>> + Send>>;
+
+        fn needs_whole_body(&self, _: &[u8]) -> bool {
+            false
+        }
+
+        fn call(&self, request: Request<RequestBody>) -> Self::Answer {
+            Box::pin(async move {
+                let target = request.uri().to_string();
+                if target == "/upgrade" {
+                    tokio::spawn(async move {
+                        let socket = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
+                        let (mut input, mut output) = tokio::io::split(socket);
+                        tokio::io::copy(&mut input, &mut output).await.unwrap();
+                    });
+                    let response = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
+                    let response = response.header(header::UPGRADE, "echo");
+                    return Reply::Http(response.body(Full::default()).unwrap());
+                }
+                let body = request.into_body().collect().await.unwrap().to_bytes();
+                let text = format!("[{target} {}]", String::from_utf8_lossy(&body));
+                Reply::Http(Response::new(Full::from(text)))
+            })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quotes_are_escaped_in_each_request_target_and_nowhere_else() {
+        let requests = concat!(
+            "GET /a?v={\"a\":1} HTTP/1.1\r\nIf-Match: \"x\"\r\n\r\n",
+            "PUT /<b>` HTTP/1.1\r\nContent-Length: 11\r\n\r\nGET /\" \r\n\r\n",
+            "\r\nPUT /c?\" HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n",
+            "b;e=1\r\nGET /\" \r\n\r\n\r\n2\r\n \"\r\n0\r\nA: \"b\"\r\n\r\n",
+            "GET /d?\" HTTP/1.1\nUpgrade: refused\n\n",
+            "GET /e?\" HTTP/1.1\r\n\r\n",
+            "GET /upgrade HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n",
+            "[GET /\" ]",
+        );
+        let expected = [
+            "/a?v={%22a%22:1} ",
+            "/%3Cb%3E%60 GET /\" \r\n\r\n",
+            "/c?%22 GET /\" \r\n\r\n \"",
+            "/d?%22 ",
+            "/e?%22 ",
+            "GET /\" ",
+        ];
+        for piece in [1, 2, 3, 7, 4096] {
+            let (client, server) = duplex(piece);
+            let (mut input, mut output) = tokio::io::split(client);
+            let (_stop, stopping) = watch::channel(false);
+            let budget = Budget::new(memory::LIMIT_MIN_BYTES);
+            let mut responses = String::new();
+            let (served, (), read) = tokio::join!(
+                http1::serve(server, BytesMut::new(), Echo, &budget, stopping),
+                async {
+                    output.write_all(requests.as_bytes()).await.unwrap();
+                    output.shutdown().await.unwrap();
+                },
+                input.read_to_string(&mut responses),
+            );
+            served.unwrap();
+            read.unwrap();
+            let found = responses.split('[').filter_map(|part| Some(part.split_once(']')?.0));
+            assert_eq!(found.collect::<Vec<_>>(), expected, "{piece}: {responses}");
+        }
+    }
+}
