@@ -2,6 +2,9 @@
 //!
 //! The apply stage changes the store. After each v2 request it calls [`V2State::notify`], which wakes the watchers that have events.
 
+pub(crate) mod record;
+pub(crate) mod users;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -80,6 +83,12 @@ impl V2State {
     pub(crate) fn set_clock(&self) {
         self.lock().epoch = self.started();
     }
+}
+
+/// Returns the v3 key for a v2 path with `--experimental-enable-v2v3=PREFIX`, or the beginning of the keys that are `below` levels deeper.
+pub(crate) fn v3_key(prefix: &str, path: &str, below: usize) -> String {
+    let depth = path.matches('/').count() + below;
+    format!("{prefix}/{depth:03}/k/{path}")
 }
 
 /// Returns the time since 1970.

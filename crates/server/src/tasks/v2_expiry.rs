@@ -1,6 +1,6 @@
 //! Deletes keys of the v2 API whose TTL has run out: the leader proposes a request with the time, and all members delete the same keys.
 //!
-//! The task sleeps as long as no v2 key has a TTL.
+//! That loop sleeps as long as no v2 key has a TTL. The same task copies users between the v2 and v3 stores ([`UsersOverV3`]).
 //!
 //! Upstream: `sync` in `server/etcdserver/server.go` (3.5.36).
 
@@ -12,12 +12,23 @@ use proto::etcdserverpb::internal_raft_request::Request as Op;
 
 use crate::state::request::{Proposal, Requests};
 use crate::state::v2::now;
+use crate::state::v2::users::UsersOverV3;
 
 /// Interval between two requests, as in etcd.
 const EVERY: Duration = Duration::from_millis(500);
 
-/// Proposes the time whenever this member leads and v2 keys have a TTL. Runs as long as the member.
+/// Does the background work of the v2 API. Runs as long as the member.
 pub(crate) async fn run(requests: Arc<Requests>) {
+    let copy_users = async {
+        if let Some(users) = UsersOverV3::new(&requests) {
+            users.keep_copying().await;
+        }
+    };
+    tokio::join!(expire(&requests), copy_users);
+}
+
+/// Proposes the time whenever this member leads and v2 keys have a TTL.
+async fn expire(requests: &Requests) {
     let Some(v2) = &requests.v2 else { return };
     let mut changes = v2.changes();
     loop {

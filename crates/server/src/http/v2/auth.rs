@@ -1,13 +1,12 @@
-//! Users and roles of the v2 API: where they are stored, and what they allow.
+//! Users and roles of the v2 API, and what they allow.
 //!
-//! They are JSON values below `/2` in the v2 store, and have nothing to do with the users of the v3 API. Without a password, the role
+//! They are JSON values below `/2` ([`records`]), and have nothing to do with the users of the v3 API. Without a password, the role
 //! `guest` applies. Everything is allowed until authentication is enabled.
 //!
 //! Upstream: `server/etcdserver/api/v2auth`, `v2http/client_auth.go` (3.5.36).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use auth::Login;
 use axum::extract::Request;
@@ -17,11 +16,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use v2store::{AUTH, Event};
 
 use super::keys::{header_text, is_read};
-use super::{Api, Code, Failure, V2Request};
+use super::{Api, Code, Failure, records};
 use crate::access::ConnectionInfo;
+use crate::state::v2::record::Directory::{self, Roles, Users};
+use crate::state::v2::record::Record;
 
 /// The role that may do everything.
 pub(super) const ROOT: &str = "root";
@@ -190,28 +190,28 @@ pub(super) async fn has_key_access(
     asker: &Asker,
     key: &str,
     is_recursive: bool,
-) -> bool {
-    if !is_enabled(api) {
-        return true;
+) -> Result<bool, Failure> {
+    if !is_enabled(api).await? {
+        return Ok(true);
     }
     let is_read = is_read(&asker.method);
     let Some(user) = asker.user(api).await else {
         // etcd does not ask whether the request is recursive here.
-        return asker.authorization.is_empty()
-            && role(api, GUEST, false).await.is_ok_and(|guest| guest.allows(key, is_read, false));
+        return Ok(asker.authorization.is_empty()
+            && role(api, GUEST, false).await.is_ok_and(|guest| guest.allows(key, is_read, false)));
     };
     for name in user.roles.iter().flatten() {
         if role(api, name, false).await.is_ok_and(|role| role.allows(key, is_read, is_recursive)) {
-            return true;
+            return Ok(true);
         }
     }
     tracing::warn!(user_name = user.user, key, "invalid access for user on key");
-    false
+    Ok(false)
 }
 
 /// Refuses a client that may not change members, users and roles.
 pub(super) async fn check_root(api: Api<'_>, asker: &Asker) -> Result<(), Failure> {
-    if !is_enabled(api) {
+    if !is_enabled(api).await? {
         return Ok(());
     }
     let user = asker.user(api).await;
@@ -231,11 +231,9 @@ pub(super) fn refused(status: StatusCode, why: &str) -> Failure {
     Failure::Message(status, format!("auth: {why}"))
 }
 
-/// Whether authentication is enabled.
-pub(super) fn is_enabled(api: Api<'_>) -> bool {
-    let found = api.v2.lock().store.get(&format!("{AUTH}/enabled"), false, super::now());
-    let value = found.ok().and_then(|event| event.node?.value);
-    value.is_some_and(|value| value == "true")
+/// Whether authentication is enabled. Every check of a client begins with this.
+pub(super) async fn is_enabled(api: Api<'_>) -> Result<bool, Failure> {
+    Ok(records::read_current(api, &Record::enabled()).await?.is_some_and(|value| value == "true"))
 }
 
 fn is_missing(failure: &Failure) -> bool {
@@ -246,93 +244,43 @@ fn exists(failure: &Failure) -> bool {
     matches!(failure, Failure::Store(error) if error.code == Code::KeyExists)
 }
 
-/// Reads a value below `/2`: here, or through the log.
-async fn read(api: Api<'_>, path: &str, is_quorum: bool) -> Result<Arc<Event>, Failure> {
-    let method = if is_quorum { "QGET" } else { "GET" };
-    let path = format!("{AUTH}/{path}");
-    api.execute(V2Request { method: method.to_owned(), path, ..V2Request::default() }).await
+/// Reads a user or a role; `None` if it does not exist or its name is invalid.
+async fn read<T: DeserializeOwned>(
+    api: Api<'_>,
+    directory: Directory,
+    name: &str,
+    is_quorum: bool,
+) -> Result<Option<T>, Failure> {
+    let Some(record) = Record::named(directory, name) else { return Ok(None) };
+    let value = records::read(api, &record, is_quorum).await?;
+    let decoded = value.map(|value| serde_json::from_str(&value)).transpose();
+    decoded.map_err(|error| Failure::Raft(error.to_string()))
 }
 
-fn decoded<T: DeserializeOwned>(event: &Event) -> Result<T, Failure> {
-    let value = event.node.as_ref().and_then(|node| node.value.as_deref()).unwrap_or_default();
-    serde_json::from_str(value).map_err(|error| Failure::Raft(error.to_string()))
+/// Returns the record for a name, or refuses the name.
+fn record(directory: Directory, name: &str) -> Result<Record, Failure> {
+    Record::named(directory, name)
+        .ok_or_else(|| refused(StatusCode::BAD_REQUEST, &format!("Invalid name {name:?}.")))
 }
 
-/// Writes a value below `/2`, which must exist or must not.
+/// Writes a record, which must exist or must not.
 async fn write(
     api: Api<'_>,
-    path: &str,
+    record: Record,
     value: &impl Serialize,
     is_present: bool,
 ) -> Result<(), Failure> {
-    ensure_directories(api).await?;
-    put(api, &format!("{AUTH}/{path}"), Some(to_go_json(value)), is_present).await
-}
-
-/// Writes a value, or creates a directory.
-async fn put(
-    api: Api<'_>,
-    path: &str,
-    value: Option<String>,
-    is_present: bool,
-) -> Result<(), Failure> {
-    let request = V2Request {
-        method: "PUT".to_owned(),
-        path: path.to_owned(),
-        dir: value.is_none(),
-        val: value.unwrap_or_default(),
-        prev_exist: Some(is_present),
-        ..V2Request::default()
-    };
-    api.execute(request).await.map(drop)
-}
-
-async fn ensure_directories(api: Api<'_>) -> Result<(), Failure> {
-    let is_known = &api.v2.has_auth_directories;
-    if is_known.load(Ordering::Relaxed) {
-        return Ok(());
-    }
-    let directories = ["", "/users", "/roles"].map(|name| (name, None));
-    for (name, value) in directories.into_iter().chain([("/enabled", Some("false".to_owned()))]) {
-        match put(api, &format!("{AUTH}{name}"), value, false).await {
-            Err(failure) if !exists(&failure) => return Err(failure),
-            Ok(()) | Err(_) => {}
-        }
-    }
-    is_known.store(true, Ordering::Relaxed);
-    Ok(())
-}
-
-/// Deletes a user or a role.
-async fn delete(api: Api<'_>, path: &str) -> Result<(), Failure> {
-    ensure_directories(api).await?;
-    let request = V2Request {
-        method: "DELETE".to_owned(),
-        path: format!("{AUTH}/{path}"),
-        prev_exist: Some(true),
-        ..V2Request::default()
-    };
-    api.execute(request).await.map(drop)
-}
-
-/// Returns the sorted names in a directory below `/2`.
-async fn names(api: Api<'_>, directory: &str) -> Result<Vec<String>, Failure> {
-    let event = match read(api, directory, false).await {
-        Err(failure) if is_missing(&failure) => return Ok(Vec::new()),
-        read => read?,
-    };
-    let nodes = event.node.iter().flat_map(|node| &node.nodes);
-    Ok(nodes.filter_map(|node| Some(node.key.rsplit_once('/')?.1.to_owned())).collect())
+    records::write(api, &record, Some(to_go_json(value)), is_present).await
 }
 
 /// Returns the names of all users.
-pub(super) async fn users(api: Api<'_>) -> Result<Vec<String>, Failure> {
-    names(api, "users").await
+pub(super) fn users(api: Api<'_>) -> Result<Vec<String>, Failure> {
+    records::names(api, Users)
 }
 
 /// Returns the names of all roles.
-pub(super) async fn roles(api: Api<'_>) -> Result<Vec<String>, Failure> {
-    let mut roles = names(api, "roles").await?;
+pub(super) fn roles(api: Api<'_>) -> Result<Vec<String>, Failure> {
+    let mut roles = records::names(api, Roles)?;
     roles.push(ROOT.to_owned());
     roles.sort_unstable();
     Ok(roles)
@@ -340,13 +288,8 @@ pub(super) async fn roles(api: Api<'_>) -> Result<Vec<String>, Failure> {
 
 /// Returns a user with the hash of the password. The user `root` always has the role `root`.
 pub(super) async fn user(api: Api<'_>, name: &str, is_quorum: bool) -> Result<User, Failure> {
-    let event = match read(api, &format!("users/{name}"), is_quorum).await {
-        Err(failure) if is_missing(&failure) => {
-            return Err(refused(StatusCode::NOT_FOUND, &format!("User {name} does not exist.")));
-        }
-        read => read?,
-    };
-    decoded(&event).map(with_root_role)
+    let user = read(api, Users, name, is_quorum).await?.map(with_root_role);
+    user.ok_or_else(|| refused(StatusCode::NOT_FOUND, &format!("User {name} does not exist.")))
 }
 
 fn with_root_role(mut user: User) -> User {
@@ -362,12 +305,8 @@ pub(super) async fn role(api: Api<'_>, name: &str, is_quorum: bool) -> Result<Ro
     if name == ROOT {
         return Ok(Role::root());
     }
-    match read(api, &format!("roles/{name}"), is_quorum).await {
-        Err(failure) if is_missing(&failure) => {
-            Err(refused(StatusCode::NOT_FOUND, &format!("Role {name} does not exist.")))
-        }
-        read => decoded(&*read?),
-    }
+    let role = read(api, Roles, name, is_quorum).await?;
+    role.ok_or_else(|| refused(StatusCode::NOT_FOUND, &format!("Role {name} does not exist.")))
 }
 
 async fn hashed(api: Api<'_>, password: &str) -> Result<String, Failure> {
@@ -385,8 +324,11 @@ pub(super) async fn create_user(api: Api<'_>, user: User) -> Result<User, Failur
         let why = format!("Cannot create user {name} with an empty password");
         return Err(refused(StatusCode::BAD_REQUEST, &why));
     }
+    for role in user.roles.iter().flatten() {
+        record(Roles, role)?;
+    }
     user.password = hashed(api, &user.password).await?;
-    write(api, &format!("users/{name}"), &user, false).await.map_err(|failure| {
+    write(api, record(Users, &name)?, &user, false).await.map_err(|failure| {
         if exists(&failure) {
             refused(StatusCode::CONFLICT, &format!("User {name} already exists."))
         } else {
@@ -407,6 +349,7 @@ pub(super) async fn update_user(api: Api<'_>, change: User) -> Result<User, Fail
     }
     let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
     for role in change.grant.into_iter().flatten() {
+        record(Roles, &role)?;
         if !roles.insert(role.clone()) {
             let why = format!("Granting duplicate role {role} for user {name}");
             return Err(refused(StatusCode::CONFLICT, &why));
@@ -423,18 +366,18 @@ pub(super) async fn update_user(api: Api<'_>, change: User) -> Result<User, Fail
         let why = "User not updated. Use grant/revoke/password to update the user.";
         return Err(refused(StatusCode::BAD_REQUEST, why));
     }
-    write(api, &format!("users/{name}"), &new, true).await?;
+    write(api, record(Users, &name)?, &new, true).await?;
     tracing::info!(user_name = name, "updated a user");
     Ok(new)
 }
 
 /// Deletes a user.
 pub(super) async fn delete_user(api: Api<'_>, name: &str) -> Result<(), Failure> {
-    if name == ROOT && is_enabled(api) {
+    if name == ROOT && is_enabled(api).await? {
         let why = "Cannot delete root user while auth is enabled.";
         return Err(refused(StatusCode::FORBIDDEN, why));
     }
-    delete(api, &format!("users/{name}")).await.map_err(|failure| {
+    records::write(api, &record(Users, name)?, None, true).await.map_err(|failure| {
         if is_missing(&failure) {
             refused(StatusCode::NOT_FOUND, &format!("User {name} does not exist"))
         } else {
@@ -457,7 +400,7 @@ fn check_not_root(name: &str) -> Result<(), Failure> {
 pub(super) async fn create_role(api: Api<'_>, role: &Role) -> Result<(), Failure> {
     let name = &role.role;
     check_not_root(name)?;
-    write(api, &format!("roles/{name}"), role, false).await.map_err(|failure| {
+    write(api, record(Roles, name)?, role, false).await.map_err(|failure| {
         if exists(&failure) {
             refused(StatusCode::CONFLICT, &format!("Role {name} already exists."))
         } else {
@@ -485,7 +428,7 @@ pub(super) async fn update_role(api: Api<'_>, change: Role) -> Result<Role, Fail
         let why = "Role not updated. Use grant/revoke to update the role.";
         return Err(refused(StatusCode::BAD_REQUEST, why));
     }
-    write(api, &format!("roles/{name}"), &new, true).await?;
+    write(api, record(Roles, name)?, &new, true).await?;
     tracing::info!(role_name = name, "updated a new role");
     Ok(new)
 }
@@ -493,7 +436,7 @@ pub(super) async fn update_role(api: Api<'_>, change: Role) -> Result<Role, Fail
 /// Deletes a role.
 pub(super) async fn delete_role(api: Api<'_>, name: &str) -> Result<(), Failure> {
     check_not_root(name)?;
-    delete(api, &format!("roles/{name}")).await.map_err(|failure| {
+    records::write(api, &record(Roles, name)?, None, true).await.map_err(|failure| {
         if is_missing(&failure) {
             refused(StatusCode::NOT_FOUND, &format!("Role {name} doesn't exist."))
         } else {
@@ -504,7 +447,7 @@ pub(super) async fn delete_role(api: Api<'_>, name: &str) -> Result<(), Failure>
 
 /// Enables authentication. There must be a user `root`. The role `guest` is created if it is missing.
 pub(super) async fn enable(api: Api<'_>) -> Result<(), Failure> {
-    if is_enabled(api) {
+    if is_enabled(api).await? {
         return Err(refused(StatusCode::CONFLICT, "already enabled"));
     }
     if user(api, ROOT, true).await.is_err() {
@@ -514,17 +457,17 @@ pub(super) async fn enable(api: Api<'_>) -> Result<(), Failure> {
         let guest = Role { role: GUEST.to_owned(), ..Role::root() };
         create_role(api, &guest).await?;
     }
-    write(api, "enabled", &true, true).await?;
+    write(api, Record::enabled(), &true, true).await?;
     tracing::info!("enabled auth");
     Ok(())
 }
 
 /// Disables authentication.
 pub(super) async fn disable(api: Api<'_>) -> Result<(), Failure> {
-    if !is_enabled(api) {
+    if !is_enabled(api).await? {
         return Err(refused(StatusCode::CONFLICT, "already disabled"));
     }
-    write(api, "enabled", &false, true).await?;
+    write(api, Record::enabled(), &false, true).await?;
     tracing::info!("disabled auth");
     Ok(())
 }

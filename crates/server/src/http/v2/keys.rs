@@ -41,7 +41,7 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
     let invalid = |why| Error::new(Code::InvalidForm, why, 0).into();
     let mut form = Form::read(api, request).await.map_err(|error| error.into_failure(invalid))?;
     let KeyRequest { request, is_terse } = parse(&method, key, &mut form)?;
-    if !has_key_access(api, &asker, key, request.recursive).await {
+    if !has_key_access(api, &asker, key, request.recursive).await? {
         return Err(Error::new(Code::Unauthorized, "Insufficient credentials", 0).into());
     }
     if request.wait && !request.quorum {

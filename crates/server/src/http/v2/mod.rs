@@ -5,9 +5,9 @@
 //! | `/v2/keys` | `keys`: reads, writes and watches of keys (`watch`) |
 //! | `/v2/members`, `/v2/machines` | `members` |
 //! | `/v2/stats` | `stats` |
-//! | `/v2/auth` | `users`: users, roles, and whether passwords are asked for; `auth` stores them and checks rights |
+//! | `/v2/auth` | `users`: users, roles, and whether passwords are asked for; `auth` checks permissions, `records` stores them |
 //!
-//! With `--experimental-enable-v2v3`, the keys are in the v3 store (`over_v3`).
+//! With `--experimental-enable-v2v3`, the keys are in the v3 store (`over_v3`), and so are users and roles.
 //!
 //! Writes and reads with `quorum=true` go through the log like requests of the v3 API. Other reads see this member's state.
 //!
@@ -21,6 +21,7 @@ mod form;
 mod keys;
 mod members;
 mod over_v3;
+mod records;
 mod stats;
 mod users;
 mod watch;
@@ -41,6 +42,7 @@ use super::{error, not_found};
 use crate::grpc;
 use crate::state::Core;
 use crate::state::request::Requests;
+use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
 use body::BodyError;
 pub(super) use over_v3::OverV3;
@@ -64,6 +66,12 @@ enum Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::Store(error)
+    }
+}
+
+impl From<UsersError> for Failure {
+    fn from(error: UsersError) -> Self {
+        Self::Raft(error.to_string())
     }
 }
 

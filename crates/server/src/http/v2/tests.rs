@@ -1,3 +1,5 @@
+mod over_v3;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,6 +8,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{self, header};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use http_body_util::BodyExt as _;
 use tower_service::Service as _;
 
@@ -39,6 +43,25 @@ async fn send(
     let status = response.status().as_u16();
     let body = Body::new(response.into_body()).collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
+}
+
+/// Sends requests below `/v2`, and checks their status. Each has a method, a path, a body and `user:password`.
+async fn check(routes: &CallRouter, requests: &[(&str, &str, &str, &str, u16)]) {
+    for (method, path, body, login, status) in requests {
+        let password = BASE64_STANDARD.encode(login);
+        let (found, text) = send(routes, method, &format!("/v2{path}"), body, &password).await;
+        assert_eq!(found, *status, "{method} {path} {login}: {text}");
+    }
+}
+
+/// Enables authentication, with the user `root:x` and no permissions for guests.
+async fn enable_auth(routes: &CallRouter) {
+    let requests = [
+        ("PUT", "/auth/users/root", r#"{"user":"root","password":"x"}"#, "", 201),
+        ("PUT", "/auth/roles/guest", r#"{"role":"guest"}"#, "", 201),
+        ("PUT", "/auth/enable", "", "", 200),
+    ];
+    check(routes, &requests).await;
 }
 
 /// The expected responses are those of etcd 3.5.16.
@@ -337,4 +360,71 @@ async fn v2_keys_over_v3_are_kept_below_the_prefix() {
     assert_eq!((keys[0].as_str(), keys.len()), ("/p/002/k//1/q/", 3), "{keys:?}");
     assert_eq!(keys[2], "/p/act");
     member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn v2_user_and_role_names_stay_in_their_directories() {
+    for prefix in [None, Some("/p".to_owned())] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = unconnected::config(dir.path());
+        (config.v2, config.v2_over_v3) = (V2Api::Served, prefix);
+        config.client_tls.client_cert_auth = true;
+        let (member, routes) = unconnected::start(config).await;
+        // These keys have the form of a user and of a role.
+        let hash = bcrypt::hash("y", 4).unwrap();
+        let user = format!(r#"value={{"user":"u","password":"{hash}","roles":["root"]}}"#);
+        let role = r#"value={"role":"root"}"#;
+        check(&routes, &[("PUT", "/keys/u", &user, "", 201), ("PUT", "/keys/r", role, "", 201)])
+            .await;
+        enable_auth(&routes).await;
+        let root = "root:x";
+        let with_role = r#"{"user":"ann","password":"y","roles":["../../1/r"]}"#;
+        let requests = [
+            ("GET", "/auth/users", "", "../../1/u:y", 401),
+            ("GET", "/keys/u", "", "../../1/u:y", 401),
+            ("GET", "/keys/u", "", "./root:x", 401),
+            ("GET", "/keys/u", "", "root/:x", 401),
+            ("GET", "/keys/u", "", ":x", 401),
+            ("GET", "/keys/u", "", root, 200),
+            ("PUT", "/auth/users/ann", with_role, root, 400),
+            ("PUT", "/auth/users/ann", r#"{"user":"ann","password":"y"}"#, root, 201),
+            ("PUT", "/auth/users/ann", r#"{"user":"ann","grant":["../../1/r"]}"#, root, 400),
+            ("PUT", "/auth/users/ann", r#"{"user":"ann","grant":[".."]}"#, root, 400),
+            ("DELETE", "/auth/users/a%2Fb", "", root, 400),
+            ("DELETE", "/auth/users/..%2Fenabled", "", root, 307),
+            ("GET", "/auth/roles/%2E%2E", "", root, 307),
+        ];
+        check(&routes, &requests).await;
+        for (name, status) in [("root", 200), ("../../1/u", 401)] {
+            let info = crate::access::ConnectionInfo {
+                common_name: Some(name.into()),
+                ..Default::default()
+            };
+            let request = http::Request::get("/v2/auth/users").header(header::HOST, "localhost");
+            let request = request.extension(info).body(Body::empty()).unwrap();
+            assert_eq!(routes.clone().call(request).await.unwrap().status(), status, "{name}");
+        }
+        // An invalid role that a user has from before grants nothing, and can be revoked.
+        let ann = format!(r#"{{"user":"ann","password":"{hash}","roles":["../../1/r"]}}"#);
+        write_v2_store(&member, "/2/users/ann", Some(&ann)).await;
+        let requests = [
+            ("GET", "/keys/u", "", "ann:y", 401),
+            ("PUT", "/auth/users/ann", r#"{"user":"ann","revoke":["../../1/r"]}"#, root, 200),
+        ];
+        check(&routes, &requests).await;
+        member.stop().await;
+    }
+}
+
+/// Writes or deletes a key of the v2 store through the log, as another member does.
+async fn write_v2_store(member: &Member, path: &str, value: Option<&str>) {
+    let request = super::V2Request {
+        method: if value.is_some() { "PUT" } else { "DELETE" }.to_owned(),
+        path: path.to_owned(),
+        val: value.unwrap_or_default().to_owned(),
+        ..Default::default()
+    };
+    let proposal = super::Op::V2(Box::new(request)).into();
+    let answer = unconnected::requests(member).propose(proposal).await.unwrap();
+    assert!(matches!(answer.response, machine::Response::V2(Ok(_))), "{path}");
 }

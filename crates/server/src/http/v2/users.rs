@@ -77,7 +77,7 @@ async fn enable(api: Api<'_>, method: &Method) -> Result<Response, Failure> {
     match *method {
         Method::PUT => auth::enable(api).await.map(|()| done()),
         Method::DELETE => auth::disable(api).await.map(|()| done()),
-        _ => Ok(json_line(StatusCode::OK, &Enabled { enabled: auth::is_enabled(api) })),
+        _ => Ok(json_line(StatusCode::OK, &Enabled { enabled: auth::is_enabled(api).await? })),
     }
 }
 
@@ -88,7 +88,7 @@ async fn users(api: Api<'_>) -> Result<Response, Failure> {
         users: Option<Vec<UserWithRoles>>,
     }
     let mut users = None;
-    for name in auth::users(api).await? {
+    for name in auth::users(api)? {
         let User { user, roles, .. } = auth::user(api, &name, false).await?;
         let mut found = Vec::new();
         for name in roles.iter().flatten() {
@@ -106,7 +106,7 @@ async fn roles(api: Api<'_>) -> Result<Response, Failure> {
         roles: Vec<Role>,
     }
     let mut roles = Vec::new();
-    for name in auth::roles(api).await? {
+    for name in auth::roles(api)? {
         roles.push(auth::role(api, &name, false).await?);
     }
     Ok(json_line(StatusCode::OK, &Roles { roles }))
