@@ -51,6 +51,7 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
         };
     }
     let event = match api.over_v3 {
+        Some(over_v3) if is_read(&method) => return over_v3.get(api, &request).await,
         Some(over_v3) => over_v3.execute(&request).await?,
         None => api.execute(request).await?,
     };

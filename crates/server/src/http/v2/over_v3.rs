@@ -14,9 +14,12 @@
 //! Upstream: `server/etcdserver/api/v2v3` (3.5.36). Differs: hidden keys are hidden; nodes whose names begin with that of a directory do
 //! not count as its children; errors tell what is wrong with the key; a key with a generated name is reported with that name.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+mod listing;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::stream;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -35,11 +38,16 @@ use tokio_stream::StreamExt as _;
 use tonic::{Status, Streaming};
 use v2store::{Action, Condition, KEYS, NodeView};
 
-use super::{Api, Code, Error, Event, Failure, V2Request, watch};
+use super::{Api, Code, Error, Event, Failure, V2Request, json_line, watch};
 use crate::grpc::Services;
+use crate::state::v2::v3_key;
+use listing::Listing;
 
 /// Depth below a directory down to which a recursive deletion reaches. A transaction has at most 128 operations (`--max-txn-ops`).
 const DEPTH_MAX: usize = 63;
+
+/// Replaces tonic's limit of 4 MiB on a response. The services limit their responses themselves.
+const UNLIMITED: usize = usize::MAX;
 
 /// The v2 API over the v3 store.
 #[derive(Debug, Clone)]
@@ -81,11 +89,8 @@ impl OverV3 {
         Self { services: services.clone(), prefix: prefix.to_owned() }
     }
 
-    /// Executes a request other than a watch.
+    /// Executes a write.
     pub(super) async fn execute(&self, request: &V2Request) -> Result<Arc<Event>, Failure> {
-        if matches!(request.method.as_str(), "GET" | "QGET" | "HEAD") {
-            return self.get(&request.path, request.recursive).await.map(Arc::new);
-        }
         if request.path == KEYS && request.method != "POST" {
             return Err(Error::new(Code::ReadOnly, "/", 0).into());
         }
@@ -108,8 +113,7 @@ impl OverV3 {
 
     /// Returns the key of v3 for a key of v2, or for one that is `below` levels deeper.
     fn key_of(&self, path: &str, below: usize) -> String {
-        let depth = path.matches('/').count() + below;
-        format!("{}/{depth:03}/k/{path}", self.prefix)
+        v3_key(&self.prefix, path, below)
     }
 
     fn node_of(&self, row: &KeyValue) -> NodeView {
@@ -127,8 +131,8 @@ impl OverV3 {
     }
 
     async fn transact(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
-        let answer = KvClient::new(self.services.clone()).txn(request).await.map_err(refused)?;
-        Ok(answer.into_inner())
+        let mut client = KvClient::new(self.services.clone()).max_decoding_message_size(UNLIMITED);
+        Ok(client.txn(request).await.map_err(refused)?.into_inner())
     }
 
     /// Reads several ranges at one revision.
@@ -142,61 +146,33 @@ impl OverV3 {
         Ok((index_of(answer.header.unwrap_or_default().revision), ranges.collect()))
     }
 
-    async fn get(&self, path: &str, is_recursive: bool) -> Result<Event, Failure> {
+    /// Responds to a read.
+    pub(super) async fn get(&self, api: Api<'_>, request: &V2Request) -> Result<Response, Failure> {
+        let path = request.path.as_str();
         let key = self.key_of(path, 0);
         let (index, mut found) = self.read(vec![single(&key), single(&format!("{key}/"))]).await?;
         let directory = found.pop().and_then(|mut range| range.kvs.pop());
         let row = found.pop().and_then(|mut range| range.kvs.pop());
-        let node = match (directory, row) {
-            (None, Some(row)) => self.node_of(&row),
+        let response = match (directory, row) {
+            (None, Some(row)) => {
+                let (action, node) = (Action::Get, Some(self.node_of(&row)));
+                let event =
+                    Event { action, node, prev_node: None, refresh: false, store_index: index };
+                json_line(StatusCode::OK, &event.below(KEYS))
+            }
             (None, None) if path != KEYS => {
                 return Err(Error::new(Code::KeyNotFound, path, index).into());
             }
-            (directory, _) => NodeView {
-                key: path.to_owned(),
-                dir: true,
-                nodes: self.children(path, is_recursive, index).await?,
-                ..directory.map_or_else(NodeView::default, |row| self.node_of(&row))
-            },
+            (directory, _) => {
+                let node = NodeView {
+                    key: path.to_owned(),
+                    dir: true,
+                    ..directory.map_or_else(NodeView::default, |row| self.node_of(&row))
+                };
+                Listing::new(self, &api.core.requests, node, request.recursive, index).respond()?
+            }
         };
-        let (node, prev_node) = (Some(node), None);
-        Ok(Event { action: Action::Get, node, prev_node, refresh: false, store_index: index })
-    }
-
-    /// Returns the children of a directory that are not hidden, or the whole tree below it.
-    async fn children(
-        &self,
-        path: &str,
-        is_recursive: bool,
-        index: u64,
-    ) -> Result<Vec<NodeView>, Failure> {
-        let mut levels = Vec::new();
-        for depth in 1.. {
-            let range =
-                RangeRequest { revision: revision_of(index), ..below(&self.key_of(path, depth)) };
-            let answer =
-                KvClient::new(self.services.clone()).range(range).await.map_err(refused)?;
-            let rows = answer.into_inner().kvs;
-            let is_last = rows.is_empty() || !is_recursive;
-            levels.push(rows);
-            if is_last {
-                break;
-            }
-        }
-        let mut found: HashMap<String, Vec<NodeView>> = HashMap::new();
-        for rows in levels.iter().rev() {
-            let mut parents: HashMap<String, Vec<NodeView>> = HashMap::new();
-            for mut node in rows.iter().map(|row| self.node_of(row)) {
-                let Some((parent, name)) = node.key.rsplit_once('/') else { continue };
-                if !name.starts_with('_') {
-                    let parent = parent.to_owned();
-                    node.nodes = found.remove(&node.key).unwrap_or_default();
-                    parents.entry(parent).or_default().push(node);
-                }
-            }
-            found = parents;
-        }
-        Ok(found.remove(path).unwrap_or_default())
+        Ok(api.with_indexes(response, index))
     }
 
     /// Reads the nodes that a write of this path depends on.
@@ -360,8 +336,9 @@ impl OverV3 {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The stream of requests stays open, as does the watch.
         let requests = tokio_stream::once(create).chain(tokio_stream::pending());
-        let answers = WatchClient::new(self.services.clone()).watch(requests).await;
-        let mut answers = answers.map_err(refused)?.into_inner();
+        let mut client =
+            WatchClient::new(self.services.clone()).max_decoding_message_size(UNLIMITED);
+        let mut answers = client.watch(requests).await.map_err(refused)?.into_inner();
         let first = answers.message().await.map_err(refused)?.unwrap_or_default();
         let index = index_of(first.header.unwrap_or_default().revision);
         let watching = Watching {

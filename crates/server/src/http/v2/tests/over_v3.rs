@@ -1,7 +1,8 @@
 //! Users and large directories with `--experimental-enable-v2v3`.
 
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use rpc::etcdserverpb::kv_client::KvClient;
+use serde_json::Value;
 
 use super::*;
 
@@ -129,5 +130,49 @@ async fn v2v3_users_of_earlier_releases_stay_in_force_and_are_copied_both_ways()
     let v2 = unconnected::requests(&member).v2.as_ref().unwrap();
     let document = backend::schema::to_go_json(&v2.lock().store);
     assert!(!machine::membership::document::has_v2_content(document.as_bytes()).unwrap());
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn v2v3_large_directory_is_listed_in_chunks_at_one_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = start_over_v3(&dir, "/p").await;
+    let form = format!("value={}", "x".repeat(100_000));
+    for number in 0..45 {
+        check(&routes, &[("PUT", &format!("/keys/d/e/{number:02}"), &form, "", 201)]).await;
+    }
+    for path in ["/keys/d/a", "/keys/d/_hidden/a", "/keys/d/z"] {
+        check(&routes, &[("PUT", path, "value=1", "", 201)]).await;
+    }
+    check(&routes, &[("PUT", "/keys/d/empty", "dir=true", "", 201)]).await;
+    let get = async |target: &str| {
+        let request = http::Request::get(format!("/v2/keys{target}")).body(Body::empty()).unwrap();
+        Body::new(routes.clone().call(request).await.unwrap().into_body())
+    };
+    let (mut body, mut text) = (get("?recursive=true").await, Vec::new());
+    let overtaken = get("/d/e").await;
+    check(&routes, &[("DELETE", "/keys/d/e/44", "", "", 200)]).await;
+    while let Some(frame) = body.frame().await {
+        let chunk = frame.unwrap().into_data().unwrap();
+        assert!(chunk.len() < 500_000, "{}", chunk.len());
+        text.extend_from_slice(&chunk);
+    }
+    let event: v2store::Event = serde_json::from_slice(&text).unwrap();
+    assert!(text == (backend::schema::to_go_json(&event) + "\n").as_bytes());
+    let children = &event.node.as_ref().unwrap().nodes[0].nodes;
+    let found: Vec<_> = children.iter().map(|node| (&*node.key, node.nodes.len())).collect();
+    assert_eq!(found, [("/d/a", 0), ("/d/e", 45), ("/d/empty", 0), ("/d/z", 0)]);
+    assert!(children[1].nodes.iter().all(|node| node.value.as_deref() == form.get(6..)));
+
+    let revision = unconnected::requests(&member).store.current_revision();
+    let compaction = CompactionRequest { revision, physical: true };
+    KvClient::new(routes.clone()).compact(compaction).await.unwrap();
+    assert!(overtaken.collect().await.is_err(), "a part must not look like the whole");
+
+    // The v3 events of this deletion have more than 4 MiB too.
+    let watch = get("/d?wait=true&recursive=true").await;
+    check(&routes, &[("DELETE", "/keys/d?recursive=true", "", "", 200)]).await;
+    let event: Value = serde_json::from_slice(&watch.collect().await.unwrap().to_bytes()).unwrap();
+    assert!(event["action"] == "delete" && event["node"]["key"] == "/d", "{event}");
     member.stop().await;
 }
