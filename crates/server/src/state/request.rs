@@ -500,8 +500,10 @@ impl Requests {
             request: Some(op),
             ..InternalRaftRequest::default()
         };
+        // As in etcd, only the limit on its HTTP body applies to a v2 request.
+        let is_limited = bare.is_none();
         let data = Bytes::from(bare.unwrap_or_else(|| request.encode_to_vec()));
-        if data.len() as u64 > self.config.max_request_bytes {
+        if is_limited && data.len() as u64 > self.config.max_request_bytes {
             return Err(Refusal::TooLarge);
         }
         Ok((Arc::new(request), data))

@@ -9,7 +9,7 @@ use serving::connection::NoRequestMemory;
 
 use super::Failure;
 
-/// Largest accepted body, as in Go's forms. A request in the log has its own, smaller limit (`--max-request-bytes`).
+/// Largest accepted body, as in Go's forms. `--max-request-bytes` applies only to keys that are kept in the v3 store.
 const BODY_BYTES_MAX: usize = 10 * 1024 * 1024;
 
 /// A shorter body is not counted.

@@ -428,3 +428,15 @@ async fn write_v2_store(member: &Member, path: &str, value: Option<&str>) {
     let answer = unconnected::requests(member).propose(proposal).await.unwrap();
     assert!(matches!(answer.response, machine::Response::V2(Ok(_))), "{path}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn v2_value_may_exceed_max_request_bytes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = unconnected::config(dir.path());
+    (config.v2, config.memory_limit) = (V2Api::Served, memory::LIMIT_MIN_BYTES);
+    let (member, routes) = unconnected::start(config).await;
+    let value = "a".repeat(2_000_000);
+    assert_eq!(send(&routes, "PUT", "/v2/keys/a", &format!("value={value}"), "").await.0, 201);
+    assert!(send(&routes, "GET", "/v2/keys/a", "", "").await.1.contains(&value));
+    member.stop().await;
+}
