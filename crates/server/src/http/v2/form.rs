@@ -97,6 +97,12 @@ fn place_of(name: &str) -> usize {
     NAMES.iter().position(|known| *known == name).expect("handlers only ask for listed parameters")
 }
 
+/// Whether the path of a request is UTF-8 after unescaping. The handlers get it with U+FFFD in place of other bytes.
+pub(super) fn has_utf8_path(request: &Request) -> bool {
+    let mut bytes = Vec::new();
+    unescape(request.uri().path().as_bytes(), &mut bytes).is_ok() && str::from_utf8(&bytes).is_ok()
+}
+
 /// Replaces the content of `bytes` by the unescaped text.
 fn unescape(text: &[u8], bytes: &mut Vec<u8>) -> Result<(), String> {
     bytes.clear();

@@ -6,7 +6,7 @@ use axum::response::Response;
 use v2store::{Action, DEPTH_MAX, Event, KEYS};
 
 use super::auth::{Asker, has_key_access};
-use super::form::Form;
+use super::form::{Form, has_utf8_path};
 use super::{
     Api, Code, Error, Failure, V2Request, json_line, now, refuse_method, store_error, watch,
 };
@@ -36,6 +36,11 @@ pub(super) async fn answer(api: Api<'_>, key: &str, request: Request) -> Respons
 }
 
 async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, Failure> {
+    // etcd accepts such a key, but its raft snapshots have U+FFFD in place of those bytes. A Go member that loads a snapshot would
+    // merge keys that the other members keep apart, so the key must not get into the log.
+    if !has_utf8_path(&request) {
+        return Err(Error::new(Code::InvalidField, "the key is not valid UTF-8", 0).into());
+    }
     let asker = Asker::of(&request);
     let method = request.method().clone();
     let invalid = |why| Error::new(Code::InvalidForm, why, 0).into();

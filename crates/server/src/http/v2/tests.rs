@@ -391,6 +391,7 @@ async fn v2_user_and_role_names_stay_in_their_directories() {
             ("PUT", "/auth/users/ann", r#"{"user":"ann","grant":["../../1/r"]}"#, root, 400),
             ("PUT", "/auth/users/ann", r#"{"user":"ann","grant":[".."]}"#, root, 400),
             ("DELETE", "/auth/users/a%2Fb", "", root, 400),
+            ("DELETE", "/auth/roles/caf%E9", "", root, 400),
             ("DELETE", "/auth/users/..%2Fenabled", "", root, 307),
             ("GET", "/auth/roles/%2E%2E", "", root, 307),
         ];
@@ -438,5 +439,19 @@ async fn v2_value_may_exceed_max_request_bytes() {
     let value = "a".repeat(2_000_000);
     assert_eq!(send(&routes, "PUT", "/v2/keys/a", &format!("value={value}"), "").await.0, 201);
     assert!(send(&routes, "GET", "/v2/keys/a", "", "").await.1.contains(&value));
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn v2_key_that_is_not_utf8_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = start(&dir).await;
+    // Earlier releases stored all such keys under this name.
+    check(&routes, &[("PUT", "/keys/caf%EF%BF%BD", "value=1", "", 201)]).await;
+    for method in ["PUT", "POST", "GET", "DELETE"] {
+        let (status, text) = send(&routes, method, "/v2/keys/caf%E9", "", "").await;
+        assert!(status == 400 && text.contains("not valid UTF-8"), "{method}: {text}");
+    }
+    check(&routes, &[("GET", "/keys/caf%EF%BF%BD", "", "", 200)]).await;
     member.stop().await;
 }

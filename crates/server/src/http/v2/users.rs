@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::auth::{self, Asker, Permissions, Role, User, check_root, check_root_to_write};
+use super::form::has_utf8_path;
 use super::{Api, Failure, json_line, not_found, refuse_method};
 
 /// A user with the content of the roles.
@@ -33,6 +34,9 @@ pub(super) async fn answer(api: Api<'_>, rest: &str, request: Request) -> Respon
     };
     if let Some(refused) = refuse_method(request.method(), allowed) {
         return refused;
+    }
+    if !has_utf8_path(&request) {
+        return wrong("The name is not valid UTF-8").into_response();
     }
     let admitted = match parts[..] {
         ["enable"] => check_root_to_write(api, &asker).await,
