@@ -138,16 +138,15 @@ impl Cluster for Service {
         self.requests.require_admin(&credentials).await.map_err(status::of_auth)?;
         let id = request.get_ref().id;
         // Leadership may change while this member waits for the learner. The request is then forwarded to the new leader.
-        let mut promoted = None;
-        if self.requests.raft_status.is_leader() {
-            promoted = Some(promote(&self.requests, id).await);
-        }
+        let promoted = match self.requests.raft_status.is_leader() {
+            true => promote(&self.requests, id).await,
+            false => Err(Error::NotLeader.into()),
+        };
         let members = match promoted {
-            Some(Err(_)) | None if !self.requests.raft_status.is_leader() => {
+            Err(status) if status.message() == Error::NotLeader.message() => {
                 crate::state::forward::promote(&self.requests, id, credentials.token()).await?
             }
-            Some(decided) => decided?,
-            None => promote(&self.requests, id).await?,
+            decided => decided?,
         };
         Ok(Response::new(MemberPromoteResponse { header: Some(self.header()), members }))
     }
@@ -174,11 +173,17 @@ pub(crate) async fn promote(
 /// Waits a few heartbeats for a learner to catch up. Otherwise a promotion that is requested as soon as the learner serves
 /// would be refused, only because the learner's latest acknowledgement has not arrived yet.
 async fn caught_up(requests: &Requests, id: u64) -> Result<(), Status> {
+    // A follower may have reported the new learner to the client before the leader has applied its entry.
+    let applied = requests.raft_status.wait_applied(requests.raft_status.commit());
+    let applied = tokio::time::timeout(requests.config.request_timeout(), applied).await;
+    applied.map_err(|_| Error::TimeoutWaitAppliedIndex)?;
     let mut looks = 0;
     loop {
         let followers = requests.followers().await.map_err(|refusal| status::of(&refusal))?;
         match check_caught_up(&followers, id, requests.member_id) {
             Err(Error::LearnerNotReady) if looks < LOOKS_AT_LEARNER => looks += 1,
+            // Raft learns of a new member just after the state machine.
+            Err(Error::MemberNotFound) if looks == 0 && is_learner(requests, id) => looks += 1,
             decided => return Ok(decided?),
         }
         tokio::time::sleep(requests.config.heartbeat).await;

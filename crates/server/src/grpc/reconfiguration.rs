@@ -105,9 +105,9 @@ pub(crate) fn check_caught_up(
     let match_of = |id: u64| {
         followers.iter().find(|follower| follower.id.0 == id).map(|found| found.match_index.0)
     };
-    let (Some(leader), Some(learner)) = (match_of(own), match_of(id)) else {
-        return Err(Error::MemberNotFound);
-    };
+    // Only the leader knows the progress of members, so the list is empty on all others.
+    let leader = match_of(own).ok_or(Error::NotLeader)?;
+    let learner = match_of(id).ok_or(Error::MemberNotFound)?;
     // u128, because the products can exceed 64 bits: an index may be close to 2^60.
     if u128::from(learner) * 100 < u128::from(leader) * u128::from(READY_PERCENT) {
         return Err(Error::LearnerNotReady);

@@ -162,6 +162,9 @@ pub(crate) async fn promote(
                     })?;
                     return Ok(rows.into_iter().map(Member::from).collect());
                 }
+                // That member has just lost its leadership. The next attempt goes to its successor.
+                Ok(answer) if answer.body.trim_ascii() == Error::NotLeader.message().as_bytes() => {
+                }
                 Ok(answer) => return Err(refused(&answer, has_only_certificate)),
                 Err(error) if !is_told => {
                     // Log only the first error. The next ones are probably the same.

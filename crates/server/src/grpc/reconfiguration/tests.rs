@@ -1,7 +1,16 @@
-use machine::Membership;
-use raft::{LogIndex, NodeId};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use machine::{ConfChangeContext, Membership};
+use proto::etcdserverpb::MemberPromoteRequest;
+use raft::{LogIndex, NodeId, Role};
+use rpc::etcdserverpb::cluster_client::ClusterClient;
 
 use super::*;
+use crate::config::{Config, Url};
+use crate::member::unconnected;
 
 /// A membership with these voters and learners. Those in `started` have published their names.
 fn membership(voters: &[u64], started: &[u64], learners: &[u64]) -> Membership {
@@ -73,4 +82,86 @@ fn member_promote_needs_90_percent_of_the_leaders_log() {
     assert_eq!(check_caught_up(&with(900), 4, 1), Ok(()));
     assert_eq!(check_caught_up(&with(899), 4, 1), Err(Error::LearnerNotReady));
     assert_eq!(check_caught_up(&with(900), 5, 1), Err(Error::MemberNotFound));
+    assert_eq!(check_caught_up(&with(0), 4, 1), Err(Error::LearnerNotReady), "it never started");
+    assert_eq!(check_caught_up(&[], 4, 1), Err(Error::NotLeader));
+}
+
+#[test]
+fn member_add_is_allowed_with_a_member_down_if_the_quorum_stays() {
+    let four = membership(&[1, 2, 3, 4], &[1, 2, 3, 4], &[]);
+    assert_eq!(check(&four, &[2, 3], |view| view.check_add(false)), Ok(()));
+    assert_eq!(check(&four, &[2], |view| view.check_add(false)), Err(Error::Unhealthy));
+}
+
+#[test]
+fn member_promote_counts_the_learner_as_a_started_voter() {
+    let refused = Err(Error::MemberNotEnoughStarted);
+    for (voters, expected) in [(&[1][..], Ok(())), (&[1, 2], Ok(())), (&[1, 2, 3], refused)] {
+        let cluster = membership(voters, &[1, 9], &[9]);
+        assert_eq!(check(&cluster, &[], |view| view.check_promote()), expected, "{voters:?}");
+    }
+}
+
+#[tokio::test]
+async fn member_promote_waits_until_the_leader_has_applied_the_new_learner() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+    let requests = unconnected::requests(&member);
+    // After this the node loop has no new status to report.
+    requests.followers().await.unwrap();
+    let (leader, commit) = (NodeId(requests.member_id), requests.raft_status.commit().next());
+    let status = replica::Status { role: Role::Leader, leader, commit, ..Default::default() };
+    requests.raft_status.update(&status);
+    let add = async {
+        let peer_urls = vec![format!("unix://{}", dir.path().join("learner").display())];
+        let member = Member { id: 5, peer_urls, is_learner: true, ..Member::default() };
+        let context = ConfChangeContext { member, is_promote: false }.encode();
+        let kind = raft::ConfChangeKind::AddLearnerNode;
+        requests.propose_conf_change(kind, 5, context).await.unwrap();
+    };
+    let (promoted, ()) = tokio::join!(biased; crate::grpc::promote(requests, 5), add);
+    assert_eq!(promoted.unwrap_err().message(), Error::LearnerNotReady.message());
+    member.stop().await;
+}
+
+#[tokio::test]
+async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
+    // The other member has lost its leadership at the first request, and leads again at the second.
+    let is_first = Arc::new(AtomicBool::new(true));
+    let refuse = hyper::service::service_fn(move |request: http::Request<_>| {
+        let is_promotion = request.uri().path() == "/members/promote/5";
+        let is_deposed = is_promotion && is_first.swap(false, Ordering::SeqCst);
+        let error = if is_deposed { Error::NotLeader } else { Error::LearnerNotReady };
+        let response = http::Response::builder().status(StatusCode::PRECONDITION_FAILED);
+        std::future::ready(response.body(format!("{}\n", error.message())))
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let socket = hyper_util::rt::TokioIo::new(socket);
+            tokio::spawn(
+                hyper::server::conn::http1::Builder::new().serve_connection(socket, refuse.clone()),
+            );
+        }
+    });
+
+    let dir = tempfile::tempdir().unwrap();
+    // So long that the member holds no elections.
+    let mut config =
+        Config { election: Duration::from_secs(3600), ..unconnected::config(dir.path()) };
+    config.initial_cluster.push(("other".to_owned(), vec![url]));
+    let (member, routes) = unconnected::start_without_leader(config);
+    let requests = unconnected::requests(&member);
+    requests.raft_status.wait_applied(LogIndex(2)).await;
+    let ids: Vec<u64> = requests.cluster.get().membership.members().map(|m| m.id).collect();
+    let to = NodeId(requests.member_id);
+    let from = NodeId(ids.into_iter().find(|id| *id != to.0).unwrap());
+    let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
+    let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
+    requests.node.send_all([replica::Input::Received(heartbeat).into()]);
+
+    let refused = ClusterClient::new(routes).member_promote(MemberPromoteRequest { id: 5 }).await;
+    assert_eq!(refused.unwrap_err().message(), Error::LearnerNotReady.message());
+    member.stop().await;
 }
