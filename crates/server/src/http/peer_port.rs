@@ -34,12 +34,16 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
 /// Whether the peer port also serves gRPC, as etcd 3.5 does unless it uses TLS there. If the client port serves only clients with
-/// a certificate, so that it knows them all, the peer port serves none.
+/// a certificate, so that it knows them all, the peer port serves none. Neither does a TCP peer port if clients are restricted to
+/// Unix sockets.
 pub(crate) fn serves_grpc(requests: &Requests, has_tls: bool) -> bool {
-    let Config { client_tls, listen_client_urls, .. } = &*requests.config;
+    let Config { client_tls, listen_client_urls, listen_peer_urls, .. } = &*requests.config;
     let needs_certificate =
         client_tls.asks_for_certificates() && listen_client_urls.iter().all(Url::is_secure);
-    requests.version.minor < 6 && !has_tls && !needs_certificate
+    let is_unix = |url: &Url| url.socket_path().is_some();
+    let is_local_only =
+        listen_client_urls.iter().all(is_unix) && !listen_peer_urls.iter().all(is_unix);
+    requests.version.minor < 6 && !has_tls && !needs_certificate && !is_local_only
 }
 
 /// Builds the router for these paths.

@@ -99,6 +99,8 @@ async fn peer_port_serves_grpc_only_as_etcd_3_5_without_certificates() {
         ("3.5", false, secure, true, false),
         // That client port needs no certificates either.
         ("3.5", false, plain, true, true),
+        // A remote client would get around the permissions of the socket.
+        ("3.5", false, "unix:///run/etcd.sock", false, false),
     ] {
         let data_dir = tempfile::tempdir().unwrap();
         let mut config = unconnected::config(data_dir.path());
