@@ -7,7 +7,7 @@
 //! A flag or a variable that the operator set is never changed, except `ETCD_DATA_DIR` if the data is elsewhere ([`data_dir`]).
 
 mod config_keys;
-pub(crate) mod data_dir;
+mod data_dir;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -110,7 +110,7 @@ impl Member {
         let is_bitnami =
             password.is_some() || member.variables.contains_key("ALLOW_NONE_AUTHENTICATION");
         let password = password.filter(|password| !password.is_empty());
-        let password = password.map(|password| data_dir::without_line_end(&password).to_owned());
+        let password = password.map(|password| without_line_end(&password).to_owned());
         if password.as_ref().map_or(is_bitnami && !allows_none, String::is_empty) {
             bail!(
                 "ETCD_ROOT_PASSWORD is empty: set it, or ALLOW_NONE_AUTHENTICATION=yes for a member without authentication"
@@ -158,9 +158,14 @@ impl Member {
     /// Returns the data directory that etcd will use.
     pub(crate) fn data_dir(&self) -> PathBuf {
         match self.value("data-dir") {
-            Some(setting) => data_dir::resolve(setting).to_owned(),
+            Some(setting) => data_dir::resolve(setting),
             None => format!("{}.etcd", self.value("name").unwrap_or("default")).into(),
         }
+    }
+
+    /// Returns the directory that etcd will use for a new WAL, if it is not in the data directory.
+    pub(crate) fn wal_dir(&self) -> Option<PathBuf> {
+        self.value("wal-dir").filter(|setting| !setting.is_empty()).map(data_dir::resolve)
     }
 
     /// Makes the member join a running cluster, to which it was added.
@@ -227,7 +232,7 @@ impl Member {
             return Ok(());
         }
         let bitnami = root.join(DATA);
-        if data_dir::is_in_bitnami_dir(data_dir::resolve(named), &bitnami)? {
+        if data_dir::is_in_bitnami_dir(&data_dir::resolve(named), &bitnami)? {
             let bitnami = bitnami.display().to_string();
             self.notes.push(format!(
                 "ETCD_DATA_DIR is ignored, as in Bitnami's image: {named:?} has no data, and {bitnami} has"
@@ -311,7 +316,12 @@ impl Member {
 pub(crate) fn read_value(name: &str, path: &Path) -> Result<String> {
     let text = fs::read_to_string(path)
         .with_context(|| format!("read the file of {name}_FILE, {}", path.display()))?;
-    Ok(data_dir::without_line_end(&text).to_owned())
+    Ok(without_line_end(&text).to_owned())
+}
+
+/// Removes the line end that a file or a secret left in a value.
+fn without_line_end(value: &str) -> &str {
+    value.trim_end_matches(['\r', '\n'])
 }
 
 /// Returns the port of the first URL in a list.

@@ -5,19 +5,22 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 
-/// Returns the directory that etcd uses for a setting: without a line end, unless the literal path has a member.
-pub(super) fn resolve(setting: &str) -> &Path {
-    let literal = Path::new(setting);
-    if literal.join("member").exists() { literal } else { Path::new(without_line_end(setting)) }
-}
-
-/// Removes a line end that an environment file or a secret left in a value.
-pub(crate) fn without_line_end(value: &str) -> &str {
-    value.trim_end_matches(['\r', '\n'])
+/// Returns the directory that etcd uses for a setting with line ends, or with quotes or spaces around it. The rules are those of
+/// `flags::paths` in the crate `etcd`.
+pub(super) fn resolve(setting: &str) -> PathBuf {
+    let one_line = setting.replace(['\r', '\n'], "");
+    let trimmed = one_line.trim();
+    let unquoted =
+        ['"', '\''].iter().find_map(|quote| trimmed.strip_prefix(*quote)?.strip_suffix(*quote));
+    let clean = unquoted.map_or(trimmed, str::trim);
+    let with_member = [setting, clean]
+        .into_iter()
+        .find(|path| !path.is_empty() && Path::new(path).join("member").exists());
+    with_member.unwrap_or(if Path::new(setting).exists() { setting } else { &one_line }).into()
 }
 
 /// Returns whether a data directory has a member's files. The empty folders that a refused start leaves do not count.

@@ -163,9 +163,11 @@ fn image_restores_a_snapshot_for_new_members_only() {
     assert!(member(&[], &given).unwrap().snapshot.is_some(), "a refused start left empty folders");
     write_data(&data);
     assert_eq!(member(&[], &given).unwrap().snapshot, None);
-    let with_line_end = format!("{}\r", data.display());
-    let given = [given[0], given[1], given[2], ("ETCD_DATA_DIR", &with_line_end)];
-    assert_eq!(member(&[], &given).unwrap().snapshot, None);
+    let data = data.display();
+    for spelling in [format!("{data}\r"), format!("\"{data}\" "), format!("{folder}\r/data")] {
+        let given = [given[0], given[1], given[2], ("ETCD_DATA_DIR", &spelling)];
+        assert_eq!(member(&[], &given).unwrap().snapshot, None, "{spelling:?}");
+    }
 }
 
 fn write_data(data: &Path) {

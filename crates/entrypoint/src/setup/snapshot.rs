@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{Signals, create_data_dir};
-use crate::member::{Member, data_dir};
+use crate::member::Member;
 
 /// Flags that `etcdutl snapshot restore` has too, other than directories.
 const RESTORE_FLAGS: &[&str] =
@@ -48,8 +48,8 @@ pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -
 
     let mut command = Command::new("etcdutl");
     command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(&data);
-    if let Some(wal) = member.value("wal-dir") {
-        command.arg("--wal-dir").arg(data_dir::without_line_end(wal));
+    if let Some(wal) = member.wal_dir() {
+        command.arg("--wal-dir").arg(wal);
     }
     for flag in RESTORE_FLAGS {
         command.args(member.value(flag).map(|value| format!("--{flag}={value}")));
