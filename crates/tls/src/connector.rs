@@ -86,6 +86,8 @@ impl Connector {
     /// for another host.
     pub async fn connect(&self, socket: impl Into<Socket>, name: &str) -> io::Result<Stream> {
         let name = self.settings.server_name.as_deref().unwrap_or(name);
+        // The zone of an IPv6 address is not part of a certificate.
+        let name = name.split_once('%').map_or(name, |(address, _)| address);
         let name = ServerName::try_from(name.to_owned()).map_err(|_| {
             io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is no name of a host"))
         })?;

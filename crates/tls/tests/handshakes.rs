@@ -887,3 +887,12 @@ async fn tls_rules_apply_to_dialled_peers_but_not_to_other_servers() {
     let pinned = Connector::new(&pinned, &[]).unwrap();
     assert!(connects(&pinned, &member).await && !connects(&pinned, &unwanted).await);
 }
+
+#[tokio::test]
+async fn tls_name_of_an_ipv6_address_has_no_zone() {
+    let folder = tempfile::tempdir().unwrap();
+    let ours = Authority::new(folder.path(), "ours");
+    let server = Settings { pair: Some(ours.sign("server", &["fe80::1"])), ..Settings::default() };
+    let client = Settings { trusted_ca: ours.ca(), ..Settings::default() };
+    assert_eq!(meet(&server, &client, "fe80::1%25eth0").await, (Ok(()), Ok(())));
+}
