@@ -155,7 +155,7 @@ fn complete_settings(config: &Config, side: Side) -> Result<Settings, StartError
         tracing::warn!("ignoring {name} auto TLS since certs given");
         return Ok(settings);
     }
-    let hosts: BTreeSet<String> = urls.iter().map(|url| url.host().to_owned()).collect();
+    let hosts: BTreeSet<String> = urls.iter().map(|url| url.tls_name().to_owned()).collect();
     let hosts: Vec<String> = hosts.into_iter().collect();
     let folder = generated_dir(&config.data_dir, side);
     let generated = tls::generate(&folder, &hosts, config.self_signed_years)?;
