@@ -558,8 +558,9 @@ fn v2_api(get: &Lookup<'_>) -> Result<V2Api, String> {
         (true, _) => {
             Err(format!("--enable-v2 and --v2-deprecation={stage} are mutually exclusive"))
         }
-        // Later versions always refuse v2 keys, whatever the flag says.
-        (false, "not-yet" | "write-only-skip-check") => Ok(V2Api::Kept),
+        (false, "write-only-skip-check") => Ok(V2Api::Unchecked),
+        // Later versions refuse v2 keys all the same.
+        (false, "not-yet") => Ok(V2Api::Kept),
         (false, _) => Ok(V2Api::Refused),
     }
 }

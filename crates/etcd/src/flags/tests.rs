@@ -63,6 +63,7 @@ fn v2_deprecation_accepts_the_stages_of_the_emulated_version() {
     );
     let kept = |stage: &str| run(&[&format!("--v2-deprecation={stage}")]).unwrap().config.v2;
     assert_eq!((kept("not-yet"), kept("gone")), (V2Api::Kept, V2Api::Refused));
+    assert_eq!(kept("write-only-skip-check"), V2Api::Unchecked);
     assert!(
         refused(&["--enable-v2", "--emulated-version=3.6"]).contains("etcd 3.6.17 has no v2 API")
     );

@@ -77,6 +77,8 @@ pub enum V2Api {
     /// Does not serve it, but keeps the keys of clients of other members.
     #[default]
     Kept,
+    /// Like `Kept`, but 3.6 and later also start with such keys, and drop them.
+    Unchecked,
     /// Does not start with such keys.
     Refused,
 }
