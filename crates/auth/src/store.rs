@@ -492,8 +492,7 @@ fn user_changed(name: &Bytes) -> Effect {
     Effect::UserChanged { user: String::from_utf8_lossy(name).into_owned() }
 }
 
-/// Decodes a password hash. Log entries of etcd before 3.5 contain the password instead. Each member would hash it
-/// with a different salt, so no hash is stored, and the user cannot log in until the password is changed.
+/// Decodes a password hash. Log entries of etcd before 3.5 contain the password instead, which the state machine has hashed by now.
 fn decode_hash(hashed_password: &str) -> Result<Bytes, Error> {
     let decoded = BASE64_STANDARD.decode(hashed_password);
     decoded.map(Bytes::from).map_err(|_| Error::PasswordGivenForNoPasswordUser)

@@ -21,8 +21,10 @@
 
 mod cluster;
 mod kv;
+mod passwords;
 
 pub use cluster::StorageMigration;
+pub use passwords::PasswordHasher;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -53,6 +55,8 @@ pub(super) struct Entry {
     pub(super) is_new: bool,
     /// The caller's clock, see [`Machine::apply`].
     pub(super) now: Duration,
+    /// See [`Machine::apply_with_hasher`].
+    hasher: Option<PasswordHasher>,
 }
 
 impl Machine {
@@ -80,11 +84,26 @@ impl Machine {
         now: Duration,
         meter: ResponseMeter<'_>,
     ) -> Result<Applied, Fatal> {
+        self.apply_with_hasher(committed, now, meter, None)
+    }
+
+    /// Like [`Machine::apply_metered`], and hashes the plain passwords in entries of etcd before 3.5. Without `hasher` no hash is stored
+    /// for them, so a member that serves clients must pass one.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Machine::apply`].
+    pub fn apply_with_hasher(
+        &mut self,
+        committed: &Committed,
+        now: Duration,
+        meter: ResponseMeter<'_>,
+        hasher: Option<PasswordHasher>,
+    ) -> Result<Applied, Fatal> {
         let &Committed { index, term, ref payload } = committed;
         if index != self.applied + 1 {
             return Err(Fatal::OutOfOrder { applied: self.applied, got: index });
         }
-        let entry = Entry { index, is_new: index > self.writer.consistent().index, now };
+        let entry = Entry { index, is_new: index > self.writer.consistent().index, now, hasher };
         let mut applied = Applied::default();
         match payload {
             Payload::Empty => applied.effects.push(Effect::EmptyEntry),
@@ -218,6 +237,8 @@ impl Machine {
         meter: mvcc::Meter<'_>,
         applied: &mut Applied,
     ) -> Result<Outcome, Fatal> {
+        let hashed = entry.hasher.and_then(|hasher| passwords::with_hash(op, entry.index, hasher));
+        let op = hashed.as_ref().unwrap_or(op);
         let rules = self.options.version.auth_rules();
         if let Some(done) = self.auth.apply(entry.index, op, caller, rules, &mut self.writer) {
             applied.effects.extend(done.effect.map(Effect::Auth));

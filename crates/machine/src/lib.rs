@@ -53,7 +53,7 @@ mod storage;
 pub mod v2;
 
 pub use alarms::{Alarms, Restriction, alarm_name};
-pub use apply::{ResponseMeter, StorageMigration};
+pub use apply::{PasswordHasher, ResponseMeter, StorageMigration};
 pub use behaviour::Version;
 pub use committed::{Committed, DecodedRequest, Payload, decode_request, is_key_change};
 pub use fatal::{Fatal, OpenError};

@@ -304,7 +304,8 @@ impl<W> ApplyStage<W> {
             let entry = to_machine(committed)?;
             env.entry_begins(&entry, &self.machine);
             let meter = |request_id, bytes| env.may_respond(request_id, bytes);
-            let applied = self.machine.apply_metered(&entry, now, &meter)?;
+            let applied =
+                self.machine.apply_with_hasher(&entry, now, &meter, env.password_hasher())?;
             let end = env.now();
             env.entry_applied(&entry, &applied, &self.machine, end.saturating_sub(begin));
             begin = end;

@@ -75,6 +75,11 @@ pub trait Environment {
         true
     }
 
+    /// Returns the hash function for plain passwords in entries of etcd before 3.5. An environment without logins needs none.
+    fn password_hasher(&self) -> Option<machine::PasswordHasher> {
+        None
+    }
+
     /// An entry was applied. Its rows are visible when this returns; those of the next entry are not.
     fn entry_applied(
         &mut self,

@@ -63,14 +63,14 @@ impl Passwords {
     pub(crate) async fn hash(&self, password: String) -> Result<String, PasswordError> {
         Self::check(&password)?;
         let cost = self.cost;
-        let hash = self
-            .blocking(move || {
-                let hash = bcrypt::hash_with_result(password, cost).ok()?;
-                // The version that Go writes, so that the text equals etcd's.
-                Some(BASE64_STANDARD.encode(hash.format_for_version(bcrypt::Version::TwoA)))
-            })
-            .await;
-        hash.flatten().ok_or(PasswordError::Failed)
+        let hash = self.blocking(move || bcrypt::hash_with_result(password, cost).ok()).await;
+        hash.flatten().map(|hash| encode(&hash)).ok_or(PasswordError::Failed)
+    }
+
+    /// Hashes a password from a log entry of etcd before 3.5, see [`machine::PasswordHasher`]. Blocks. The cost is fixed, because flags
+    /// must not change rows. Like those versions, it uses the first 72 bytes of a longer password.
+    pub(crate) fn hash_logged(password: &str, salt: [u8; 16]) -> String {
+        encode(&bcrypt::hash_with_salt(password, COST_DEFAULT, salt).expect("the cost is valid"))
     }
 
     /// Returns true if the password matches the user's hash.
@@ -98,6 +98,12 @@ impl Passwords {
         });
         done.await.ok()
     }
+}
+
+/// Returns a hash in the form that log entries carry.
+fn encode(hash: &bcrypt::HashParts) -> String {
+    // The version that Go writes, so that the text equals etcd's.
+    BASE64_STANDARD.encode(hash.format_for_version(bcrypt::Version::TwoA))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use super::activity::Activities;
 use super::mailbox::Sender;
 use super::response_memory::ResponseMemory;
-use crate::access::Access;
+use crate::access::{Access, Passwords};
 use crate::config::Config;
 use crate::observe::log_format;
 use crate::observe::metrics::Metrics;
@@ -265,6 +265,10 @@ impl Environment for MemberEnvironment {
 
     fn may_respond(&self, request_id: u64, bytes: usize) -> bool {
         self.response_memory.allows(request_id, bytes)
+    }
+
+    fn password_hasher(&self) -> Option<machine::PasswordHasher> {
+        Some(Passwords::hash_logged)
     }
 
     fn entry_applied(

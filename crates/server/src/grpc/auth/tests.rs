@@ -1,6 +1,8 @@
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use rpc::etcdserverpb::auth_client::AuthClient;
 
 use super::*;
+use crate::config::Config;
 use crate::member::unconnected;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -23,5 +25,61 @@ async fn name_that_is_too_long_for_the_database_is_refused() {
     }
     client.role_add(role(32_768)).await.unwrap();
     client.user_add(user(32_768)).await.unwrap();
+    member.stop().await;
+}
+
+/// etcd before 3.5 proposes the password itself.
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_password_in_an_entry_of_etcd_3_4_works_and_gives_equal_rows() {
+    let mut hashes = Vec::new();
+    for bcrypt_cost in [4, 5] {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config { bcrypt_cost, ..unconnected::config(dir.path()) };
+        let (member, routes) = unconnected::start(config).await;
+        let requests = unconnected::requests(&member);
+        let add = |name: &str| {
+            let (name, password) = (name.to_owned(), "first".to_owned());
+            Op::AuthUserAdd(AuthUserAddRequest { name, password, ..Default::default() })
+        };
+        let (name, password) = ("changed".to_owned(), "second".to_owned());
+        let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+        for op in [add("added"), add("changed"), Op::AuthUserChangePassword(change)] {
+            requests.propose(op.into()).await.unwrap();
+        }
+        unconnected::guard(&routes, &[]).await;
+        for (name, password, works) in
+            [("added", "first", true), ("changed", "second", true), ("changed", "first", false)]
+        {
+            let login = AuthenticateRequest { name: name.into(), password: password.into() };
+            let result = AuthClient::new(routes.clone()).authenticate(login).await;
+            assert_eq!(result.is_ok(), works, "{name} {password}: {result:?}");
+        }
+        hashes.push(requests.access.rights().login("added").unwrap().hash);
+        member.stop().await;
+    }
+    assert_eq!(hashes[0], hashes[1]);
+}
+
+/// The leader revokes expired leases without a token, also if no user has logged in since its start.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_revokes_a_lease_with_keys_after_a_restart_with_authentication() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+    let grant = Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 1000 });
+    let put = Op::Put(PutRequest { key: "k".into(), lease: 7, ..PutRequest::default() });
+    for op in [grant, put] {
+        unconnected::requests(&member).propose(op.into()).await.unwrap();
+    }
+    unconnected::guard(&routes, &[]).await;
+    member.stop().await;
+    drop(routes);
+
+    let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+    let requests = unconnected::requests(&member);
+    let revoke = || Op::LeaseRevoke(LeaseRevokeRequest { id: 7 });
+    let anonymous = Credentials::default();
+    requests.propose(Proposal::of_client(&anonymous, revoke())).await.unwrap_err();
+    let revoked = requests.propose(Proposal::of_leader(revoke())).await.unwrap();
+    assert_eq!(revoked.revision, 3, "the key is deleted");
     member.stop().await;
 }
