@@ -341,3 +341,33 @@ fn snapshot_install_interrupted_by_crash_completes_at_start() {
         backend::Error::SnapshotMismatch { consistent_index: 90, snapshot_index: 256, .. }
     ));
 }
+
+#[test]
+fn snapshot_install_is_refused_until_a_defragmentation_has_ended() {
+    let (bytes, sent) = sent_database(90);
+    let disk = SimDisk::new();
+    let (mut writer, reader) = backend::open(&disk.dir(), &options()).unwrap();
+    put_file(&disk.dir(), &backend::snapshot_db_name(80), &bytes);
+    let job = writer.take_defrag().unwrap();
+    let received = writer.open_received(80).unwrap();
+    assert!(matches!(writer.adopt(received), Err(backend::Error::Busy)));
+    job.run().unwrap();
+    writer.complete_install(80).unwrap();
+    writer.take_defrag().unwrap().run().unwrap();
+    drop((writer, reader));
+    disk.crash(&mut vfs::sim::LoseAll);
+    check_image(&disk, &BTreeMap::from([(90, sent)]), 90, "after both");
+}
+
+/// The WAL's record of the snapshot follows, and a start fails if it finds the record without the file.
+#[test]
+fn snapshot_database_survives_a_power_loss_once_it_is_kept() {
+    let (bytes, _) = sent_database(90);
+    let disk = SimDisk::new();
+    let mut download = backend::Download::create(&disk.dir(), 80, 1).unwrap();
+    download.write(&bytes).unwrap();
+    download.sync().unwrap();
+    drop(download.keep().unwrap());
+    disk.crash(&mut vfs::sim::LoseAll);
+    assert_eq!(open_at_snapshot(&disk.dir(), &options(), 80).unwrap().0.consistent().index, 90);
+}

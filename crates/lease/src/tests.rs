@@ -581,3 +581,15 @@ fn lease_renewal_grants_the_full_ttl_after_checkpoints_were_disabled() {
     let mut restarted = Lessor::open(Config::default(), &w.writer.view()).unwrap();
     assert_eq!(remaining(&mut restarted), Some(3600), "after a restart");
 }
+
+#[test]
+fn lessor_of_a_follower_schedules_no_expiry_and_no_checkpoint() {
+    let mut w = world(with_checkpoints());
+    w.lessor.promote(Duration::ZERO, at(0));
+    w.grant(1, 1000, at(0)).unwrap();
+    w.lessor.demote();
+    w.grant(2, 1000, at(0)).unwrap();
+    w.lessor.checkpoint(LeaseId(2), 900, true, at(100), &mut w.writer).unwrap();
+    assert_eq!(w.lessor.expiry.len(), 0);
+    assert_eq!(w.lessor.checkpoints.pop_due(at(10_000)), None);
+}

@@ -6,7 +6,8 @@ mod common;
 use std::collections::BTreeSet;
 
 use common::{Fixture, Model};
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use mvcc::watch::{Body, Hub, Limits, WatchSpec};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest};
 use vfs::sim::{Replayer, Seeded, SimDisk};
 
 /// The model after each entry. The position is the consistent index.
@@ -119,5 +120,46 @@ fn compaction_interrupted_by_crash_leaves_the_right_rows() {
             }
         }
         assert!(cuts > 100, "{cuts}");
+    }
+}
+
+/// Returns a store whose key `k` was put at revision 2 and deleted at 3, with a scheduled compaction at 3.
+fn compacting_at_a_deletion() -> Fixture {
+    let mut fixture = Fixture::new();
+    let put = PutRequest { key: "k".into(), ..Default::default() };
+    let (_, _changes) = fixture.put(&put, &BTreeSet::new()).expect("nothing to refuse");
+    let delete = DeleteRangeRequest { key: "k".into(), ..Default::default() };
+    let Fixture { store, writer, compactions, .. } = &mut fixture;
+    let (_, _changes) = store.delete_range(writer, &delete).expect("rows are sound");
+    compactions.push(store.compact(writer, 3).expect("in range"));
+    fixture
+}
+
+/// Older etcd releases also removed the tombstone at the compact revision.
+#[test]
+fn revision_does_not_decrease_after_a_crash_in_a_compaction_that_removed_all_rows() {
+    let mut fixture = compacting_at_a_deletion();
+    for (row, _) in fixture.rows() {
+        fixture.writer.delete_row(row);
+    }
+    let fixture = fixture.restart();
+    assert_eq!((fixture.rows().len(), fixture.reader.current_revision()), (0, 3));
+}
+
+#[test]
+fn compact_revision_can_be_watched_and_hashed_also_after_a_restart() {
+    let mut fixture = compacting_at_a_deletion();
+    fixture.finish_compactions();
+    for _ in 0..2 {
+        let mut hub = Hub::new(3, Limits::default());
+        let stream = hub.open_stream(std::time::Duration::ZERO, std::time::Duration::MAX);
+        let request =
+            WatchCreateRequest { key: "k".into(), start_revision: 3, ..Default::default() };
+        hub.create(stream, &WatchSpec::new(&request).expect("valid"), 3);
+        while hub.catch_up(&fixture.reader, 100).expect("rows are sound") {}
+        let last = std::iter::from_fn(|| hub.poll(stream)).last().expect("a message").body;
+        assert!(matches!(&last, Body::Events(events) if events.len() == 1), "{last:?}");
+        assert_eq!(fixture.reader.hash_kv(3).expect("not compacted").hashed.revision, 3);
+        fixture = fixture.restart();
     }
 }

@@ -750,3 +750,85 @@ fn watch_queues_get_short_if_evicted_messages_exceed_the_memory_limit() {
     }
     assert_eq!((events, test.hub.memory_bytes()), (100, 0));
 }
+
+fn watch_from(key: &'static str, start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key: key.into(),
+        start_revision,
+        progress_notify: true,
+        ..Default::default()
+    }
+}
+
+#[test]
+fn watch_resync_serves_lagging_watchers_and_keeps_future_ones_waiting() {
+    let mut test = TestHub::new();
+    let stream = test.stream();
+    test.write(&["+k"]);
+    for start_revision in [2, 6, i64::MAX] {
+        test.create(stream, watch_from("k", start_revision));
+    }
+    test.drain(stream);
+    // A snapshot brings revisions 3 and 4 before the first watcher has caught up.
+    for revision in [3, 4] {
+        let (_, row) = Event::delete(b"k", revision);
+        test.history.rows.push((RowKey::tombstone(Revision::first_of(revision)), row));
+    }
+    test.hub.resync(4);
+    test.catch_up();
+    test.hub.tick(MINUTE);
+    test.request_progress(stream);
+    assert_eq!(test.drain(stream), ["0 r4 +k@2 -k@3 -k@4"]);
+    test.hub.cancel(stream, 0, 4);
+    test.write(&["+k"]);
+    test.write(&["+k"]);
+    assert_eq!(test.drain(stream), ["0 r4 canceled", "1 r6 +k@6"]);
+}
+
+#[test]
+fn watch_from_the_past_without_events_gets_progress() {
+    let mut test = TestHub::new();
+    let stream = test.stream();
+    test.write(&["+other"]);
+    test.create(stream, watch_from("k", 1));
+    test.catch_up();
+    test.hub.tick(MINUTE);
+    test.request_progress(stream);
+    assert_eq!(test.drain(stream), ["0 r2 created", "0 r2 progress", "-1 r2 progress"]);
+}
+
+#[test]
+fn watch_that_a_compaction_overtakes_while_its_queue_is_full_is_canceled() {
+    let mut test = TestHub::with(Limits { queue_messages: 4, ..Limits::default() });
+    let stream = test.stream();
+    test.watch(stream, "k");
+    for _ in 0..10 {
+        test.write(&["+k"]);
+    }
+    test.history.compacted = 9;
+    test.catch_up();
+    assert_eq!(test.drain(stream), ["0 r2 +k@2", "0 r3 +k@3", "0 r4 +k@4", "0 r5 +k@5"]);
+    test.catch_up();
+    test.write(&["+k"]);
+    assert_eq!(test.drain(stream), ["0 r0 compacted 9"]);
+}
+
+#[test]
+fn watcher_is_uncounted_once_however_it_ends() {
+    let mut test = TestHub::new();
+    let (stream, other) = (test.stream(), test.stream());
+    test.watch(other, "k");
+    test.write(&["+k"]);
+    test.history.compacted = 2;
+    for start_revision in [1, 0, 0] {
+        test.create(stream, watch_from("k", start_revision));
+    }
+    test.catch_up();
+    for watch_id in [0, 0, 1, 1] {
+        test.hub.cancel(stream, watch_id, 2);
+    }
+    assert_eq!(test.hub.stats().watchers, 2);
+    test.hub.close_stream(stream);
+    test.hub.cancel(stream, 2, 2);
+    assert_eq!((test.hub.stats().watchers, test.hub.stats().lagging), (1, 0));
+}

@@ -436,3 +436,77 @@ async fn new_member_turns_other_new_members_away_until_it_is_open() {
         (has_ended, answer) = turned_away => assert!(has_ended && answer.is_empty(), "{answer:?}"),
     }
 }
+
+/// Copies the files of a member, as a kill would leave them. The member must be idle.
+fn copy_files(from: &std::path::Path, to: &std::path::Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap() {
+        let path = entry.unwrap().path();
+        let copy = to.join(path.file_name().unwrap());
+        if path.is_dir() {
+            copy_files(&path, &copy);
+        } else if path.extension().is_none_or(|extension| extension != "tmp") {
+            std::fs::copy(&path, &copy).unwrap();
+        }
+    }
+}
+
+/// The raft snapshot follows entries that write no rows, so only its own commit stores their index.
+#[tokio::test(flavor = "multi_thread")]
+async fn member_without_fsync_starts_after_a_kill_and_removes_temporary_files() {
+    let (dir, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let config = Config { snapshot_count: Some(10), ..quiet_config(dir.path()) };
+    let (member, routes) = unconnected::start(config).await;
+    let requests = unconnected::requests(&member);
+    put(&routes, "before").await.unwrap();
+    while requests.raft_status.applied().0 < 14 {
+        requests.propose(Op::Alarm(Default::default()).into()).await.unwrap();
+    }
+    requests.commit().await.unwrap();
+    put(&routes, "after").await.unwrap();
+    copy_files(dir.path(), killed.path());
+    member.stop().await;
+
+    let snap = killed.path().join("member/snap");
+    let names = || std::fs::read_dir(&snap).unwrap().map(|entry| entry.unwrap().file_name());
+    assert!(names().any(|name| name.to_string_lossy().ends_with(".snap")));
+    for name in ["tmp123", "db.tmp.123"] {
+        std::fs::write(snap.join(name), "left over").unwrap();
+    }
+    let (member, _) = unconnected::start(quiet_config(killed.path())).await;
+    assert_eq!(unconnected::requests(&member).store.current_revision(), 3);
+    assert!(names().all(|name| !name.to_string_lossy().contains("tmp")));
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_new_cluster_removes_a_learner_of_the_log_or_the_snapshot() {
+    for snapshot_count in [1, 1000] {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config { snapshot_count: Some(snapshot_count), ..quiet_config(dir.path()) };
+        let (member, routes) = unconnected::start(config.clone()).await;
+        let requests = unconnected::requests(&member);
+        let peer_urls = vec![format!("unix://{}", dir.path().join("learner").display())];
+        let learner = machine::Member { id: 5, peer_urls, is_learner: true, ..Default::default() };
+        let context = machine::ConfChangeContext { member: learner, is_promote: false }.encode();
+        requests
+            .propose_conf_change(raft::ConfChangeKind::AddLearnerNode, 5, context)
+            .await
+            .unwrap();
+        for key in ["a", "b", "c"] {
+            put(&routes, key).await.unwrap();
+            requests.commit().await.unwrap();
+        }
+        drop(routes);
+        member.stop().await;
+
+        for force_new_cluster in [true, false] {
+            let (member, _) =
+                unconnected::start(Config { force_new_cluster, ..config.clone() }).await;
+            let requests = unconnected::requests(&member);
+            assert_eq!(requests.cluster.get().membership.members().len(), 1, "{snapshot_count}");
+            assert_eq!(requests.followers().await.unwrap().len(), 1, "{snapshot_count}");
+            member.stop().await;
+        }
+    }
+}

@@ -143,3 +143,40 @@ async fn defrag_blocks_neither_reads_nor_writes() {
     assert_eq!(put("b", "after").await, 5);
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_reports_the_quota_in_force() {
+    for (quota_backend_bytes, expected) in [(0, 2 << 30), (5 << 20, 5 << 20)] {
+        let dir = tempfile::tempdir().unwrap();
+        let emulated_version = Some(parse_emulated("3.6").unwrap());
+        let config =
+            Config { emulated_version, quota_backend_bytes, ..unconnected::config(dir.path()) };
+        let (member, routes) = unconnected::start(config).await;
+        let status = MaintenanceClient::new(routes).status(StatusRequest {}).await.unwrap();
+        assert_eq!(status.get_ref().db_size_quota, expected);
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn learner_serves_snapshots_and_no_other_maintenance() {
+    let dir = tempfile::tempdir().unwrap();
+    // So long that the member holds no elections.
+    let election = std::time::Duration::from_secs(3600);
+    let config = Config { election, ..unconnected::config(dir.path()) };
+    let (member, routes) = unconnected::start_without_leader(config);
+    let requests = unconnected::requests(&member);
+    requests.raft_status.wait_applied(raft::LogIndex(2)).await;
+    // After this the node loop has no new status to report.
+    requests.commit().await.unwrap();
+    requests.followers().await.unwrap();
+    requests.raft_status.update(&replica::Status { is_learner: true, ..Default::default() });
+
+    let mut client = MaintenanceClient::new(routes);
+    let mut chunks = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    assert!(!chunks.message().await.unwrap().unwrap().blob.is_empty());
+    let refused = client.hash(HashRequest {}).await.unwrap_err();
+    assert_eq!(refused.message(), Error::NotSupportedForLearner.message());
+    drop(chunks);
+    member.stop().await;
+}

@@ -1,4 +1,7 @@
+use tower_service::Service as _;
+
 use super::*;
+use crate::config::Url;
 use crate::member::unconnected;
 
 fn hashed(hash: u32, revision: i64, compact_revision: i64) -> RevisionHash {
@@ -71,5 +74,77 @@ async fn corrupt_check_passes_on_a_single_member_and_corrupt_alarm_stops_writes(
     raise_corrupt_alarm(requests, 0).await;
     let refused = requests.propose(put().into()).await.map(drop).unwrap_err();
     assert_eq!(refused.to_string(), "corrupt cluster");
+    member.stop().await;
+}
+
+/// A member of another cluster may have taken over a peer URL. Its hash would raise a false alarm.
+#[tokio::test(flavor = "multi_thread")]
+async fn corrupt_check_gets_no_hash_from_a_member_of_another_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+    let own = unconnected::requests(&member).cluster_id;
+    for (cluster_id, expected) in
+        [(own, StatusCode::OK), (own ^ 1, StatusCode::PRECONDITION_FAILED)]
+    {
+        let request = http::Request::get("/members/hashkv")
+            .header(CLUSTER_ID, format!("{cluster_id:x}"))
+            .body(axum::body::Body::from("{}"))
+            .unwrap();
+        let response = unconnected::peer_routes(&member).call(request).await.unwrap();
+        assert_eq!(response.status(), expected);
+    }
+    member.stop().await;
+}
+
+/// Returns TLS settings with a new CA, and a certificate of it for 127.0.0.1.
+fn mutual_tls(folder: &std::path::Path) -> tls::Settings {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+    let mut ca = CertificateParams::new(Vec::new()).unwrap();
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
+    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name.push(DnType::CommonName, "member");
+    let key = KeyPair::generate().unwrap();
+    let write = |name: &str, pem: String| {
+        std::fs::write(folder.join(name), pem).unwrap();
+        folder.join(name)
+    };
+    let certificate = write("member.pem", params.signed_by(&key, &ca).unwrap().pem());
+    let pair = Some(tls::Pair { certificate, key: write("member.key", key.serialize_pem()) });
+    let trusted_ca = Some(write("ca.pem", ca.pem()));
+    tls::Settings { pair, trusted_ca, client_cert_auth: true, ..tls::Settings::default() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn corrupt_check_gets_hashes_from_peers_that_require_certificates() {
+    let dir = tempfile::tempdir().unwrap();
+    // This socket reserves the port, and does not listen.
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.set_reuseport(true).unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("https://{}", reserved.local_addr().unwrap());
+    let peers = vec![Url::parse(&url).unwrap()];
+    let clients = vec![Url::parse(&format!("unix://{}/clients", dir.path().display())).unwrap()];
+    let config = Config {
+        listen_peer_urls: peers.clone(),
+        initial_advertise_peer_urls: peers.clone(),
+        initial_cluster: vec![("default".to_owned(), peers)],
+        listen_client_urls: clients.clone(),
+        advertise_client_urls: clients,
+        peer_tls: mutual_tls(dir.path()),
+        socket_reuse_port: true,
+        ..unconnected::config(&dir.path().join("data"))
+    };
+    let member = crate::Member::start(config).await.unwrap();
+    let requests = unconnected::requests(&member);
+    // The member takes its own peer port for that of another member.
+    let hash_client = HashClient {
+        client: requests.peers.client(),
+        cluster_id: requests.cluster_id,
+        member_id: 0,
+        limit: requests.config.request_timeout(),
+    };
+    let found = hash_client.hash_of(&url, 1).await.map(|found| found.hash);
+    assert_eq!(found, Some(hash_here(requests).await.unwrap().hashed.hash));
     member.stop().await;
 }
