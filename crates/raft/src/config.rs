@@ -34,6 +34,7 @@ pub enum CompatMode {
     ///   the other's request, so that they do not split the votes;
     /// - a member that learns from a heartbeat that its log lost data refuses all messages from then on instead of crashing;
     /// - proposals between two calls of [`Core::ready`](crate::Core::ready) go out in one append to each follower;
+    /// - a follower's configuration change waits at the leader if the one before it is committed, but not applied there yet;
     /// - reads share rounds of heartbeats, with one round under way at a time;
     /// - an acknowledgement is not sent if a newer one covers it;
     /// - election timeouts allow for the time that votes take to sync;

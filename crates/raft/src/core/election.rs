@@ -422,6 +422,7 @@ impl<S: Storage> Core<S> {
             }
         }
         self.pending_conf_index = LogIndex::ZERO;
+        self.held_conf_change = None;
         self.uncommitted_bytes = 0;
         self.unsent = Unsent::default();
         self.reads.reset();

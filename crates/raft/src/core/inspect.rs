@@ -145,6 +145,7 @@ impl<S> fmt::Debug for Core<S> {
             .field("slow_disk", &self.slow_disk)
             .field("transferee", &self.transferee)
             .field("pending_conf_index", &self.pending_conf_index)
+            .field("held_conf_change", &self.held_conf_change)
             .field("uncommitted_bytes", &self.uncommitted_bytes)
             .field("reads", &self.reads)
             .field("early_reads", &self.early_reads)

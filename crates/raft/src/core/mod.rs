@@ -29,7 +29,7 @@ use crate::{
     storage::Storage,
     trace::trace,
     tracker::Tracker,
-    types::{HardState, LogIndex, NodeId, ReadState, Role, Term},
+    types::{Entry, HardState, LogIndex, NodeId, ReadState, Role, Term},
 };
 
 mod append;
@@ -87,6 +87,8 @@ pub struct Core<S> {
     transferee: NodeId,
     /// No configuration change is in the log after this index. A new one is accepted only once this index is applied.
     pending_conf_index: LogIndex,
+    /// A follower's proposal of a configuration change, which waits until this leader has applied the committed one before it.
+    held_conf_change: Option<(NodeId, Vec<Entry>)>,
     /// Payload bytes that this leader appended and that are not known to be applied. A lower bound: entries of
     /// earlier leaders are not counted.
     uncommitted_bytes: u64,
@@ -134,6 +136,7 @@ impl<S: Storage> Core<S> {
             slow_disk: slow_disk::SlowDisk::default(),
             transferee: NodeId::NONE,
             pending_conf_index: LogIndex::ZERO,
+            held_conf_change: None,
             uncommitted_bytes: 0,
             reads: ReadOnly::new(config.read_mode),
             early_reads: Vec::new(),

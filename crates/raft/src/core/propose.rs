@@ -67,6 +67,10 @@ impl<S: Storage> Core<S> {
     ) -> Result<(), StepError> {
         let id = self.config.id;
         if self.role == Role::Leader {
+            if from != NodeId::NONE && self.must_hold(&entries) {
+                self.held_conf_change = Some((from, entries));
+                return Ok(());
+            }
             return self.append_proposal(from, entries);
         }
         if self.leader == NodeId::NONE || self.role != Role::Follower {
@@ -94,6 +98,30 @@ impl<S: Storage> Core<S> {
             body: Body::Propose { entries },
         });
         Ok(())
+    }
+
+    /// Whether a forwarded proposal has a configuration change that must wait until the one before it is applied here. A follower may
+    /// apply that one first, above all if the leader's disk is slower, and its client may then send the next change at once. An empty
+    /// entry in its place would leave the client without a response. Only one proposal waits.
+    fn must_hold(&self, entries: &[Entry]) -> bool {
+        self.pending_conf_index > self.log.applied
+            && self.pending_conf_index <= self.log.committed
+            && self.config.compat == CompatMode::Hardened
+            && self.held_conf_change.is_none()
+            && entries.iter().any(|entry| entry.kind != EntryKind::Normal)
+    }
+
+    /// Appends the proposal that [`Core::must_hold`] held back, if it may follow now.
+    pub(super) fn release_held_conf_change(&mut self) {
+        if self.pending_conf_index <= self.log.applied
+            && let Some((from, entries)) = self.held_conf_change.take()
+            && let Err(error) = self.append_proposal(from, entries)
+        {
+            trace!(
+                self.config.trace,
+                Info, "{} dropping proposal from {from}: {error}", self.config.id
+            );
+        }
     }
 
     fn append_proposal(&mut self, from: NodeId, mut entries: Vec<Entry>) -> Result<(), StepError> {

@@ -206,6 +206,7 @@ impl<S: Storage> Core<S> {
     pub fn applied(&mut self, done: Applied) {
         self.applied_to(done.index, done.encoded_bytes);
         self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(done.payload_bytes);
+        self.release_held_conf_change();
     }
 
     /// Synchronous mode: all work of the last [`Ready`] is done, in the order write, apply, send.
