@@ -510,3 +510,26 @@ async fn force_new_cluster_removes_a_learner_of_the_log_or_the_snapshot() {
         }
     }
 }
+
+/// A follower may apply a grant, and forward the first renewal, before the leader has applied the grant.
+#[tokio::test]
+async fn lease_renewal_waits_until_its_committed_grant_is_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+    let requests = unconnected::requests(&member);
+    // After this the node loop has no new status to report.
+    requests.followers().await.unwrap();
+    requests.raft_status.update(&replica::Status {
+        role: raft::Role::Leader,
+        leader: raft::NodeId(requests.member_id),
+        commit: requests.raft_status.commit().next(),
+        reads_locally: true,
+        ..Default::default()
+    });
+    let renew = grpc::renew_here(&member.core.leases, lease::LeaseId(7));
+    let grant = requests.propose(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 }).into());
+    let (renewed, granted) = tokio::join!(biased; renew, grant);
+    granted.unwrap();
+    assert_eq!(renewed.unwrap(), grpc::Renewed::For(100));
+    member.stop().await;
+}

@@ -83,3 +83,22 @@ async fn leader_revokes_a_lease_with_keys_after_a_restart_with_authentication() 
     assert_eq!(revoked.revision, 3, "the key is deleted");
     member.stop().await;
 }
+
+/// A restart applies the log again, and must skip these entries although they change no key.
+#[tokio::test(flavor = "multi_thread")]
+async fn auth_revision_is_the_same_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    for changes in [2, 0] {
+        let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+        let requests = unconnected::requests(&member);
+        for _ in 0..changes {
+            let add = Op::AuthRoleAdd(AuthRoleAddRequest { name: "r".to_owned() });
+            let delete = Op::AuthRoleDelete(AuthRoleDeleteRequest { role: "r".to_owned() });
+            for op in [add, delete] {
+                requests.propose(op.into()).await.unwrap();
+            }
+        }
+        assert_eq!(requests.access.rights().revision(), 5);
+        member.stop().await;
+    }
+}
