@@ -2,6 +2,12 @@
 //!
 //! A directory is kept open as a file descriptor, and names are looked up relative to it. So a handle stays valid when
 //! the directory is renamed; only `path()`, which is used in messages, keeps the old name.
+//!
+//! Offline tools run as another user than the member, often root, and in directories that they do not control. They use
+//! [`RealDir::open_for_tool`] and [`single_file`].
+
+mod owner;
+mod single;
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -19,6 +25,9 @@ use rustix::io::Errno;
 
 use crate::file::MapInner;
 use crate::{Dir, Entry, File, Lock, Map, OpenMode, check_name};
+
+pub use owner::Owner;
+pub use single::single_file;
 
 /// Mode of new files: etcd's `PrivateFileMode`.
 const FILE_MODE: u32 = 0o600;
@@ -39,6 +48,26 @@ pub struct RealDir {
     path: PathBuf,
     fd: OwnedFd,
     syncs: Syncs,
+    /// False if the directory has no read permission. Names in it can be used, but it cannot be listed or synced.
+    is_readable: bool,
+    user: User,
+}
+
+/// The kind of program that uses a directory.
+#[derive(Debug, Clone, Copy)]
+enum User {
+    Member,
+    /// An offline tool, with the owner for new files and directories.
+    Tool(Option<Owner>),
+}
+
+impl User {
+    fn owner(self) -> Option<Owner> {
+        match self {
+            Self::Member => None,
+            Self::Tool(owner) => owner,
+        }
+    }
 }
 
 impl RealDir {
@@ -55,7 +84,45 @@ impl RealDir {
             OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
             Mode::empty(),
         )?;
-        Ok(Arc::new(RealDir { path: path.to_owned(), fd, syncs }))
+        let user = User::Member;
+        Ok(Arc::new(RealDir { path: path.to_owned(), fd, syncs, is_readable: true, user }))
+    }
+
+    /// Opens an existing directory for an offline tool.
+    ///
+    /// - New files and directories, at any depth, get `owner` before they have content.
+    /// - [`OpenMode::Truncate`] replaces an existing file or symlink, and never writes through it.
+    /// - The directory needs no read permission (mode 0711 or 0733). Without it [`Dir::list`] fails, and [`Dir::sync`] does
+    ///   nothing, because Linux cannot sync such a directory.
+    pub fn open_for_tool(path: impl AsRef<Path>, owner: Option<Owner>) -> io::Result<Arc<dyn Dir>> {
+        let path = path.as_ref();
+        let open = |access| {
+            rustix::fs::open(path, access | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+        };
+        let (fd, is_readable) = match open(OFlags::RDONLY) {
+            Err(Errno::ACCESS) => (open(OFlags::PATH)?, false),
+            opened => (opened?, true),
+        };
+        let (syncs, user) = (Syncs::Done, User::Tool(owner));
+        Ok(Arc::new(RealDir { path: path.to_owned(), fd, syncs, is_readable, user }))
+    }
+
+    /// Like [`RealDir::open_for_tool`], but creates the directory and its missing parents, each of them durably.
+    pub fn create_for_tool(
+        path: impl AsRef<Path>,
+        owner: Option<Owner>,
+    ) -> io::Result<Arc<dyn Dir>> {
+        let path = path.as_ref();
+        let (Some(parent), Some(name), false) = (path.parent(), path.file_name(), path.is_dir())
+        else {
+            create_durably(path)?;
+            return Self::open_for_tool(path, owner);
+        };
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        let parent = Self::create_for_tool(parent, owner)?;
+        parent.create_subdir(name.to_str().ok_or(io::ErrorKind::InvalidFilename)?)?;
+        parent.sync()?;
+        Self::open_for_tool(path, owner)
     }
 
     /// Opens a directory, and creates it and its missing parents (mode 0700), each of them durably.
@@ -63,6 +130,26 @@ impl RealDir {
         let path = path.as_ref();
         create_durably(path)?;
         RealDir::open(path)
+    }
+
+    fn open_file(&self, name: &str, flags: OFlags) -> Result<OwnedFd, Errno> {
+        rustix::fs::openat(&self.fd, name, flags | OFlags::CLOEXEC, Mode::from_raw_mode(FILE_MODE))
+    }
+
+    /// Creates a file for a tool. Only a file that this call created is given away, never the target of a symlink.
+    fn create_file(&self, name: &str, owner: Option<Owner>) -> io::Result<OwnedFd> {
+        let fd = self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+        if let Some(owner) = owner {
+            owner.give_file(&fd)?;
+        }
+        Ok(fd)
+    }
+
+    fn open_subdir(&self, name: &str, flags: OFlags) -> io::Result<RealDir> {
+        let flags = flags | OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let fd = rustix::fs::openat(&self.fd, name, flags, Mode::empty())?;
+        let Self { syncs, user, .. } = *self;
+        Ok(RealDir { path: self.path.join(name), fd, syncs, is_readable: true, user })
     }
 }
 
@@ -95,14 +182,23 @@ impl Dir for RealDir {
 
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         check_name(name)?;
-        let flags = OFlags::CLOEXEC
-            | match mode {
-                OpenMode::Read => OFlags::RDONLY,
-                OpenMode::ReadWrite => OFlags::RDWR,
-                OpenMode::Create => OFlags::RDWR | OFlags::CREATE,
-                OpenMode::Truncate => OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC,
-            };
-        let fd = rustix::fs::openat(&self.fd, name, flags, Mode::from_raw_mode(FILE_MODE))?;
+        let create = OFlags::RDWR | OFlags::CREATE;
+        let fd = match (mode, self.user) {
+            (OpenMode::Read, _) => self.open_file(name, OFlags::RDONLY)?,
+            (OpenMode::ReadWrite, _) => self.open_file(name, OFlags::RDWR)?,
+            (OpenMode::Create, User::Member) => self.open_file(name, create)?,
+            (OpenMode::Truncate, User::Member) => self.open_file(name, create | OFlags::TRUNC)?,
+            (OpenMode::Create, User::Tool(owner)) => match self.create_file(name, owner) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                    self.open_file(name, create)?
+                }
+                created => created?,
+            },
+            (OpenMode::Truncate, User::Tool(owner)) => match self.remove(name) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                Ok(()) | Err(_) => self.create_file(name, owner)?,
+            },
+        };
         let file = fs::File::from(fd);
         // Opening a directory for reading succeeds, and only the first read would fail.
         if file.metadata()?.is_dir() {
@@ -113,24 +209,28 @@ impl Dir for RealDir {
 
     fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
         check_name(name)?;
-        let fd = rustix::fs::openat(
-            &self.fd,
-            name,
-            OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
-            Mode::empty(),
-        )?;
-        Ok(Arc::new(RealDir { path: self.path.join(name), fd, syncs: self.syncs }))
+        Ok(Arc::new(self.open_subdir(name, OFlags::empty())?))
     }
 
     fn create_subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
         check_name(name)?;
         match rustix::fs::mkdirat(&self.fd, name, Mode::from_raw_mode(DIR_MODE)) {
-            Ok(()) | Err(Errno::EXIST) => self.subdir(name),
+            Ok(()) => {
+                let dir = self.open_subdir(name, OFlags::NOFOLLOW)?;
+                if let Some(owner) = self.user.owner() {
+                    owner.give(&dir.fd)?;
+                }
+                Ok(Arc::new(dir))
+            }
+            Err(Errno::EXIST) => self.subdir(name),
             Err(error) => Err(error.into()),
         }
     }
 
     fn list(&self) -> io::Result<Vec<Entry>> {
+        if !self.is_readable {
+            return Err(Errno::ACCESS.into());
+        }
         list_fd(&self.fd)
     }
 
@@ -152,8 +252,8 @@ impl Dir for RealDir {
 
     fn sync(&self) -> io::Result<()> {
         match self.syncs {
-            Syncs::Done => Ok(rustix::fs::fsync(&self.fd)?),
-            Syncs::LeftOut => Ok(()),
+            Syncs::Done if self.is_readable => Ok(rustix::fs::fsync(&self.fd)?),
+            Syncs::Done | Syncs::LeftOut => Ok(()),
         }
     }
 }
