@@ -18,9 +18,10 @@ use proto::{raftpb, walpb};
 use vfs::OpenMode;
 use wal::{Batch, Wal};
 
-use crate::restore::{Building, RestoreError, RestoreTarget, copy_database, create_member};
+use crate::saved::{FileReader, copy_database};
 use crate::standalone::committed;
-use crate::{Dirs, log_metadata};
+use crate::target::{Building, RestoreTarget, create_member};
+use crate::{Dirs, RestoreError, log_metadata};
 
 /// Name and peer URL of the placeholder.
 const PLACEHOLDER: (&str, &str) = ("etcdctl-v2-backup", "http://use-flag--force-new-cluster:2080");
@@ -36,7 +37,7 @@ pub struct BackupOptions {
     pub wal: wal::Options,
 }
 
-/// Copies the directories of a member, which must be stopped if the database is to be copied.
+/// Copies the directories of a member, which must be stopped if the database is to be copied. The target may have other files, but no member.
 ///
 /// Everything is durable on return. Returns the entries that were replaced by empty ones: their indexes and subjects.
 ///
@@ -105,7 +106,8 @@ fn copy(
 
     if options.with_database {
         let file = source.snap.open(backend::DB_FILE, OpenMode::Read);
-        copy_database(&*file.map_err(RestoreError::Source)?, &dirs.snap, false)?;
+        let file = file.map_err(RestoreError::Source)?;
+        copy_database(&mut FileReader::new(&*file), &dirs.snap, false)?;
     }
     let open = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
     let (mut writer, _) = backend::open(&dirs.snap, &open)?;

@@ -87,6 +87,27 @@ pub enum Error {
         /// The last entry applied to the database.
         applied: u64,
     },
+    /// `--force-new-cluster` for a member that was removed. Nothing was changed.
+    #[error(
+        "member {member_id:x} was removed from its cluster, so --force-new-cluster cannot make it a member again; nothing was \
+         changed. Use the directory of another member, or start a new cluster with this member's keys: etcdutl snapshot restore \
+         {database} --skip-hash-check --data-dir NEW_DIRECTORY"
+    )]
+    ForcedRemoved {
+        /// Id of the member.
+        member_id: u64,
+        /// The database.
+        database: PathBuf,
+    },
+    /// The data directory has the files of a restore that was killed, and no member.
+    #[error(
+        "{path}: a restore into this data directory did not finish: run 'etcdutl snapshot restore' again; to start without the \
+         snapshot's data, delete this directory, and the files of a separate --wal-dir"
+    )]
+    UnfinishedRestore {
+        /// The directory that the restore left.
+        path: PathBuf,
+    },
     /// The last entry applied to the database is not the log's entry at that index.
     #[error(
         "{database}: the last entry applied is {index} of term {applied_term}, and in the log {log} entry {index} has term \

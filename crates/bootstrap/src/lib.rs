@@ -23,7 +23,7 @@
 //! Invariants
 //! - a member that has run before emulates the etcd version of its cluster, unless the operator asks for another (`version`);
 //! - if log, snapshot and database contradict each other, or are of different clusters, the member does not start, and the error
-//!   names the file;
+//!   names the file. Directories from etcd's recovery tools are the exception (`recovery`);
 //! - a refused start changes no file, so the operator can still copy or repair them. It only creates an empty database, or empty
 //!   buckets, if they are missing;
 //! - a member that has run before does not start without its log: it could vote twice in a term, and its database would skip the
@@ -40,9 +40,12 @@ pub mod check;
 mod error;
 mod migrate;
 mod prepared;
+mod recovery;
 mod restore;
 mod same_cluster;
+mod saved;
 mod standalone;
+mod target;
 #[cfg(test)]
 mod testing;
 mod v2_content;
@@ -69,8 +72,10 @@ pub use backup::{BackupOptions, backup};
 pub use error::Error;
 pub use migrate::{MigrateError, Migration, migrate};
 pub use prepared::Prepared;
-pub use restore::{RestoreError, RestoreOptions, RestoreTarget, Restored, is_free, restore};
+pub use restore::{RestoreError, RestoreOptions, Restored, restore, restore_stream};
+pub use saved::{FileReader, check_hash, has_bolt_magic};
 pub use standalone::Forced;
+pub use target::{RestoreTarget, check_restore_finished, is_free, is_wal_free};
 pub use v2_content::{V2Content, find_v2_content};
 pub use v2_keys::{MovedKeys, V2Key, V2Keys, V2KeysError, read_v2_keys, save_with_v2_keys};
 
@@ -183,6 +188,10 @@ pub struct Restart {
     pub broken_snapshots: Vec<(String, String)>,
     /// Changes made by `--force-new-cluster`, if it was set.
     pub forced: Option<Forced>,
+    /// Whether the database was restored by an old etcdctl, and still had the members of the old cluster. They were replaced.
+    pub had_old_members: bool,
+    /// Whether this is a copy from an old `etcdctl backup` without a database. v3 keys from before its raft snapshot are missing.
+    pub lacked_database: bool,
 }
 
 /// Opens a member, or creates it if it has no log. Reads whole files.
@@ -289,11 +298,19 @@ fn restart(
     let newest = wal::snap::find_newest(&dirs.snap, &valid)?;
     let snapshot = newest.loaded.map(|loaded| loaded.snapshot).unwrap_or_default();
     let index = snapshot.metadata.index;
+    let database_missing = || Error::DatabaseMissing { path: dirs.snap.path().to_owned() };
+    // A copy from an old `etcdctl backup` has a raft snapshot, but no database. Its entries are checked below.
+    let lacks_database = options.force_new_cluster
+        && index > 0
+        && database.as_ref().is_none_or(|(writer, _)| writer.consistent().index == 0)
+        && {
+            let metadata = log_metadata(&wal::metadata(&dirs.wal_parent, &dirs.wal_name)?, &dirs)?;
+            !recovery::is_named(metadata.node_id, &snapshot, &[])?
+        };
     let install = match &mut database {
+        _ if lacks_database => None,
         Some((writer, _)) => writer.resume_install(index)?,
-        None if index > 0 => {
-            return Err(Error::DatabaseMissing { path: dirs.snap.path().to_owned() });
-        }
+        None if index > 0 => return Err(database_missing()),
         None => None,
     };
 
@@ -302,8 +319,7 @@ fn restart(
         term: snapshot.metadata.term,
         conf_state: (index > 0).then(|| snapshot.metadata.conf_state.clone()),
     };
-    let backend::Consistent { index: applied, term: applied_term } =
-        database.as_ref().map(|(writer, _)| writer.consistent()).unwrap_or_default();
+    let applied = database.as_ref().map_or(0, |(writer, _)| writer.consistent().index);
     let applied_entries = AppliedEntries {
         // The server has to see the last one again: it may have removed this member from the cluster.
         last: applied.saturating_sub(1),
@@ -319,12 +335,28 @@ fn restart(
     )?;
     let wal_path = || dirs.wal_parent.path().join(&dirs.wal_name);
     let metadata = log_metadata(&recovered.metadata, &dirs)?;
-    let database = match database {
+    let is_backup = options.force_new_cluster
+        && !recovery::is_named(metadata.node_id, &snapshot, &recovered.entries)?;
+    if lacks_database && !is_backup {
+        return Err(database_missing());
+    }
+    let mut database = match database {
         Some(database) => database,
         None => backend::open_keeping_leftovers(&dirs.snap, &options.backend)?,
     };
-    let repair =
-        |wal| Changes::Repair(Box::new(Repairs { wal, broken_snapshots: newest.broken, install }));
+    let writer = &mut database.0;
+    let commits_database = is_backup && recovery::fit_backup(&snapshot, &recovered.entries, writer);
+    let mut had_old_members = false;
+    if recovery::is_just_restored(&snapshot, writer) {
+        had_old_members = recovery::finish_restore(&snapshot, writer)?;
+        version::lower_restored(writer, options.asked_version)?;
+    }
+    let backend::Consistent { index: applied, term: applied_term } = writer.consistent();
+    let has_current_term = recovery::has_current_term(writer)?;
+    let repair = |wal| {
+        let broken_snapshots = newest.broken;
+        Changes::Repair(Box::new(Repairs { wal, broken_snapshots, install, commits_database }))
+    };
     // The log has lost entries. New entries would reuse their indexes, and the database would skip them as applied. Only a
     // database received from another member may be ahead: the additional entries are committed, and the leader sends them again.
     let last = recovered.entries.last().map_or(index, |entry| entry.index);
@@ -348,9 +380,9 @@ fn restart(
     } else {
         recovered.entries.iter().find(|entry| entry.index == applied).map(|entry| entry.term)
     };
-    // The database would skip a different entry at this index as applied. Before etcd 3.5 it did not store the term.
+    // The database would skip a different entry at this index as applied.
     if let Some(log_term) = log_term
-        && applied_term != 0
+        && has_current_term
         && log_term != applied_term
     {
         let (database, log) = (dirs.snap.path().join(backend::DB_FILE), wal_path());
@@ -367,6 +399,14 @@ fn restart(
     }
     let mut forced = None;
     if options.force_new_cluster {
+        let (own, entries) = (metadata.node_id, &recovered.entries);
+        let commit = recovered.hard_state.commit.max(applied);
+        if recovery::is_removed(own, &snapshot)?
+            || standalone::committed(own, conf_state, entries, commit)?.0.was_removed(own)
+        {
+            let database = dirs.snap.path().join(backend::DB_FILE);
+            return Err(Error::ForcedRemoved { member_id: own, database });
+        }
         forced = Some(standalone::rewrite_log(
             &mut wal,
             metadata.node_id,
@@ -395,6 +435,8 @@ fn restart(
         repair: None,
         broken_snapshots: Vec::new(),
         forced,
+        had_old_members,
+        lacked_database: lacks_database,
     });
     let mut raft_snapshot = raft::codec::snapshot_from_proto(snapshot.clone());
     if let Some(last) = replayed.last() {

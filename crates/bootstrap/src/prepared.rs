@@ -37,6 +37,8 @@ pub(crate) struct Repairs {
     /// Snapshot files that cannot be read, each with the reason.
     pub(crate) broken_snapshots: Vec<(String, String)>,
     pub(crate) install: Option<UnfinishedInstall>,
+    /// Whether the applied index was moved to fit the WAL. It must be durable before the WAL gets new entries.
+    pub(crate) commits_database: bool,
 }
 
 impl Prepared {
@@ -51,20 +53,26 @@ impl Prepared {
     /// # Errors
     /// A file cannot be written. The start can be repeated.
     pub fn finish(self) -> Result<Member, Error> {
-        let Self { metadata, dirs, mut origin, .. } = self;
+        let Self { metadata, dirs, mut origin, mut machine, .. } = self;
         backend::remove_leftovers(&dirs.snap)?;
         let wal = match self.changes {
             Changes::Create(options) => {
                 let metadata = Bytes::from(metadata.encode_to_vec());
                 Wal::create(&dirs.wal_parent, &dirs.wal_name, metadata, &options)?
             }
-            Changes::Repair(repairs) => repairs.run(&dirs, &mut origin)?,
+            Changes::Repair(repairs) => {
+                if repairs.commits_database {
+                    let job = machine.writer().take_commit();
+                    job.expect("no other job was taken from this writer").run()?;
+                }
+                repairs.run(&dirs, &mut origin)?
+            }
         };
         Ok(Member {
             cluster_id: metadata.cluster_id,
             member_id: metadata.node_id,
             replica: self.replica,
-            machine: self.machine,
+            machine,
             compaction: self.compaction,
             wal,
             dirs,

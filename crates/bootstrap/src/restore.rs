@@ -8,9 +8,7 @@
 //! in term 1, and a raft snapshot after it. So they agree from the start, and none has to send its database to the others. Keys,
 //! leases, users, roles and alarms stay as they were.
 //!
-//! The directories are built under temporary names. They are removed if a step fails, and if the process was killed, by the next
-//! restore. The database gets its final name before a log elsewhere does: a member without a log does not start, but one without
-//! a database would start empty.
+//! `saved` reads the file. `target` makes sure that a restore that fails or is killed leaves no member without data.
 //!
 //! Upstream: `etcdutl/snapshot/v3_snapshot.go` (3.5.30). Differs: leaves no partial directories, refuses rows that no member
 //! could read, and stores raft's configuration of the new cluster, where etcd leaves that of the old one until the first conf
@@ -28,34 +26,12 @@ use machine::membership::{Membership, document};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
 use proto::{raftpb, walpb};
-use sha2::{Digest as _, Sha256};
-use vfs::{Dir, File, OpenMode};
+use vfs::{Dir, File};
 use wal::{Batch, Wal};
 
 use crate::FoundingOptions;
-
-/// Directory of the member in its data directory.
-const MEMBER: &str = "member";
-/// Directory of the database and the raft snapshots, in that of the member.
-const SNAP: &str = "snap";
-
-/// Length of the SHA-256 after a saved database.
-pub(crate) const HASH_BYTES: usize = 32;
-/// The length of a database is a multiple of this, so the remainder tells whether a hash follows.
-pub(crate) const PAGE_BYTES_MIN: u64 = 512;
-/// Size of the pieces in which the database is copied.
-const COPY_BYTES: usize = 1 << 20;
-
-/// Where to make the member's directories.
-#[derive(Debug, Clone)]
-pub struct RestoreTarget {
-    /// The data directory. It must be [empty](is_free).
-    pub data: Arc<dyn Dir>,
-    /// Parent of the log's directory; `None` for the member's own directory.
-    pub wal_parent: Option<Arc<dyn Dir>>,
-    /// Name of the log's directory, which must not exist.
-    pub wal_name: String,
-}
+use crate::saved::{FileReader, HASH_BYTES, check_is_etcd, copy_database};
+use crate::target::{Building, RestoreTarget, create_member, io_error, is_free};
 
 /// Options for [`restore`].
 #[derive(Debug, Clone)]
@@ -104,6 +80,26 @@ pub enum RestoreError {
     NotEmpty {
         /// The data directory.
         path: PathBuf,
+    },
+    /// The directory for the WAL has files.
+    #[error("wal-dir {path:?} exists")]
+    WalExists {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The file is empty, or is not a database of etcd.
+    #[error("the file is not an etcd snapshot or database: {why}")]
+    NotEtcd {
+        /// The problem found.
+        why: String,
+    },
+    /// The file ends neither with a whole page nor with a hash.
+    #[error(
+        "the file has {bytes} bytes after its last page, and a hash has {HASH_BYTES}: it was cut off"
+    )]
+    CutOff {
+        /// Number of bytes after the last page.
+        bytes: u64,
     },
     /// The file does not end with a hash, although it should.
     #[error("snapshot missing hash but --skip-hash-check=false")]
@@ -160,14 +156,6 @@ fn go_bytes(bytes: &[u8]) -> String {
     format!("[{}]", numbers.join(" "))
 }
 
-/// Whether a data directory is empty. Files of a [`restore`] that was killed do not count.
-///
-/// # Errors
-/// The directory cannot be read.
-pub fn is_free(data: &Arc<dyn Dir>) -> io::Result<bool> {
-    Ok(data.list()?.iter().all(|entry| entry.name == building(MEMBER)))
-}
-
 /// Makes a member's directories from a saved database. Everything is durable on return.
 ///
 /// # Errors
@@ -177,87 +165,27 @@ pub fn restore(
     target: &RestoreTarget,
     options: &RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    create_member(target, |dirs| build(source, dirs, options))
+    restore_stream(&mut FileReader::new(source), target, options)
 }
 
-/// The directories of a member that is being built, under temporary names.
-pub(crate) struct Building {
-    /// The database and the raft snapshots.
-    pub(crate) snap: Arc<dyn Dir>,
-    /// Parent of the log's directory.
-    pub(crate) wal_parent: Arc<dyn Dir>,
-    /// Name of the log's directory.
-    pub(crate) wal_name: String,
-}
-
-/// Creates a member's directories, fills them with `build`, and gives them their final names.
-pub(crate) fn create_member<T>(
+/// Like [`restore`], for a database that can be read only once, such as one that is being decompressed.
+///
+/// # Errors
+/// [`RestoreError`]: nothing is left in the target.
+pub fn restore_stream(
+    source: &mut dyn io::Read,
     target: &RestoreTarget,
-    build: impl FnOnce(&Building) -> Result<T, RestoreError>,
-) -> Result<T, RestoreError> {
-    target.remove_unfinished();
+    options: &RestoreOptions,
+) -> Result<Restored, RestoreError> {
     if !is_free(&target.data).map_err(io_error("list", &target.data, ""))? {
         return Err(RestoreError::NotEmpty { path: target.data.path().to_owned() });
     }
-    let create = |parent: &Arc<dyn Dir>, name: &str| {
-        parent.create_subdir(name).map_err(io_error("create", parent, name))
-    };
-    let fill = || {
-        let member = create(&target.data, &building(MEMBER))?;
-        let snap = create(&member, SNAP)?;
-        let (wal_parent, wal_name) = match &target.wal_parent {
-            Some(parent) => (Arc::clone(parent), building(&target.wal_name)),
-            None => (Arc::clone(&member), target.wal_name.clone()),
-        };
-        let built = build(&Building { snap, wal_parent, wal_name })?;
-        member.sync().map_err(io_error("sync", &member, ""))?;
-        finish(&target.data, MEMBER)?;
-        if let Some(parent) = &target.wal_parent {
-            finish(parent, &target.wal_name).inspect_err(|_| remove(&target.data, MEMBER))?;
-        }
-        Ok(built)
-    };
-    fill().inspect_err(|_| target.remove_unfinished())
-}
-
-impl RestoreTarget {
-    /// Removes what this restore, or one that was killed, has built so far.
-    fn remove_unfinished(&self) {
-        remove(&self.data, &building(MEMBER));
-        if let Some(parent) = &self.wal_parent {
-            remove(parent, &building(&self.wal_name));
-        }
-    }
-}
-
-/// Temporary name of a directory that is being built.
-fn building(name: &str) -> String {
-    format!("{name}.restore")
-}
-
-/// Gives a complete directory its final name. If the name cannot be made durable, removes the directory.
-fn finish(parent: &Arc<dyn Dir>, name: &str) -> Result<(), RestoreError> {
-    parent.rename(&building(name), name).map_err(io_error("create", parent, name))?;
-    parent.sync().map_err(io_error("sync", parent, "")).inspect_err(|_| remove(parent, name))
-}
-
-/// Removes a directory if it exists. Ignores errors: an earlier one is reported, or a later step fails because the name is taken.
-fn remove(parent: &Arc<dyn Dir>, name: &str) {
-    let _ = parent.remove_subdir(name);
-}
-
-fn io_error(
-    step: &'static str,
-    dir: &Arc<dyn Dir>,
-    name: &str,
-) -> impl FnOnce(io::Error) -> RestoreError {
-    let path = if name.is_empty() { dir.path().to_owned() } else { dir.path().join(name) };
-    move |source| RestoreError::Io { step, path, source }
+    create_member(target, |dirs| build(source, dirs, options))
 }
 
 /// Makes the files of the member.
 fn build(
-    source: &dyn File,
+    source: &mut dyn io::Read,
     dirs: &Building,
     options: &RestoreOptions,
 ) -> Result<Restored, RestoreError> {
@@ -267,6 +195,8 @@ fn build(
         return Err(RestoreError::NotNamed { name: name.clone() });
     };
     copy_database(source, &dirs.snap, options.checks_hash)?;
+    // Opening the copy for writing would turn an empty file into a new database, and add etcd's buckets to any other.
+    check_is_etcd(&dirs.snap, backend::DB_FILE)?;
 
     let founding_log = FoundingLog::new(&founding);
     let revisions = rewrite_rows(&dirs.snap, &founding, &founding_log, options.revision_bump)?;
@@ -274,62 +204,6 @@ fn build(
     let metadata = Metadata { node_id: member_id, cluster_id: founding.cluster_id };
     founding_log.write_log(&dirs.wal_parent, &dirs.wal_name, &metadata, &options.wal)?;
     Ok(Restored { founding, member_id, revisions })
-}
-
-/// Copies the database, and compares it with the hash that follows it.
-pub(crate) fn copy_database(
-    source: &dyn File,
-    snap: &Arc<dyn Dir>,
-    checks_hash: bool,
-) -> Result<(), RestoreError> {
-    let write_error = || io_error("write", snap, backend::DB_FILE);
-    let copy = snap.open(backend::DB_FILE, OpenMode::Truncate).map_err(write_error())?;
-    read_database(source, checks_hash, |piece, offset| {
-        copy.write_at(piece, offset).map_err(write_error())
-    })?;
-    copy.sync_all().map_err(write_error())
-}
-
-/// Reads the database in pieces, which `take` gets with their offsets, and compares it with the hash that follows it.
-pub(crate) fn read_database(
-    source: &dyn File,
-    checks_hash: bool,
-    mut take: impl FnMut(&[u8], u64) -> Result<(), RestoreError>,
-) -> Result<(), RestoreError> {
-    let file_bytes = source.len_bytes().map_err(RestoreError::Source)?;
-    let has_hash = file_bytes % PAGE_BYTES_MIN == HASH_BYTES as u64;
-    if checks_hash && !has_hash {
-        return Err(RestoreError::HashMissing);
-    }
-    let database_bytes = if has_hash { file_bytes - HASH_BYTES as u64 } else { file_bytes };
-    let read = |buffer: &mut [u8], offset| match source.read_at(buffer, offset) {
-        Ok(count) if count < buffer.len() => {
-            Err(RestoreError::Source(io::ErrorKind::UnexpectedEof.into()))
-        }
-        Ok(_) => Ok(()),
-        Err(error) => Err(RestoreError::Source(error)),
-    };
-
-    let mut sha = Sha256::new();
-    let mut piece = Vec::new();
-    let mut offset = 0;
-    while offset < database_bytes {
-        let rest = usize::try_from(database_bytes - offset).unwrap_or(usize::MAX);
-        piece.resize(rest.min(COPY_BYTES), 0);
-        read(&mut piece, offset)?;
-        sha.update(&piece);
-        take(&piece, offset)?;
-        offset += piece.len() as u64;
-    }
-    if checks_hash {
-        let mut expected = [0; HASH_BYTES];
-        read(&mut expected, database_bytes)?;
-        let found: [u8; HASH_BYTES] = sha.finalize().into();
-        if found != expected {
-            return Err(RestoreError::HashMismatch { expected, found });
-        }
-    }
-    Ok(())
 }
 
 /// Replaces the members of the old cluster in the database, and increases the revision if that is asked for. All in one commit.

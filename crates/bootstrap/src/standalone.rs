@@ -2,11 +2,11 @@
 //!
 //! Entries that may not be committed are discarded, since the other members may have committed different ones. Then conf changes
 //! that remove the other members are appended, and the whole log counts as committed: the member that is left is a quorum. The
-//! member and the cluster keep their ids.
+//! member and the cluster keep their ids. So a member that was removed is refused: its id can never be a member's again.
 //!
 //! Upstream: `restartAsStandaloneNode`, `createConfigChangeEnts` in `server/etcdserver/raft.go` (3.5.30).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use machine::{ConfChangeContext, Member};
@@ -18,6 +18,8 @@ use crate::Error;
 
 /// Peer URL of a member that is missing in its own log: etcd's placeholder, which the operator should update.
 const PLACEHOLDER_PEER_URL: &str = "http://localhost:2380";
+/// Its peer URL until the other members are removed: one of them may have the placeholder, and two members cannot share a URL.
+const INTERIM_PEER_URL: &str = "http://force-new-cluster.invalid:2380";
 
 /// Changes that `--force-new-cluster` made to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,13 +96,21 @@ enum MemberKind {
 
 /// The members according to the conf changes in the log. May contain members that the state machine refused to add; it will
 /// refuse their removal too.
-pub(crate) struct Members(BTreeMap<u64, MemberKind>);
+pub(crate) struct Members {
+    current: BTreeMap<u64, MemberKind>,
+    removed: BTreeSet<u64>,
+}
 
 impl Members {
     fn of(conf_state: &raftpb::ConfState) -> Self {
         let voters = conf_state.voters.iter().map(|id| (*id, MemberKind::Voter));
         let learners = conf_state.learners.iter().map(|id| (*id, MemberKind::Learner));
-        Self(voters.chain(learners).collect())
+        Self { current: voters.chain(learners).collect(), removed: BTreeSet::new() }
+    }
+
+    /// Whether a conf change removed this member, even if a later one tried to add it again.
+    pub(crate) fn was_removed(&self, id: u64) -> bool {
+        self.removed.contains(&id)
     }
 
     fn apply_conf_change(&mut self, entry: &raftpb::Entry) -> Result<(), Error> {
@@ -112,13 +122,15 @@ impl Members {
             .map_err(|error| Error::ConfChange { index: entry.index, why: error.to_string() })?;
         match change.r#type() {
             ConfChangeType::ConfChangeAddNode => {
-                self.0.insert(change.node_id, MemberKind::Voter);
+                self.current.insert(change.node_id, MemberKind::Voter);
             }
             ConfChangeType::ConfChangeAddLearnerNode => {
-                self.0.insert(change.node_id, MemberKind::Learner);
+                self.current.insert(change.node_id, MemberKind::Learner);
             }
             ConfChangeType::ConfChangeRemoveNode => {
-                self.0.remove(&change.node_id);
+                if self.current.remove(&change.node_id).is_some() {
+                    self.removed.insert(change.node_id);
+                }
             }
             ConfChangeType::ConfChangeUpdateNode => {}
         }
@@ -126,7 +138,7 @@ impl Members {
     }
 
     fn is_only_voter(&self, id: u64) -> bool {
-        let mut voters = self.0.iter().filter(|(_, kind)| **kind == MemberKind::Voter);
+        let mut voters = self.current.iter().filter(|(_, kind)| **kind == MemberKind::Voter);
         voters.next().is_some_and(|(voter, _)| *voter == id) && voters.next().is_none()
     }
 
@@ -134,27 +146,35 @@ impl Members {
     /// that the cluster always has a voter.
     fn changes_to_keep_only(&self, own: u64) -> Vec<ConfChange> {
         let mut changes = Vec::new();
-        let add = |member: Member, is_promote| ConfChange {
-            r#type: ConfChangeType::ConfChangeAddNode.into(),
+        let change = |kind: ConfChangeType, member: Member, is_promote| ConfChange {
+            r#type: kind.into(),
             node_id: own,
             context: Some(Bytes::from(ConfChangeContext { member, is_promote }.encode())),
             ..ConfChange::default()
         };
-        match self.0.get(&own) {
+        let add =
+            |member, is_promote| change(ConfChangeType::ConfChangeAddNode, member, is_promote);
+        let at =
+            |url: &str| Member { id: own, peer_urls: vec![url.to_owned()], ..Member::default() };
+        let mut update = None;
+        match self.current.get(&own) {
             Some(MemberKind::Voter) => {}
             Some(MemberKind::Learner) => {
                 changes.push(add(Member { id: own, ..Member::default() }, true))
             }
+            None if self.current.is_empty() => changes.push(add(at(PLACEHOLDER_PEER_URL), false)),
             None => {
-                let peer_urls = vec![PLACEHOLDER_PEER_URL.to_owned()];
-                changes.push(add(Member { id: own, peer_urls, ..Member::default() }, false));
+                changes.push(add(at(INTERIM_PEER_URL), false));
+                let kind = ConfChangeType::ConfChangeUpdateNode;
+                update = Some(change(kind, at(PLACEHOLDER_PEER_URL), false));
             }
         }
-        changes.extend(self.0.keys().filter(|id| **id != own).map(|&node_id| ConfChange {
+        changes.extend(self.current.keys().filter(|id| **id != own).map(|&node_id| ConfChange {
             r#type: ConfChangeType::ConfChangeRemoveNode.into(),
             node_id,
             ..ConfChange::default()
         }));
+        changes.extend(update);
         changes
     }
 }

@@ -7,7 +7,7 @@ use machine::Committed;
 use machine::bootstrap::Founding;
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, Metadata, PutRequest, internal_raft_request};
-use proto::raftpb;
+use proto::{raftpb, walpb};
 use raft::Role;
 use replica::{Effect, Input};
 use vfs::Dir;
@@ -94,6 +94,38 @@ pub(crate) fn write_log(disk: &SimDisk, name: &str, last: u64, commit: u64) -> u
     wal.stage(&Batch { entries: &entries, hard_state: Some(hard_state) });
     wal.sync().unwrap();
     node_id
+}
+
+/// Creates the WAL of any member, with these committed entries.
+pub(crate) fn create_log(disk: &SimDisk, node_id: u64, entries: &[raftpb::Entry]) -> Wal {
+    let dirs = dirs(disk);
+    let metadata = Metadata { node_id, cluster_id: founding().cluster_id }.encode_to_vec();
+    let mut wal =
+        Wal::create(&dirs.wal_parent, &dirs.wal_name, metadata.into(), &options(false).wal)
+            .unwrap();
+    let last = entries.last().unwrap();
+    let hard_state = raftpb::HardState { term: last.term, vote: 0, commit: last.index };
+    wal.append(&Batch { entries, hard_state: Some(hard_state) }).unwrap();
+    wal
+}
+
+/// Applies the first entries of the log, commits the database, and saves a raft snapshot after them.
+pub(crate) fn take_snapshot(mut member: Member, entries: Vec<raftpb::Entry>) -> raftpb::Snapshot {
+    for entry in entries {
+        let entry = Committed::from_entry(entry).unwrap();
+        member.machine.apply(&entry, std::time::Duration::ZERO).unwrap();
+    }
+    member.machine.writer().take_commit().unwrap().run().unwrap();
+    let snapshot = member.machine.snapshot();
+    save_snapshot(&member.dirs, &mut member.wal, &snapshot);
+    snapshot
+}
+
+/// Saves a raft snapshot, and its record in the WAL.
+pub(crate) fn save_snapshot(dirs: &Dirs, wal: &mut Wal, snapshot: &raftpb::Snapshot) {
+    wal::snap::save(&dirs.snap, snapshot).unwrap();
+    let raftpb::SnapshotMetadata { index, term, conf_state } = snapshot.metadata.clone();
+    wal.save_snapshot(&walpb::Snapshot { index, term, conf_state: Some(conf_state) }).unwrap();
 }
 
 /// Runs a member until it is the leader, and returns it.

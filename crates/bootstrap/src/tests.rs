@@ -395,3 +395,13 @@ fn max_learners_below_number_of_learners_stops_start() {
     // In 3.5 the flag has no effect.
     open(dirs(&disk), &with(0, v3_5)).unwrap();
 }
+
+#[test]
+fn force_new_cluster_keeps_applied_entries_above_the_commit_index() {
+    let disk = SimDisk::new();
+    let own = write_log(&disk, "a", 9, 4);
+    apply(&disk, &options(false), entries(8));
+    let member = open(dirs(&disk), &options(true)).unwrap();
+    assert_eq!(member.wal.last_index(), 10, "eight entries and two removals");
+    assert_eq!(ids(&testing::run_until_leader(member)), [own]);
+}

@@ -203,7 +203,8 @@ fn sort(store: &Store, now: Duration) -> V2Keys {
     let empty = found.empty_directories.iter().filter(|name| !name.is_empty() && is_empty(name));
     let empty = empty.cloned().collect();
     store.for_each(AUTH, |node| {
-        if !node.dir {
+        // Members with --experimental-enable-v2v3 keep hidden keys there, which are not accounts.
+        if !node.dir && !node.key.starts_with("/2/_") {
             found.accounts.push(node.key.strip_prefix(AUTH).unwrap_or(&node.key).to_owned());
         }
     });

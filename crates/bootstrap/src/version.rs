@@ -56,6 +56,28 @@ pub(crate) fn read_versions(
     Ok(StoredVersions { cluster: version, downgrade_target })
 }
 
+/// Lowers the versions in a restored database to the one that the operator asks for. A restore begins a new cluster, which has no
+/// version yet and no entries in its log, and the known versions have the same rows. The next commit stores the change.
+pub(crate) fn lower_restored(
+    writer: &mut backend::Writer,
+    asked: Option<Version>,
+) -> Result<(), Error> {
+    let Some(asked) = asked.map(Version::of_cluster) else { return Ok(()) };
+    let view = writer.view();
+    let is_higher = |text: Option<String>| {
+        let found = text.as_deref().and_then(Version::parse).and_then(Version::emulated_for);
+        found.is_some_and(|found| found.of_cluster() > asked)
+    };
+    if is_higher(cluster::version(&view)?) {
+        cluster::put_version(writer, &asked.to_string());
+    }
+    if is_higher(meta::storage_version(&view)?) {
+        machine::put_storage_version(writer, asked);
+    }
+    writer.publish();
+    Ok(())
+}
+
 fn parse(text: &str) -> Result<Version, Error> {
     Version::parse(text).ok_or_else(|| machine::OpenError::MalformedVersion(text.to_owned()).into())
 }

@@ -13,6 +13,20 @@ pub enum Fatal {
         /// The problem found.
         what: String,
     },
+    /// The log has a request of the v2 API, and this member has no v2 store. The message has etcd's words in it.
+    #[error(
+        "entry {index}: v2 request {method} {path}: detected disallowed v2 WAL for stage --v2-deprecation=write-only: only members \
+         of 3.5 have keys of the v2 API, and nothing was changed; delete the keys with a member of 3.5 (--enable-v2), let it take a \
+         snapshot, and start again"
+    )]
+    V2Request {
+        /// Index of the entry.
+        index: u64,
+        /// Method of the request.
+        method: String,
+        /// Path of the request.
+        path: String,
+    },
     /// An entry is not the successor of the last one applied.
     #[error("entry {got} comes after entry {applied}")]
     OutOfOrder {

@@ -7,6 +7,7 @@ use proto::etcdserverpb::{InternalRaftRequest, Request};
 use vfs::sim::SimDisk;
 
 use super::*;
+use crate::check::{CheckOptions, Kind, check_member};
 use crate::testing::{dirs, ids, options, run_until_leader, write_log};
 use crate::{Origin, V2Content, find_v2_content};
 
@@ -108,6 +109,23 @@ fn check_v2store_finds_requests_in_the_log() {
     wal::snap::save(&dirs(&disk).snap, &snapshot).unwrap();
     let both = V2Content { in_snapshot: true, in_log: true };
     assert_eq!(find_v2_content(&dirs(&disk)).unwrap(), both);
+}
+
+#[test]
+fn check_data_reports_v2_requests_in_the_wal_as_v2_data() {
+    let disk = stopped_member(true);
+    let mut member = crate::open(dirs(&disk), &options(false)).unwrap();
+    let entry = v2_put(&member, 9);
+    let hard_state = Some(raftpb::HardState { term: 9, vote: 0, commit: entry.index });
+    member.wal.append(&Batch { entries: &[entry], hard_state }).unwrap();
+    drop(member);
+    let kinds = |asked_version| -> Vec<Kind> {
+        let quota = machine::Quota::from_flag(0);
+        let options = CheckOptions { asked_version, quota, learners_max: 1 };
+        check_member(&dirs(&disk), &options).findings.iter().map(|found| found.kind).collect()
+    };
+    assert_eq!(kinds(None), []);
+    assert_eq!(kinds(Some(machine::Version::EMULATED[1])), [Kind::V2Data]);
 }
 
 fn newest(snap: &Arc<dyn vfs::Dir>) -> String {

@@ -6,13 +6,13 @@ use proto::raftpb;
 use vfs::{Dir, OpenMode, overlay};
 
 use super::{CheckOptions, Kind, Report, check_pages, check_state, facts};
-use crate::restore::{self, HASH_BYTES, PAGE_BYTES_MIN};
-use crate::{Error, version};
+use crate::saved::{HASH_BYTES, PAGE_BYTES_MIN, check_hash, check_is_etcd};
+use crate::{Error, RestoreError, version};
 
 /// Tells whether a member will start on what is restored from this file. Problems with the file are part of the report.
 #[must_use]
 pub fn check_database(dir: &Arc<dyn Dir>, name: &str, options: &CheckOptions) -> Report {
-    let mut report = Report::default();
+    let mut report = Report::about_file();
     match examine(dir, name, options, &mut report) {
         Ok(()) => {}
         Err(error) => report.add_error(&error),
@@ -35,19 +35,21 @@ fn examine(
         view?;
         return Ok(());
     }
+    if let Err(error @ RestoreError::NotEtcd { .. }) = check_is_etcd(dir, name) {
+        report.add(Kind::Database, true, error.to_string());
+        return Ok(());
+    }
     let file = dir.open(name, OpenMode::Read).map_err(failed("open"))?;
     let file_bytes = file.len_bytes().map_err(failed("read length"))?;
     let after_pages = file_bytes % PAGE_BYTES_MIN;
     let has_hash = after_pages == HASH_BYTES as u64;
-    if has_hash {
-        if let Err(error) = restore::read_database(&*file, true, |_, _| Ok(())) {
+    match check_hash(&*file) {
+        Ok(()) => {}
+        Err(RestoreError::Source(error)) => return Err(failed("read")(error)),
+        Err(error) if has_hash => {
             report.add(Kind::Database, true, format!("the hash at the end is wrong: {error}"));
         }
-    } else if after_pages != 0 {
-        let what = format!(
-            "the file has {after_pages} bytes after its last page, and a hash has {HASH_BYTES}: it was cut off"
-        );
-        report.add(Kind::Database, true, what);
+        Err(error) => report.add(Kind::Database, true, error.to_string()),
     }
     check_pages(&view?, report);
 
@@ -61,9 +63,10 @@ fn examine(
         copy.set_len(file_bytes - after_pages).map_err(failed("cut off the hash of"))?;
     }
     let start = options.start();
-    let (writer, _) = backend::open(&snap, &start.backend)?;
+    let (mut writer, _) = backend::open(&snap, &start.backend)?;
     let snapshot = raftpb::Snapshot::default();
     machine::check_rows(&writer.view())?;
+    version::lower_restored(&mut writer, start.asked_version)?;
     let stored = version::read_versions(&writer, &snapshot, &[])?;
     let version = version::choose(stored, start.asked_version, start.machine.version)?;
     let machine_options = machine::Options { version, ..start.machine };

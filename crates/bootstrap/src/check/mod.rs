@@ -248,6 +248,9 @@ fn check_open_member(
             }
         }
     }
+    // The start has replaced the rows of the old cluster.
+    let is_replaced = matches!(&member.origin, Origin::Restart(restart) if restart.had_old_members);
+    let stored = stored.filter(|_| !is_replaced);
     let logged = replay(member, stored.map_or(0, |stored| stored.applied))?;
     let differences = match (stored, &logged) {
         (Some(stored), Some(logged)) => stored.differences(logged),

@@ -33,7 +33,7 @@ pub enum Kind {
     Membership,
     /// The cluster's version, or that of the rows, is too new or too old.
     Version,
-    /// There are keys of the v2 API.
+    /// There are keys of the v2 API, or its requests in the WAL.
     V2Data,
     /// The quota is nearly used.
     Quota,
@@ -125,7 +125,7 @@ impl Kind {
             }
             Self::V2Data => {
                 "start the member as etcd 3.5, which keeps the keys; move them to v3 with etcdutl migrate-v2, or delete \
-                 them with --enable-v2"
+                 them with --enable-v2; v2 requests stay in the WAL until the next raft snapshot (--snapshot-count)"
             }
             Self::Quota => {
                 "compact and defragment ('etcdctl compact', 'etcdctl defrag'), delete keys, or raise --quota-backend-bytes"
@@ -177,14 +177,41 @@ pub struct Report {
     pub findings: Vec<Finding>,
     /// The member; `None` if it cannot be opened.
     pub facts: Option<Facts>,
+    /// Whether a single file was checked, not a member's directories.
+    is_about_file: bool,
 }
 
 impl Report {
+    /// An empty report about a snapshot, or a copy of a database.
+    #[must_use]
+    pub fn about_file() -> Self {
+        Self { is_about_file: true, ..Self::default() }
+    }
+
+    /// Returns the advice for a problem of this report. A damaged backup is no reason to touch a member.
+    #[must_use]
+    pub fn advice(&self, kind: Kind) -> &'static str {
+        if self.is_about_file && kind == Kind::Database {
+            "copy the file again, use another backup, or save a new one ('etcdctl snapshot save'); extract a tar archive first; \
+             for a member's own database, check its data directory"
+        } else {
+            kind.advice()
+        }
+    }
+
     /// A report about a file or directory that cannot be opened.
     #[must_use]
     pub fn of_io_error(path: &std::path::Path, error: &io::Error) -> Self {
         let mut report = Self::default();
         report.add(kind_of_io(error), true, format!("{}: {error}", path.display()));
+        report
+    }
+
+    /// A report about an error that stops the start before the member's directories are opened.
+    #[must_use]
+    pub fn from_error(error: &Error) -> Self {
+        let mut report = Self::default();
+        report.add_error(error);
         report
     }
 
@@ -233,6 +260,7 @@ fn kind_of(error: &Error) -> Kind {
         Error::Machine(error) => kind_of_open(error),
         Error::Apply(error) => match &**error {
             Fatal::Entry { .. } | Fatal::OutOfOrder { .. } => Kind::Log,
+            Fatal::V2Request { .. } => Kind::V2Data,
             Fatal::ClusterVersion { .. } => Kind::Version,
             Fatal::NoVoters { .. } => Kind::Membership,
             Fatal::Storage(error) => kind_of_storage(error),
@@ -243,12 +271,16 @@ fn kind_of(error: &Error) -> Kind {
         | Error::Metadata { .. }
         | Error::Entry { .. }
         | Error::ConfChange { .. } => Kind::Log,
-        Error::DatabaseMissing { .. } | Error::LogMissing { .. } => Kind::Missing,
+        Error::DatabaseMissing { .. }
+        | Error::LogMissing { .. }
+        | Error::UnfinishedRestore { .. } => Kind::Missing,
         Error::LogBehindDatabase { .. }
         | Error::ForcedWithoutEntries { .. }
         | Error::EntryReplaced { .. } => Kind::Mismatch,
         Error::OtherCluster { .. } => Kind::Foreign,
-        Error::TooManyLearners { .. } | Error::NotNamed { .. } => Kind::Membership,
+        Error::TooManyLearners { .. } | Error::NotNamed { .. } | Error::ForcedRemoved { .. } => {
+            Kind::Membership
+        }
         Error::UnknownVersion { .. } | Error::Lowered { .. } => Kind::Version,
     }
 }

@@ -1,9 +1,11 @@
 use backend::schema::{alarm, auth, lease};
-use vfs::sim::{Fault, FaultKind, KeepAll, LoseAll, Replayer, SimDisk};
+use sha2::{Digest as _, Sha256};
+use vfs::OpenMode;
+use vfs::sim::{Fault, FaultKind, KeepAll, LoseAll, Replayer, Seeded, SimDisk};
 
 use super::*;
 use crate::testing::{ids, run_until_leader};
-use crate::{Beginning, Dirs, Error, Member, Options};
+use crate::{Beginning, Dirs, Error, Member, Options, Origin, check_restore_finished};
 
 /// The database of a member of etcd 3.5.30 with keys, leases, users and an alarm, at revision 101.
 const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
@@ -39,9 +41,12 @@ fn target(disk: &SimDisk, has_own_log: bool) -> RestoreTarget {
     RestoreTarget { data, wal_parent, wal_name: "wal".to_owned() }
 }
 
+/// Starts a member as the server does.
 fn start(disk: &SimDisk, has_own_log: bool) -> Result<Member, Error> {
-    let member = disk.dir().subdir("data").unwrap().subdir("member").unwrap();
-    let snap = member.subdir("snap").unwrap();
+    let data = disk.dir().subdir("data").unwrap();
+    check_restore_finished(&data)?;
+    let member = data.create_subdir("member").unwrap();
+    let snap = member.create_subdir("snap").unwrap();
     let wal_parent = if has_own_log { disk.dir() } else { member };
     let dirs = Dirs { snap, wal_parent, wal_name: "wal".to_owned() };
     let beginning = Beginning::Found(options("a", &["a"]).founding);
@@ -70,6 +75,7 @@ fn snapshot_restore_makes_a_member_that_leads_and_has_all_content() {
         assert_eq!(ids(&member), [restored.member_id]);
         assert_eq!(member.machine.revision(), 101);
         assert_eq!(member.machine.membership().removed().len(), 0);
+        assert!(matches!(&member.origin, Origin::Restart(restart) if !restart.had_old_members));
         let view = member.backend.view();
         assert_eq!(lease::all(&view).unwrap().count(), 3);
         assert!(auth::is_enabled(&view).unwrap());
@@ -137,8 +143,18 @@ fn snapshot_restore_checks_the_hash_of_the_file() {
     let error = refused(&damaged, true).unwrap_err();
     assert!(error.starts_with("expected sha256 [") && error.contains("], got ["), "{error}");
     // Without the hash, pages and rows are still checked.
-    for content in [&b"not a database"[..], &DATABASE[..40_960]] {
-        refused(content, false).unwrap_err();
+    refused(&DATABASE[..40_960], false).unwrap_err();
+}
+
+#[test]
+fn snapshot_restore_refuses_files_that_are_not_databases() {
+    let hash_of_nothing = Sha256::digest(b"").to_vec();
+    for content in [Vec::new(), hash_of_nothing, vec![0; 16_384], b"<html>404</html>".to_vec()] {
+        let target = target(&SimDisk::new(), false);
+        let options = RestoreOptions { checks_hash: false, ..options("a", &["a"]) };
+        let error = restore(&*file(&content), &target, &options).unwrap_err();
+        assert!(matches!(error, RestoreError::NotEtcd { .. }), "{error}");
+        assert_eq!(names(&target.data), [""; 0]);
     }
 }
 
@@ -173,39 +189,89 @@ fn snapshot_restore_that_fails_leaves_nothing() {
     }
 }
 
-/// After a power cut there is a member with all content or none. If the log is missing, the member says so and does not start.
+/// Restores on `disk`, and returns the disk as it is after a crash at each step: a kill, and two kinds of power cut.
+fn crashes_of_restore(disk: &SimDisk, has_own_log: bool) -> Vec<SimDisk> {
+    let target = target(disk, has_own_log);
+    disk.record();
+    restore(&*file(&backup()), &target, &options("a", &["a"])).unwrap();
+    let journal = disk.take_journal();
+    let mut replayer = Replayer::new(&journal);
+    let mut images = Vec::new();
+    while replayer.advance().is_some() {
+        let plan = replayer.plan();
+        let mut seeded = Seeded::new(images.len() as u64);
+        images.push(plan.image_with(&mut KeepAll));
+        images.push(plan.image_with(&mut LoseAll));
+        images.push(plan.image_with(&mut seeded));
+    }
+    images
+}
+
+/// Checks that a member starts with all content, or is refused until the next restore. Returns whether it was refused.
+fn check_after_crash(image: &SimDisk, has_own_log: bool) -> bool {
+    let is_refused = match start(image, has_own_log) {
+        Ok(_) => false,
+        Err(Error::UnfinishedRestore { .. }) => {
+            restore(&*file(&backup()), &target(image, has_own_log), &options("a", &["a"])).unwrap();
+            true
+        }
+        Err(error) => panic!("{error}"),
+    };
+    assert_eq!(start(image, has_own_log).unwrap().machine.revision(), 101);
+    is_refused
+}
+
 #[test]
 fn snapshot_restore_that_is_cut_off_leaves_no_empty_member() {
-    let source = file(&backup());
     for has_own_log in [false, true] {
-        let disk = SimDisk::new();
-        let target = target(&disk, has_own_log);
-        disk.record();
-        restore(&*source, &target, &options("a", &["a"])).unwrap();
-        let journal = disk.take_journal();
-        let mut replayer = Replayer::new(&journal);
-        let mut complete = 0;
-        while replayer.advance().is_some() {
-            for image in
-                [replayer.plan().image_with(&mut LoseAll), replayer.plan().image_with(&mut KeepAll)]
-            {
-                let data = image.dir().subdir("data").unwrap();
-                if !names(&data).contains(&"member".to_owned()) {
-                    assert!(is_free(&data).unwrap());
-                    assert!(!names(&image.dir()).contains(&"wal".to_owned()));
-                    continue;
-                }
-                match start(&image, has_own_log) {
-                    Ok(member) => {
-                        assert_eq!(member.machine.revision(), 101);
-                        complete += 1;
-                    }
-                    Err(error) => assert!(matches!(error, Error::LogMissing { .. }), "{error}"),
-                }
-            }
-        }
-        assert!(complete > 0);
+        let mut images = crashes_of_restore(&SimDisk::new(), has_own_log);
+        // A power cut may lose the very first step, and then the disk has no trace of the restore.
+        let has_trace = |image: &SimDisk| !names(&image.dir().subdir("data").unwrap()).is_empty();
+        assert!(has_trace(&images[0]) && images[3..].iter().all(has_trace));
+        images.retain(has_trace);
+        let refused = images.iter().filter(|image| check_after_crash(image, has_own_log)).count();
+        assert!(0 < refused && refused < images.len(), "{refused}");
     }
+}
+
+#[test]
+fn second_restore_that_fails_or_is_cut_off_leaves_no_empty_member() {
+    for has_own_log in [false, true] {
+        let is_unfinished =
+            |image: &SimDisk| names(&image.dir().subdir("data").unwrap()) == ["member.restore"];
+        let last_unfinished = || {
+            let images = crashes_of_restore(&SimDisk::new(), has_own_log);
+            images.into_iter().rfind(is_unfinished).unwrap()
+        };
+        for image in crashes_of_restore(&last_unfinished(), has_own_log) {
+            check_after_crash(&image, has_own_log);
+        }
+        let disk = last_unfinished();
+        restore(&*file(b""), &target(&disk, has_own_log), &options("a", &["a"])).unwrap_err();
+        assert!(check_after_crash(&disk, has_own_log));
+    }
+}
+
+#[test]
+fn snapshot_restore_does_not_replace_the_wal_of_another_member() {
+    let disk = SimDisk::new();
+    let first = target(&disk, true);
+    restore(&*file(&backup()), &first, &options("a", &["a"])).unwrap();
+    // As after a kill right after the last rename.
+    disk.dir().subdir("wal").unwrap().open("unfinished-restore", OpenMode::Create).unwrap();
+    let second = RestoreTarget { data: disk.dir().create_subdir("other").unwrap(), ..first };
+    let error = restore(&*file(&backup()), &second, &options("a", &["a"])).unwrap_err();
+    assert_eq!(error.to_string(), "wal-dir \"/sim/wal\" exists");
+    assert_eq!(start(&disk, true).unwrap().machine.revision(), 101);
+}
+
+#[test]
+fn member_with_data_starts_beside_an_unfinished_restore() {
+    let disk = SimDisk::new();
+    let target = target(&disk, false);
+    restore(&*file(&backup()), &target, &options("a", &["a"])).unwrap();
+    target.data.create_subdir("member.restore").unwrap();
+    assert_eq!(start(&disk, false).unwrap().machine.revision(), 101);
 }
 
 #[test]

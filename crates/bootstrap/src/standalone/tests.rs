@@ -4,7 +4,10 @@ use vfs::sim::{LoseAll, SimDisk};
 
 use super::*;
 use crate::Origin;
-use crate::testing::{carry_out, dirs, founding, ids, options, run_until_leader, write_log};
+use crate::testing::{
+    carry_out, create_log, dirs, entries, founding, ids, options, put, run_until_leader,
+    take_snapshot, write_log,
+};
 
 fn forced(member: &crate::Member) -> Forced {
     let Origin::Restart(restart) = &member.origin else { panic!("{:?}", member.origin) };
@@ -71,5 +74,69 @@ fn force_new_cluster_promotes_learner_before_removing_others() {
     use ConfChangeType::{ConfChangeAddNode as Add, ConfChangeRemoveNode as Remove};
     assert_eq!(kinds(1), [(Remove, 2), (Remove, 3)]);
     assert_eq!(kinds(3), [(Add, 3), (Remove, 1), (Remove, 2)]);
-    assert_eq!(kinds(9), [(Add, 9), (Remove, 1), (Remove, 2), (Remove, 3)]);
+    assert_eq!(
+        kinds(9),
+        [
+            (Add, 9),
+            (Remove, 1),
+            (Remove, 2),
+            (Remove, 3),
+            (ConfChangeType::ConfChangeUpdateNode, 9)
+        ]
+    );
+}
+
+fn conf_change(index: u64, kind: ConfChangeType, member: Member) -> raftpb::Entry {
+    let change = ConfChange {
+        r#type: kind.into(),
+        node_id: member.id,
+        context: Some(ConfChangeContext { member, is_promote: false }.encode().into()),
+        ..ConfChange::default()
+    };
+    let data = Some(change.encode_to_vec().into());
+    raftpb::Entry { r#type: EntryType::EntryConfChange.into(), data, ..put(index) }
+}
+
+/// Writes the WAL of member `own`, which ends with this conf change. With `has_snapshot`, the member has applied it, and has a raft
+/// snapshot after it.
+fn member_after(own: u64, change: &raftpb::Entry, has_snapshot: bool) -> SimDisk {
+    let disk = SimDisk::new();
+    let log = [entries(change.index - 1), vec![change.clone()]].concat();
+    create_log(&disk, own, &log).close().unwrap();
+    if has_snapshot {
+        take_snapshot(crate::open(dirs(&disk), &options(false)).unwrap(), log);
+    }
+    disk
+}
+
+#[test]
+fn force_new_cluster_refuses_a_removed_member_before_writing() {
+    let own = founding().member("a").unwrap().id;
+    let member = Member { id: own, ..Member::default() };
+    let removal = conf_change(6, ConfChangeType::ConfChangeRemoveNode, member);
+    for has_snapshot in [false, true] {
+        let disk = member_after(own, &removal, has_snapshot);
+        let error = crate::open(dirs(&disk), &options(true)).map(drop).unwrap_err();
+        assert!(matches!(error, Error::ForcedRemoved { member_id, .. } if member_id == own));
+        assert!(error.to_string().contains("restore /sim/snap/db --skip-hash-check"), "{error}");
+        assert_eq!(crate::open(dirs(&disk), &options(false)).unwrap().wal.last_index(), 6);
+    }
+}
+
+#[test]
+fn force_new_cluster_makes_a_learner_the_leader() {
+    let peer_urls = vec!["http://d:2380".to_owned()];
+    let learner = Member { id: 4, peer_urls, is_learner: true, ..Member::default() };
+    let added = conf_change(6, ConfChangeType::ConfChangeAddLearnerNode, learner.clone());
+    for has_snapshot in [false, true] {
+        let disk = member_after(4, &added, has_snapshot);
+        for is_forced in [true, false] {
+            let mut member =
+                run_until_leader(crate::open(dirs(&disk), &options(is_forced)).unwrap());
+            let members: Vec<&Member> = member.machine.membership().members().collect();
+            assert_eq!(members, [&Member { is_learner: false, ..learner.clone() }]);
+            assert_eq!(member.machine.revision(), 3);
+            member.machine.writer().take_commit().unwrap().run().unwrap();
+        }
+    }
 }

@@ -18,10 +18,6 @@ use crate::{
     Response, Version, put_storage_version, storage_version,
 };
 
-/// Error for a log with keys of the v2 API, written by etcd 3.5 with `--enable-v2`. It starts with etcd's own words.
-const V2_ERROR: &str = "detected disallowed v2 WAL for stage --v2-deprecation=write-only: only members of 3.5 have keys of the v2 API, \
-                       and nothing was changed; delete the keys with a member of 3.5 (--enable-v2), let it take a snapshot, and start again";
-
 impl Machine {
     /// Applies a request that changes the cluster. Returns `None` for other requests.
     pub(super) fn apply_to_cluster(
@@ -109,7 +105,10 @@ impl Machine {
         applied.request_id = request.id;
         let outcome = match MemberRequest::of(request) {
             None => {
-                let Some(v2) = &self.v2 else { return Err(wrong(V2_ERROR)) };
+                let Some(v2) = &self.v2 else {
+                    let (method, path) = (request.method.clone(), request.path.clone());
+                    return Err(Fatal::V2Request { index: entry.index, method, path });
+                };
                 let outcome = v2.apply(request, entry.now);
                 applied.effects.push(Effect::V2Changed);
                 Ok(Answer { revision: 0, response: Response::V2(outcome) })
