@@ -118,7 +118,10 @@ pub(crate) fn open(
     log_format::start(config, version, has_begun);
     let prepared = prepared?;
     if config.v2 == V2Api::Served && !version.has_v2() {
-        return Err(StartError::NoV2(version));
+        if !config.v2_is_optional {
+            return Err(StartError::NoV2(version));
+        }
+        tracing::warn!("ignored enable-v2: etcd {version} has no v2 API");
     }
     let mut member = prepared.finish()?;
     if config.unsafe_no_fsync {
@@ -233,7 +236,7 @@ fn open_dirs(config: &Config) -> Result<Dirs, StartError> {
             .and_then(|_| RealDir::open_with(path, syncs))
             .map_err(|source| StartError::Directory { path: path.to_owned(), source })
     };
-    make(&config.data_dir)?;
+    ::bootstrap::check_restore_finished(&make(&config.data_dir)?)?;
     make(&config.member_dir())?;
     let snap = make(&config.member_dir().join("snap"))?;
     let (parent, wal_name) = parent_and_name(&config.wal_path())?;
@@ -265,6 +268,7 @@ fn options(config: &Config, joining: Option<&Joining>, seed: u64) -> Options {
     machine.learners_max = config.max_learners;
     machine.persists_checkpoints = config.lease_checkpoint_persist;
     machine.refuses_v2_content = config.v2 == V2Api::Refused;
+    machine.skips_v2_check = config.v2 == V2Api::Unchecked;
     machine.quota = Quota::from_flag(config.quota_backend_bytes);
     machine.lease = lease::Config {
         min_ttl: lease::min_ttl(config.election_ticks(), config.heartbeat),
@@ -354,6 +358,15 @@ fn log_opened(config: &Config, member: &Member) {
     };
     for (name, why) in &restart.broken_snapshots {
         tracing::warn!(path = name, error = why, "renamed a snapshot file that cannot be read");
+    }
+    if restart.had_old_members {
+        tracing::info!("replaced the members of the old cluster in the restored database");
+    }
+    if restart.lacked_database {
+        tracing::warn!(
+            snapshot_index = member.snapshot_index,
+            "this copy from 'etcdctl backup' has no database: v3 keys written before its raft snapshot are missing"
+        );
     }
     match member.snapshot_index {
         0 => tracing::info!("No snapshot found. Recovering WAL from scratch!"),
