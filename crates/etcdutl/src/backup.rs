@@ -1,7 +1,7 @@
 //! `backup`: copies the directories of a stopped member. [`bootstrap::backup()`] does the work.
 //!
-//! Upstream: `etcdutl/etcdutl/backup_command.go` (3.5.36). Differs: the backup directory must be empty, not only its place for the
-//! database, and the requests that `--with-v3=false` leaves out are logged as one number.
+//! Upstream: `etcdutl/etcdutl/backup_command.go` (3.5.36). Differs: the backup directory must have no `member` directory, even an
+//! empty one, and the requests that `--with-v3=false` leaves out are logged as one number.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,7 +10,7 @@ use machine::EntrySubject;
 use pflag::Failure;
 
 use crate::files::{check_database, member_dirs};
-use crate::restore::Places;
+use crate::places::Places;
 use crate::{Invocation, Outcome, log};
 
 /// Names this file in log lines.

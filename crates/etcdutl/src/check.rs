@@ -21,7 +21,8 @@ use serde_json::{Value, json};
 use vfs::real::RealDir;
 use vfs::{Dir, overlay};
 
-use crate::files::{self, parent_of};
+use crate::files::parent_of;
+use crate::input::{DecompressError, Input};
 use crate::output::Format;
 use crate::version;
 use crate::{Invocation, Outcome, only_argument, print};
@@ -56,7 +57,7 @@ The exit code is that of the first problem. Problems that keep the member from s
   12  unreadable: the system cannot read      20  membership: the stores of the members differ, or the member
   13  missing: a file or directory is missing     was removed
   14  log: the log is damaged                 21  version: too new or too old
-  15  torn-log: the log's end is incomplete   22  v2-data: there are keys of the v2 API
+  15  torn-log: the log's end is incomplete   22  v2-data: keys or requests of the v2 API
   16  database: the database is damaged       23  quota: more than nine tenths are used";
 
 /// The exit code for a kind of problem.
@@ -97,8 +98,15 @@ pub(crate) fn data(invocation: &Invocation<'_>) -> Outcome {
     let report = if is_dir {
         check_dir(place, &flags.text("wal-dir"), &options)
     } else {
-        let file = files::locate(path, "stat")?;
-        check_database(&file.dir, &file.name, &options)
+        match Input::open(path, "stat")?.locate() {
+            Ok(file) => check_database(&file.dir, &file.name, &options),
+            Err(DecompressError::Content(what)) => Report::about_file().with(Some(Finding {
+                kind: Kind::Database,
+                prevents_start: true,
+                what,
+            })),
+            Err(DecompressError::Other(failure)) => return Err(failure),
+        }
     };
     print(&render(&report, &place.display().to_string(), format))?;
     match report.findings.first() {
@@ -115,6 +123,13 @@ fn parse_version(text: &str) -> Result<Version, Failure> {
 
 fn check_dir(data: &Path, wal: &str, options: &CheckOptions) -> Report {
     let wal = if wal.is_empty() { data.join("member/wal") } else { PathBuf::from(wal) };
+    // `open` reports a data directory that cannot be opened.
+    if let Ok(dir) = RealDir::open(data)
+        && let Err(error @ bootstrap::Error::UnfinishedRestore { .. }) =
+            bootstrap::check_restore_finished(&dir)
+    {
+        return Report::from_error(&error);
+    }
     let report = match open(data, &wal) {
         Ok(dirs) => check_member(&dirs, options),
         Err((path, error)) => Report::of_io_error(&path, &error),
@@ -148,7 +163,7 @@ fn open(data: &Path, wal: &Path) -> Result<Dirs, (PathBuf, io::Error)> {
         None => wal.canonicalize().map_err(failed(wal))?,
     };
     let parent = parent_of(&wal);
-    let wal_parent = RealDir::open(parent).map_err(failed(parent))?;
+    let wal_parent = RealDir::open_for_tool(parent, None).map_err(failed(parent))?;
     let wal_name = wal.file_name().unwrap_or_default().to_string_lossy().into_owned();
     Ok(Dirs { snap, wal_parent, wal_name })
 }
@@ -193,7 +208,7 @@ fn render(report: &Report, path: &str, format: Format) -> String {
                 text.push_str(&format!(
                     "\"Problem\" : {:?}\n\"PreventsStart\" : {prevents_start}\n\"What\" : {what:?}\n\"Advice\" : {:?}\n",
                     kind.name(),
-                    kind.advice()
+                    report.advice(*kind)
                 ));
             }
             text
@@ -224,7 +239,7 @@ fn simple(report: &Report, path: &str) -> String {
     }
     text.push('\n');
     for Finding { kind, what, .. } in &report.findings {
-        text.push_str(&format!("{}: {what}\n  To do: {}\n", kind.name(), kind.advice()));
+        text.push_str(&format!("{}: {what}\n  To do: {}\n", kind.name(), report.advice(*kind)));
     }
     text
 }
@@ -260,7 +275,7 @@ fn to_json(report: &Report) -> Value {
                 "exitCode": exit_code(*kind),
                 "preventsStart": prevents_start,
                 "what": what,
-                "advice": kind.advice(),
+                "advice": report.advice(*kind),
             })
         })
         .collect();

@@ -1,6 +1,7 @@
 //! `defrag`: writes the database of a stopped member again, without its free space.
 //!
-//! Upstream: `etcdutl/etcdutl/defrag_command.go` (3.5.30). Differs: a running member is reported instead of waited for.
+//! Upstream: `etcdutl/etcdutl/defrag_command.go` (3.5.30). Differs: a running member is reported instead of waited for,
+//! and the new file has the owner and mode of the old one.
 
 use std::path::Path;
 use std::time::Instant;
@@ -8,6 +9,7 @@ use std::time::Instant;
 use pflag::Failure;
 use vfs::real::RealDir;
 
+use crate::files::owner_of;
 use crate::log::{self, text};
 use crate::{Invocation, Outcome};
 
@@ -26,8 +28,9 @@ pub fn defrag(data: &Path) -> Result<(), String> {
     let snap = data.join("member/snap");
     let path = snap.join(backend::DB_FILE).display().to_string();
     let missing = |error| format!("open {path}: {}", gotext::system_error(&error));
-    std::fs::metadata(&path).map_err(missing)?;
-    let dir = RealDir::open(&snap).map_err(missing)?;
+    let owner = || owner_of(&snap.join(backend::DB_FILE)).map_err(missing);
+    let old_owner = owner()?;
+    let dir = RealDir::open_for_tool(&snap, Some(old_owner)).map_err(missing)?;
     let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
     let (mut writer, reader) = backend::open(&dir, &options).map_err(|error| error.to_string())?;
     let before = reader.size();
@@ -55,5 +58,9 @@ pub fn defrag(data: &Path) -> Result<(), String> {
         ("took", text(&gotext::format_duration(start.elapsed()))),
     ];
     log::info(CALLER, "finished defragmenting directory", &fields);
+    if owner()?.uid != old_owner.uid {
+        let message = "could not keep the owner of the database: change it back with chown";
+        log::warn(CALLER, message, &[("path", text(&path)), ("uid", old_owner.uid.to_string())]);
+    }
     Ok(())
 }

@@ -164,8 +164,8 @@ fn open(data: &Path, wal: &str, start: u64) -> Result<Records, Failure> {
     };
     let name = place.file_name().unwrap_or_default().to_string_lossy();
     let parent = parent_of(&place);
-    let parent =
-        RealDir::open(parent).map_err(|error| failure("open", parent.display(), &error))?;
+    let parent = RealDir::open_for_tool(parent, None)
+        .map_err(|error| failure("open", parent.display(), &error))?;
     Records::open(&parent, &name, start).map_err(Failure::error)
 }
 

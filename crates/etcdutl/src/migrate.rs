@@ -19,7 +19,7 @@ pub(crate) fn migrate(invocation: &Invocation<'_>) -> Outcome {
     let target = parse_target(&flags.text("target-version")).map_err(Failure::arguments)?;
     let data = flags.text("data-dir");
     check_database(&data)?;
-    let dirs = member_dirs(&data, "")?;
+    let dirs = member_dirs(&data, &flags.text("wal-dir"))?;
     let migration = bootstrap::migrate(&dirs, target, flags.bool("force"));
     let migration = migration.map_err(|error| {
         if matches!(error, MigrateError::UnknownVersion) {

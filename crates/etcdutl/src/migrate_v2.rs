@@ -45,12 +45,12 @@ pub(crate) fn migrate_v2(invocation: &Invocation<'_>) -> Outcome {
     let target = match (dry_run, path.file_name().and_then(OsStr::to_str)) {
         (true, _) => None,
         (false, None) => return Err(Failure::arguments("--output must name a file, in UTF-8")),
-        (false, Some(_)) if path.exists() => {
+        (false, Some(_)) if path.symlink_metadata().is_ok() => {
             return Err(Failure::error(format!("{output} already exists")));
         }
         (false, Some(name)) => {
             let parent = parent_of(path);
-            let dir = RealDir::open(parent);
+            let dir = RealDir::open_for_tool(parent, None);
             Some((dir.map_err(|error| failure("open", parent.display(), &error))?, name))
         }
     };

@@ -3,19 +3,13 @@
 //! Upstream: `etcdutl/etcdutl/snapshot_command.go`, `Restore` in `etcdutl/snapshot/v3_snapshot.go` (3.5.30). Differs: a host
 //! name that cannot be resolved is not tried again.
 
-use std::fs;
-use std::io;
-use std::path::{self, Path, PathBuf};
-use std::sync::Arc;
-
 use address::Url;
-use bootstrap::{FoundingOptions, RestoreOptions, RestoreTarget, Restored};
+use bootstrap::{FoundingOptions, RestoreOptions, Restored};
 use pflag::{Failure, Flags};
-use vfs::real::RealDir;
-use vfs::{Dir, OpenMode};
 
-use crate::files::{self, Located, failure, parent_of};
+use crate::input::Input;
 use crate::log::{self, list, text};
+use crate::places::Places;
 use crate::{Invocation, Outcome, only_argument};
 
 /// Names this file in log lines.
@@ -34,7 +28,12 @@ pub fn restore<A>(invocation: &Invocation<'_, A>) -> Outcome {
         revision_bump,
         ..RestoreOptions::new(founding(flags)?)
     };
-    let places = Places::new(flags)?;
+    let data = match flags.text("data-dir") {
+        data if data.is_empty() => format!("{}.etcd", flags.text("name")),
+        data => data,
+    };
+    let places = Places::of(&data, &flags.text("wal-dir"));
+    places.check_free()?;
 
     let fields = [
         ("path", text(&String::from_utf8_lossy(source))),
@@ -44,11 +43,13 @@ pub fn restore<A>(invocation: &Invocation<'_, A>) -> Outcome {
         ("initial-memory-map-size", flags.int("initial-memory-map-size").to_string()),
     ];
     log::info(CALLER, "restoring snapshot", &fields);
-    let Located { dir, name, shown } = files::locate(source, "open")?;
-    let source =
-        dir.open(&name, OpenMode::Read).map_err(|error| failure("open", &shown, &error))?;
-    let restored = places
-        .create(|target| bootstrap::restore(&*source, target, &options).map_err(Failure::error))?;
+    let source = Input::open(source, "open")?;
+    source.lock_or_warn();
+    let restored = source.read(|source| {
+        places.create(|target| {
+            bootstrap::restore_stream(source, target, &options).map_err(Failure::error)
+        })
+    })??;
     log_changes(&restored);
     log::info(CALLER, "restored snapshot", &fields);
     Ok(())
@@ -114,103 +115,4 @@ fn resolve(url: &Url) -> Result<Url, String> {
         log::info(CALLER, "resolved URL Host", &fields);
     }
     Ok(resolved)
-}
-
-/// The directories that the flags name.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Places {
-    data: PathBuf,
-    wal: PathBuf,
-    /// Whether the log is directly in the member's directory, where it is by default.
-    is_wal_in_member: bool,
-}
-
-impl Places {
-    /// Checks that the directories can be made.
-    fn new(flags: &Flags) -> Result<Self, Failure> {
-        let data = match flags.text("data-dir") {
-            data if data.is_empty() => format!("{}.etcd", flags.text("name")),
-            data => data,
-        };
-        let wal = flags.text("wal-dir");
-        let places = Self::of(&data, &wal);
-        let is_free = match RealDir::open(&data) {
-            Ok(dir) => bootstrap::is_free(&dir).unwrap_or(false),
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        };
-        if !is_free {
-            return Err(Failure::error(format!(
-                "data-dir {data:?} not empty or could not be read"
-            )));
-        }
-        // A link without a target exists too.
-        if !wal.is_empty() && fs::symlink_metadata(&places.wal).is_ok() {
-            return Err(Failure::error(format!("wal-dir {wal:?} exists")));
-        }
-        Ok(places)
-    }
-
-    /// `wal` is empty if the log is to be in the data directory.
-    pub(crate) fn of(data: &str, wal: &str) -> Self {
-        let data = PathBuf::from(data);
-        let member = data.join("member");
-        let wal = if wal.is_empty() { member.join("wal") } else { PathBuf::from(wal) };
-        // An absolute path and a relative one may name the same directory.
-        let absolute = |path: &Path| path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let is_wal_in_member = absolute(parent_of(&wal)) == absolute(&member);
-        Self { data, wal, is_wal_in_member }
-    }
-
-    /// Creates missing directories and calls `fill`. If that fails, removes them again.
-    pub(crate) fn create<T>(
-        &self,
-        fill: impl FnOnce(&RestoreTarget) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let mut created = Vec::new();
-        let filled = self.create_parents(&mut created).and_then(|target| fill(&target));
-        if filled.is_err() {
-            // Parents come before their children. Directories with other files in them stay.
-            created.sort();
-            for path in created.iter().rev() {
-                let _ = fs::remove_dir(path);
-            }
-        }
-        filled
-    }
-
-    /// Creates the data directory, and the parent of a log that is elsewhere. Adds missing directories to `created`.
-    fn create_parents(&self, created: &mut Vec<PathBuf>) -> Result<RestoreTarget, Failure> {
-        let Some(wal_name) = self.wal.file_name().and_then(|name| name.to_str()) else {
-            return Err(Failure::error(format!("wal-dir {:?} has no valid name", self.wal)));
-        };
-        let mut create = |path: &Path| -> Result<Arc<dyn Dir>, Failure> {
-            let missing = path.ancestors().take_while(|path| {
-                !path.as_os_str().is_empty() && fs::symlink_metadata(path).is_err()
-            });
-            created.extend(missing.map(Path::to_owned));
-            RealDir::create(path).map_err(|error| failure("mkdir", path.display(), &error))
-        };
-        let data = create(&self.data)?;
-        let wal_parent = match self.is_wal_in_member {
-            true => None,
-            false => Some(create(parent_of(&self.wal))?),
-        };
-        Ok(RestoreTarget { data, wal_parent, wal_name: wal_name.to_owned() })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wal_dir_may_name_the_default_place() {
-        let default = Places::of("d", "");
-        assert_eq!(default.wal, Path::new("d/member/wal"));
-        assert!(default.is_wal_in_member);
-        let absolute = path::absolute("d/member/log").unwrap();
-        assert!(Places::of("d", absolute.to_str().unwrap()).is_wal_in_member);
-        assert!(!Places::of("d", "w").is_wal_in_member);
-        assert!(!Places::of("d", "d/wal").is_wal_in_member);
-    }
 }

@@ -3,7 +3,7 @@
 use pflag::completion::{Shell, completion};
 use pflag::{Flag, Kind, flag, group, leaf as command};
 
-use crate::bbolt;
+use crate::{bbolt, version};
 
 /// Selects the function that runs a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,10 +52,9 @@ impl Action {
             &["backup-dir", "data-dir"]
         } else if self == Self::Migrate {
             &["data-dir", "target-version"]
-        } else if matches!(
-            self,
-            Self::SnapshotRestore | Self::Defrag | Self::CheckV2Store | Self::MigrateV2
-        ) {
+        } else if matches!(self, Self::Defrag | Self::CheckV2Store | Self::MigrateV2)
+            || (self == Self::SnapshotRestore && version::emulated().minor < 6)
+        {
             &["data-dir"]
         } else {
             &[]
@@ -98,7 +97,12 @@ pub(crate) const COMMON: &[Flag] = &[HELP, TIMEOUT, WRITE_OUT];
 /// Flags of `snapshot restore`.
 pub const RESTORE: &[Flag] = &[
     flag("bump-revision", Kind::Uint, "0", "number to add to the revision; needs --mark-compacted"),
-    flag("data-dir", Kind::Text, "", "data directory to make; etcdutl requires it"),
+    flag(
+        "data-dir",
+        Kind::Text,
+        "",
+        "data directory to make; etcdutl 3.5 requires it, otherwise NAME.etcd",
+    ),
     flag(
         "initial-advertise-peer-urls",
         Kind::Text,
@@ -177,6 +181,7 @@ const MIGRATE: &[Flag] = &[
         "",
         "etcd version that shall open the directory, such as 3.6; 3.5 or later; required",
     ),
+    flag("wal-dir", Kind::Text, "", "directory of the member's log, if not in the data directory"),
 ];
 
 /// The whole program. Commands are sorted by name.

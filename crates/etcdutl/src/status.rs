@@ -1,23 +1,36 @@
-//! `snapshot status`: hash, revision, number of rows and size of a saved database, or of a copy of a member's.
+//! `snapshot status`: hash, revision, number of keys and size of a saved database, or of a copy of a member's.
 //!
-//! The storage version is shown if the database has one, which those of etcd 3.5 have not.
+//! The storage version is shown if the database has one, which those of etcd 3.5 have not. As in etcd, "total keys" counts the
+//! rows of all buckets up to 3.5, and the keys that exist from 3.6 on.
 //!
-//! Upstream: `Status` in `etcdutl/snapshot/v3_snapshot.go`, `etcdutl/etcdutl/printer*.go` (3.5.30, 3.6.17).
+//! Upstream: `Status` in `etcdutl/snapshot/v3_snapshot.go`, `etcdutl/etcdutl/printer*.go` (3.5.30, 3.6.17). Differs: warns if the
+//! SHA-256 at the end of the file is wrong.
+
+use std::collections::BTreeSet;
 
 use backend::schema::meta;
 use backend::{Summary, View};
 use machine::Version;
 use pflag::Failure;
+use prost::Message as _;
+use proto::mvccpb::KeyValue;
+use vfs::OpenMode;
 
-use crate::files::{self, Located};
+use crate::files::failure;
+use crate::input::{Located, locate};
 use crate::output::{Figure, Format};
-use crate::{Invocation, Outcome, only_argument};
+use crate::{Invocation, Outcome, log, only_argument, version};
+
+/// Names this file in log lines.
+const CALLER: &str = "etcdutl/status.rs";
 
 /// `snapshot status <file>`. The flag `write-out` chooses the format.
 pub fn status<A>(invocation: &Invocation<'_, A>) -> Outcome {
     let path = only_argument(invocation, "snapshot status requires exactly one argument")?;
     let format = Format::of(invocation)?;
-    let view = open(path)?;
+    let file = locate(path, "stat")?;
+    let view = open_view(&file)?;
+    warn_if_hash_is_wrong(&file)?;
     let problems: Vec<String> = view.check().iter().map(ToString::to_string).collect();
     if !problems.is_empty() {
         return Err(Failure::error(format!(
@@ -26,18 +39,57 @@ pub fn status<A>(invocation: &Invocation<'_, A>) -> Outcome {
             problems.join("\n")
         )));
     }
-    let summary = view.summary().map_err(Failure::error)?;
+    let mut summary = view.summary().map_err(Failure::error)?;
+    if version::emulated().minor >= 6 {
+        summary.rows = count_live_keys(&view)?;
+    }
     let version = meta::storage_version(&view).map_err(Failure::error)?;
     format.print(&figures(&summary, version.as_deref().and_then(Version::parse)))
 }
 
 /// Opens a database file for reading.
 pub(crate) fn open(path: &[u8]) -> Result<View, Failure> {
-    let Located { dir, name, .. } = files::locate(path, "stat")?;
-    backend::open_view(&dir, &name).map_err(|error| match error.is_locked() {
+    open_view(&locate(path, "stat")?)
+}
+
+fn open_view(file: &Located) -> Result<View, Failure> {
+    backend::open_view(&file.dir, &file.name).map_err(|error| match error.is_locked() {
         true => Failure::error(error),
         false => Failure::error(format!("invalid database: {error}")),
     })
+}
+
+fn warn_if_hash_is_wrong(Located { dir, name, shown }: &Located) -> Outcome {
+    let file = dir.open(name, OpenMode::Read).map_err(|error| failure("open", shown, &error))?;
+    match bootstrap::check_hash(&*file) {
+        Ok(()) => {}
+        Err(bootstrap::RestoreError::Source(error)) => return Err(failure("read", shown, &error)),
+        Err(error) => {
+            let message = "snapshot checksum is wrong: the file is damaged, and 'snapshot restore' will refuse it";
+            let fields = [("path", log::text(shown)), ("error", log::text(&error.to_string()))];
+            log::warn(CALLER, message, &fields);
+        }
+    }
+    Ok(())
+}
+
+/// Counts the keys that exist at the last revision.
+fn count_live_keys(view: &View) -> Result<u64, Failure> {
+    let mut keys = BTreeSet::new();
+    for row in view.rows(..).map_err(Failure::error)? {
+        let (row_key, value) = row.map_err(Failure::error)?;
+        let pair = KeyValue::decode(&*value).map_err(|error| {
+            Failure::error(format!("cannot unmarshal the row at {}: {error}", row_key.revision))
+        })?;
+        // `--bump-revision` adds a row without a key.
+        if row_key.is_tombstone || pair.key.is_empty() {
+            keys.remove(&pair.key[..]);
+        } else {
+            // A copy, which does not keep the value in memory.
+            keys.insert(pair.key.to_vec());
+        }
+    }
+    Ok(keys.len() as u64)
 }
 
 fn figures(summary: &Summary, version: Option<Version>) -> Vec<Figure> {

@@ -2,6 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test a failed step is the failure")]
 
+#[path = "program/compressed.rs"]
+mod compressed;
+#[path = "program/places.rs"]
+mod places;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -28,11 +33,14 @@ fn folder() -> TempDir {
 
 /// Runs the program in a folder. Returns its exit code and both outputs.
 fn etcdutl(folder: &TempDir, line: &str) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_etcdutl"))
-        .args(line.split_whitespace())
-        .current_dir(folder.path())
-        .output()
-        .unwrap();
+    run(Command::new(env!("CARGO_BIN_EXE_etcdutl")).env_remove(VERSION), folder, line)
+}
+
+/// The variable with the etcd version that the program emulates.
+const VERSION: &str = "ETCD_EMULATED_VERSION";
+
+fn run(command: &mut Command, folder: &TempDir, line: &str) -> (i32, String, String) {
+    let output = command.args(line.split_whitespace()).current_dir(folder.path()).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
@@ -96,6 +104,77 @@ fn snapshot_status_shows_hash_revision_and_size() {
         let shown = etcdutl(&folder, &format!("snap stat {file}"));
         assert_eq!(shown, (0, "1b3bb5ba, 101, 87, 82 kB\n".to_owned(), String::new()));
     }
+}
+
+#[test]
+fn snapshot_status_warns_if_the_checksum_is_wrong() {
+    let folder = folder();
+    let mut backup = fs::read(folder.path().join("backup")).unwrap();
+    fs::write(folder.path().join("short"), &backup[..backup.len() - 5]).unwrap();
+    *backup.last_mut().unwrap() ^= 1;
+    fs::write(folder.path().join("changed"), backup).unwrap();
+    for (file, reason) in [("short", "it was cut off"), ("changed", "expected sha256")] {
+        let (code, out, err) = etcdutl(&folder, &format!("snapshot status {file}"));
+        assert_eq!((code, out.as_str()), (0, "1b3bb5ba, 101, 87, 82 kB\n"));
+        assert!(err.contains("\twarn\t") && err.contains(reason), "{err}");
+    }
+}
+
+#[test]
+fn etcdutl_3_6_counts_live_keys_and_has_a_default_data_dir() {
+    for version in ["3.6", "3.7"] {
+        let folder = folder();
+        let etcdutl = |line: &str| {
+            run(Command::new(env!("CARGO_BIN_EXE_etcdutl")).env(VERSION, version), &folder, line)
+        };
+        assert_eq!(etcdutl("snapshot restore backup --bump-revision 5 --mark-compacted").0, 0);
+        let member = folder.path().join("default.etcd/member");
+        let statuses = ["backup", "default.etcd/member/snap/db"]
+            .map(|file| etcdutl(&format!("snapshot status {file} -w json")).1);
+        let all = proto::etcdserverpb::RangeRequest {
+            key: vec![0].into(),
+            range_end: vec![0].into(),
+            ..Default::default()
+        };
+        let keys = open(&member, &member, "wal").machine.reader().range(&all).unwrap().count;
+        assert!(0 < keys && keys < 65, "{keys}");
+        for status in statuses {
+            assert!(status.contains(&format!("\"totalKey\":{keys},")), "{keys}: {status}");
+        }
+    }
+}
+
+#[test]
+fn empty_files_and_other_databases_are_not_restored() {
+    let folder = folder();
+    fs::write(folder.path().join("empty"), "").unwrap();
+    let dir = RealDir::open(folder.path()).unwrap();
+    drop(bolt::Db::open(&dir, "bolt", &bolt::Options::default()).unwrap());
+    // A process that another test starts may inherit the lock of the first file.
+    fs::copy(folder.path().join("bolt"), folder.path().join("other")).unwrap();
+    for (file, why) in [("empty", "it is empty"), ("other", "it has no bucket \"key\"")] {
+        let why = format!("the file is not an etcd snapshot or database: {why}\n");
+        let line = format!("snapshot restore {file} --skip-hash-check --data-dir new");
+        let (code, _, err) = etcdutl(&folder, &line);
+        assert!(code == 1 && err.ends_with(&why), "{err}");
+        assert!(!folder.path().join("new").exists());
+        let (code, out, _) = etcdutl(&folder, &format!("check data {file}"));
+        assert!(code == 16 && out.contains(&why), "{out}");
+        assert!(out.contains("To do: copy the file again, use another backup"), "{out}");
+    }
+}
+
+#[test]
+fn check_data_accepts_a_newer_backup_for_an_older_version() {
+    let folder = folder();
+    assert_eq!(etcdutl(&folder, "snapshot restore backup --data-dir d").0, 0);
+    let snap = RealDir::open(folder.path().join("d/member/snap")).unwrap();
+    let (mut writer, _) = backend::open(&snap, &backend::Options::default()).unwrap();
+    backend::schema::cluster::put_version(&mut writer, "3.6.0");
+    writer.take_commit().unwrap().run().unwrap();
+    fs::copy(snap.path().join("db"), folder.path().join("newer")).unwrap();
+    let (code, out, _) = etcdutl(&folder, "check data newer --emulated-version 3.5");
+    assert!(code == 0 && out.contains("etcd 3.5."), "{out}");
 }
 
 #[test]

@@ -24,7 +24,8 @@ use pflag::{Exit, Failure, Flag, Kind, flag, group, leaf as command};
 use vfs::Dir;
 use vfs::real::RealDir;
 
-use crate::files::{Located, failure, locate, parent_of};
+use crate::files::{failure, owner_of, parent_of};
+use crate::input::{Input, Located};
 use crate::spec;
 use crate::{Invocation, Outcome};
 
@@ -274,9 +275,14 @@ fn reader_gone(_: io::Error) -> Failure {
 
 /// Finds a database file, with the errors of `bbolt`.
 fn source(path: &[u8]) -> Result<Located, Failure> {
+    Ok(input(path)?.locate()?)
+}
+
+/// Opens a database file, with the errors of `bbolt`.
+fn input(path: &[u8]) -> Result<Input, Failure> {
     let shown = || strconv::quote(path);
     match fs::metadata(Path::new(OsStr::from_bytes(path))) {
-        Ok(_) => locate(path, "stat"),
+        Ok(_) => Input::open(path, "stat"),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(Failure::error(format!("source database file {} doesn't exist", shown())))
         }
@@ -299,13 +305,16 @@ fn check_different(source: &Located, target: &Path) -> Outcome {
     }
 }
 
-/// Returns the directory of a file to write, and its name there.
-fn place_of(path: &Path) -> Result<(Arc<dyn Dir>, String), Failure> {
+/// Returns the directory of a file to write, and its name there. A new file gets owner and mode of the file `source`, which it is
+/// going to replace.
+fn place_of(path: &Path, source: &[u8]) -> Result<(Arc<dyn Dir>, String), Failure> {
     let Some(name) = path.file_name().and_then(OsStr::to_str) else {
         return Err(Failure::error(format!("open {}: has no valid name", path.display())));
     };
-    let dir =
-        RealDir::open(parent_of(path)).map_err(|error| failure("open", path.display(), &error))?;
+    let source = Path::new(OsStr::from_bytes(source));
+    let owner = owner_of(source).map_err(|error| failure("stat", source.display(), &error))?;
+    let dir = RealDir::open_for_tool(parent_of(path), Some(owner))
+        .map_err(|error| failure("open", path.display(), &error))?;
     Ok((dir, name.to_owned()))
 }
 

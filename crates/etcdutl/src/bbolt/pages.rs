@@ -6,7 +6,8 @@ use vfs::OpenMode;
 
 use super::text::{Format, hex, key};
 use super::{Output, first_argument, parse_page, source};
-use crate::files::{Located, failure};
+use crate::files::failure;
+use crate::input::Located;
 use crate::{Invocation, Outcome};
 
 const SEPARATOR: &str = "===============================================";

@@ -9,16 +9,20 @@ use pflag::Failure;
 
 use super::text::{self, Format};
 use super::{Output, check_different, first_argument, one_argument, place_of, source};
-use crate::files::{Located, failure};
+use crate::files::failure;
+use crate::input::Located;
 use crate::{Invocation, Outcome};
 
 /// Deepest nesting of buckets that [`inspect`] shows.
 const NESTING_MAX: usize = 64;
 
 fn open(path: &[u8]) -> Result<ReadTx, Failure> {
-    let Located { dir, name, .. } = source(path)?;
+    open_located(&source(path)?)
+}
+
+fn open_located(Located { dir, name, .. }: &Located) -> Result<ReadTx, Failure> {
     let options = Options { read_only: true, ..Options::default() };
-    Ok(Db::open(&dir, &name, &options).map_err(Failure::error)?.read())
+    Ok(Db::open(dir, name, &options).map_err(Failure::error)?.read())
 }
 
 pub(super) fn buckets(invocation: &Invocation<'_>, out: &mut Output) -> Outcome {
@@ -226,9 +230,10 @@ pub(super) fn compact(invocation: &Invocation<'_>, out: &mut Output) -> Outcome 
     let source = source(path)?;
     let before = size_of(&source.shown)?;
     check_different(&source, &target)?;
-    let tx = open(path)?;
+    let tx = open_located(&source)?;
     let is_new = !target.exists();
-    let copied = copy_compact(&tx, &target).and_then(|()| size_of(&target.display().to_string()));
+    let copied =
+        copy_compact(&tx, path, &target).and_then(|()| size_of(&target.display().to_string()));
     if copied.is_err() && is_new {
         // Ignored: the error of the copy is more important.
         let _ = fs::remove_file(&target);
@@ -239,8 +244,8 @@ pub(super) fn compact(invocation: &Invocation<'_>, out: &mut Output) -> Outcome 
     out.line(format!("{before} -> {after} bytes (gain={gain:.2}x)"))
 }
 
-fn copy_compact(tx: &ReadTx, target: &Path) -> Outcome {
-    let (dir, name) = place_of(target)?;
+fn copy_compact(tx: &ReadTx, source: &[u8], target: &Path) -> Outcome {
+    let (dir, name) = place_of(target, source)?;
     // Without room to grow, so that the file is as small as possible.
     let options = Options { page_size: tx.page_size(), grow_bytes: 0, ..Options::default() };
     let copy = Db::open(&dir, &name, &options).map_err(Failure::error)?;

@@ -1,6 +1,7 @@
 //! `bbolt surgery`: repairs in a copy of a database file. The file itself is not changed.
 
 use std::fs;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,8 +11,9 @@ use gotext::strconv;
 use pflag::Failure;
 use vfs::{Dir, File, OpenMode};
 
-use super::{Output, one_argument, place_of, source};
-use crate::files::{Located, failure};
+use super::{Output, input, one_argument, place_of, source};
+use crate::files::failure;
+use crate::input::Located;
 use crate::{Invocation, Outcome};
 
 const ADVICE: &str = "Please consider executing `./bbolt surgery freelist abandon ...`";
@@ -20,7 +22,8 @@ const ABANDONED: &str =
 
 /// Copies the source to the new file `--output`, and returns its place. `step` is the name of the command in errors.
 fn copy(invocation: &Invocation<'_>, step: &str) -> Result<(Arc<dyn Dir>, String), Failure> {
-    let source = source(one_argument(invocation)?)?;
+    let path = one_argument(invocation)?;
+    let source = input(path)?;
     let output = invocation.flags.text("output");
     if output.is_empty() {
         return Err(Failure::error(
@@ -33,8 +36,29 @@ fn copy(invocation: &Invocation<'_>, step: &str) -> Result<(Arc<dyn Dir>, String
         let quoted = strconv::quote(output.as_bytes());
         return Err(failed(format!("output file {quoted} already exists")));
     }
-    fs::copy(&source.shown, &output).map_err(|error| failed(gotext::system_error(&error)))?;
-    place_of(Path::new(&output))
+    source.lock_or_warn();
+    let (dir, name) = place_of(Path::new(&output), path)?;
+    let copied = source.read(|source| write_copy(source, &dir, &name))?;
+    copied.map_err(|error| {
+        // Ignored: the error of the copy is more important.
+        let _ = dir.remove(&name);
+        failed(gotext::system_error(&error))
+    })?;
+    Ok((dir, name))
+}
+
+fn write_copy(source: &mut dyn Read, dir: &Arc<dyn Dir>, name: &str) -> io::Result<()> {
+    let copy = dir.open(name, OpenMode::Truncate)?;
+    let mut piece = vec![0; 1 << 20];
+    let mut offset = 0;
+    loop {
+        let count = source.read(&mut piece)?;
+        if count == 0 {
+            return Ok(());
+        }
+        copy.write_at(&piece[..count], offset)?;
+        offset += count as u64;
+    }
 }
 
 fn open_copy(invocation: &Invocation<'_>, step: &str) -> Result<Arc<dyn File>, Failure> {
