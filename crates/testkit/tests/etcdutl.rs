@@ -1,7 +1,10 @@
-//! Real etcd starts on directories that our etcdutl has changed.
+//! Our offline tools together with members: real etcd starts on directories that our etcdutl has changed.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -79,4 +82,53 @@ fn backup_starts_in_real_etcd() {
     let member = Member::start(&options.with(&["--force-new-cluster"])).unwrap();
     assert_eq!(site.etcdctl(&member, "get k"), "k\nv\n");
     member.stop().unwrap();
+}
+
+#[test]
+fn member_does_not_start_on_an_unfinished_restore() {
+    let site = Site::new();
+    let backup = site.folder.path().join("backup");
+    fs::copy(site.data.join("member/snap/db"), &backup).unwrap();
+    fs::rename(site.data.join("member"), site.data.join("member.restore")).unwrap();
+    let start = || Member::start(&Options::new(&site.ours.etcd, &site.data));
+    let error = format!("{:#}", start().map(drop).unwrap_err());
+    assert!(error.contains("a restore into this data directory did not finish"), "{error}");
+    site.etcdutl(&format!("snapshot restore {} --skip-hash-check", backup.display()));
+    assert_eq!(site.etcdctl(&start().unwrap(), "get k --print-value-only"), "v\n");
+}
+
+#[test]
+fn snapshot_save_replaces_a_part_file_and_needs_no_listing_of_the_folder() {
+    let site = Site::new();
+    let member = Member::start(&Options::new(&site.ours.etcd, &site.data)).unwrap();
+    let path = |name: &str| site.folder.path().join(name);
+    let set_mode = |name: &str, mode| {
+        fs::set_permissions(path(name), fs::Permissions::from_mode(mode)).unwrap();
+    };
+    fs::write(path("open.part"), "kept").unwrap();
+    set_mode("open.part", 0o666);
+    fs::hard_link(path("open.part"), path("other")).unwrap();
+    symlink(path("other"), path("linked.part")).unwrap();
+    for name in ["open", "linked"] {
+        site.etcdctl(&member, &format!("snapshot save {}", path(name).display()));
+        assert_eq!(fs::symlink_metadata(path(name)).unwrap().mode(), 0o100_600);
+        assert_eq!(fs::read(path("other")).unwrap(), b"kept");
+    }
+
+    // Root can list any folder, and another user may have no access to the build directory.
+    run(Path::new("cp"), &format!("{} {}", site.ours.etcdctl.display(), path("etcdctl").display()));
+    fs::create_dir(path("drop")).unwrap();
+    [("", 0o755), ("etcdctl", 0o755), ("drop", 0o333)]
+        .into_iter()
+        .for_each(|(name, mode)| set_mode(name, mode));
+    let mut save = Command::new(path("etcdctl"));
+    save.arg(format!("--endpoints={}", member.url()))
+        .args(["snapshot", "save"])
+        .arg(path("drop/backup"));
+    if fs::metadata("/proc/self").unwrap().uid() == 0 {
+        save.uid(65_534).gid(65_534);
+    }
+    let output = save.output().unwrap();
+    set_mode("drop", 0o700);
+    assert!(output.status.success() && path("drop/backup").is_file(), "{output:?}");
 }

@@ -1,13 +1,13 @@
 //! `snapshot save`: streams a member's backend into a file. `snapshot status` and `snapshot restore` are those of etcdutl.
 //!
 //! The file gets its final name only when it is complete and synced. Until then it is called `<name>.part`, and it is removed
-//! if anything fails.
+//! if anything fails. An existing file or symlink of that name is replaced, never written to: it may belong to another user.
 //!
 //! Upstream: client/v3/snapshot/v3_snapshot.go (3.6.17).
 
 use std::fs::{File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -46,8 +46,9 @@ pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
             client = client.with_deadline(None);
         }
         let partial = format!("{path}.part");
-        let outcome = fetch(&globals, &client, endpoint, &partial, &path).await;
-        if outcome.is_err() {
+        let mut file = create(&partial)?;
+        let outcome = fetch(&globals, &client, endpoint, &mut file, &partial, &path).await;
+        if outcome.is_err() && check_not_replaced(&file, &partial).is_ok() {
             // Best effort: the reason for the failure is what the user needs.
             let _ = std::fs::remove_file(&partial);
         }
@@ -75,14 +76,14 @@ async fn fetch(
     globals: &Globals,
     client: &Client,
     endpoint: &str,
+    file: &mut File,
     partial: &str,
     path: &str,
 ) -> Result<String, Failure> {
     let start = Instant::now();
-    let mut file = create(partial)?;
     log("created temporary db file").text("path", partial).print();
 
-    let streaming = stream_into(client, &mut file, endpoint);
+    let streaming = stream_into(client, file, endpoint);
     let Received { size_bytes, version } = if globals.has_command_timeout {
         // Opening the stream has the same time limit and a better error, so it must notice first.
         let limit = globals.command_timeout + OPENING_HEAD_START;
@@ -95,7 +96,6 @@ async fn fetch(
         return Err(interrupted(format!("sha256 checksum not found [bytes: {size_bytes}]")));
     }
     file.sync_all().map_err(|error| interrupted(io_error_text(&error)))?;
-    drop(file);
     let mut line = log("fetched snapshot")
         .text("endpoint", endpoint)
         .text("size", &gotext::format_bytes(size_bytes))
@@ -104,11 +104,9 @@ async fn fetch(
         line = line.text("etcd-version", &version);
     }
     line.print();
-    std::fs::rename(partial, path).and_then(|()| sync_directory(Path::new(path))).map_err(
-        |error| {
-            interrupted(format!("could not rename {partial} to {path} ({})", io_error_text(&error)))
-        },
-    )?;
+    finish(file, partial, path).map_err(|error| {
+        interrupted(format!("could not rename {partial} to {path} ({})", io_error_text(&error)))
+    })?;
     log("saved").text("path", path).print();
     Ok(version)
 }
@@ -127,12 +125,26 @@ fn refuse_special_file(path: &str) -> Outcome {
 
 /// Creates the file so that only its owner can read it: a backup holds all data.
 fn create(partial: &str) -> Result<File, Failure> {
-    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(partial).map_err(
-        |error| {
-            let reason = format!("open {partial}: {}", io_error_text(&error));
-            interrupted(format!("could not open {partial} ({reason})"))
-        },
-    )
+    let create = || OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial);
+    let created = match create() {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            std::fs::remove_file(partial).and_then(|()| create())
+        }
+        created => created,
+    };
+    created.map_err(|error| {
+        let reason = format!("open {partial}: {}", io_error_text(&error));
+        interrupted(format!("could not open {partial} ({reason})"))
+    })
+}
+
+/// Fails if another `snapshot save` has taken the temporary name, whose file may be incomplete.
+fn check_not_replaced(file: &File, partial: &str) -> io::Result<()> {
+    let (own, found) = (file.metadata()?, std::fs::symlink_metadata(partial)?);
+    match (own.dev(), own.ino()) == (found.dev(), found.ino()) {
+        true => Ok(()),
+        false => Err(io::Error::other("another process has replaced the file")),
+    }
 }
 
 /// A snapshot that has arrived.
@@ -167,13 +179,19 @@ async fn stream_into(
     Ok(received)
 }
 
-/// Syncs the directory, so that the new name survives a crash.
-fn sync_directory(path: &Path) -> std::io::Result<()> {
-    let directory = match path.parent() {
+/// Gives the file its final name, durably.
+fn finish(file: &File, partial: &str, path: &str) -> io::Result<()> {
+    check_not_replaced(file, partial)?;
+    std::fs::rename(partial, path)?;
+    let directory = match Path::new(path).parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    File::open(directory)?.sync_all()
+    match File::open(directory) {
+        // A directory without read permission cannot be synced. Journaling file systems commit the rename with the file.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => file.sync_all(),
+        directory => directory?.sync_all(),
+    }
 }
 
 fn log(message: &str) -> Line {
