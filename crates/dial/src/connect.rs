@@ -2,13 +2,15 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::resolver::{LookupError, Reason, Resolver, SYSTEM};
+use crate::resolver::{Addresses, LookupError, Reason, Resolver, SYSTEM};
 
 /// How long an address may be silent before the next one is tried as well. The same as Go's delay between address families.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(300);
@@ -75,24 +77,49 @@ impl Resolver {
     ) -> Result<TcpStream, DialError> {
         let deadline = Instant::now() + limit;
         let host = if host.is_empty() { "localhost" } else { host };
-        let found = match timeout_at(deadline, self.resolve(host, port)).await {
+        let Addresses { early, late } = match timeout_at(deadline, self.look_up(host)).await {
             Ok(found) => found?,
             Err(_) => return Err(LookupError::new(host, Reason::TimedOut).into()),
         };
-        let addresses = in_dial_order(found, from);
-        let Some(&first) = addresses.first() else {
-            return Err(DialError::NoSuitableAddress { host: host.to_owned() });
+        let connect = |mut found: Vec<SocketAddr>| {
+            found.iter_mut().for_each(|address| address.set_port(port));
+            connect_before(deadline, in_dial_order(found, from), from)
         };
-        // Leaves time for each address, however short the limit is.
-        let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
-        let share = deadline.duration_since(Instant::now()) / count;
-        let connecting = connect_to_any(addresses, from, NEXT_ADDRESS_DELAY.min(share));
-        match timeout_at(deadline, connecting).await {
-            Ok(Ok(stream)) => Ok(stream),
-            Ok(Err((address, source))) => Err(DialError::Connect { address, source }),
-            Err(_) => Err(DialError::TimedOut { address: first }),
+        let mut early = pin!(connect(early));
+        let mut late = pin!(async { connect(timeout_at(deadline, late).await.ok()?).await });
+        let (first, other) = tokio::select! {
+            first = &mut early => (first, late.left_future()),
+            first = &mut late => (first, early.right_future()),
+        };
+        let error = match first {
+            Some(Ok(stream)) => return Ok(stream),
+            Some(Err(error)) => Some(error),
+            None => None,
+        };
+        match (other.await, error) {
+            (Some(Ok(stream)), _) => Ok(stream),
+            (_, Some(error)) | (Some(Err(error)), None) => Err(error),
+            (None, None) => Err(DialError::NoSuitableAddress { host: host.to_owned() }),
         }
     }
+}
+
+/// Connects to any of the addresses. Returns `None` if there is no address.
+async fn connect_before(
+    deadline: Instant,
+    addresses: Vec<SocketAddr>,
+    from: Option<IpAddr>,
+) -> Option<Result<TcpStream, DialError>> {
+    let first = *addresses.first()?;
+    // Leaves time for each address, however short the limit is.
+    let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
+    let share = deadline.duration_since(Instant::now()) / count;
+    let connecting = connect_to_any(addresses, from, NEXT_ADDRESS_DELAY.min(share));
+    Some(match timeout_at(deadline, connecting).await {
+        Ok(Ok(stream)) => Ok(stream),
+        Ok(Err((address, source))) => Err(DialError::Connect { address, source }),
+        Err(_) => Err(DialError::TimedOut { address: first }),
+    })
 }
 
 /// Takes IPv6 and IPv4 addresses in turn, so that a family that cannot be reached delays little. Leaves out those that cannot be

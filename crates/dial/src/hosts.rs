@@ -43,12 +43,18 @@ pub(crate) fn names(text: &str, address: IpAddr) -> Vec<String> {
     found.flat_map(|(_, names)| names).map(str::to_owned).collect()
 }
 
-/// Returns the addresses of `localhost` and the names below it, which need no entry and must not be asked for (RFC 6761).
-pub(crate) fn loopback(name: &str) -> Option<Vec<SocketAddr>> {
-    let last = name.trim_end_matches('.').rsplit('.').next()?;
+/// Returns the addresses of `localhost`, which needs no entry (RFC 6761).
+pub(crate) fn loopback() -> Vec<SocketAddr> {
     let both = [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)];
-    last.eq_ignore_ascii_case("localhost")
-        .then(|| both.map(|address| SocketAddr::new(address, 0)).to_vec())
+    both.map(|address| SocketAddr::new(address, 0)).to_vec()
+}
+
+pub(crate) fn is_localhost(name: &str) -> bool {
+    is_same_name(name, "localhost")
+}
+
+pub(crate) fn is_below_localhost(name: &str) -> bool {
+    name.trim_end_matches('.').rsplit_once('.').is_some_and(|(_, last)| is_localhost(last))
 }
 
 fn is_same_name(one: &str, other: &str) -> bool {

@@ -3,7 +3,7 @@
 //! ```text
 //!  connect ──► resolve ──► addresses, IPv6 and IPv4 in turn ──► an attempt for each, begun one after the other ──► first success
 //!                 │
-//!                 └─ literal address ─► /etc/hosts ─► localhost ─► DNS, as /etc/resolv.conf says
+//!                 └─ literal address ─► /etc/hosts ─► DNS, as /etc/resolv.conf says ─► loopback for *.localhost
 //! ```
 //!
 //! - [`connect()`] tries the next address as soon as one fails, or is silent for a moment. So an address that does not answer
@@ -17,10 +17,11 @@
 //!   Go's, which operators search for.
 //!
 //! Upstream: Go's `net` package (`dial.go`, `dnsclient_unix.go`). Differs: Go tries the addresses of one family strictly one
-//! after the other, and waits for the answers about both families.
+//! after the other, and waits for the answers about both families before it connects.
 
 mod connect;
 mod dns;
+mod exchange;
 mod hosts;
 mod network;
 mod resolver;

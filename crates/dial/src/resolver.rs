@@ -5,13 +5,16 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use crate::{dns, hosts};
+use crate::dns::{self, Records};
+use crate::hosts;
 
 /// Why a lookup failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -99,6 +102,9 @@ pub(crate) static SYSTEM: LazyLock<Resolver> = LazyLock::new(|| {
 
 const DNS_PORT: u16 = 53;
 
+/// How long DNS may take for a name below `localhost` before the name counts as loopback. Half of the usual dial timeout.
+const BELOW_LOCALHOST_LIMIT: Duration = Duration::from_secs(1);
+
 /// Starts the thread of all lookups, if it does not run yet. It is never stopped, so that a lookup can outlast the runtime that asked.
 fn executor() -> io::Result<Handle> {
     static EXECUTOR: Mutex<Option<Runtime>> = Mutex::new(None);
@@ -138,7 +144,28 @@ struct Question {
     resolv_conf: Vec<u8>,
 }
 
-type Running = Shared<BoxFuture<'static, Result<Arc<[RData]>, Reason>>>;
+type Running = Shared<BoxFuture<'static, Result<Records, Reason>>>;
+
+/// The addresses of a host, without a port.
+pub(crate) struct Addresses {
+    /// There is at least one.
+    pub(crate) early: Vec<SocketAddr>,
+    /// The addresses of the other family, if the name server is slow to send them.
+    pub(crate) late: BoxFuture<'static, Vec<SocketAddr>>,
+}
+
+impl Addresses {
+    fn complete(early: Vec<SocketAddr>) -> Self {
+        Self { early, late: async { Vec::new() }.boxed() }
+    }
+
+    fn from_records(Records { early, late }: Records) -> Self {
+        fn addresses(records: &[RData]) -> Vec<SocketAddr> {
+            records.iter().filter_map(RData::ip_addr).map(|ip| SocketAddr::new(ip, 0)).collect()
+        }
+        Self { early: addresses(&early), late: late.map(|late| addresses(&late)).boxed() }
+    }
+}
 
 impl Resolver {
     pub(crate) fn new(hosts: PathBuf, resolv_conf: PathBuf, dns_port: u16) -> Self {
@@ -151,19 +178,28 @@ impl Resolver {
         host: &str,
         port: u16,
     ) -> Result<Vec<SocketAddr>, LookupError> {
-        let mut found = match hosts::literal(host) {
-            Some(address) => vec![address],
-            None => self.run(host, |resolver, name| resolver.addresses(name)).await?,
-        };
+        let Addresses { early: mut found, late } = self.look_up(host).await?;
+        // Callers take the first address, so the order of the answers must not decide its family.
+        if found.iter().all(SocketAddr::is_ipv6) {
+            found.extend(late.await);
+        }
         found.sort_by_key(SocketAddr::is_ipv6);
         found.iter_mut().for_each(|address| address.set_port(port));
         Ok(found)
+    }
+
+    pub(crate) async fn look_up(&self, host: &str) -> Result<Addresses, LookupError> {
+        match hosts::literal(host) {
+            Some(address) => Ok(Addresses::complete(vec![address])),
+            None => self.run(host, |resolver, name| resolver.addresses(name)).await,
+        }
     }
 
     pub(crate) async fn services(&self, name: &str) -> Result<Vec<Service>, LookupError> {
         let records =
             self.run(name, |resolver, name| resolver.ask(name, &[RecordType::SRV])).await?;
         let mut services: Vec<Service> = records
+            .early
             .iter()
             .filter_map(|record| {
                 let RData::SRV(srv) = record else { return None };
@@ -201,17 +237,24 @@ impl Resolver {
         }
     }
 
-    async fn addresses(self, name: String) -> Result<Vec<SocketAddr>, Reason> {
+    async fn addresses(self, name: String) -> Result<Addresses, Reason> {
         let known = hosts::addresses(&self.hosts_file(), &name);
         if !known.is_empty() {
-            return Ok(known);
+            return Ok(Addresses::complete(known));
         }
-        if let Some(loopback) = hosts::loopback(&name) {
-            return Ok(loopback);
+        if hosts::is_localhost(&name) {
+            return Ok(Addresses::complete(hosts::loopback()));
         }
-        let records = self.ask(name, &[RecordType::A, RecordType::AAAA]).await?;
-        let addresses = records.iter().filter_map(RData::ip_addr);
-        Ok(addresses.map(|ip| SocketAddr::new(ip, 0)).collect())
+        let is_below_localhost = hosts::is_below_localhost(&name);
+        let asked = self.ask(name, &[RecordType::A, RecordType::AAAA]);
+        if !is_below_localhost {
+            return asked.await.map(Addresses::from_records);
+        }
+        // Container networks give such names other addresses, so DNS goes first, as in Go.
+        Ok(match timeout(BELOW_LOCALHOST_LIMIT, asked).await {
+            Ok(Ok(records)) => Addresses::from_records(records),
+            Ok(Err(_)) | Err(_) => Addresses::complete(hosts::loopback()),
+        })
     }
 
     async fn names_of(self, address: IpAddr) -> Result<Vec<String>, Reason> {
@@ -220,7 +263,7 @@ impl Resolver {
             return Ok(known);
         }
         let records = self.ask(Name::from(address).to_ascii(), &[RecordType::PTR]).await?;
-        let names = records.iter().filter_map(|record| {
+        let names = records.early.iter().filter_map(|record| {
             let RData::PTR(name) = record else { return None };
             Some(name.to_utf8())
         });
@@ -234,7 +277,7 @@ impl Resolver {
     }
 
     /// Asks the name servers, or waits for the answer if the same question is already under way.
-    async fn ask(self, name: String, types: &'static [RecordType]) -> Result<Arc<[RData]>, Reason> {
+    async fn ask(self, name: String, types: &'static [RecordType]) -> Result<Records, Reason> {
         if name.is_empty() {
             return Err(Reason::NoSuchHost);
         }
@@ -269,7 +312,7 @@ impl Resolver {
             let Question { name, types, resolv_conf } = &question;
             let answer = dns::look_up(resolv_conf, sources.dns_port, name, types).await;
             sources.running().remove(&question);
-            answer.map(Arc::from)
+            answer
         });
         let answer = async { asked.await.unwrap_or_else(|e| Err(Reason::Other(e.to_string()))) };
         answer.boxed().shared()

@@ -26,6 +26,7 @@ const AAAA: u16 = 28;
 const SRV: u16 = 33;
 
 const NO_ERROR: u8 = 0;
+const FORMAT_ERROR: u8 = 1;
 const SERVER_FAILURE: u8 = 2;
 const NO_SUCH_NAME: u8 = 3;
 
@@ -37,6 +38,12 @@ enum Reply {
     Answer(u8, Vec<Vec<u8>>),
     /// The answer is too long for a datagram.
     Truncated,
+    /// An empty answer of a server without recursion.
+    Referral,
+    /// The record is sent after the resolver has stopped waiting for the second address family.
+    Late(Vec<u8>),
+    /// An address for a query without EDNS, and a format error otherwise.
+    WithoutEdns([u8; 4]),
 }
 
 fn addresses(found: &[[u8; 4]]) -> Reply {
@@ -63,8 +70,15 @@ struct NameServer {
 impl NameServer {
     /// `reply` gets the name, the type, and whether the question came over TCP.
     async fn start(reply: impl Fn(&str, u16, bool) -> Reply + Clone + Send + 'static) -> Self {
+        Self::start_at("127.0.0.1:0", reply).await
+    }
+
+    async fn start_at(
+        address: &str,
+        reply: impl Fn(&str, u16, bool) -> Reply + Clone + Send + 'static,
+    ) -> Self {
         let (datagrams, connections) = loop {
-            let datagrams = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            let datagrams = Arc::new(UdpSocket::bind(address).await.unwrap());
             // The kernel chose a port that may be taken for TCP.
             if let Ok(listener) = TcpListener::bind(datagrams.local_addr().unwrap()).await {
                 break (datagrams, listener);
@@ -82,27 +96,38 @@ impl NameServer {
                 let question = &question[..length];
                 seen.lock().unwrap().insert([question[0], question[1]]);
                 let _ = answering.clone().wait_for(|is_answering| *is_answering).await;
-                if let Some(answer) = answer(question, |name, kind| over_udp(name, kind, false)) {
-                    let _ = datagrams.send_to(&answer, from).await;
+                if let Some((answer, delay)) =
+                    answer(question, |name, kind| over_udp(name, kind, false))
+                {
+                    let datagrams = Arc::clone(&datagrams);
+                    tokio::spawn(async move {
+                        tokio::time::sleep(delay).await;
+                        let _ = datagrams.send_to(&answer, from).await;
+                    });
                 }
             }
         });
         tasks.spawn(async move {
             while let Ok((mut connection, _)) = connections.accept().await {
-                let length = connection.read_u16().await.unwrap();
-                let mut question = vec![0; usize::from(length)];
-                connection.read_exact(&mut question).await.unwrap();
-                let answer = answer(&question, |name, kind| reply(name, kind, true)).unwrap();
-                connection.write_u16(answer.len() as u16).await.unwrap();
-                connection.write_all(&answer).await.unwrap();
+                let reply = reply.clone();
+                tokio::spawn(async move {
+                    while let Ok(length) = connection.read_u16().await {
+                        let mut question = vec![0; usize::from(length)];
+                        connection.read_exact(&mut question).await.unwrap();
+                        let (answer, _) =
+                            answer(&question, |name, kind| reply(name, kind, true)).unwrap();
+                        connection.write_u16(answer.len() as u16).await.unwrap();
+                        connection.write_all(&answer).await.unwrap();
+                    }
+                });
             }
         });
         Self { port, ids, is_answering, _tasks: tasks }
     }
 }
 
-/// Answers a message with one question. All records live for an hour.
-fn answer(question: &[u8], reply: impl Fn(&str, u16) -> Reply) -> Option<Vec<u8>> {
+/// Answers a message with one question. All records live for an hour. Returns the delay of the answer too.
+fn answer(question: &[u8], reply: impl Fn(&str, u16) -> Reply) -> Option<(Vec<u8>, Duration)> {
     let (mut name, mut at) = (String::new(), 12);
     while question[at] > 0 {
         let end = at + 1 + usize::from(question[at]);
@@ -110,13 +135,27 @@ fn answer(question: &[u8], reply: impl Fn(&str, u16) -> Reply) -> Option<Vec<u8>
         at = end;
     }
     let kind = u16::from_be_bytes([question[at + 1], question[at + 2]]);
-    let (code, records, is_truncated) = match reply(&name, kind) {
+    let reply = reply(&name, kind);
+    let delay = Duration::from_millis(if matches!(reply, Reply::Late(_)) { 600 } else { 0 });
+    let recursion = if matches!(reply, Reply::Referral) { 0 } else { 0x80 };
+    let (code, records, is_truncated) = match reply {
         Reply::Silence => return None,
         Reply::Answer(code, records) => (code, records, false),
         Reply::Truncated => (NO_ERROR, Vec::new(), true),
+        Reply::Referral => (NO_ERROR, Vec::new(), false),
+        Reply::Late(record) => (NO_ERROR, vec![record], false),
+        Reply::WithoutEdns(_) if question[11] > 0 => (FORMAT_ERROR, Vec::new(), false),
+        Reply::WithoutEdns(address) => (NO_ERROR, vec![address.to_vec()], false),
     };
     let mut answer = question[..2].to_vec();
-    answer.extend([0x81 | u8::from(is_truncated) << 1, 0x80 | code, 0, 1, 0, records.len() as u8]);
+    answer.extend([
+        0x81 | u8::from(is_truncated) << 1,
+        recursion | code,
+        0,
+        1,
+        0,
+        records.len() as u8,
+    ]);
     answer.extend([0; 4]);
     answer.extend(&question[12..at + 5]);
     for record in records {
@@ -125,7 +164,7 @@ fn answer(question: &[u8], reply: impl Fn(&str, u16) -> Reply) -> Option<Vec<u8>
         answer.extend([0, 1, 0, 0, 14, 16, 0, record.len() as u8]);
         answer.extend(record);
     }
-    Some(answer)
+    Some((answer, delay))
 }
 
 /// A resolver with files of its own.
@@ -203,7 +242,7 @@ async fn dial_reports_refused_connections_and_unknown_hosts_as_go_does() {
 async fn dial_without_a_host_connects_to_this_machine() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    for host in ["", "localhost", "m1.localhost."] {
+    for host in ["", "localhost", "LOCALHOST."] {
         Files::new(0).resolver.connect_from(None, host, port, PATIENCE).await.unwrap();
     }
 }
@@ -372,4 +411,99 @@ async fn lookup_returns_services_and_the_names_of_an_address() {
         names([10, 0, 0, 2]).await.unwrap_err().to_string(),
         "lookup 10.0.0.2: no such host"
     );
+}
+
+/// Resolves a name at a server that has no IPv6 addresses. `reply` gets the name, and whether the query came over TCP.
+async fn resolve_with(
+    settings: &str,
+    name: &str,
+    reply: impl Fn(&str, bool) -> Reply + Clone + Send + 'static,
+) -> Vec<String> {
+    let server = NameServer::start(move |name, kind, is_tcp| match kind {
+        A => reply(name, is_tcp),
+        _ => addresses(&[]),
+    })
+    .await;
+    let files = Files::new(server.port);
+    files.write("resolv.conf", &format!("nameserver 127.0.0.1\n{settings}"));
+    files.resolve(name).await.unwrap()
+}
+
+fn address_if(is_known: bool) -> Reply {
+    if is_known { addresses(&[[10, 0, 0, 1]]) } else { Reply::Answer(NO_SUCH_NAME, Vec::new()) }
+}
+
+#[tokio::test]
+async fn lookup_tries_a_seventh_search_domain() {
+    let found = resolve_with("search a b c d e f g", "m1", |name, _| address_if(name == "m1.g."));
+    assert_eq!(found.await, ["10.0.0.1"]);
+}
+
+#[tokio::test]
+async fn lookup_uses_only_tcp_with_use_vc() {
+    for options in ["options use-vc", "options ndots:1 usevc", "options tcp"] {
+        let found = resolve_with(options, "m1.test", |_, is_tcp| address_if(is_tcp));
+        assert_eq!(found.await, ["10.0.0.1"], "{options}");
+    }
+}
+
+#[tokio::test]
+async fn lookup_reads_a_datagram_over_512_bytes() {
+    let found = resolve_with("", "m1.test", |_, is_tcp| match is_tcp {
+        true => address_if(false),
+        false => addresses(&(1..=40).map(|number| [10, 0, 0, number]).collect::<Vec<_>>()),
+    });
+    assert_eq!(found.await.len(), 40);
+}
+
+#[tokio::test]
+async fn lookup_asks_again_without_edns_if_the_server_rejects_it() {
+    let found = resolve_with("", "m1.test", |_, _| Reply::WithoutEdns([10, 0, 0, 1]));
+    assert_eq!(found.await, ["10.0.0.1"]);
+}
+
+#[tokio::test]
+async fn lookup_below_localhost_asks_dns_before_it_takes_loopback() {
+    let known = |_: &str, _| address_if(true);
+    assert_eq!(resolve_with("", "m1.localhost", known).await, ["10.0.0.1"]);
+    let loopback = ["127.0.0.1", "::1"];
+    assert_eq!(resolve_with("", "localhost", known).await, loopback);
+    assert_eq!(resolve_with("", "m1.localhost", |_, _| address_if(false)).await, loopback);
+    assert_eq!(resolve_with("", "m1.localhost.", |_, _| Reply::Silence).await, loopback);
+}
+
+#[tokio::test]
+async fn lookup_asks_the_next_server_after_an_empty_answer_without_recursion() {
+    let second = NameServer::start(|_, kind, _| address_if(kind == A)).await;
+    let _first = NameServer::start_at(&format!("127.0.0.2:{}", second.port), |name, _, _| {
+        if name == "empty.test." { addresses(&[]) } else { Reply::Referral }
+    })
+    .await;
+    let files = Files::new(second.port);
+    files.write("resolv.conf", "nameserver 127.0.0.2\nnameserver 127.0.0.1");
+    assert_eq!(files.resolve("m1.test.").await.unwrap(), ["10.0.0.1"]);
+    // With recursion, an empty answer is final.
+    assert_eq!(files.resolve("empty.test.").await.unwrap_err(), "lookup empty.test.: no such host");
+}
+
+#[tokio::test]
+async fn dial_uses_an_address_family_that_arrives_late() {
+    let server = NameServer::start(|name, kind, _| {
+        let v6 = std::net::Ipv6Addr::LOCALHOST.octets();
+        let record = if kind == A { vec![127, 0, 0, 1] } else { v6.to_vec() };
+        match (name, kind) {
+            ("v4.test.", A) | ("v6.test.", AAAA) => Reply::Late(record),
+            _ => Reply::Answer(NO_ERROR, vec![record]),
+        }
+    })
+    .await;
+    let files = Files::new(server.port);
+    files.write("resolv.conf", "nameserver 127.0.0.1");
+    assert_eq!(files.resolve("v4.test").await.unwrap(), ["127.0.0.1", "::1"]);
+    for (name, address) in [("v4.test", "127.0.0.1:0"), ("v6.test", "[::1]:0")] {
+        let listener = TcpListener::bind(address).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let connected = files.resolver.connect_from(None, name, address.port(), PATIENCE).await;
+        assert_eq!(connected.unwrap().peer_addr().unwrap(), address);
+    }
 }
