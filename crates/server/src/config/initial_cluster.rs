@@ -1,5 +1,6 @@
 //! Checks `--initial-cluster` before a member founds or joins a cluster. The rules are in [`address`]; this module looks up names.
 
+use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -21,16 +22,28 @@ impl Config {
         let is_founder = self.initial_cluster_state == ClusterState::New;
         let advertised = is_founder.then_some(self.initial_advertise_peer_urls.as_slice());
         let deadline = Instant::now() + RESOLVE_LIMIT;
+        let listed = self.initial_cluster.iter().filter(|(name, _)| *name == self.name);
+        let own: Vec<&Url> =
+            listed.flat_map(|(_, urls)| urls).chain(&self.initial_advertise_peer_urls).collect();
         address::check_initial_cluster(&self.name, &self.initial_cluster, advertised, |url| {
-            resolve(url, deadline)
+            resolve(url, &own, deadline)
         })
     }
 }
 
+/// Chooses among the addresses of a name: the address that one of the member's own URLs spells out, or else the first.
+fn choose_address(found: &[SocketAddr], own: &[&Url]) -> Option<SocketAddr> {
+    let is_own = |address: &&SocketAddr| {
+        own.iter().any(|url| url.host().parse() == Ok(address.ip()) && url.port() == address.port())
+    };
+    found.iter().find(is_own).or(found.first()).copied()
+}
+
 /// Resolves the host name of a URL, with retries until `deadline`.
-fn resolve(url: &Url, deadline: Instant) -> Result<Url, String> {
+fn resolve(url: &Url, own: &[&Url], deadline: Instant) -> Result<Url, String> {
     loop {
-        let lookup = |host: &str, port| Ok(dial::resolve_blocking(host, port)?.first().copied());
+        let lookup =
+            |host: &str, port| Ok(choose_address(&dial::resolve_blocking(host, port)?, own));
         let error: dial::LookupError = match url.resolve(lookup) {
             Ok(found) => return Ok(found),
             Err(error) => error,
@@ -52,6 +65,15 @@ fn resolve(url: &Url, deadline: Instant) -> Result<Url, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advertised_name_matches_any_of_its_addresses() {
+        let found: [SocketAddr; 2] =
+            ["10.0.0.1:1", "[fd00::1]:1"].map(|text| text.parse().unwrap());
+        let choose = |own| choose_address(&found, &[&Url::parse(own).unwrap()]);
+        assert_eq!(choose("http://[fd00::1]:1"), Some(found[1]));
+        assert_eq!(choose("http://other:1"), Some(found[0]));
+    }
 
     /// The URLs of a joining member were given to the cluster before, so they are not compared with the advertised ones.
     #[test]

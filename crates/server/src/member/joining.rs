@@ -5,7 +5,8 @@
 //!
 //! Upstream: `server/etcdserver/cluster_util.go`, `bootstrap.go` (3.5.30).
 
-use std::collections::BTreeSet;
+mod matching;
+
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -19,6 +20,9 @@ use crate::config::{ClusterState, Config, Url};
 
 /// Maximum time that a joining member waits for one answer.
 const JOIN_LIMIT: Duration = Duration::from_secs(10);
+
+/// How long to retry a name in `--initial-cluster` that does not resolve. Same as in etcd.
+const RESOLVE_LIMIT: Duration = Duration::from_secs(30);
 
 /// Information about the cluster that this member joins.
 #[derive(Debug)]
@@ -171,35 +175,16 @@ async fn join(
 ) -> Result<(u64, u64, Vec<MemberRow>), JoinError> {
     for url in other_urls(config) {
         if let Some((cluster_id, members)) = members_of(client, url, JOIN_LIMIT).await {
-            let member_id = match_members(config, &members)?;
+            let lookup = |host: String, port| async move {
+                dial::resolve(&host, port).await.map_err(|error| error.to_string())
+            };
+            let (name, entries) = (&config.name, &config.initial_cluster);
+            let member_id =
+                matching::own_id(name, entries, &members, RESOLVE_LIMIT, lookup).await?;
             return Ok((cluster_id, member_id, members));
         }
     }
     Err(JoinError::NoAnswer)
-}
-
-/// Compares `--initial-cluster` with the members of the cluster. Returns the id of this member.
-fn match_members(config: &Config, rows: &[MemberRow]) -> Result<u64, JoinError> {
-    let known = || rows.iter().flat_map(|row| row.peer_urls.clone()).collect();
-    let unmatched = |why| Err(JoinError::Unmatched { known: known(), why });
-    if rows.len() != config.initial_cluster.len() {
-        return unmatched("member count is unequal");
-    }
-    let mut own = None;
-    for (name, urls) in &config.initial_cluster {
-        let urls: BTreeSet<String> = urls.iter().map(ToString::to_string).collect();
-        let found =
-            rows.iter().find(|row| row.peer_urls.iter().cloned().collect::<BTreeSet<_>>() == urls);
-        match found {
-            Some(row) if *name == config.name => own = Some(row.id),
-            Some(_) => {}
-            None => return unmatched("unmatched member while checking PeerURLs"),
-        }
-    }
-    match own {
-        Some(id) => Ok(id),
-        None => unmatched("this member is not among them"),
-    }
 }
 
 /// Chooses the etcd version to emulate in the cluster that this member joins.
