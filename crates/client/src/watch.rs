@@ -39,14 +39,24 @@ const BROADCAST: i64 = -1;
 impl Client {
     /// Creates a watcher. Its stream is opened with the first watch.
     pub fn watcher(&self) -> Watcher {
+        self.start_watcher(false)
+    }
+
+    fn start_watcher(&self, reports_resumptions: bool) -> Watcher {
         let (commands, receiver) = mpsc::channel(STREAM_REQUESTS_MAX);
-        tokio::spawn(WatcherTask::new(self.clone(), receiver).run());
+        let task = WatcherTask { reports_resumptions, ..WatcherTask::new(self.clone(), receiver) };
+        tokio::spawn(task.run());
         Watcher { commands }
     }
 
     /// Starts a watch with a stream of its own.
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<Watch> {
         self.watcher().watch(request).await
+    }
+
+    /// Like [`Client::watch`], but the consumer gets another response with `created` each time the watch is resumed.
+    pub async fn watch_with_resumptions(&self, request: WatchCreateRequest) -> Result<Watch> {
+        self.start_watcher(true).watch(request).await
     }
 
     /// Opens a watch stream without the logic of [`Watcher`]: requests and responses are passed on unchanged, and
@@ -141,7 +151,7 @@ struct WatchState {
     sender: mpsc::Sender<Result<WatchResponse>>,
     /// Next revision that the consumer has to see. Without a start revision it is 0 until the server has confirmed the watch.
     next_revision: i64,
-    /// Whether the consumer has got the confirmation. Those after a resumption are not passed on.
+    /// Whether the consumer has got the confirmation.
     confirmed: bool,
     /// Fragments of a response that is not complete yet.
     partial: Option<WatchResponse>,
@@ -157,6 +167,8 @@ struct WatcherTask {
     active: BTreeMap<i64, WatchState>,
     /// Whether the current stream has a new token, since the server refused the one of the last stream.
     has_new_token: bool,
+    /// Whether confirmations after a resumption are passed on too.
+    reports_resumptions: bool,
 }
 
 /// Outcome of an iteration of the task's loop.
@@ -170,7 +182,7 @@ enum Turn {
 impl WatcherTask {
     fn new(client: Client, commands: mpsc::Receiver<Command>) -> Self {
         let (pending, active) = (VecDeque::new(), BTreeMap::new());
-        Self { client, commands, pending, active, has_new_token: false }
+        Self { client, commands, pending, active, has_new_token: false, reports_resumptions: false }
     }
 
     async fn run(mut self) {
@@ -283,7 +295,7 @@ impl WatcherTask {
         }
         let id = response.watch_id;
         let refused = response.canceled;
-        if !state.confirmed || refused {
+        if !state.confirmed || refused || self.reports_resumptions {
             state.confirmed = true;
             let _ = state.sender.send(Ok(response)).await;
         }

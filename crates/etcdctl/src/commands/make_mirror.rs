@@ -1,15 +1,18 @@
 //! `make-mirror`: copies keys to another cluster, and then every change of them.
 //!
 //! [`Mirror::copy`] reads all keys at one revision, page by page. [`Mirror::follow`] watches from the next revision on. The changes
-//! of a revision are written in one transaction, unless they are too many or too large for that.
+//! of a revision are written in one transaction, unless they are too many or too large for that (`writer`).
 //!
 //! No change may get lost unnoticed. If a cluster cannot be reached, the call is repeated until it succeeds. A repeated write is
 //! harmless, since this program writes one transaction after the other. All other errors end the command. So does the compaction
 //! of changes that were not mirrored yet: it is unknown which keys they deleted, and only the operator knows whether the
-//! destination has keys of its own.
+//! destination has keys of its own. A restore of the source ends it too (`history`).
 //!
 //! Upstream: etcdctl/ctlv3/command/make_mirror_command.go and client/v3/mirror (3.7). Differs: etcd ends when a write fails for lack
-//! of a connection, writes existing keys one by one, and with `--rev` drops the prefix of keys.
+//! of a connection, writes existing keys one by one, and with `--rev` drops the prefix of keys. It does not notice a restore.
+
+mod history;
+mod writer;
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -21,16 +24,13 @@ use bytes::Bytes;
 use client::{Client, Code, Endpoint, Watch};
 use gotext::strconv;
 use pflag::Flags;
-use prost::Message as _;
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchResponse,
-};
+use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
 use rpc::errors::Error as Etcd;
 
+use self::history::History;
+use self::writer::{Change, TXN_BYTES_MAX, Writer};
 use super::{Outcome, only_argument, run, text, watch};
 use crate::Failure;
 use crate::command_line::Invocation;
@@ -48,9 +48,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a call is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Largest size of a transaction with more than one change. Servers accept 1.5 MiB by default.
-const TXN_BYTES_MAX: usize = 1 << 20;
-
 /// Keys in the first page. Later pages are resized towards [`TXN_BYTES_MAX`].
 const FIRST_PAGE_KEYS: i64 = 16;
 const PAGE_KEYS_MAX: i64 = 1000;
@@ -66,15 +63,14 @@ pub(super) fn make_mirror(invocation: &Invocation<'_>) -> Outcome {
         let source = globals.client_without_timeout().await?;
         // A stream that is not read may block the other calls of its connection.
         let watcher = globals.client_without_timeout().await?.require_leader();
+        let txn_changes_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(usize::MAX);
         let mirror = Mirror {
             source: source.require_leader().with_timeout(Some(CALL_TIMEOUT)),
             watcher,
-            destination: destination.with_timeout(Some(CALL_TIMEOUT)),
+            writer: Writer::new(destination.with_timeout(Some(CALL_TIMEOUT)), txn_changes_max),
             prefixes,
-            txn_changes_max: usize::try_from(flags.int("max-txn-ops")).unwrap_or(usize::MAX).max(1),
-            mirrored: Arc::new(AtomicU64::new(0)),
         };
-        tokio::spawn(report(Arc::clone(&mirror.mirrored)));
+        tokio::spawn(report(Arc::clone(&mirror.writer.mirrored)));
         mirror.run(flags.int("rev")).await
     })
 }
@@ -136,47 +132,26 @@ impl Prefixes {
     }
 }
 
-/// A change of a key at the source.
-enum Change {
-    Put { key: Bytes, value: Bytes },
-    Delete { key: Bytes },
-}
-
-impl Change {
-    fn of(event: Event) -> Self {
-        let kv = event.kv.unwrap_or_default();
-        match event.r#type == i32::from(EventType::Delete) {
-            true => Self::Delete { key: kv.key },
-            false => Self::Put { key: kv.key, value: kv.value },
-        }
-    }
-}
-
 struct Mirror {
     source: Client,
     /// A client of the source for the watch.
     watcher: Client,
-    destination: Client,
+    writer: Writer,
     prefixes: Prefixes,
-    /// `--max-txn-ops`
-    txn_changes_max: usize,
-    /// Number of mirrored changes.
-    mirrored: Arc<AtomicU64>,
 }
 
 impl Mirror {
     /// Mirrors the changes from a revision on. If that is 0 or 1, copies the existing keys first.
     async fn run(&self, revision: i64) -> Outcome {
+        let mut history = History::start(&self.source, self.range().0).await?;
         if revision > 1 {
-            return self.follow(self.watch(revision).await?, revision).await;
+            return self.follow(self.watch(revision).await?, revision, history).await;
         }
-        let request = RangeRequest { key: self.range().0, ..RangeRequest::default() };
-        let found = repeat(async || self.source.range(request.clone()).await).await?;
-        let current = found.header.map_or(0, |header| header.revision);
+        let current = history.revision();
         // If the source compacts this revision while the keys are copied, a watch that exists already goes on.
         let watch = self.watch(current + 1).await?;
-        self.copy(current).await?;
-        self.follow(watch, current + 1).await
+        self.copy(current, &mut history).await?;
+        self.follow(watch, current + 1, history).await
     }
 
     fn range(&self) -> (Bytes, Bytes) {
@@ -193,11 +168,11 @@ impl Mirror {
             progress_notify: true,
             ..WatchCreateRequest::default()
         };
-        self.watcher.watch(request).await.map_err(Failure::error)
+        self.watcher.watch_with_resumptions(request).await.map_err(Failure::error)
     }
 
     /// Copies the keys as they were at a revision.
-    async fn copy(&self, mut revision: i64) -> Outcome {
+    async fn copy(&self, mut revision: i64, history: &mut History) -> Outcome {
         let (mut key, range_end) = self.range();
         let limit = Cell::new(FIRST_PAGE_KEYS);
         loop {
@@ -221,7 +196,11 @@ impl Mirror {
                     Err(error) => Err(error),
                 }
             })
-            .await?;
+            .await
+            .map_err(|error| match error.etcd() == Some(Etcd::FutureRev) {
+                true => history::restored("its revision went back"),
+                false => Failure::error(error),
+            })?;
             let ControlFlow::Continue((page, limit_keys)) = outcome else {
                 // Read the other keys as they are now. The watch repeats what has happened since the first page.
                 revision = 0;
@@ -234,8 +213,12 @@ impl Mirror {
             if let Some(last) = page.kvs.last() {
                 key = Bytes::from([last.key.as_ref(), &[0]].concat());
             }
-            let puts = page.kvs.into_iter().map(|kv| Change::Put { key: kv.key, value: kv.value });
-            self.write(puts).await?;
+            let mut puts = Vec::new();
+            for kv in page.kvs {
+                history.record_put(&kv);
+                puts.push(Change { key: self.prefixes.rename(&kv.key)?, value: Some(kv.value) });
+            }
+            self.writer.write(puts).await?;
             if !page.more {
                 return Ok(());
             }
@@ -243,7 +226,12 @@ impl Mirror {
     }
 
     /// Writes the changes that the watch reports, until it fails. `next` is its first revision.
-    async fn follow(&self, mut watch: Watch, mut next: i64) -> Outcome {
+    async fn follow(&self, mut watch: Watch, mut next: i64, mut history: History) -> Outcome {
+        // The revisions from here up to `next` had no changes. Progress notifications skip them, but a restored source may
+        // have changes there. So a new watch starts here.
+        let mut quiet_from = next;
+        // Whether the server has not confirmed the current watch yet.
+        let mut is_new = true;
         loop {
             let response = match watch.next().await {
                 Some(Ok(response)) => response,
@@ -253,84 +241,67 @@ impl Mirror {
                         .text("error", &error.grpc_text())
                         .print();
                     tokio::time::sleep(RETRY_PAUSE).await;
-                    watch = self.watch(next).await?;
+                    (watch, is_new) = (self.watch(quiet_from).await?, true);
                     continue;
                 }
                 Some(Err(error)) => return Err(Failure::error(error)),
                 None => return Err(Failure::error("the watch of the source has ended")),
             };
             if response.canceled {
-                return Err(canceled(&response, next));
+                if !(quiet_from + 1..=next).contains(&response.compact_revision) {
+                    return Err(canceled(&response, next));
+                }
+                // Only revisions without changes were compacted.
+                quiet_from = response.compact_revision;
+                (watch, is_new) = (self.watch(quiet_from).await?, true);
+                continue;
             }
             if response.created {
+                if !is_new && quiet_from < next {
+                    (watch, is_new) = (self.watch(quiet_from).await?, true);
+                } else {
+                    is_new = false;
+                    history.verify(&self.source).await?;
+                }
                 continue;
             }
             let header = response.header.map_or(0, |header| header.revision);
             let last = response.events.last().map_or(header, mod_revision);
-            let mut events = response.events.into_iter().peekable();
-            while let Some(first) = events.next() {
-                let revision = mod_revision(&first);
-                let mut changes = vec![Change::of(first)];
-                while let Some(event) = events.next_if(|event| mod_revision(event) == revision) {
-                    changes.push(Change::of(event));
+            for events in response.events.chunk_by(|a, b| mod_revision(a) == mod_revision(b)) {
+                let revision = events.first().map_or(next, mod_revision);
+                if revision < next {
+                    return Err(history::differs_at(revision));
                 }
-                self.write(changes).await?;
+                self.write_revision(events, &mut history).await?;
+                quiet_from = revision + 1;
             }
+            history.record_revision(last);
             next = next.max(last + 1);
         }
     }
 
-    /// Writes changes of different keys, in as few transactions as possible.
-    async fn write(&self, changes: impl IntoIterator<Item = Change>) -> Outcome {
-        let mut txn = Vec::new();
-        let mut txn_bytes = 0;
-        for change in changes {
-            let request = self.request(change)?;
-            let bytes = request.encoded_len();
-            let is_full = txn.len() >= self.txn_changes_max || txn_bytes + bytes > TXN_BYTES_MAX;
-            if is_full && !txn.is_empty() {
-                self.commit(std::mem::take(&mut txn)).await?;
-                txn_bytes = 0;
+    async fn write_revision(&self, events: &[Event], history: &mut History) -> Outcome {
+        let mut changes = Vec::new();
+        for event in events {
+            let Some(kv) = &event.kv else { continue };
+            let is_put = event.r#type != i32::from(EventType::Delete);
+            match is_put {
+                true => history.record_put(kv),
+                false => history.record_delete(kv),
             }
-            txn_bytes += bytes;
-            txn.push(request);
+            let value = is_put.then(|| kv.value.clone());
+            changes.push(Change { key: self.prefixes.rename(&kv.key)?, value });
         }
-        if txn.is_empty() { Ok(()) } else { self.commit(txn).await }
-    }
-
-    fn request(&self, change: Change) -> Result<RequestOp, Failure> {
-        let request = match change {
-            Change::Put { key, value } => {
-                let key = self.prefixes.rename(&key)?;
-                Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })
-            }
-            Change::Delete { key } => {
-                let key = self.prefixes.rename(&key)?;
-                Request::RequestDeleteRange(DeleteRangeRequest {
-                    key,
-                    ..DeleteRangeRequest::default()
-                })
-            }
-        };
-        Ok(RequestOp { request: Some(request) })
-    }
-
-    async fn commit(&self, success: Vec<RequestOp>) -> Outcome {
-        let count = success.len() as u64;
-        let request = TxnRequest { success, ..TxnRequest::default() };
-        repeat(async || self.destination.txn(request.clone()).await).await?;
-        self.mirrored.fetch_add(count, Ordering::Relaxed);
-        Ok(())
+        self.writer.write(changes).await
     }
 }
 
 /// Repeats a call until it succeeds, or fails for a reason that does not pass. The client logs each failure.
-async fn repeat<T>(call: impl AsyncFn() -> client::Result<T>) -> Result<T, Failure> {
+async fn repeat<T>(call: impl AsyncFn() -> client::Result<T>) -> client::Result<T> {
     loop {
         match call().await {
-            Ok(answer) => return Ok(answer),
             Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_PAUSE).await,
-            Err(error) => return Err(Failure::error(error)),
+            outcome => return outcome,
         }
     }
 }

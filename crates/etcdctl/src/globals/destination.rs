@@ -39,7 +39,8 @@ impl Globals {
             dial_timeout: self.dial_timeout,
             keepalive_time: self.keepalive_time,
             keepalive_timeout: self.keepalive_timeout,
-            request_bytes_max: self.request_bytes_max,
+            // The source may accept larger values than a client sends by default.
+            request_bytes_max: self.request_bytes_max.or(Some(usize::MAX)),
             response_bytes_max: self.response_bytes_max,
             debug: self.debug,
         })

@@ -69,3 +69,119 @@ fn make_mirror_from_a_revision_keeps_prefixes_and_fails_if_that_is_compacted() {
     let text = "Error: open /missing: no such file or directory".to_owned();
     assert_eq!(failure(make_mirror(&from, &to, &["--dest-key=/missing"])), (Some(128), text));
 }
+
+/// Runs a command with this standard input.
+fn feed(folder: &Path, mut command: Command, input: &str) {
+    std::fs::write(folder.join("input"), input).unwrap();
+    command.stdin(File::open(folder.join("input")).unwrap());
+    output(command);
+}
+
+fn until_keys(destination: &str, count: usize) {
+    until("the keys", || {
+        let keys = output(etcdctl(destination, &["get", "", "--prefix", "--keys-only"]));
+        keys.split_whitespace().count() == count
+    });
+}
+
+/// Starts a mirror whose standard error goes to a file.
+fn start_logged(mut command: Command, log: &Path) -> Running {
+    command.stderr(File::create(log).unwrap());
+    Running::of(command)
+}
+
+#[test]
+fn make_mirror_splits_revisions_for_a_destination_with_lower_limits() {
+    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let folder = folders[0].path();
+    let source = start(folder, &[]);
+    let destination = start(folders[1].path(), &["--max-txn-ops=4", "--max-request-bytes=4096"]);
+    let (from, to) = (source.endpoint(), destination.endpoint());
+    let txn =
+        |operations: &str| feed(folder, etcdctl(&from, &["txn"]), &format!("\n{operations}\n\n"));
+    let puts = |prefix: &str, value: &str| -> String {
+        (0..20).map(|number| format!("put {prefix}{number} {value}\n")).collect()
+    };
+    txn(&puts("a", "v"));
+    let mut mirror = start_logged(make_mirror(&from, &to, &[]), &folder.join("log"));
+    until_keys(&to, 20);
+    txn(&puts("b", &"v".repeat(3000)));
+    until_keys(&to, 40);
+    // This revision changes `b0` twice.
+    txn("put b0 v\ndel b --from-key\n");
+    until_keys(&to, 20);
+
+    write(&from, &["put", "large", &"v".repeat(5000)]);
+    assert_eq!(mirror.exit_code(), Some(1));
+    let log = std::fs::read_to_string(folder.join("log")).unwrap();
+    assert!(log.contains("Error: key \"large\" is too large for the destination"), "{log}");
+}
+
+#[test]
+fn make_mirror_copies_a_value_above_the_default_limit_of_clients() {
+    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let limit = "--max-request-bytes=4000000";
+    let members = folders.each_ref().map(|folder| start(folder.path(), &[limit]));
+    let [from, to] = members.each_ref().map(Member::endpoint);
+    feed(folders[0].path(), etcdctl(&from, &["put", "k", limit]), &"v".repeat(3_000_000));
+    let _mirror = Running::of(make_mirror(&from, &to, &[]));
+    until_keys(&to, 1);
+}
+
+/// The replacement has the same cluster id, as after a restore with the same flags.
+#[test]
+fn make_mirror_stops_when_the_source_has_lost_revisions() {
+    for (later_puts, evidence) in [(1, "revision went back from 4 to 2"), (5, "revision 4 differs")]
+    {
+        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let [source, destination] = start_two(&folders);
+        let (from, to) = (source.endpoint(), destination.endpoint());
+        let log = folders[0].path().join("log");
+        let mut mirror = start_logged(make_mirror(&from, &to, &[]), &log);
+        for key in ["a", "b", "c"] {
+            write(&from, &["put", key, "old"]);
+        }
+        until_keys(&to, 3);
+
+        // The replacement takes its writes at another address, so that the mirror sees only the result.
+        let restored = tempfile::tempdir().unwrap();
+        let replacement = start(restored.path(), &[]);
+        for _ in 0..later_puts {
+            write(&replacement.endpoint(), &["put", "a", "new"]);
+        }
+        replacement.stop().unwrap();
+        source.stop().unwrap();
+        let _source = start(restored.path(), &[&format!("--listen-client-urls=http://{from}")]);
+        assert_eq!(mirror.exit_code(), Some(1));
+        let log = std::fs::read_to_string(log).unwrap();
+        assert!(log.contains("Error: the source was restored") && log.contains(evidence), "{log}");
+        until_mirrored(&to, "a old b old c old");
+    }
+}
+
+/// Both histories have the last mirrored change. Progress notifications have moved the watch past the revision of `a/2`.
+#[test]
+fn make_mirror_does_not_skip_changes_at_revisions_that_had_none_before_a_restore() {
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let source = start(folders[0].path(), &["--experimental-watch-progress-notify-interval=100ms"]);
+    let [destination, replacement] = [1, 2].map(|index| start(folders[index].path(), &[]));
+    let (from, to) = (source.endpoint(), destination.endpoint());
+    write(&from, &["put", "a/1", "v"]);
+    let log = folders[0].path().join("log");
+    let mut mirror = start_logged(make_mirror(&from, &to, &["--prefix=a/"]), &log);
+    until_keys(&to, 1);
+    write(&from, &["put", "b", "v"]);
+    for key in ["a/1", "a/2", "b"] {
+        write(&replacement.endpoint(), &["put", key, "v"]);
+    }
+    replacement.stop().unwrap();
+    // Leaves time for a notification. If none arrives, the mirror copies `a/2`, which is right too.
+    std::thread::sleep(Duration::from_millis(400));
+    source.stop().unwrap();
+    let _source = start(folders[2].path(), &[&format!("--listen-client-urls=http://{from}")]);
+    until("the key or the error", || {
+        let has_ended = mirror.0.try_wait().unwrap().is_some();
+        let is_reported = std::fs::read_to_string(&log).unwrap().contains("revision 3 differs");
+        (has_ended && is_reported) || !output(etcdctl(&to, &["get", "a/2"])).is_empty()
+    });
+}
