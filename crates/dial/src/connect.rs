@@ -44,6 +44,14 @@ pub enum DialError {
         /// The host.
         host: String,
     },
+    /// A proxy did not open a tunnel, or the probe of a route failed.
+    #[error("{request}: {}", gotext::system_error(source))]
+    Request {
+        /// The request that failed.
+        request: &'static str,
+        /// The underlying error.
+        source: io::Error,
+    },
 }
 
 /// Connects to a host: a name, or an address without brackets. An empty host is this machine. `limit` includes the lookup.

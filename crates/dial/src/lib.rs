@@ -8,6 +8,7 @@
 //!
 //! - [`connect()`] tries the next address as soon as one fails, or is silent for a moment. So an address that does not answer
 //!   delays a connection, but does not prevent it.
+//! - [`Proxies`] adds the HTTP proxies of the environment, for callers that speak HTTP or gRPC.
 //! - No lookup blocks a thread of the caller. Lookups run on a thread of their own (`dns`), which the end of the process does
 //!   not wait for.
 //! - `/etc/hosts` and `/etc/resolv.conf` are read for each lookup, so that a change counts at once.
@@ -24,9 +25,11 @@ mod dns;
 mod exchange;
 mod hosts;
 mod network;
+mod proxy;
 mod resolver;
 #[cfg(test)]
 mod tests;
 
 pub use connect::{DialError, connect, connect_from};
+pub use proxy::{Protocol, Proxies, ProxyFailure, Route, Target, Unreachable, on_proxy_warning};
 pub use resolver::{LookupError, Service, names, resolve, resolve_blocking, services};

@@ -194,8 +194,12 @@ impl PeerClient {
                 Err(_) if is_kept => continue,
                 Err(error) => return Err(connection.cause(error).await.into()),
             }
+            connection.forwarding.prepare(&mut request)?;
             match connection.sender.try_send_request(request).await {
-                Ok(response) => return Ok((response, connection)),
+                Ok(response) => {
+                    connection.is_reusable = !connection.forwarding.is_refusal(&response);
+                    return Ok((response, connection));
+                }
                 // The peer had closed the idle connection and nothing was written, so try another connection.
                 Err(mut refused) => match refused.take_message() {
                     Some(unsent) if is_kept => request = unsent,
@@ -241,7 +245,7 @@ impl PeerClient {
     }
 
     fn keep(&self, url: &Url, connection: Connection) {
-        if connection.sender.is_closed() {
+        if connection.sender.is_closed() || !connection.is_reusable {
             return;
         }
         let mut idle = self.lock();

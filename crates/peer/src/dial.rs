@@ -1,10 +1,15 @@
 //! Dials other members. All connections to them are made here.
+//!
+//! If the environment names a proxy for a member, each new connection is preceded by a probe of its route (`dial::Proxies`).
+//! A proxy that passes the probe may still reject or buffer other requests. The caller reports that through `Forwarding`.
 
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::Body;
+use dial::{Protocol, Proxies, ProxyFailure, Route, Target, Unreachable};
+use http::{HeaderValue, Request, Response, header};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serving::socket;
@@ -60,6 +65,14 @@ pub enum DialError {
     /// The HTTP connection could not be set up.
     #[error("{}", super::innermost(.0))]
     Http(#[from] hyper::Error),
+    /// Neither the proxy nor a direct connection works.
+    #[error("{direct} ({proxy})")]
+    Proxy {
+        /// The error of the direct connection.
+        direct: Box<DialError>,
+        /// The failure of the proxy.
+        proxy: ProxyFailure,
+    },
 }
 
 /// Returns `host:port` of a URL, with brackets around an IPv6 address.
@@ -78,13 +91,20 @@ pub struct Dialler {
     /// Local address of outgoing connections; the system chooses it if `None`.
     from: Option<IpAddr>,
     pub(crate) timeouts: Timeouts,
+    pub(crate) proxies: Proxies,
 }
 
 impl Dialler {
     /// `limit` is the time to look up a host and connect to it, without the TLS handshake.
     #[must_use]
     pub fn new(limit: Duration, tls: Option<Connector>) -> Self {
-        Self { limit, tls, from: None, timeouts: Timeouts::DEFAULT }
+        Self {
+            limit,
+            tls,
+            from: None,
+            timeouts: Timeouts::DEFAULT,
+            proxies: Proxies::from_environment(),
+        }
     }
 
     /// Sets the local address of outgoing connections.
@@ -99,19 +119,37 @@ impl Dialler {
         Self { timeouts, ..self }
     }
 
-    async fn dial(&self, url: &Url) -> Result<Socket, DialError> {
-        let socket: tls::Socket = match url.socket_path() {
-            Some(path) => {
-                let failed = |source| DialError::Unix { path: path.display().to_string(), source };
-                UnixStream::connect(path).await.map_err(failed)?.into()
+    async fn dial(&self, url: &Url) -> Result<(Socket, Forwarding), DialError> {
+        if let Some(path) = url.socket_path() {
+            let failed = |source| DialError::Unix { path: path.display().to_string(), source };
+            let socket = UnixStream::connect(path).await.map_err(failed)?;
+            return Ok((self.secure(socket.into(), url).await?, Forwarding(None)));
+        }
+        let protocol = if url.is_secure() { Protocol::Https } else { Protocol::Http };
+        let target = Target { protocol, host: url.host().to_owned(), port: url.port() };
+        let attempt = |route: Route| async move {
+            if route.has_alternative() {
+                route.probe(self.open(&route, url).await?, self.timeouts.read).await?;
             }
-            None => {
-                let connecting = dial::connect_from(self.from, url.host(), url.port(), self.limit);
-                let socket = connecting.await?;
-                socket::set_up(&socket);
-                socket.into()
-            }
+            let socket = self.open(&route, url).await?;
+            Ok::<_, DialError>((socket, Forwarding(route.is_forwarded().then_some(route))))
         };
+        self.proxies.dial(target, self.limit, attempt).await.map_err(|failed| match failed {
+            Unreachable { direct, proxy: None } => direct,
+            Unreachable { direct, proxy: Some(proxy) } => {
+                DialError::Proxy { direct: Box::new(direct), proxy }
+            }
+        })
+    }
+
+    async fn open(&self, route: &Route, url: &Url) -> Result<Socket, DialError> {
+        let socket = route.connect(self.from, self.limit).await?;
+        socket::set_up(&socket);
+        self.secure(socket.into(), url).await
+    }
+
+    /// Performs the TLS handshake if the URL requires it.
+    async fn secure(&self, socket: tls::Socket, url: &Url) -> Result<Socket, DialError> {
         if !url.is_secure() {
             return Ok(Socket::Plain(socket));
         }
@@ -128,11 +166,61 @@ impl Dialler {
     pub(crate) async fn connect(
         &self,
         url: &Url,
-    ) -> Result<(http1::SendRequest<Body>, Driver), DialError> {
-        let socket = self.dial(url).await?;
-        let handshake =
+    ) -> Result<(http1::SendRequest<Body>, Driver, Forwarding), DialError> {
+        let (socket, forwarding) = self.dial(url).await?;
+        let (sender, driver) =
             http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(socket)).await?;
-        Ok(handshake)
+        Ok((sender, driver, forwarding))
+    }
+}
+
+/// The proxy that reads and forwards the requests of a connection, if there is one. A tunnel does not count.
+#[derive(Debug)]
+pub(crate) struct Forwarding(Option<Route>);
+
+impl Forwarding {
+    /// Gives a request the form that this connection needs. The request may have been prepared for another connection before.
+    pub(crate) fn prepare(&self, request: &mut Request<Body>) -> Result<(), http::Error> {
+        if self.0.is_none() && request.uri().scheme().is_none() {
+            return Ok(());
+        }
+        let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+        let target =
+            self.0.as_ref().map_or_else(|| path.to_owned(), |route| route.request_target(path));
+        *request.uri_mut() = target.parse()?;
+        request.headers_mut().remove(header::PROXY_AUTHORIZATION);
+        if let Some(login) = self.0.as_ref().and_then(Route::proxy_authorization) {
+            let mut login = HeaderValue::from_str(login)?;
+            login.set_sensitive(true);
+            request.headers_mut().insert(header::PROXY_AUTHORIZATION, login);
+        }
+        Ok(())
+    }
+
+    /// Returns true, and reports the proxy, if a response is the proxy's own error.
+    pub(crate) fn is_refusal<B>(&self, response: &Response<B>) -> bool {
+        let status = response.status().as_u16();
+        let is_refusal = self.0.is_some()
+            && matches!(status, 403 | 405 | 407 | 411 | 413 | 501..=504)
+            && !response.headers().contains_key("x-etcd-cluster-id");
+        if is_refusal {
+            self.report_failure(&format!("status {status}"));
+        }
+        is_refusal
+    }
+
+    /// Returns how long to wait for the head of a stream. A proxy that buffers responses never sends it, and the member's messages
+    /// are lost meanwhile. So a proxy only gets the dial timeout.
+    pub(crate) fn head_timeout(&self, dialler: &Dialler) -> Duration {
+        let read = dialler.timeouts.read;
+        if self.0.is_some() { read.min(dialler.limit) } else { read }
+    }
+
+    /// Makes the next connection to this member prefer the direct route.
+    pub(crate) fn report_failure(&self, reason: &str) {
+        if let Some(route) = &self.0 {
+            route.report_failure(reason);
+        }
     }
 }
 
@@ -140,6 +228,9 @@ impl Dialler {
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) sender: http1::SendRequest<Body>,
+    pub(crate) forwarding: Forwarding,
+    /// False after an error response of the proxy, so that the next request chooses its route again.
+    pub(crate) is_reusable: bool,
     /// Task that drives the connection until this is dropped. `None` after [`Connection::cause`] has used it.
     driver: Option<JoinHandle<Result<(), hyper::Error>>>,
 }
@@ -161,8 +252,8 @@ pub(crate) fn hides_cause(error: &hyper::Error) -> bool {
 impl Connection {
     /// Connects to a member.
     pub(crate) async fn open(url: &Url, dialler: &Dialler) -> Result<Self, DialError> {
-        let (sender, driver) = dialler.connect(url).await?;
-        Ok(Self { sender, driver: Some(tokio::spawn(driver)) })
+        let (sender, driver, forwarding) = dialler.connect(url).await?;
+        Ok(Self { sender, forwarding, is_reusable: true, driver: Some(tokio::spawn(driver)) })
     }
 
     /// Finds out why a request failed. If the connection ended before the request, only its driver knows the reason.

@@ -15,7 +15,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::codec::{Decoder, StreamError, StreamKind};
-use super::dial::{DialError, Driver, hides_cause};
+use super::dial::{DialError, Driver, Forwarding, hides_cause};
 use super::headers::RAFT_TO;
 use super::status::{LogThrottle, Status};
 use super::urls::Urls;
@@ -150,8 +150,9 @@ impl StreamReader {
         if let Ok(to) = HeaderValue::from_str(&self.peer.to_string()) {
             headers.insert(RAFT_TO, to);
         }
-        let request = client::request(Method::GET, url, &path, headers, RequestBody::empty())?;
-        let (mut sender, mut driver) = self.shared.options.dialler.connect(url).await?;
+        let mut request = client::request(Method::GET, url, &path, headers, RequestBody::empty())?;
+        let (mut sender, mut driver, forwarding) = self.shared.options.dialler.connect(url).await?;
+        forwarding.prepare(&mut request)?;
         let answer = async {
             let mut answer = pin!(sender.send_request(request));
             // Polls the connection here instead of in a task of its own, so that received bytes are decoded without a task
@@ -170,13 +171,19 @@ impl StreamReader {
             .await
         };
         let read_timeout = self.shared.options.dialler.timeouts.read;
-        let response = timeout(read_timeout, answer).await.map_err(|_| AskError::TimedOut)??;
+        let answered = timeout(forwarding.head_timeout(&self.shared.options.dialler), answer).await;
+        let response = answered.unwrap_or(Err(AskError::TimedOut)).inspect_err(|error| {
+            forwarding.report_failure(&format!("no response to a stream request: {error}"));
+        })?;
+        if forwarding.is_refusal(&response) {
+            return Err(AskError::Status(response.status()));
+        }
         // Checked after the request, because the peer may be waiting for a request of this member in the same way.
         if !self.shared.callers.admits(self.peer.0) {
             return Err(AskError::NotAdmitted);
         }
         let (head, body) = response.into_parts();
-        let stream = Stream::new(driver, body, read_timeout);
+        let stream = Stream::new(driver, body, forwarding, read_timeout);
         if !self.shared.identity.is_streaming(&head.headers) {
             return Err(AskError::NoStreams);
         }
@@ -198,6 +205,9 @@ impl StreamReader {
             "established TCP streaming connection with remote peer"
         );
         let ended = self.deliver_all(&mut stream).await;
+        if matches!(ended, ReadError::TimedOut) || !stream.has_data {
+            stream.forwarding.report_failure(&format!("the stream delivers no data: {ended}"));
+        }
         tracing::warn!(
             stream_reader_type = %self.kind,
             local_member_id = format!("{:x}", self.shared.identity.member_id),
@@ -220,6 +230,7 @@ impl StreamReader {
                 Err(error) => return error,
             };
             self.status.figures().received_bytes.add(arrived.len() as u64);
+            stream.has_data = true;
             since_pause += arrived.len();
             let decoded = decoder.decode(arrived, &mut messages);
             for message in messages.drain(..) {
@@ -245,6 +256,9 @@ impl StreamReader {
 struct Stream {
     driver: Option<Driver>,
     body: Incoming,
+    forwarding: Forwarding,
+    /// Whether any data has arrived.
+    has_data: bool,
     /// Reset only when it fires, not for each read, because most reads end long before.
     silence: Pin<Box<Sleep>>,
     last_read: Instant,
@@ -253,10 +267,12 @@ struct Stream {
 }
 
 impl Stream {
-    fn new(driver: Driver, body: Incoming, read_timeout: Duration) -> Self {
+    fn new(driver: Driver, body: Incoming, forwarding: Forwarding, read_timeout: Duration) -> Self {
         Self {
             driver: Some(driver),
             body,
+            forwarding,
+            has_data: false,
             silence: Box::pin(sleep(read_timeout)),
             read_timeout,
             last_read: Instant::now(),

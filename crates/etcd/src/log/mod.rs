@@ -237,6 +237,7 @@ const OUR_CRATES: &[&str] = &[
     "raft",
     "tls",
     "otlp",
+    "dial",
 ];
 
 struct LogLayer {

@@ -4,6 +4,7 @@ mod answers;
 mod hostile;
 mod messages;
 mod probing;
+mod proxied;
 mod real;
 mod snapshots;
 
@@ -104,6 +105,18 @@ impl Member {
         acceptor: Option<tls::Acceptor>,
         connector: Option<tls::Connector>,
     ) -> Self {
+        let dialler = Dialler::new(Duration::from_secs(2), connector);
+        Self::start_dialling(id, address, cluster_id, limits, acceptor, dialler).await
+    }
+
+    async fn start_dialling(
+        id: u64,
+        address: SocketAddr,
+        cluster_id: u64,
+        limits: serve::Limits,
+        acceptor: Option<tls::Acceptor>,
+        dialler: Dialler,
+    ) -> Self {
         let scheme = if acceptor.is_some() { "https" } else { "http" };
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -126,7 +139,6 @@ impl Member {
         let streams = executor.handle().clone();
         std::thread::spawn(move || executor.block_on(dropped));
         let disk = vfs::sim::SimDisk::new();
-        let dialler = Dialler::new(Duration::from_secs(2), connector);
         let options = Options { dialler, snap_dir: disk.dir(), metrics: Arc::default(), streams };
         let asked: Arc<dyn Host> = Arc::clone(&host) as _;
         let transport = Transport::new(identity, options, asked, Handle::current());
