@@ -35,11 +35,11 @@ pub struct Options {
     pub server_name: Option<String>,
     /// Name and password. If they are given, [`Client::connect`] authenticates first.
     pub user: Option<(String, String)>,
-    /// Timeout for that first authentication.
+    /// Timeout for that first authentication. A proxy gets a part of it before a direct connection is tried too.
     pub dial_timeout: Duration,
     /// Time without incoming data on a connection after which the client sends a keep-alive ping. At least 10 s, as in gRPC.
     pub keepalive_time: Option<Duration>,
-    /// How long to wait for the response to that ping before the connection is closed.
+    /// How long to wait for the response to that ping before the connection is closed. Zero means 20 s, as in gRPC.
     pub keepalive_timeout: Duration,
     /// Whether connections without active calls are pinged too.
     pub keepalive_while_idle: bool,
@@ -143,6 +143,7 @@ impl Client {
             tls: connector(&endpoints, tls_without_scheme, &options)?,
             tls_without_scheme,
             server_name: options.server_name.clone(),
+            dial_timeout: options.dial_timeout,
             keepalive_time: options.keepalive_time,
             keepalive_timeout: options.keepalive_timeout,
             keepalive_while_idle: options.keepalive_while_idle,
@@ -280,7 +281,10 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            self.observe(attempt, connection.get(), &error);
+            // Load balancers replace connections routinely, so that is no reason for a warning.
+            if !retry::is_unprocessed(&error) {
+                self.observe(attempt, connection.get(), &error);
+            }
             attempt += 1;
             let out_of_attempts = attempt >= retry::ATTEMPTS_MAX;
             if matches!(error, Error::DeadlineExceeded { .. }) || out_of_attempts {
@@ -337,6 +341,40 @@ impl Client {
             Ok(Err(status)) => Err(status.into()),
             Err(_) => Err(self.deadline_error(connection.get())),
         }
+    }
+
+    /// Opens a stream of responses to a single request, within the time limit of a unary call. Repeats a request that the server
+    /// declared unprocessed.
+    pub(crate) async fn open_stream<Q, R, U>(
+        &self,
+        message: Q,
+        invoke: impl Fn(Transport, Request<Q>) -> U,
+    ) -> Result<Streaming<R>>
+    where
+        Q: Clone,
+        R: prost::Message,
+        U: Future<Output = std::result::Result<Response<tonic::Streaming<R>>, Status>>
+            + Send
+            + 'static,
+    {
+        let opening = async {
+            let mut attempt = 0;
+            loop {
+                let call = invoke(self.transport(), self.request(message.clone()));
+                let mut stream = Streaming::new(self, call);
+                attempt += 1;
+                match stream.opened().await {
+                    Err(error)
+                        if retry::is_unprocessed(&error) && attempt < retry::ATTEMPTS_MAX => {}
+                    opened => return opened.map(|()| stream),
+                }
+                let endpoints = self.lock_endpoints().len();
+                if let Some(pause) = retry::pause_before(attempt, endpoints, jitter(attempt)) {
+                    tokio::time::sleep(pause).await;
+                }
+            }
+        };
+        self.in_time(opening).await
     }
 
     fn deadline_error(&self, connection: Option<&UsedConnection>) -> Error {
@@ -513,12 +551,6 @@ impl<T: prost::Message> Streaming<T> {
             StreamState::Failed(error) => Err(error.clone()),
             StreamState::Opening(_) | StreamState::Open(_) => Ok(()),
         }
-    }
-
-    /// Like [`Streaming::opened`], within the client's timeout.
-    pub(crate) async fn opened_in_time(&mut self) -> Result<()> {
-        let client = self.client.clone();
-        client.in_time(self.opened()).await
     }
 
     /// Returns the next message; `None` at the end of the stream. Cancel-safe: dropping the future loses no message.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dial::{Protocol, Proxies, Route, Target};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -11,6 +12,9 @@ use tls::{Connector, Socket, Stream};
 use tokio::net::UnixStream;
 
 use crate::endpoint::{Address, Endpoint};
+
+/// How long a member may take to respond to the probe of a route. Same as the read timeout between members.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request.
 #[derive(Clone, Debug, Default)]
@@ -68,17 +72,21 @@ pub async fn send_http1(
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let authority = endpoint.authority();
+    let (stream, route) = connect(endpoint, &authority, connection).await?;
+    let target = route.as_ref().map(|route| route.request_target(&request.target));
     let mut builder = http::Request::builder()
         .method(request.method)
-        .uri(request.target)
+        .uri(target.unwrap_or(request.target))
         .header(http::header::HOST, authority.as_str());
+    if let Some(login) = route.as_ref().and_then(Route::proxy_authorization) {
+        builder = builder.header(http::header::PROXY_AUTHORIZATION, login);
+    }
     for (name, value) in request.headers {
         builder = builder.header(name, value);
     }
     let request = builder
         .body(Full::new(Bytes::from(request.body)))
         .map_err(|error| HttpError::Invalid(error.to_string()))?;
-    let stream = connect(endpoint, &authority, connection).await?;
     let (mut sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
     // An error of the connection also fails the request, which reports it.
     tokio::spawn(driver);
@@ -118,28 +126,65 @@ impl HttpResponse {
     }
 }
 
+/// Returns the route too, unless the endpoint is a Unix socket.
 async fn connect(
     endpoint: &Endpoint,
     authority: &http::uri::Authority,
     connection: HttpConnection<'_>,
-) -> Result<Stream, HttpError> {
+) -> Result<(Stream, Option<Route>), HttpError> {
     let host = authority.host().trim_matches(['[', ']']);
-    let socket: Socket = match (&endpoint.address, authority.port_u16()) {
-        (Address::Unix(path), _) => match UnixStream::connect(path).await {
-            Ok(socket) => socket.into(),
-            Err(error) => {
+    let port = match &endpoint.address {
+        Address::Unix(path) => {
+            let socket = UnixStream::connect(path).await.map_err(|error| {
                 let (path, reason) = (path.display(), gotext::system_error(&error));
-                return Err(HttpError::Connection(format!("dial unix {path}: connect: {reason}")));
-            }
-        },
-        (Address::Tcp(_), Some(port)) => dial::connect(host, port, connection.timeout)
-            .await
-            .map_err(|error| HttpError::Connection(error.to_string()))?
-            .into(),
-        (Address::Tcp(address), None) => {
-            return Err(HttpError::Invalid(format!("no port in {address:?}")));
+                HttpError::Connection(format!("dial unix {path}: connect: {reason}"))
+            })?;
+            return Ok((secure(socket.into(), host, connection).await?, None));
         }
+        Address::Tcp(address) => authority
+            .port_u16()
+            .ok_or_else(|| HttpError::Invalid(format!("no port in {address:?}")))?,
     };
+    let protocol = if connection.tls.is_some() { Protocol::Https } else { Protocol::Http };
+    let attempt = |route: Route| async move {
+        if route.has_alternative() {
+            let probe = async {
+                let stream = open(&route, host, connection).await?;
+                route.probe(stream, PROBE_TIMEOUT).await.map_err(unreachable)
+            };
+            // The TLS handshake has no limit of its own.
+            let probed =
+                tokio::time::timeout(connection.timeout.saturating_add(PROBE_TIMEOUT), probe).await;
+            probed.map_err(|_| unreachable("i/o timeout"))??;
+        }
+        Ok((open(&route, host, connection).await?, Some(route)))
+    };
+    let target = Target { protocol, host: host.to_owned(), port };
+    let dialled = Proxies::from_environment().dial(target, connection.timeout, attempt).await;
+    dialled.map_err(|failed: dial::Unreachable<HttpError>| match failed.proxy {
+        Some(_) => unreachable(failed),
+        None => failed.direct,
+    })
+}
+
+fn unreachable(error: impl ToString) -> HttpError {
+    HttpError::Connection(error.to_string())
+}
+
+async fn open(
+    route: &Route,
+    host: &str,
+    connection: HttpConnection<'_>,
+) -> Result<Stream, HttpError> {
+    let socket = route.connect(None, connection.timeout).await.map_err(unreachable)?;
+    secure(socket.into(), host, connection).await
+}
+
+async fn secure(
+    socket: Socket,
+    host: &str,
+    connection: HttpConnection<'_>,
+) -> Result<Stream, HttpError> {
     match connection.tls {
         None => Ok(Stream::Plain(socket)),
         Some(connector) => connector

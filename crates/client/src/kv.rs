@@ -7,7 +7,7 @@ use proto::etcdserverpb::{
 };
 use rpc::etcdserverpb::kv_client::KvClient;
 
-use crate::client::{Client, Streaming};
+use crate::client::Client;
 use crate::error::Result;
 use crate::retry::Policy;
 
@@ -22,10 +22,12 @@ impl Client {
 
     /// Reads keys through `RangeStream` (etcd 3.7), which needs less memory on the server, and joins the pages.
     pub async fn range_stream(&self, request: RangeRequest) -> Result<RangeResponse> {
-        let mut stub = KvClient::new(self.transport()).max_decoding_message_size(usize::MAX);
-        let request = self.request(request);
-        let mut pages = Streaming::new(self, async move { stub.range_stream(request).await });
         self.in_time(async {
+            let opening = self.open_stream(request, |transport, request| async move {
+                let mut stub = KvClient::new(transport).max_decoding_message_size(usize::MAX);
+                stub.range_stream(request).await
+            });
+            let mut pages = opening.await?;
             let mut joined = RangeResponse::default();
             while let Some(page) = pages.message().await? {
                 let RangeResponse { header, mut kvs, more, count } =

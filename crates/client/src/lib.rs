@@ -5,8 +5,9 @@
 //! - **Endpoints** have one HTTP/2 connection each, and calls use them in turn (round robin). A call *waits for a ready
 //!   connection* until its deadline, so a server that is down shows as an expired deadline, never as "connection refused".
 //! - **Retries** follow etcd's rules (see [`retry`]): reads are repeated while the server is unavailable, writes
-//!   only if the server certainly never received them, so that no write takes effect twice.
+//!   only if the server certainly never processed them, so that no write takes effect twice.
 //! - **Watches and lease keep-alives** resume after a lost connection, without gaps or duplicates.
+//! - **Proxies**: connections go through `HTTPS_PROXY` unless `NO_PROXY` lists the host, and directly if the proxy fails.
 //! - **Metadata**: every call has `client-api-version`; calls that require a leader have `hasleader`.
 //!
 //! - **TLS** depends on the scheme of each endpoint: `https` uses TLS, `http` never does. Endpoints without a scheme are
@@ -42,6 +43,7 @@ mod watch;
 
 pub use client::{Client, Options, Streaming};
 pub use concurrency::{Held, Leaders};
+pub use dial::{ProxyFailure, on_proxy_warning};
 pub use endpoint::{Address, Endpoint, Scheme};
 pub use error::{Error, Result};
 pub use http1::{HttpConnection, HttpError, HttpRequest, HttpResponse, send_http1};

@@ -61,10 +61,12 @@ impl Client {
         &self,
         name: impl Into<Bytes>,
     ) -> Result<Streaming<LeaderResponse>> {
-        let mut stub = ElectionClient::new(self.transport()).max_decoding_message_size(usize::MAX);
-        let request = self.request(LeaderRequest { name: name.into() });
-        let mut stream = Streaming::new(self, async move { stub.observe(request).await });
-        stream.opened_in_time().await?;
-        Ok(stream)
+        self.open_stream(LeaderRequest { name: name.into() }, |transport, request| async move {
+            ElectionClient::new(transport)
+                .max_decoding_message_size(usize::MAX)
+                .observe(request)
+                .await
+        })
+        .await
     }
 }

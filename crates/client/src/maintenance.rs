@@ -73,11 +73,10 @@ impl Client {
     /// Streams a snapshot of the member's backend, followed by its SHA-256. The client's timeout applies only to the
     /// opening of the stream; the caller has to limit the reading.
     pub async fn snapshot(&self) -> Result<Streaming<SnapshotResponse>> {
-        let mut stub =
-            MaintenanceClient::new(self.transport()).max_decoding_message_size(usize::MAX);
-        let request = self.request(SnapshotRequest {});
-        let mut stream = Streaming::new(self, async move { stub.snapshot(request).await });
-        stream.opened_in_time().await?;
-        Ok(stream)
+        self.open_stream(SnapshotRequest {}, |transport, request| async move {
+            let mut stub = MaintenanceClient::new(transport).max_decoding_message_size(usize::MAX);
+            stub.snapshot(request).await
+        })
+        .await
     }
 }

@@ -1,7 +1,8 @@
 //! Decides whether a failed unary call is retried.
 //!
 //! Upstream: client/v3/retry.go and retry_interceptor.go (3.5). A read is retried whenever the server is unavailable.
-//! A write is retried only if no server can have received it, since it could take effect twice otherwise.
+//! A write is retried only if no server can have processed it, since it could take effect twice otherwise: it was never sent,
+//! or the server said so with GOAWAY or REFUSED_STREAM.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,10 @@ pub(crate) const ATTEMPTS_MAX: u32 = 100;
 /// Pause after each round of attempts at a quorum of the endpoints, plus or minus [`JITTER`]. Same as etcd's default.
 const PAUSE: Duration = Duration::from_millis(25);
 const JITTER: f64 = 0.10;
+
+/// Status message of a call that the server declared unprocessed. It survives the gRPC proxy, which passes the status on.
+pub(crate) const UNPROCESSED: &str =
+    "the server did not process the request (GOAWAY or REFUSED_STREAM)";
 
 /// Whether a call may be repeated after a server may have seen it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,12 +60,16 @@ pub fn may_retry(error: &Error, policy: Policy, endpoints: usize) -> bool {
     }
     match policy {
         Policy::Repeatable => true,
-        // gRPC's texts for a request that was never sent.
+        // The first two are gRPC's texts for a request that was never sent.
         Policy::NonRepeatable => matches!(
             error.message().as_str(),
-            "there is no address available" | "there is no connection available"
+            "there is no address available" | "there is no connection available" | UNPROCESSED
         ),
     }
+}
+
+pub(crate) fn is_unprocessed(error: &Error) -> bool {
+    matches!(error, Error::Rpc { code: Code::Unavailable, message } if message == UNPROCESSED)
 }
 
 /// Returns the pause before attempt number `attempt` (from 1). There is one only after a quorum of the endpoints has

@@ -18,10 +18,12 @@
 use std::future::Future;
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use dial::{Protocol, Proxies, Route, Target};
 use http::uri::{Authority, PathAndQuery, Scheme as UriScheme};
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -35,6 +37,7 @@ use tonic::body::Body;
 
 use crate::endpoint::{Address, Endpoint};
 use crate::preface::{FirstBytes, Watched};
+use crate::retry::UNPROCESSED;
 
 /// gRPC's connection backoff: 1 s, growing by 1.6 up to 120 s.
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
@@ -46,6 +49,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Minimum interval between pings, whatever is configured. Same as in gRPC.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+
+/// The keep-alive timeout if zero is configured. Same as in gRPC.
+const KEEPALIVE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
 /// The largest HTTP/2 window. Streams that are not read keep their share of it, and must not stop the other calls of the connection.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
@@ -75,6 +81,8 @@ pub(crate) struct Dialing {
     pub(crate) tls_without_scheme: bool,
     /// The name that certificates must have, in place of the endpoint's.
     pub(crate) server_name: Option<String>,
+    /// How long callers wait for a connection. The fallback from a proxy starts well within it.
+    pub(crate) dial_timeout: Duration,
     pub(crate) keepalive_time: Option<Duration>,
     pub(crate) keepalive_timeout: Duration,
     /// Whether connections without active calls are pinged too.
@@ -175,6 +183,8 @@ impl Transport {
                 let addresses = (ready.peer.clone(), ready.local.clone());
                 let _ = slot.set(UsedConnection { addresses, is_secure: ready.is_secure });
             }
+            // The flag guards no other data.
+            ready.was_used.store(true, Ordering::Relaxed);
             match ready.sender.try_send_request(request).await {
                 Ok(response) => return Ok(response),
                 Err(mut error) => match error.take_message() {
@@ -256,6 +266,8 @@ struct Ready {
     peer: String,
     local: String,
     is_secure: bool,
+    /// Whether a call has used this connection.
+    was_used: Arc<AtomicBool>,
 }
 
 impl Shared {
@@ -305,7 +317,7 @@ async fn keep_connected(shared: Arc<Shared>, id: u64, endpoint: Endpoint, dialin
         let attempt = tokio::time::timeout(CONNECT_TIMEOUT, dial(&endpoint, &dialing)).await;
         let failure = match attempt {
             Ok(Ok((ready, connection))) => {
-                let since = Instant::now();
+                let (since, was_used) = (Instant::now(), Arc::clone(&ready.was_used));
                 tell(ConnectionEvent::Ready);
                 if !shared.publish(id, Some(ready)) {
                     return;
@@ -316,7 +328,9 @@ async fn keep_connected(shared: Arc<Shared>, id: u64, endpoint: Endpoint, dialin
                 if !shared.publish(id, None) {
                     return;
                 }
-                if since.elapsed() >= BACKOFF_FIRST {
+                // A load balancer may end a busy connection after a fraction of a second. The pauses between the attempts of
+                // a call prevent a busy loop then.
+                if since.elapsed() >= BACKOFF_FIRST || was_used.load(Ordering::Relaxed) {
                     backoff = BACKOFF_FIRST;
                     continue;
                 }
@@ -353,19 +367,14 @@ impl Shared {
 type Driver = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
 async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver), String> {
-    let authority = endpoint.authority();
     match &endpoint.address {
         Address::Tcp(address) => {
             let (host, port) = split_address(address)?;
-            let connecting = dial::connect(host, port, CONNECT_TIMEOUT);
-            let stream = connecting.await.map_err(|error| dial_error(&error))?;
-            let local = stream.local_addr().map(|a| a.to_string()).unwrap_or_default();
-            let peer = stream.peer_addr().map(|a| a.to_string()).unwrap_or_default();
-            // Requests are small and wait for their responses, so Nagle's algorithm would only add latency.
-            stream.set_nodelay(true).map_err(|error| dial_error(&error))?;
-            let (sender, connection, is_secure) =
-                handshake(stream.into(), host, endpoint, dialing).await?;
-            Ok((Ready { sender, authority, peer, local, is_secure }, connection))
+            let target = Target { protocol: Protocol::Grpc, host: host.to_owned(), port };
+            let attempt = |route| dial_route(route, host, endpoint, dialing);
+            let dialled =
+                Proxies::from_environment().dial(target, dialing.dial_timeout, attempt).await;
+            dialled.map_err(|error| error.to_string())
         }
         Address::Unix(path) => {
             let name = path.display().to_string();
@@ -375,12 +384,27 @@ async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver),
             })?;
             let (sender, connection, is_secure) =
                 handshake(stream.into(), &host_of_socket(path), endpoint, dialing).await?;
-            Ok((
-                Ready { sender, authority, peer: name, local: "@".to_owned(), is_secure },
-                connection,
-            ))
+            let (authority, was_used) = (endpoint.authority(), Arc::default());
+            let (peer, local) = (name, "@".to_owned());
+            Ok((Ready { sender, authority, peer, local, is_secure, was_used }, connection))
         }
     }
+}
+
+async fn dial_route(
+    route: Route,
+    host: &str,
+    endpoint: &Endpoint,
+    dialing: &Dialing,
+) -> Result<(Ready, Driver), String> {
+    let stream = route.connect(None, CONNECT_TIMEOUT).await.map_err(|error| dial_error(&error))?;
+    let local = stream.local_addr().map(|a| a.to_string()).unwrap_or_default();
+    let peer = stream.peer_addr().map(|a| a.to_string()).unwrap_or_default();
+    // Requests are small and wait for their responses, so Nagle's algorithm would only add latency.
+    stream.set_nodelay(true).map_err(|error| dial_error(&error))?;
+    let (sender, connection, is_secure) = handshake(stream.into(), host, endpoint, dialing).await?;
+    let (authority, was_used) = (endpoint.authority(), Arc::default());
+    Ok((Ready { sender, authority, peer, local, is_secure, was_used }, connection))
 }
 
 /// The host that a server's certificate must name if the connection is a Unix socket: the name of its file without a port, as in etcd.
@@ -413,7 +437,7 @@ async fn handshake(
         .initial_stream_window_size(Transport::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .keep_alive_interval(dialing.keepalive_time.map(|time| time.max(KEEPALIVE_TIME_MIN)))
-        .keep_alive_timeout(dialing.keepalive_timeout)
+        .keep_alive_timeout(keepalive_timeout(dialing.keepalive_timeout))
         .keep_alive_while_idle(dialing.keepalive_while_idle)
         .handshake(TokioIo::new(stream));
     match connecting.await {
@@ -427,6 +451,10 @@ async fn handshake(
             Ok(Ok(())) | Err(_) => format!("transport: {error}"),
         }),
     }
+}
+
+fn keepalive_timeout(configured: Duration) -> Duration {
+    if configured.is_zero() { KEEPALIVE_TIMEOUT_DEFAULT } else { configured }
 }
 
 async fn await_preface(first_bytes: FirstBytes) -> Result<(), String> {
@@ -472,7 +500,21 @@ fn uri(scheme: UriScheme, authority: Authority, path: Option<PathAndQuery>) -> h
     http::Uri::from_parts(parts).unwrap_or_default()
 }
 
-/// The error of a call whose connection broke. The server may have received the request.
+/// The error of a call that got no response. The server may have processed the request, unless it says otherwise.
 fn broken(error: hyper::Error) -> Status {
-    Status::unavailable(format!("error reading from server: {error}"))
+    let cause =
+        std::error::Error::source(&error).and_then(|cause| cause.downcast_ref::<h2::Error>());
+    // h2 fails a stream with the server's GOAWAY only if the stream is above the last one that the frame names. The others go on,
+    // and fail with an I/O error if the connection closes (RFC 9113, section 8.7).
+    let is_unprocessed = cause.is_some_and(|cause| {
+        cause.is_remote()
+            && (cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM))
+    });
+    match is_unprocessed {
+        true => Status::unavailable(UNPROCESSED),
+        false => Status::unavailable(format!("error reading from server: {error}")),
+    }
 }
+
+#[cfg(test)]
+mod tests;

@@ -23,6 +23,8 @@ mod later_versions;
 mod make_mirror;
 #[path = "etcdctl/offline.rs"]
 mod offline;
+#[path = "etcdctl/proxies.rs"]
+mod proxies;
 
 /// Limit of all waits. Only a failing test uses it up.
 const PATIENCE: Duration = Duration::from_secs(60);
