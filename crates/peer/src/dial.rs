@@ -156,7 +156,7 @@ impl Dialler {
         let Some(connector) = &self.tls else {
             return Err(DialError::NotSecured { address: address_of(url) });
         };
-        timeout(self.timeouts.read, connector.connect(socket, url.host()))
+        timeout(self.timeouts.read, connector.connect(socket, url.tls_name()))
             .await
             .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")))
             .map_err(|source| DialError::Handshake { address: address_of(url), source })
@@ -330,5 +330,23 @@ mod tests {
             let cause = CallError::from(connection.cause(told).await).to_string();
             assert!(cause.starts_with(expected), "{cause}");
         }
+    }
+
+    #[tokio::test]
+    async fn peer_connection_uses_tls_over_a_unix_socket() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("m1:2380");
+        let listener = tokio::net::UnixListener::bind(&path).unwrap();
+        let pair = tls::generate(folder.path(), &["m1".to_owned()], 1).unwrap().pair;
+        let trusted_ca = Some(pair.certificate.clone());
+        let trusting = tls::Settings { trusted_ca, ..tls::Settings::default() };
+        let serving = tls::Settings { pair: Some(pair), ..tls::Settings::default() };
+        let acceptor = tls::Acceptor::new(&serving, &[]).unwrap();
+        let connector = Connector::new(&trusting, &[]).unwrap();
+        let dialler = Dialler::new(Duration::from_secs(10), Some(connector));
+        let url = Url::parse(&format!("unixs://{}", path.display())).unwrap();
+        let accepting = async { acceptor.accept(listener.accept().await.unwrap().0).await };
+        let (dialled, accepted) = tokio::join!(dialler.dial(&url), accepting);
+        assert!(dialled.unwrap().0.is_secure() && accepted.is_ok());
     }
 }
