@@ -12,7 +12,7 @@ use dial::Service;
 pub struct DiscoveredEndpoint {
     /// Whether it has TLS.
     pub is_secure: bool,
-    /// Name of the host. It has no dot at the end, since a certificate's name has none.
+    /// Name of the host. It keeps the dot at its end, so that no search domain is appended to it.
     pub host: String,
     /// TCP port.
     pub port: u16,
@@ -56,7 +56,7 @@ pub async fn find_endpoints_with<E: Display>(
     }
     let endpoint = |is_secure: bool, record: Service| DiscoveredEndpoint {
         is_secure,
-        host: record.target.trim_end_matches('.').to_owned(),
+        host: record.target,
         port: record.port,
         priority: record.priority,
         weight: record.weight,
