@@ -97,6 +97,8 @@ pub struct Client {
     require_leader: bool,
     /// Sent instead of the token of the client's own user.
     token: Option<MetadataValue<Ascii>>,
+    /// Whether calls carry no token at all.
+    is_anonymous: bool,
 }
 
 #[derive(Debug)]
@@ -155,7 +157,14 @@ impl Client {
         let endpoints = Mutex::new(endpoints);
         let shared = Shared { endpoints, options, transport, token: Mutex::new(token) };
         let shared = Arc::new(shared);
-        Ok(Self { shared, timeout, deadline: None, require_leader: false, token: None })
+        Ok(Self {
+            shared,
+            timeout,
+            deadline: None,
+            require_leader: false,
+            token: None,
+            is_anonymous: false,
+        })
     }
 
     /// Returns a client for a single endpoint, with the same options, timeout, deadline and token. Maintenance calls need
@@ -418,6 +427,9 @@ impl Client {
     }
 
     fn token(&self) -> Option<MetadataValue<Ascii>> {
+        if self.is_anonymous {
+            return None;
+        }
         if self.token.is_some() {
             return self.token.clone();
         }
@@ -441,6 +453,10 @@ impl Client {
     /// After a stream has failed, decides whether another one may be opened. If the server refused the token, gets a new one
     /// first: tokens expire, and a member that restarts may not know them any more.
     pub(crate) async fn can_reopen_after(&self, error: &Error) -> bool {
+        // Another endpoint may be a voter.
+        if error.etcd() == Some(rpc::errors::Error::NotSupportedForLearner) {
+            return self.lock_endpoints().len() > 1;
+        }
         if !self.token_is_refused(error) {
             return error.is_resumable();
         }
@@ -454,14 +470,14 @@ impl Client {
     /// Authenticates, and stores the token. Without authentication in the cluster there is no token, and no error.
     async fn refresh_token(&self) -> Result<()> {
         let Some((name, password)) = self.shared.options.user.clone() else { return Ok(()) };
-        self.store_token(None);
-        let request = AuthenticateRequest { name, password };
-        let token = match self.authenticate(request).await {
-            Ok(response) => response.token,
-            Err(error) if error.etcd() == Some(rpc::errors::Error::AuthNotEnabled) => return Ok(()),
+        // Other calls keep the old token meanwhile. Without one they would fail, or run as the user of the certificate.
+        let anonymous = Self { is_anonymous: true, ..self.clone() };
+        let token = match anonymous.authenticate(AuthenticateRequest { name, password }).await {
+            Ok(response) => Some(parse_token(&response.token)?),
+            Err(error) if error.etcd() == Some(rpc::errors::Error::AuthNotEnabled) => None,
             Err(error) => return Err(error),
         };
-        self.store_token(Some(parse_token(&token)?));
+        self.store_token(token);
         Ok(())
     }
 
@@ -601,4 +617,37 @@ fn jitter(attempt: u32) -> f64 {
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(0, |since| since.subsec_nanos());
     f64::from(nanos.wrapping_add(attempt) % 1000) / 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn calls_keep_their_token_while_another_call_renews_it() {
+        // It never answers, so the authentication does not end.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (user, token) = (Some(("u".to_owned(), "p".to_owned())), Some("old".to_owned()));
+        let options = Options { user, token, ..Options::default() };
+        let client = Client::start([silent.local_addr().unwrap().to_string()], options).unwrap();
+        tokio::select! {
+            biased;
+            renewed = client.refresh_token() => panic!("{renewed:?}"),
+            () = async {} => {}
+        }
+        assert_eq!(client.request(()).metadata().get("token").unwrap(), "old");
+    }
+
+    #[tokio::test]
+    async fn call_or_stream_that_a_learner_refused_tries_the_other_endpoints() {
+        let refusal = rpc::errors::Error::NotSupportedForLearner.message();
+        let refusal = Error::rpc(Code::FailedPrecondition, refusal);
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        for count in [1, 2] {
+            let endpoints = vec![silent.local_addr().unwrap().to_string(); count];
+            let client = Client::start(endpoints, Options::default()).unwrap();
+            assert_eq!(client.can_reopen_after(&refusal).await, count > 1);
+            assert_eq!(retry::may_retry(&refusal, Policy::NonRepeatable, count), count > 1);
+        }
+    }
 }

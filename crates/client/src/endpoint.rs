@@ -187,4 +187,13 @@ mod tests {
         check("u:secret@[::1]:1", "[::1]:1", "[::1]:1", Some(("u", "secret")));
         check("http://root@h:1", "http://h:1", "h:1", None);
     }
+
+    #[test]
+    fn authority_is_the_address_of_the_endpoint() {
+        for (text, authority) in
+            [("https://h:1/", "h:1"), ("http://[::1]:1", "[::1]:1"), ("unix:///a/b", "localhost")]
+        {
+            assert_eq!(Endpoint::parse(text).authority(), authority);
+        }
+    }
 }

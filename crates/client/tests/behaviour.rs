@@ -461,6 +461,21 @@ async fn watch_without_events_resumes_after_the_revision_of_its_creation() {
 }
 
 #[tokio::test]
+async fn watch_resumes_after_its_last_progress_notification_and_pauses_before() {
+    let fake = Fake::default();
+    let progress = pb::WatchResponse { header: header(15), ..pb::WatchResponse::default() };
+    let last = vec![created(20), events(&[16], false)];
+    fake.with(|state| state.streams.extend([vec![created(10), progress], vec![created(9)], last]));
+    let client = connect(&[fake.listen().await]).await;
+    let began = std::time::Instant::now();
+    let mut watch = client.watch(pb::WatchCreateRequest::default()).await.unwrap();
+    while next_revisions(&mut watch).await.is_empty() {}
+    assert!(began.elapsed() >= Duration::from_millis(200));
+    // The second member is behind, which must not move the watch back.
+    assert_eq!(fake.with(|state| [1, 2].map(|n| state.created[n].start_revision)), [16, 16]);
+}
+
+#[tokio::test]
 async fn lease_keep_alive_survives_a_broken_stream_and_ends_with_the_lease() {
     let fake = Fake::default();
     fake.with(|state| state.renewals_per_stream = 1);
