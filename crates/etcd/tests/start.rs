@@ -169,3 +169,12 @@ fn enable_v2_variable_does_not_hide_v2_keys_from_a_member_of_3_6() {
     run_until(with_v2().arg("--emulated-version=3.6"), "detected disallowed");
     as_3_5("GET /v2/keys/k?quorum=true");
 }
+
+/// The version is known only from the directory here. etcd 3.6 refuses the flag, and warns about the variable.
+#[test]
+fn enable_v2_variable_does_not_stop_a_member_of_3_6() {
+    let dir = tempfile::tempdir().unwrap();
+    run_until(command(dir.path()).arg("--emulated-version=3.6"), "cluster version is updated");
+    run_until(command(dir.path()).env("ETCD_ENABLE_V2", "true"), "ready to serve client requests");
+    run_until(command(dir.path()).arg("--enable-v2"), "--enable-v2: etcd 3.6");
+}
