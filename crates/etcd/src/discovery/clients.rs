@@ -144,11 +144,11 @@ mod tests {
     #[tokio::test]
     async fn discovery_srv_finds_endpoints_with_and_without_tls() {
         let dns = Table(vec![
-            ("_etcd-client-ssl-west._tcp.example.com", vec![record("n1.example", 1, 2, 3)]),
-            ("_etcd-client-west._tcp.example.com", vec![record("n2.example", 4, 5, 6)]),
+            ("_etcd-client-ssl-west._tcp.example.com", vec![record("n1.example.", 1, 2, 3)]),
+            ("_etcd-client-west._tcp.example.com", vec![record("n2.example.", 4, 5, 6)]),
         ]);
         let found = look_up(&dns, &search("west")).await.unwrap();
-        assert_eq!(urls(&found), ["https://n1.example:1", "http://n2.example:4"]);
+        assert_eq!(urls(&found), ["https://n1.example.:1", "http://n2.example.:4"]);
         assert_eq!((found[1].target.priority, found[1].target.weight), (5, 6));
         assert_eq!(
             look_up(&dns, &search("")).await.unwrap_err(),
