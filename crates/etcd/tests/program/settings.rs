@@ -61,3 +61,45 @@ async fn unsafe_no_fsync_loses_nothing_when_only_the_process_dies() {
     let mut etcd = member(dir.path(), "m", &[]);
     assert_eq!(client_of(&mut etcd).await.get("k").await.unwrap().kvs[0].value, "v");
 }
+
+#[tokio::test]
+async fn v2_keys_stop_3_6_unless_the_check_is_skipped() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut etcd = member(dir.path(), "m", &["--enable-v2", "--snapshot-count=1"]);
+    let mut v2 = TcpStream::connect(etcd.client_address()).unwrap();
+    write!(v2, "PUT /v2/keys/a?value=1 HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
+    assert_eq!(BufReader::new(v2).lines().next().unwrap().unwrap(), "HTTP/1.1 201 Created");
+    let client = client_of(&mut etcd).await;
+    client.put("k", "v").await.unwrap();
+    let mut index = client.status().await.unwrap().raft_applied_index;
+    // A snapshot is logged before the WAL has its record, so wait for a second one and for another write.
+    for _ in 0..2 {
+        for _ in 0..3 {
+            client.put("k", "v").await.unwrap();
+        }
+        let saved = etcd.line_where(|line| {
+            line["msg"] == "saved snapshot" && line["snapshot-index"].as_u64() > Some(index)
+        });
+        index = saved["snapshot-index"].as_u64().unwrap();
+    }
+    client.put("k", "v").await.unwrap();
+    drop(etcd);
+    let refusal = member(dir.path(), "m", &["--emulated-version=3.6"]).line("discovery failed");
+    assert!(refusal["error"].as_str().unwrap().contains("custom content in v2store"), "{refusal}");
+    let flags = ["--emulated-version=3.6", "--v2-deprecation=write-only-skip-check"];
+    let mut etcd = member(dir.path(), "m", &flags);
+    etcd.line("validation check is being bypassed");
+    assert_eq!(client_of(&mut etcd).await.get("k").await.unwrap().count, 1);
+}
+
+#[tokio::test]
+async fn auto_tls_certificate_of_a_unix_socket_is_for_its_file_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("unixs://{}", dir.path().join("localhost:2379").display());
+    let mut etcd = member(dir.path(), "m", &["--auto-tls", &format!("--listen-client-urls={url}")]);
+    etcd.client_address();
+    let trusted_ca = Some(dir.path().join("m/fixtures/client/cert.pem"));
+    let tls = Some(tls::Settings { trusted_ca, ..tls::Settings::default() });
+    let options = Options { tls, timeout: Some(PATIENCE), ..Options::default() };
+    Client::connect([url], options).await.unwrap().put("k", "v").await.unwrap();
+}

@@ -104,3 +104,16 @@ fn endpoint_status_and_hashkv_have_the_named_fields_of_3_6() {
     let fields = run("3.6", &["endpoint", "status", "-w=fields"]);
     assert_eq!(fields.matches("\"RaftTerm\"").count(), 1, "{fields}");
 }
+
+#[test]
+fn credentials_do_no_harm_after_auth_disable() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &["--bcrypt-cost=4"]);
+    let run = |arguments: &[&str]| output(etcdctl(&member.endpoint(), arguments));
+    run(&["user", "add", "root:p"]);
+    run(&["auth", "enable"]);
+    run(&["auth", "disable", "--user=root:p"]);
+    for credentials in ["--user=root:p", "--auth-jwt-token=stale.1"] {
+        assert_eq!(run(&["put", "k", "v", credentials]), "OK\n", "{credentials}");
+    }
+}
