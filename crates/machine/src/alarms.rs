@@ -16,6 +16,8 @@ use backend::schema::alarm;
 use backend::{View, Writer};
 use proto::etcdserverpb::{AlarmMember, AlarmType};
 
+use crate::RequestError;
+
 /// The requests that the active alarms forbid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Restriction {
@@ -26,6 +28,20 @@ pub enum Restriction {
     NoSpace,
     /// All requests that read or write keys and leases through the log.
     Corrupt,
+}
+
+impl Restriction {
+    /// Checks a request for keys or leases that needs `cost_bytes` of space.
+    ///
+    /// # Errors
+    /// Returns the error of the alarm that forbids the request.
+    pub fn check(self, cost_bytes: u64) -> Result<(), RequestError> {
+        match self {
+            Self::Corrupt => Err(RequestError::Corrupt),
+            Self::NoSpace if cost_bytes > 0 => Err(RequestError::NoSpace),
+            Self::NoSpace | Self::None => Ok(()),
+        }
+    }
 }
 
 /// Returns the name of an alarm kind, or its number if no etcd version defines it.

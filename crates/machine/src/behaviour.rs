@@ -37,6 +37,17 @@ impl Version {
     /// The releases that this member can emulate, oldest first: one for each minor version.
     pub const EMULATED: [Self; 3] = [Self::v3(5, 36), Self::v3(6, 17), Self::v3(7, 4)];
 
+    /// The oldest release of each minor version that applies entries as this member does. `docs/migration.md` lists what older
+    /// releases do differently.
+    const LOWEST_SAFE: [Self; 3] = [Self::v3(5, 36), Self::v3(6, 14), Self::v3(7, 1)];
+
+    /// Returns the lowest release that is safe in a cluster with this member, if this release is older.
+    #[must_use]
+    pub fn safe_upgrade(self) -> Option<Self> {
+        let safe = Self::LOWEST_SAFE.into_iter().find(|safe| self.of_cluster() <= *safe)?;
+        (self < safe).then_some(safe)
+    }
+
     /// Returns the release to emulate in a cluster of this version; `None` if it is newer than all known releases. For a
     /// cluster version below 3.5, this is the oldest one (3.0 is the version until the leader knows those of all members).
     #[must_use]
@@ -83,6 +94,12 @@ impl Version {
     #[must_use]
     pub const fn checks_client_version(self) -> bool {
         self.minor >= 6
+    }
+
+    /// Members on which no client waits apply a txn without its top-level ranges, up to 3.6.
+    #[must_use]
+    pub const fn strips_txn_ranges(self) -> bool {
+        self.minor <= 6
     }
 
     /// Lease revocations can have priority.
@@ -136,6 +153,24 @@ mod tests {
         ] {
             assert_eq!(Version::parse(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn releases_that_apply_entries_differently_have_a_safe_upgrade() {
+        for (release, upgrade) in [
+            ("3.4.45", Some("3.5.36")),
+            ("3.5.35", Some("3.5.36")),
+            ("3.5.36", None),
+            ("3.6.0", Some("3.6.14")),
+            ("3.6.14", None),
+            ("3.7.0", Some("3.7.1")),
+            ("3.7.1", None),
+            ("3.8.0", None),
+        ] {
+            let found = Version::parse(release).unwrap().safe_upgrade();
+            assert_eq!(found, upgrade.and_then(Version::parse), "{release}");
+        }
+        assert_eq!(Version::EMULATED.map(Version::safe_upgrade), [None; 3]);
     }
 
     #[test]

@@ -175,6 +175,25 @@ impl Reader {
         )
     }
 
+    /// Checks whether a write txn would be executed in the newest state. Returns `None` if `meter` stops it.
+    ///
+    /// # Errors
+    /// Returns the error with which the store would refuse the txn.
+    pub fn check_write_txn(
+        &self,
+        request: &TxnRequest,
+        lease_exists: &dyn Fn(i64) -> bool,
+        meter: Meter<'_>,
+    ) -> Result<Option<()>, Error> {
+        within(
+            || Allowance::metered(meter),
+            |allowance| {
+                let source = self.shared.source_with_history().within(allowance);
+                txn::check_write(&source, request, lease_exists)
+            },
+        )
+    }
+
     /// Returns the hashes that the last compactions stored, newest first.
     #[must_use]
     pub fn compaction_hashes(&self) -> Vec<RevisionHash> {

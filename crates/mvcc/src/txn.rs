@@ -95,21 +95,7 @@ pub(crate) fn write(
     lease_exists: &dyn Fn(i64) -> bool,
     allowance: &Allowance<'_>,
 ) -> Result<TxnResponse, Error> {
-    let selected = {
-        let source = txn.source();
-        let selected = SelectedBranches::choose(&source, request)?;
-        let mut deleted = Vec::new();
-        if source.rules().checks_in_order() {
-            selected.check(&mut |op| {
-                check_put(&source, op, lease_exists, &mut deleted)?;
-                check_range(&source, op)
-            })?;
-        } else {
-            selected.check(&mut |op| check_put(&source, op, lease_exists, &mut deleted))?;
-            selected.check(&mut |op| check_range(&source, op))?;
-        }
-        selected
-    };
+    let selected = select_and_check(&txn.source(), request, lease_exists)?;
     let mut response = run(&selected, &mut |op| match op {
         Request::RequestRange(request) if allowance.may_continue() => {
             Ok(Response::ResponseRange(range(&txn.source().within(allowance), request)?))
@@ -123,6 +109,35 @@ pub(crate) fn write(
     })?;
     response.header = header(txn.revision());
     Ok(response)
+}
+
+/// Fails if [`write()`] would refuse the txn in this state.
+pub(crate) fn check_write(
+    source: &Source<'_>,
+    request: &TxnRequest,
+    lease_exists: &dyn Fn(i64) -> bool,
+) -> Result<(), Error> {
+    select_and_check(source, request, lease_exists).map(drop)
+}
+
+/// Evaluates the compares of a txn that may write, and checks the operations that they select.
+fn select_and_check<'r>(
+    source: &Source<'_>,
+    request: &'r TxnRequest,
+    lease_exists: &dyn Fn(i64) -> bool,
+) -> Result<SelectedBranches<'r>, Error> {
+    let selected = SelectedBranches::choose(source, request)?;
+    let mut deleted = Vec::new();
+    if source.rules().checks_in_order() {
+        selected.check(&mut |op| {
+            check_put(source, op, lease_exists, &mut deleted)?;
+            check_range(source, op)
+        })?;
+    } else {
+        selected.check(&mut |op| check_put(source, op, lease_exists, &mut deleted))?;
+        selected.check(&mut |op| check_range(source, op))?;
+    }
+    Ok(selected)
 }
 
 /// Executes a read-only txn.

@@ -170,11 +170,7 @@ impl Machine {
         } else {
             return Ok(());
         };
-        match restriction {
-            Restriction::Corrupt => Err(RequestError::Corrupt),
-            Restriction::NoSpace if cost_bytes > 0 => Err(RequestError::NoSpace),
-            Restriction::NoSpace | Restriction::None => Ok(()),
-        }
+        restriction.check(cost_bytes)
     }
 
     /// Whether this member's backend has room for a request. To be called before executing it.

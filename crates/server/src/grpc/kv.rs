@@ -32,17 +32,19 @@ use super::limits::{self, LeaderGuard};
 use super::quota::QuotaCheck;
 use super::range_stream::{self, Pages};
 use super::wording::{Generated, with_grpc_go_error};
-use super::{receive, response, status};
+use super::{receive, response, status, txn_ranges};
 use crate::access::Credentials;
 use crate::observe::slow;
 use crate::observe::traces;
 use crate::state::Core;
+use crate::state::leases::Leases;
 use crate::state::request::{Proposal, Refusal, Requests};
 
 /// Executes the calls.
 #[derive(Debug, Clone)]
 pub(crate) struct Service {
     requests: Arc<Requests>,
+    leases: Arc<Leases>,
     quota: Arc<QuotaCheck>,
     /// Revision of the last compaction that has removed all its rows.
     compacted: watch::Sender<i64>,
@@ -55,6 +57,7 @@ impl Service {
     fn new(core: &Core, is_for_clients: bool) -> Self {
         Self {
             requests: Arc::clone(&core.requests),
+            leases: Arc::clone(&core.leases),
             quota: Arc::new(QuotaCheck::new(core)),
             compacted: core.compacted.clone(),
             large_reads: LargeReads::new(&core.requests.memory),
@@ -285,6 +288,7 @@ impl Service {
         let mut credentials = self.requests.credentials(&request);
         let request = request.into_inner();
         let _span = traces::txn(&mut credentials, &request, false);
+        txn_ranges::check(&self.leases, &self.large_reads, &credentials, &request).await?;
         let answer = self.propose(&credentials, Op::Txn(request), call).await?;
         let Applied::Txn(mut response) = answer.response else { return Err(unexpected()) };
         response.header = Some(self.requests.header(answer.revision));

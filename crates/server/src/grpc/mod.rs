@@ -24,6 +24,7 @@ pub(crate) mod reconfiguration;
 mod response;
 mod services;
 mod status;
+mod txn_ranges;
 mod watch;
 mod wording;
 

@@ -43,6 +43,7 @@ use crate::tasks::cluster_version;
 use crate::tasks::compactor;
 use crate::tasks::corruption;
 use crate::tasks::descriptors;
+use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
 
@@ -269,6 +270,7 @@ impl Member {
         tasks.spawn(corruption::watch_compactions(Arc::clone(&requests)));
         tasks.spawn(cluster_version::watch(Arc::clone(&requests)));
         tasks.spawn(cluster_version::watch_downgrade(Arc::clone(&requests)));
+        tasks.spawn(old_patch_versions::watch(Arc::clone(&requests)));
         tasks.spawn(stall::watch(Arc::clone(&requests), activities));
         tasks.spawn(descriptors::watch());
         tasks.spawn(v2_expiry::run(Arc::clone(&requests)));

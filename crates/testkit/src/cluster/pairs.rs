@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::task::JoinSet;
 
 use super::kind::Kind;
@@ -58,7 +58,6 @@ pub async fn run(setup: &Setup, config: &Config) -> Result<Report> {
     let kinds = vec![config.leader.clone(), follower.clone(), follower.clone()];
     let mut cluster = Cluster::start(setup.members(kinds)).await?;
     cluster.move_leader(0).await?;
-    // Some members apply a transaction without its reads (see `TxnRanges`), so its reads must not be a reason to refuse it.
     let mut generator = Generator::new(setup.seed, VALUE_BYTES_MAX, TxnRanges::Readable);
     let mut random = Random::new(setup.seed ^ 1);
     let mut known = Known::default();
@@ -67,8 +66,13 @@ pub async fn run(setup: &Setup, config: &Config) -> Result<Report> {
     let mut next_look = LOOK_EVERY;
     while operations < config.operations {
         let mut answers = JoinSet::new();
+        // etcd diverges if it proposes a txn whose range fails (see `TxnRanges`). Our members must keep such txns out of the log.
+        let writer = random.index(cluster.nodes().len());
+        let is_ours = cluster.nodes()[writer].kind.is_ours();
+        generator.txn_ranges = if is_ours { TxnRanges::Any } else { TxnRanges::Readable };
         for request in generator.next(&known) {
-            let index = random.index(cluster.nodes().len());
+            let is_txn = matches!(request, Request::Txn(_));
+            let index = if is_txn { writer } else { random.index(cluster.nodes().len()) };
             let api = cluster.nodes()[index].api().clone();
             answers.spawn(async move {
                 let answer = tokio::time::timeout(REQUEST_TIMEOUT, api.call(request.clone())).await;
@@ -104,8 +108,25 @@ pub async fn run(setup: &Setup, config: &Config) -> Result<Report> {
     ensure!(kinds.len() > 3 || operations < 1_000, "hardly any mistakes were made: {kinds:?}");
     let last = cluster.equal_hashes().await.context("at the end")?;
     hashes += 1;
+    check_version_warnings(&cluster).await?;
     cluster.stop().await?;
     Ok(Report { operations, refusals, hashes, leader_changes, last })
+}
+
+/// Checks that our members warn if, and only if, a member is older than the lowest safe release. Only Debian's etcd 3.5 may be.
+async fn check_version_warnings(cluster: &Cluster) -> Result<()> {
+    let mut has_old = false;
+    for node in cluster.nodes() {
+        let status = node.api().status().await.map_err(|refusal| anyhow!("status: {refusal:?}"))?;
+        let patch = status.version.strip_prefix("3.5.").and_then(|patch| patch.parse::<u32>().ok());
+        has_old |= patch.is_some_and(|patch| patch < 36);
+    }
+    for node in cluster.nodes().iter().filter(|node| node.kind.is_ours()) {
+        let log = std::fs::read_to_string(node.log_path()).context("read a member's log")?;
+        let has_warned = log.contains("lowest-safe-version");
+        ensure!(has_warned == has_old, "{} warned about an old release: {has_warned}", node.name);
+    }
+    Ok(())
 }
 
 /// Updates the known state from a response.

@@ -110,7 +110,7 @@ impl Known {
 pub struct Generator {
     random: Random,
     value_bytes_max: usize,
-    txn_ranges: TxnRanges,
+    pub(crate) txn_ranges: TxnRanges,
     /// Watches are created in one of this many draws; 0 for no watches.
     watches_one_in: u64,
     has_range_streams: bool,

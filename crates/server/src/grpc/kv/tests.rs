@@ -165,3 +165,42 @@ async fn range_stream_pages_shrink_while_memory_is_short() {
     }
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn write_txn_whose_range_fails_never_enters_the_log() {
+    use proto::authpb::permission::Type;
+
+    let dir = tempfile::tempdir().unwrap();
+    let (member, router) = unconnected::start(unconnected::config(dir.path())).await;
+    let mut client = KvClient::new(router.clone());
+    for _ in 0..3 {
+        client.put(put("a", 1)).await.unwrap();
+    }
+    client.compact(CompactionRequest { revision: 3, physical: true }).await.unwrap();
+    let [_, user] = unconnected::guard(&router, &[(Type::Readwrite, "a", "c")]).await;
+    let get = |key: &'static str, revision| {
+        TxnOp::RequestRange(RangeRequest { key: key.into(), revision, ..RangeRequest::default() })
+    };
+    let write = || TxnOp::RequestPut(put("b", 1));
+
+    let requests = unconnected::requests(&member);
+    let raft_status = &requests.raft_status;
+    requests.linearizable().await.unwrap();
+    let commit = raft_status.commit();
+    for (range, error) in [
+        (get("a", 2), "required revision has been compacted"),
+        (get("a", 99), "required revision is a future revision"),
+        (get("secret", 0), "permission denied"),
+    ] {
+        let refusal = client.txn(unconnected::by(&user, txn([write(), range]))).await.unwrap_err();
+        assert!(refusal.message().ends_with(error), "{refusal}");
+        assert_eq!(raft_status.commit(), commit, "{error}");
+    }
+
+    // A range in the branch that is not taken does not matter.
+    let failure = txn([get("a", 2)]).success;
+    let request = TxnRequest { failure, ..txn([write(), get("a", 3)]) };
+    let response = client.txn(unconnected::by(&user, request)).await.unwrap().into_inner();
+    assert_eq!(response.header.unwrap().revision, 5);
+    member.stop().await;
+}

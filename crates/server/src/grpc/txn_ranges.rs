@@ -1,0 +1,97 @@
+//! Refuses a write txn before it is proposed, if one of its ranges will fail.
+//!
+//! A member of etcd 3.5 or 3.6 removes the top-level ranges of a txn before it applies it, unless its own client waits for the
+//! response. So it does not notice a compacted or future revision or a missing read permission, and executes writes that this
+//! member refuses. It does the same when it replays our WAL. A txn that never enters the log cannot make members diverge.
+//!
+//! The refusal is a linearizable read, and returns the error that apply would return. Other txns are proposed as usual, and pay
+//! for a read index only if a range names a revision. A compaction or a change of permissions that commits between this check and
+//! the txn is not covered.
+//!
+//! Upstream: `removeNeedlessRangeReqs` in `server/etcdserver` (3.5.37, 3.6.18); fixed in 3.7.0 (etcd PR 21432).
+
+use std::sync::Arc;
+
+use lease::LeaseId;
+use machine::{Version, quota};
+use proto::etcdserverpb::request_op::Request as TxnOp;
+use proto::etcdserverpb::{RangeRequest, TxnRequest};
+use tonic::Status;
+
+use super::large_reads::LargeReads;
+use super::status;
+use crate::access::{Credentials, Identity};
+use crate::state::leases::Leases;
+use crate::state::reads::ReadError;
+use crate::state::request::{Refusal, Requests};
+
+/// Returns the error with which apply would refuse `txn`, if etcd members might execute it nevertheless.
+pub(super) async fn check(
+    leases: &Arc<Leases>,
+    large_reads: &LargeReads,
+    credentials: &Credentials,
+    txn: &TxnRequest,
+) -> Result<(), Status> {
+    let requests = &leases.requests;
+    let names_revision = ranges(txn).any(|range| range.revision != 0);
+    let needs_permission = requests.access.is_enabled() && ranges(txn).next().is_some();
+    if !(names_revision || needs_permission) || !may_be_stripped(requests, txn) {
+        return Ok(());
+    }
+    let identity = requests.identify(credentials).await.map_err(status::of_auth)?;
+    let caller = Identity::caller(identity.as_ref());
+    if !names_revision && requests.access.rights().check_txn(caller, txn, &|_, _| None).is_ok() {
+        return Ok(());
+    }
+    // Boxed, so that other txns do not pay for the size of this future.
+    Box::pin(check_at_read_index(leases, large_reads, credentials, txn, names_revision)).await
+}
+
+fn ranges(txn: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
+    txn.success.iter().chain(&txn.failure).filter_map(|op| match &op.request {
+        Some(TxnOp::RequestRange(range)) => Some(range),
+        Some(TxnOp::RequestPut(_) | TxnOp::RequestDeleteRange(_) | TxnOp::RequestTxn(_)) | None => {
+            None
+        }
+    })
+}
+
+/// Whether a member of this cluster may execute `txn` without its ranges. All members refuse a txn that an alarm forbids.
+fn may_be_stripped(requests: &Requests, txn: &TxnRequest) -> bool {
+    let cluster = requests.cluster.get();
+    cluster.membership.version().is_none_or(Version::strips_txn_ranges)
+        && cluster.alarms.restriction().check(quota::txn_cost(txn)).is_ok()
+}
+
+async fn check_at_read_index(
+    leases: &Arc<Leases>,
+    large_reads: &LargeReads,
+    credentials: &Credentials,
+    txn: &TxnRequest,
+    names_revision: bool,
+) -> Result<(), Status> {
+    let requests = &leases.requests;
+    let mut confirmed = requests.linearizable().await;
+    if confirmed == Err(Refusal::Read(ReadError::LeaderChanged)) {
+        // Clients retry a read after this error, but not a write.
+        confirmed = requests.linearizable().await;
+    }
+    confirmed.map_err(|refusal| status::of(&refusal))?;
+    if requests.access.is_enabled() {
+        let identity = requests.identify(credentials).await.map_err(status::of_auth)?;
+        let leased = |id, from: &[u8]| leases.lessor().first_key_from(LeaseId(id), from);
+        let rights = requests.access.rights();
+        rights
+            .check_txn(Identity::caller(identity.as_ref()), txn, &leased)
+            .map_err(status::of_auth)?;
+    }
+    if !names_revision {
+        return Ok(());
+    }
+    let (leases, txn) = (Arc::clone(leases), txn.clone());
+    let checking = large_reads.run(move |meter| {
+        let lease_exists = |id| leases.lessor().contains(LeaseId(id));
+        leases.requests.store.check_write_txn(&txn, &lease_exists, meter)
+    });
+    checking.await.map(drop)
+}
