@@ -546,6 +546,10 @@ fn setup(options: &Options, member_id: u64) -> Setup {
         entries: Vec::new(),
         applied: LogIndex::ZERO,
         bootstrap: Vec::new(),
+        omits_bootstrap_ids: options
+            .asked_version
+            .unwrap_or(options.machine.version)
+            .omits_bootstrap_ids(),
         election_ticks: options.election_ticks,
         pre_vote: options.pre_vote,
         seed: options.seed ^ member_id,

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use backend::Consistent;
 use backend::schema::{Revision, RowKey, members, meta};
 use bytes::Bytes;
+use machine::Version;
 use machine::bootstrap::Founding;
 use machine::membership::{Membership, document};
 use prost::Message as _;
@@ -43,6 +44,8 @@ pub struct RestoreOptions {
     /// Number to add to the revision, or 0. All revisions up to the new one then count as compacted, so that clients notice that
     /// the history is another one.
     pub revision_bump: i64,
+    /// The etcd version whose encoding the first entries of the WAL have.
+    pub version: Version,
     /// Options of the log.
     pub wal: wal::Options,
 }
@@ -51,7 +54,7 @@ impl RestoreOptions {
     /// Options for a file as `etcdctl snapshot save` writes it.
     #[must_use]
     pub fn new(founding: FoundingOptions) -> Self {
-        Self { founding, checks_hash: true, revision_bump: 0, wal: wal::Options::default() }
+        Self { founding, checks_hash: true, revision_bump: 0, version: Version::EMULATED[0], wal: wal::Options::default() }
     }
 }
 
@@ -198,7 +201,7 @@ fn build(
     // Opening the copy for writing would turn an empty file into a new database, and add etcd's buckets to any other.
     check_is_etcd(&dirs.snap, backend::DB_FILE)?;
 
-    let founding_log = FoundingLog::new(&founding);
+    let founding_log = FoundingLog::new(&founding, options.version);
     let revisions = rewrite_rows(&dirs.snap, &founding, &founding_log, options.revision_bump)?;
     wal::snap::save(&dirs.snap, &founding_log.snapshot(&founding))?;
     let metadata = Metadata { node_id: member_id, cluster_id: founding.cluster_id };
@@ -255,8 +258,13 @@ struct FoundingLog {
 }
 
 impl FoundingLog {
-    fn new(founding: &Founding) -> Self {
-        let entries = founding.entries();
+    fn new(founding: &Founding, version: Version) -> Self {
+        let mut entries = founding.entries();
+        if version.omits_bootstrap_ids() {
+            for entry in &mut entries {
+                entry.data = entry.data.as_ref().map(raft::codec::without_zero_id);
+            }
+        }
         let last = entries.last().map_or(Consistent::default(), |entry| Consistent {
             index: entry.index,
             term: entry.term,

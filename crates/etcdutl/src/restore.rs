@@ -26,6 +26,7 @@ pub fn restore<A>(invocation: &Invocation<'_, A>) -> Outcome {
     let options = RestoreOptions {
         checks_hash: !flags.bool("skip-hash-check"),
         revision_bump,
+        version: crate::version::emulated(),
         ..RestoreOptions::new(founding(flags)?)
     };
     let data = match flags.text("data-dir") {

@@ -102,6 +102,12 @@ impl Version {
         self.minor <= 6
     }
 
+    /// The ConfChanges that add the members of a new cluster are encoded without their id of zero, from 3.7 on.
+    #[must_use]
+    pub const fn omits_bootstrap_ids(self) -> bool {
+        self.minor >= 7
+    }
+
     /// Lease revocations can have priority.
     #[must_use]
     pub const fn has_priorities(self) -> bool {

@@ -286,6 +286,14 @@ pub fn encode_conf_change(change: &ConfChange) -> Bytes {
     proto.encode_to_vec().into()
 }
 
+/// Removes the id from the payload of an entry of kind [`EntryKind::ConfChange`], if it is zero. etcd 3.7 writes the entries of a
+/// new cluster in this form.
+pub fn without_zero_id(data: &Bytes) -> Bytes {
+    /// Field 1 with the value 0. Fields are encoded in the order of their numbers.
+    const ZERO_ID: [u8; 2] = [0x08, 0x00];
+    data.slice_ref(data.strip_prefix(&ZERO_ID).unwrap_or(data))
+}
+
 /// Decodes the payload of an entry of kind [`EntryKind::ConfChange`].
 ///
 /// # Errors

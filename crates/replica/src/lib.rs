@@ -57,6 +57,8 @@ pub struct Setup {
     pub applied: LogIndex,
     /// The initial members, if the log is new.
     pub bootstrap: Vec<Peer>,
+    /// Whether the entries for the initial members are encoded without their id of zero, as in etcd 3.7.
+    pub omits_bootstrap_ids: bool,
     /// Ticks without a leader after which the member campaigns.
     pub election_ticks: u32,
     /// Whether to ask for votes before raising the term.
@@ -280,8 +282,10 @@ impl Replica {
         config.max_applying_bytes = limits.applying_bytes;
         config.max_inflight_bytes = limits.inflight_bytes();
         let mut core = Core::new(config, storage)?;
-        if !setup.bootstrap.is_empty() {
-            core.bootstrap(&setup.bootstrap)?;
+        match setup.bootstrap.as_slice() {
+            [] => {}
+            peers if setup.omits_bootstrap_ids => core.bootstrap_without_ids(peers)?,
+            peers => core.bootstrap(peers)?,
         }
         Ok(Self {
             core,

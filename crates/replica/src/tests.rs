@@ -12,6 +12,7 @@ fn start() -> Replica {
         entries: Vec::new(),
         applied: LogIndex::ZERO,
         bootstrap: vec![Peer { id: NodeId(1), context: Bytes::from_static(b"{}") }],
+        omits_bootstrap_ids: false,
         election_ticks: 10,
         pre_vote: true,
         seed: 7,

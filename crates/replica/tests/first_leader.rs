@@ -165,6 +165,7 @@ impl Cluster {
             entries,
             applied: LogIndex::ZERO,
             bootstrap: if is_new { (1..=self.voters).map(peer).collect() } else { Vec::new() },
+            omits_bootstrap_ids: false,
             election_ticks: 10,
             pre_vote: self.pre_vote,
             seed: self.rng.next_u64(),

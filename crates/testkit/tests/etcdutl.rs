@@ -132,3 +132,39 @@ fn snapshot_save_replaces_a_part_file_and_needs_no_listing_of_the_folder() {
     set_mode("drop", 0o700);
     assert!(output.status.success() && path("drop/backup").is_file(), "{output:?}");
 }
+
+/// Returns the first ConfChange in the WAL of a member, up to the tag of its node id.
+fn bootstrap_conf_change(data: &Path) -> Vec<u8> {
+    let wal = std::fs::read(data.join("member/wal/0000000000000000-0000000000000000.wal")).unwrap();
+    let find = |bytes: &[u8]| wal.windows(bytes.len()).position(|found| found == bytes).unwrap();
+    // Term 1, index 1, and the tag of the payload. The length of the payload follows.
+    let entry = find(&[0x10, 1, 0x18, 1, 0x22]) + 5;
+    let payload = entry + if wal[entry] < 0x80 { 1 } else { 2 };
+    let node_id = wal[payload..].iter().position(|byte| *byte == 0x18).unwrap();
+    wal[payload..=payload + node_id].to_vec()
+}
+
+#[test]
+fn bootstrap_conf_changes_are_encoded_as_by_etcd() {
+    if !embed::are_there_or_skip("bootstrap_conf_changes_are_encoded_as_by_etcd") {
+        return;
+    }
+    let ours = programs::ours().unwrap();
+    for (version, fields) in [("3.6", &[0x08, 0, 0x10, 0, 0x18][..]), ("3.7", &[0x10, 0, 0x18])] {
+        let folder = tempfile::tempdir().unwrap();
+        let [real, own, restored, backup] =
+            ["real", "own", "restored", "backup"].map(|name| folder.path().join(name));
+        Member::start(&Options::new(&embed::find(version).unwrap(), &real)).unwrap().stop().unwrap();
+        let options = Options::new(&ours.etcd, &own).with(&["--emulated-version", version]);
+        let member = Member::start(&options).unwrap();
+        let save = format!("--endpoints {} snapshot save {}", member.url(), backup.display());
+        run(&ours.etcdctl, &save);
+        member.stop().unwrap();
+        let mut restore = Command::new(ours.etcdutl.as_deref().unwrap());
+        restore.env("ETCD_EMULATED_VERSION", version).args(["snapshot", "restore"]).arg(&backup);
+        assert!(restore.arg("--data-dir").arg(&restored).output().unwrap().status.success());
+        for data in [real, own, restored] {
+            assert_eq!(bootstrap_conf_change(&data), fields, "{}", data.display());
+        }
+    }
+}

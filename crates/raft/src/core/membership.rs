@@ -47,6 +47,22 @@ impl<S: Storage> Core<S> {
     /// # Errors
     /// Fails if storage is not empty, if there are no members, or if a member's id is invalid.
     pub fn bootstrap(&mut self, peers: &[Peer]) -> Result<(), ConfigError> {
+        self.bootstrap_with(peers, bootstrap_entries(peers))
+    }
+
+    /// Like [`Core::bootstrap`], but encodes the entries as etcd 3.7 does: [`codec::without_zero_id`].
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Core::bootstrap`].
+    pub fn bootstrap_without_ids(&mut self, peers: &[Peer]) -> Result<(), ConfigError> {
+        let mut entries = bootstrap_entries(peers);
+        for entry in &mut entries {
+            entry.data = codec::without_zero_id(&entry.data);
+        }
+        self.bootstrap_with(peers, entries)
+    }
+
+    fn bootstrap_with(&mut self, peers: &[Peer], entries: Vec<Entry>) -> Result<(), ConfigError> {
         if peers.is_empty() {
             return Err(ConfigError::Bootstrap("must provide at least one peer to Bootstrap"));
         }
@@ -57,7 +73,7 @@ impl<S: Storage> Core<S> {
             return Err(ConfigError::Bootstrap("can't bootstrap with a peer without id"));
         }
         self.become_follower(Term(1), NodeId::NONE);
-        self.log.append(bootstrap_entries(peers));
+        self.log.append(entries);
         self.log.committed = LogIndex(peers.len() as u64);
         // The configuration is in force at once, so that the member may campaign before it has applied its first entries.
         for peer in peers {

@@ -78,6 +78,7 @@ impl Group {
             entries: Vec::new(),
             applied: LogIndex::ZERO,
             bootstrap: Vec::new(),
+            omits_bootstrap_ids: false,
             election_ticks: ELECTION_TICKS,
             pre_vote: true,
             seed: id,

@@ -82,6 +82,7 @@ impl Member {
             hard_state: start.hard_state,
             entries: start.entries,
             bootstrap: start.founders.iter().map(peer).collect(),
+            omits_bootstrap_ids: false,
             election_ticks: start.election_ticks,
             pre_vote: start.pre_vote,
             seed: start.seed,
