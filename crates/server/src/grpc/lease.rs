@@ -3,6 +3,8 @@
 //! Grants and revocations go through the raft log. Only the leader counts the time of leases: a renewal changes its lessor,
 //! and adds an entry to the log only if the lease has a checkpoint to clear.
 
+use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -120,6 +122,28 @@ impl Service {
             rights.check_lease_reads(caller, id, &|id, from| first_key_from(leases, id, from))?;
         }
         Ok(Some(rights.revision()))
+    }
+
+    /// Checks that the user may read the keys in a response. This member's own lessor cannot tell: it may lag behind the leader's, and
+    /// keys may have been attached while the request waited.
+    async fn check_listed_keys(
+        &self,
+        credentials: &Credentials,
+        response: &LeaseTimeToLiveResponse,
+    ) -> Result<(), auth::Error> {
+        let requests = &self.leases.requests;
+        if !requests.access.is_enabled() {
+            return Ok(());
+        }
+        let identity = requests.identify(credentials).await?.ok_or(auth::Error::UserEmpty)?;
+        // A Go leader does not sort the keys.
+        let keys: BTreeSet<&[u8]> = response.keys.iter().map(|key| &key[..]).collect();
+        let first_from = |_, from: &[u8]| {
+            let mut rest = keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+            rest.next().map(|key| lease::Key::from(*key))
+        };
+        let caller = Identity::caller(Some(&identity));
+        requests.access.rights().check_lease_reads(caller, response.id, &first_from)
     }
 }
 
@@ -259,12 +283,12 @@ async fn catch_up(leases: &Leases) -> Result<bool, Status> {
 /// Clears the checkpoint of a renewed lease, so that the next leader also gives it its full time.
 async fn clear_checkpoint(leases: &Leases, id: LeaseId) -> Result<(), Status> {
     let checkpoints = vec![LeaseCheckpoint { id: id.0, remaining_ttl: 0 }];
-    leases
-        .requests
-        .propose(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }).into())
-        .await
-        .map(drop)
-        .map_err(|refusal| status::of(&refusal))
+    let clear = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
+    match leases.requests.propose(clear.into()).await {
+        // If the lease was revoked meanwhile, the renewal finds that out. An error would end the stream, with its other leases.
+        Ok(_) | Err(Refusal::Request(machine::RequestError::LeaseNotFound)) => Ok(()),
+        Err(refusal) => Err(status::of(&refusal)),
+    }
 }
 
 async fn wait_until_gone(leases: &Leases, id: LeaseId) -> Result<(), Status> {
@@ -293,6 +317,10 @@ pub(crate) enum TimeToLive {
 pub(crate) fn time_to_live_here(leases: &Leases, request: &LeaseTimeToLiveRequest) -> TimeToLive {
     let id = LeaseId(request.id);
     let lessor = leases.lessor();
+    // A new leader may not have applied the grant yet, so it cannot say that the lease does not exist.
+    if !lessor.is_primary() {
+        return TimeToLive::NotPrimary;
+    }
     let Ok(times) = lessor.time_to_live(id, leases.now()) else { return TimeToLive::NotFound };
     let Some(ttl) = times.remaining else { return TimeToLive::NotPrimary };
     let keys = if request.keys {
@@ -394,13 +422,6 @@ impl Lease for Service {
         let credentials = self.leases.requests.credentials(&request);
         let request = request.into_inner();
         self.leases.requests.require_identity(&credentials).await.map_err(status::of_auth)?;
-        // Only the keys of the lease need read permission. The rest of the answer does not.
-        let checked = match request.keys {
-            true => {
-                Some(self.check_keys(&credentials, &[request.id]).await.map_err(status::of_auth)?)
-            }
-            false => None,
-        };
         let header = Some(self.leases.requests.header(0));
         let unknown = || LeaseTimeToLiveResponse {
             id: request.id,
@@ -434,8 +455,9 @@ impl Lease for Service {
                 }
             }
         };
-        if let Some(checked_revision) = checked {
-            self.leases.requests.access.recheck(checked_revision).map_err(status::of_auth)?;
+        // Only the keys of the lease need read permission. The rest of the response does not.
+        if request.keys {
+            self.check_listed_keys(&credentials, &response).await.map_err(status::of_auth)?;
         }
         Ok(Response::new(LeaseTimeToLiveResponse { header, ..response }))
     }
@@ -633,6 +655,67 @@ mod tests {
         };
         leases.requests.raft_status.update(&status);
         assert_eq!(renew_here(leases, LeaseId(7)).await.unwrap(), Renewed::For(100));
+        member.stop().await;
+    }
+
+    fn grant(id: i64) -> Proposal<'static> {
+        Op::LeaseGrant(LeaseGrantRequest { id, ttl: 100 }).into()
+    }
+
+    #[tokio::test]
+    async fn lease_that_is_revoked_during_its_renewal_has_a_ttl_of_zero() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+        let leases = &unconnected::core(&member).leases;
+        leases.requests.propose(grant(7)).await.unwrap();
+        leases
+            .requests
+            .propose(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }).into())
+            .await
+            .unwrap();
+        // The renewal found a checkpoint before the revocation was applied.
+        clear_checkpoint(leases, LeaseId(7)).await.unwrap();
+        assert_eq!(Service::new(unconnected::core(&member)).renew(LeaseId(7)).await.unwrap(), 0);
+        member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn lease_time_to_live_waits_until_a_new_leader_has_applied_the_grant() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+        let core = unconnected::core(&member);
+        let (service, leases) = (Service::new(core), &core.leases);
+        leases.lessor().demote();
+        let request = Request::new(LeaseTimeToLiveRequest { id: 7, keys: false });
+        let catch_up = async {
+            leases.requests.propose(grant(7)).await.unwrap();
+            leases.lessor().promote(std::time::Duration::ZERO, leases.now());
+        };
+        let (found, ()) = tokio::join!(biased; service.lease_time_to_live(request), catch_up);
+        assert_eq!(found.unwrap().get_ref().granted_ttl, 100);
+        member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn lease_time_to_live_checks_keys_that_were_attached_while_it_waited() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+        let readable = [(proto::authpb::permission::Type::Read, "a", "")];
+        let [_, user] = unconnected::guard(&routes, &readable).await;
+        let core = unconnected::core(&member);
+        let (service, leases) = (Service::new(core), &core.leases);
+        leases.requests.propose(grant(7)).await.unwrap();
+        for (key, expected) in [("a", Ok(1)), ("secret", Err(tonic::Code::PermissionDenied))] {
+            leases.lessor().demote();
+            let request = unconnected::by(&user, LeaseTimeToLiveRequest { id: 7, keys: true });
+            let attach = async {
+                leases.lessor().attach(LeaseId(7), key.as_bytes()).unwrap();
+                leases.lessor().promote(std::time::Duration::ZERO, leases.now());
+            };
+            let (found, ()) = tokio::join!(biased; service.lease_time_to_live(request), attach);
+            let found = found.map(|found| found.get_ref().keys.len()).map_err(|error| error.code());
+            assert_eq!(found, expected, "{key}");
+        }
         member.stop().await;
     }
 }
