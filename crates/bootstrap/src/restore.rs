@@ -54,7 +54,13 @@ impl RestoreOptions {
     /// Options for a file as `etcdctl snapshot save` writes it.
     #[must_use]
     pub fn new(founding: FoundingOptions) -> Self {
-        Self { founding, checks_hash: true, revision_bump: 0, version: Version::EMULATED[0], wal: wal::Options::default() }
+        Self {
+            founding,
+            checks_hash: true,
+            revision_bump: 0,
+            version: Version::EMULATED[0],
+            wal: wal::Options::default(),
+        }
     }
 }
 

@@ -29,7 +29,7 @@ const SERVICES: &[&str] = &[
 ];
 
 /// The only forwarded call whose response fills its window as soon as its client pauses.
-pub(crate) const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
+const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Headers that concern a single connection; the next connection sets its own.
 const HOP_BY_HOP_HEADERS: &[header::HeaderName] =

@@ -3,8 +3,8 @@
 //! The end of a range gets the prefix too, and an open end becomes the end of the namespace. So clients can neither
 //! access nor see keys outside.
 //!
-//! Upstream: `client/v3/namespace` (3.6.16). Differs: locks and elections are in the namespace (`concurrency`), and snapshots
-//! and revocations of leases with keys outside are refused.
+//! Upstream: `client/v3/namespace` (3.6.16). Differs: locks and elections are in the namespace (`concurrency`), and revocations
+//! of leases with keys outside are refused.
 
 use bytes::Bytes;
 use client::prefix_end;

@@ -154,7 +154,10 @@ fn bootstrap_conf_changes_are_encoded_as_by_etcd() {
         let folder = tempfile::tempdir().unwrap();
         let [real, own, restored, backup] =
             ["real", "own", "restored", "backup"].map(|name| folder.path().join(name));
-        Member::start(&Options::new(&embed::find(version).unwrap(), &real)).unwrap().stop().unwrap();
+        Member::start(&Options::new(&embed::find(version).unwrap(), &real))
+            .unwrap()
+            .stop()
+            .unwrap();
         let options = Options::new(&ours.etcd, &own).with(&["--emulated-version", version]);
         let member = Member::start(&options).unwrap();
         let save = format!("--endpoints {} snapshot save {}", member.url(), backup.display());

@@ -11,7 +11,6 @@ use rpc::etcdserverpb::watch_server::WatchServer;
 use rpc::v3electionpb::election_server::ElectionServer;
 use rpc::v3lockpb::lock_server::LockServer;
 use serving::is_grpc_call;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::server::Grpc;
@@ -21,7 +20,7 @@ use tonic_prost::ProstCodec;
 use super::receive;
 use crate::call_log::CallLog;
 use crate::cluster::{MEMBER_LIST_PATH, MemberList};
-use crate::forward::{self, SNAPSHOT_PATH};
+use crate::forward;
 use crate::lease::{
     KEEP_ALIVE_PATH, KeepAlive, REVOKE_PATH, Revoke, TIME_TO_LIVE_PATH, TimeToLive,
 };
@@ -79,13 +78,7 @@ impl DecodedServices {
             .add_service(ElectionServer::new(concurrency).accept_compressed(Gzip))
             .into_axum_router()
             .route(REVOKE_PATH, method!(unary, revoke))
-            .route(SNAPSHOT_PATH, any(refuse_snapshot))
     }
-}
-
-async fn refuse_snapshot() -> Response {
-    let text = "grpc-proxy: a snapshot has keys outside the namespace; take it from a member";
-    Status::permission_denied(text).into_http()
 }
 
 /// Routes gRPC calls to the services above or to the cluster, and other requests to `web`.

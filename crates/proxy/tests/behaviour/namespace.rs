@@ -62,7 +62,7 @@ async fn namespace_contains_elections() {
 }
 
 #[tokio::test]
-async fn namespace_refuses_snapshots_and_revocations_of_keys_outside() {
+async fn namespace_refuses_revocations_of_keys_outside() {
     let cluster = Cluster::start();
     let (_proxy, inside, outside) = start(&cluster).await;
     let lease = inside.lease_grant(600, 0).await.unwrap().id;
@@ -76,7 +76,4 @@ async fn namespace_refuses_snapshots_and_revocations_of_keys_outside() {
     assert_eq!(get(&inside, "k").await, "absent");
     let missing = inside.lease_revoke(lease).await.unwrap_err();
     assert_eq!(missing.etcd(), Some(rpc::errors::Error::LeaseNotFound));
-
-    let snapshot = async { inside.snapshot().await?.message().await };
-    assert_eq!(snapshot.await.unwrap_err().code(), client::Code::PermissionDenied);
 }
