@@ -155,7 +155,7 @@ mod tests {
             None,
             Some(V3_5),
             Err(
-                "the cluster has version 3.6.0, and this member is to be 3.5.36: enable a downgrade first (etcdctl downgrade \
+                "the cluster has version 3.6.0, and this member is to be 3.5.37: enable a downgrade first (etcdctl downgrade \
                  enable), or ask for no version",
             ),
         );

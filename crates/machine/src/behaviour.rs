@@ -35,7 +35,7 @@ impl Version {
     }
 
     /// The releases that this member can emulate, oldest first: one for each minor version.
-    pub const EMULATED: [Self; 3] = [Self::v3(5, 36), Self::v3(6, 17), Self::v3(7, 4)];
+    pub const EMULATED: [Self; 3] = [Self::v3(5, 37), Self::v3(6, 18), Self::v3(7, 5)];
 
     /// The oldest release of each minor version that applies entries as this member does. `docs/migration.md` lists what older
     /// releases do differently.
@@ -182,10 +182,10 @@ mod tests {
     #[test]
     fn cluster_version_selects_the_emulated_release() {
         for (cluster, release) in [
-            (Version::v3(0, 0), Some("3.5.36")),
-            (Version::v3(5, 0), Some("3.5.36")),
-            (Version::v3(6, 0), Some("3.6.17")),
-            (Version::v3(7, 0), Some("3.7.4")),
+            (Version::v3(0, 0), Some("3.5.37")),
+            (Version::v3(5, 0), Some("3.5.37")),
+            (Version::v3(6, 0), Some("3.6.18")),
+            (Version::v3(7, 0), Some("3.7.5")),
             (Version::v3(8, 0), None),
             (Version { major: 4, minor: 0, patch: 0 }, None),
         ] {

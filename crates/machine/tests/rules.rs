@@ -805,7 +805,7 @@ fn cluster_version_above_own_version_stops_the_member() {
         request(Op::ClusterVersionSet(membershippb::ClusterVersionSetRequest { ver: ver.into() }))
     };
     let error = Fixture::new().try_apply(set("3.6.0")).unwrap_err();
-    assert_eq!(error.to_string(), "entry 1: cluster version 3.6.0 is above this member's 3.5.36");
+    assert_eq!(error.to_string(), "entry 1: cluster version 3.6.0 is above this member's 3.5.37");
     let error = Fixture::new().try_apply(set("soon")).unwrap_err();
     assert_eq!(error.to_string(), "entry 1: cluster version \"soon\" is not of the form 3.x.y");
     // The cluster version is lowered: an older etcd must not read this log.
@@ -834,14 +834,14 @@ fn downgrade_or_newer_storage_version_prevents_start() {
         .unwrap_err();
     assert_eq!(
         error,
-        "a downgrade of the cluster to 3.4.0 is enabled: a member of version 3.5.36 must not join"
+        "a downgrade of the cluster to 3.4.0 is enabled: a member of version 3.5.37 must not join"
     );
     open_after(&|writer| cluster::put_downgrade(writer, &downgrade("3.5.0")), VERSION).unwrap();
     let storage = |writer: &mut backend::Writer| meta::put_storage_version(writer, Some("3.7.0"));
     // 3.5 ignores the storage version.
     open_after(&storage, VERSION).unwrap();
     let error = open_after(&storage, V3_6).unwrap_err();
-    assert_eq!(error, "storage version 3.7.0 is above this member's 3.6.17");
+    assert_eq!(error, "storage version 3.7.0 is above this member's 3.6.18");
 }
 
 #[test]

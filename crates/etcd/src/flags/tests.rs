@@ -65,7 +65,7 @@ fn v2_deprecation_accepts_the_stages_of_the_emulated_version() {
     assert_eq!((kept("not-yet"), kept("gone")), (V2Api::Kept, V2Api::Refused));
     assert_eq!(kept("write-only-skip-check"), V2Api::Unchecked);
     assert!(
-        refused(&["--enable-v2", "--emulated-version=3.6"]).contains("etcd 3.6.17 has no v2 API")
+        refused(&["--enable-v2", "--emulated-version=3.6"]).contains("etcd 3.6.18 has no v2 API")
     );
     for version in ["3.6", "3.7"] {
         let why = "invalid value \"not-yet\" for flag -v2-deprecation: invalid value \"not-yet\"";
@@ -122,11 +122,11 @@ fn flag_defaults_are_those_of_etcd() {
 fn emulated_version_is_one_of_three() {
     let parsed = run(&["--emulated-version=3.6", "--snapshot-count=7"]).unwrap();
     let version = parsed.config.emulated_version.unwrap();
-    assert_eq!(version.to_string(), "3.6.17");
+    assert_eq!(version.to_string(), "3.6.18");
     assert_eq!(parsed.config.snapshot_count(version), 7);
     let parsed = run_with(&[], &[("ETCD_EMULATED_VERSION", "3.7")]).unwrap();
-    assert_eq!(parsed.config.emulated_version.unwrap().to_string(), "3.7.4");
-    for text in ["3.4", "3.8", "3.6.17", "v3.6", "3"] {
+    assert_eq!(parsed.config.emulated_version.unwrap().to_string(), "3.7.5");
+    for text in ["3.4", "3.8", "3.6.18", "v3.6", "3"] {
         let why = refused(&["--emulated-version", text]);
         assert!(why.contains("3.5, 3.6 and 3.7"), "{text}");
     }
@@ -843,8 +843,8 @@ fn emulated_version_variable_works_next_to_a_config_file() {
         run_with(&["--config-file", path.to_str().unwrap()], &environment)
     };
     let version = |text| run(text).unwrap().config.emulated_version.unwrap().to_string();
-    assert_eq!(version("name: a"), "3.6.17");
-    assert_eq!(version("emulated-version: 3.7"), "3.7.4");
+    assert_eq!(version("name: a"), "3.6.18");
+    assert_eq!(version("emulated-version: 3.7"), "3.7.5");
     let notices = run("name: a").unwrap().notices;
     assert!(notices.contains(&Notice::Sources {
         command_line: Vec::new(),

@@ -665,7 +665,7 @@ mod tests {
             (Method::GET, "/livez/data_corruption", 404, not_found),
             (Method::POST, "/readyz", 405, not_allowed),
             (Method::GET, "/health?serializable=true", 200, r#"{"health":"true","reason":""}"#),
-            (Method::GET, "/version", 200, r#"{"etcdserver":"3.5.36","etcdcluster":"3.5.0"}"#),
+            (Method::GET, "/version", 200, r#"{"etcdserver":"3.5.37","etcdcluster":"3.5.0"}"#),
             (Method::POST, "/health", 405, not_allowed),
             (Method::HEAD, "/version", 405, ""),
             (Method::OPTIONS, "/v3/kv/put", 200, ""),

@@ -265,7 +265,7 @@ mod tests {
         check(&[v5, v5], false, None, Ok(V3_5));
         check(&[v6, v6], false, None, Ok(V3_6));
         check(&[v5], false, Some(V3_6), Ok(V3_6));
-        check(&[v5, v6], false, Some(V3_5), Err("cluster version 3.6.0, this member 3.5.36"));
+        check(&[v5, v6], false, Some(V3_5), Err("cluster version 3.6.0, this member 3.5.37"));
         check(&[Version::v3(8, 0)], false, None, Err("cluster version 3.8.0, and this program"));
         check(&[], false, None, Err("no member reports"));
     }
@@ -274,7 +274,7 @@ mod tests {
     fn member_join_during_downgrade_requires_the_target_version() {
         let v6 = V3_6.of_cluster();
         check(&[v6], true, None, Err("a downgrade is enabled"));
-        check(&[v6], true, Some(V3_6), Err("cluster version 3.6.0, this member 3.6.17"));
+        check(&[v6], true, Some(V3_6), Err("cluster version 3.6.0, this member 3.6.18"));
         check(&[v6], true, Some(V3_5), Ok(V3_5));
     }
 }

@@ -47,18 +47,18 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
 async fn emulated_version_stays_until_the_operator_changes_it() {
     let dir = tempfile::tempdir().unwrap();
     for (asked, cluster, own) in [
-        ("", "3.5.0", "3.5.36"),
-        ("3.6", "3.6.0", "3.6.17"),
-        ("", "3.6.0", "3.6.17"),
-        ("3.7", "3.7.0", "3.7.4"),
-        ("", "3.7.0", "3.7.4"),
+        ("", "3.5.0", "3.5.37"),
+        ("3.6", "3.6.0", "3.6.18"),
+        ("", "3.6.0", "3.6.18"),
+        ("3.7", "3.7.0", "3.7.5"),
+        ("", "3.7.0", "3.7.5"),
     ] {
         let (member, _) = start(config_of(dir.path(), asked)).await;
         // The leader does this every few seconds.
         cluster_version::look(&member.core.requests).await;
         assert_eq!(cluster_version(&member), cluster, "asked for {asked:?}");
         assert_eq!(member.core.requests.version.to_string(), own, "asked for {asked:?}");
-        let storage = (own != "3.5.36").then_some(cluster);
+        let storage = (own != "3.5.37").then_some(cluster);
         until("storage version", || {
             let found = meta::storage_version(&member.core.backend.view()).unwrap();
             found.as_deref() == storage

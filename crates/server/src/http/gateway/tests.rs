@@ -568,7 +568,7 @@ async fn gateway_calls_reach_their_services() {
 
     let members = server.call("/v3/cluster/member/list", &json!({})).await;
     assert_eq!(members["members"][0]["peerURLs"], json!(["http://localhost:2380"]));
-    assert_eq!(server.call("/v3/maintenance/status", &json!({})).await["version"], "3.5.36");
+    assert_eq!(server.call("/v3/maintenance/status", &json!({})).await["version"], "3.5.37");
     assert_eq!(server.call("/v3/maintenance/defragment", &json!({})).await, json!({}));
     assert_eq!(server.call("/v3/auth/status", &json!({})).await["authRevision"], "1");
     server.member.stop().await;
