@@ -135,7 +135,7 @@ fn snapshot_save_replaces_a_part_file_and_needs_no_listing_of_the_folder() {
 
 /// Returns the first ConfChange in the WAL of a member, up to the tag of its node id.
 fn bootstrap_conf_change(data: &Path) -> Vec<u8> {
-    let wal = std::fs::read(data.join("member/wal/0000000000000000-0000000000000000.wal")).unwrap();
+    let wal = fs::read(data.join("member/wal/0000000000000000-0000000000000000.wal")).unwrap();
     let find = |bytes: &[u8]| wal.windows(bytes.len()).position(|found| found == bytes).unwrap();
     // Term 1, index 1, and the tag of the payload. The length of the payload follows.
     let entry = find(&[0x10, 1, 0x18, 1, 0x22]) + 5;
