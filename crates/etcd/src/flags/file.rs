@@ -149,6 +149,10 @@ impl Reader {
         key: &str,
         node: &Node,
     ) -> Result<(), String> {
+        // Templates from before these keys were lists have an empty string.
+        if key.contains(".allowed-") && text(node).is_some_and(|name| name.is_empty()) {
+            return Ok(());
+        }
         let value = text_of(flag, node).ok_or_else(|| {
             mismatch(key, node, flag.go_type()) + &suggest::in_file(flag, key, node)
         })?;

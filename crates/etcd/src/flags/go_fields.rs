@@ -136,6 +136,24 @@ mod tests {
     }
 
     #[test]
+    fn config_file_with_allowed_names_that_restrict_nothing_is_accepted() {
+        for side in ["client", "peer"] {
+            let file = |keys: &str| format!("{side}-transport-security: {{{keys}}}");
+            let both = "allowed-cn: [''], allowed-hostname: ['']";
+            for keys in ["allowed-cn: '', trusted-ca-file: ca", both] {
+                let config = config(&file(keys));
+                assert_eq!(
+                    [config.client_tls.names, config.peer_tls.names],
+                    [Names::Any, Names::Any]
+                );
+            }
+            let secured = file(&format!("{both}, trusted-ca-file: ca"));
+            let refused = read_file(secured.as_bytes()).map(drop).unwrap_err();
+            assert!(refused.contains("mutually exclusive"), "{refused}");
+        }
+    }
+
+    #[test]
     fn config_file_names_and_keys_are_matched_as_in_etcd() {
         for (section, name) in [
             ("allowed-cn: ['Acme, Inc']", "Acme, Inc"),

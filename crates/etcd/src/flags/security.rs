@@ -1,5 +1,7 @@
 //! The flags for TLS, for clients and for peers.
 
+use std::path::PathBuf;
+
 use tls::{Ciphers, Names, Pair, Settings, Versions};
 
 use super::Notice;
@@ -82,13 +84,24 @@ pub(super) fn build(
                 )
             })?,
         };
+        let trusted_ca: Option<PathBuf> = path(&name("trusted-ca-file"));
+        let client_cert_auth = get.boolean(&name("client-cert-auth"))?;
+        let names = match Names::of(common, hosts) {
+            Err(error) if !is_needed && trusted_ca.is_none() && !client_cert_auth => {
+                notices.push(Notice::Warning(format!(
+                    "{error}; ignoring them, as nothing is secured"
+                )));
+                Names::Any
+            }
+            names => names.map_err(text)?,
+        };
         Ok(Settings {
             pair,
             client_pair,
-            trusted_ca: path(&name("trusted-ca-file")),
-            client_cert_auth: get.boolean(&name("client-cert-auth"))?,
+            trusted_ca,
+            client_cert_auth,
             revoked: path(revoked),
-            names: Names::of(common, hosts).map_err(text)?,
+            names,
             server_name: get.optional(PEER_SERVER_NAME).filter(|_| is_peer),
             skip_server_check: false,
             check_origin: is_peer && !get.boolean("peer-skip-client-san-verification")?,
