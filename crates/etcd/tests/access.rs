@@ -246,3 +246,29 @@ async fn peers_with_separate_client_certificates_keep_only_the_unwanted_member_o
     assert!(members[0].log().contains("elected leader"));
     assert!(!members[2].log().contains("elected leader"), "{}", members[2].log());
 }
+
+/// The other member refuses the server certificate, so only the member with two certificates can dial, as in etcd.
+#[tokio::test]
+async fn peer_with_a_separate_client_certificate_accepts_an_allowed_server_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let [clients, peers] = ["client", "peer"].map(|side| Pki::new(dir.path(), side));
+    let all = [("one", &peers.good), ("two", &peers.unwanted)]
+        .map(|(name, server)| (name, server, Ports::new()));
+    let cluster = all.each_ref().map(|(name, _, ports)| format!("{name}=https://{}", ports.peer));
+    let members = all.each_ref().map(|(name, server, ports)| {
+        let mut settings = ports.settings(name, &cluster.join(","));
+        settings.extend(Rule::TrustedCa.settings(&clients, Way::Flags));
+        settings.extend([
+            Setting::new("peer-trusted-ca-file", json!(peers.ca)),
+            Setting::new("peer-cert-file", json!(server.certificate)),
+            Setting::new("peer-key-file", json!(server.key)),
+            Setting::new("peer-client-cert-file", json!(peers.good.certificate)),
+            Setting::new("peer-client-key-file", json!(peers.good.key)),
+            Setting::new("peer-cert-allowed-cn", "good-peer"),
+        ]);
+        Member::start(dir.path(), Way::Flags, &settings, [&clients.ca, &peers.ca])
+    });
+    for (member, (_, _, ports)) in members.iter().zip(&all) {
+        member.wait_until_healthy(ports).await;
+    }
+}

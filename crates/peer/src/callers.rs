@@ -4,6 +4,9 @@
 //! certificate of a dialled member does not show whether that member is allowed. Its own requests do, because the listener has
 //! checked its client certificate. So this member sends no message to a peer, and reads no stream from it, until that peer has
 //! made a request. Every member requests streams from all others ten times a second, so the delay is short.
+//!
+//! A peer whose server certificate has an allowed name needs no request. It may be unable to make one, because it refuses this
+//! member's server certificate.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -15,7 +18,7 @@ use axum::middleware::map_request;
 use super::headers::{SERVER_FROM, parse_id, text};
 use super::{Dialler, Transport};
 
-/// The members that have made a request. `None` if the handshake checks dialled members, so that all are admitted.
+/// The members that have shown an allowed certificate. `None` if the handshake checks dialled members, so that all are admitted.
 #[derive(Debug)]
 pub(crate) struct Callers(Option<RwLock<BTreeSet<u64>>>);
 
@@ -23,6 +26,15 @@ impl Callers {
     pub(crate) fn new(dialler: &Dialler) -> Self {
         let is_needed = dialler.tls.as_ref().is_some_and(tls::Connector::skips_names);
         Self(is_needed.then(RwLock::default))
+    }
+
+    /// Admits a dialled member if its server certificate has an allowed name.
+    pub(crate) fn record_dialled(&self, id: u64, dialler: &Dialler, socket: &tls::Stream) {
+        if let Some(ids) = &self.0
+            && dialler.tls.as_ref().is_some_and(|tls| tls.has_allowed_name(socket))
+        {
+            ids.write().unwrap_or_else(PoisonError::into_inner).insert(id);
+        }
     }
 
     /// Returns true if raft messages may be exchanged with this member over connections that are dialled here.

@@ -119,7 +119,7 @@ impl Dialler {
         Self { timeouts, ..self }
     }
 
-    async fn dial(&self, url: &Url) -> Result<(Socket, Forwarding), DialError> {
+    pub(crate) async fn dial(&self, url: &Url) -> Result<(Socket, Forwarding), DialError> {
         if let Some(path) = url.socket_path() {
             let failed = |source| DialError::Unix { path: path.display().to_string(), source };
             let socket = UnixStream::connect(path).await.map_err(failed)?;
@@ -168,10 +168,16 @@ impl Dialler {
         url: &Url,
     ) -> Result<(http1::SendRequest<Body>, Driver, Forwarding), DialError> {
         let (socket, forwarding) = self.dial(url).await?;
-        let (sender, driver) =
-            http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(socket)).await?;
+        let (sender, driver) = start_http(socket).await?;
         Ok((sender, driver, forwarding))
     }
+}
+
+/// Starts HTTP/1.1 on a dialled connection.
+pub(crate) async fn start_http(
+    socket: Socket,
+) -> Result<(http1::SendRequest<Body>, Driver), DialError> {
+    Ok(http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(socket)).await?)
 }
 
 /// The proxy that reads and forwards the requests of a connection, if there is one. A tunnel does not count.

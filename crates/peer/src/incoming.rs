@@ -15,7 +15,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::codec::{Decoder, StreamError, StreamKind};
-use super::dial::{DialError, Driver, Forwarding, hides_cause};
+use super::dial::{DialError, Driver, Forwarding, hides_cause, start_http};
 use super::headers::RAFT_TO;
 use super::status::{LogThrottle, Status};
 use super::urls::Urls;
@@ -151,7 +151,10 @@ impl StreamReader {
             headers.insert(RAFT_TO, to);
         }
         let mut request = client::request(Method::GET, url, &path, headers, RequestBody::empty())?;
-        let (mut sender, mut driver, forwarding) = self.shared.options.dialler.connect(url).await?;
+        let dialler = &self.shared.options.dialler;
+        let (socket, forwarding) = dialler.dial(url).await?;
+        self.shared.callers.record_dialled(self.peer.0, dialler, &socket);
+        let (mut sender, mut driver) = start_http(socket).await?;
         forwarding.prepare(&mut request)?;
         let answer = async {
             let mut answer = pin!(sender.send_request(request));

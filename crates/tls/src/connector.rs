@@ -50,17 +50,26 @@ impl Connector {
     /// A file is missing or has the wrong content.
     pub fn for_peers(settings: &Settings) -> Result<Self, Error> {
         let skips_names = rules::names_only_clients(settings)?;
-        let rules = Rules::new(settings);
+        let rules = Rules::for_servers(settings);
         let rules = if skips_names { rules.without_names() } else { rules };
         Ok(Self { skips_names, ..Self::with_rules(settings, &[], rules)? })
     }
 
     /// Returns true if names are restricted, but cannot be checked in server certificates: members have separate client
     /// certificates, and this member's own server certificate has no allowed name. The caller must then trust a dialled member
-    /// only after that member has connected with its client certificate.
+    /// only if [`Self::has_allowed_name`], or after that member has connected with its client certificate.
     #[must_use]
     pub fn skips_names(&self) -> bool {
         self.skips_names
+    }
+
+    /// Returns true if the server of a connection from [`Self::connect`] has a verified certificate with an allowed name.
+    #[must_use]
+    pub fn has_allowed_name(&self, stream: &Stream) -> bool {
+        let Stream::Dialled(stream) = stream else { return false };
+        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        !self.settings.skip_server_check
+            && leaf.is_some_and(|leaf| rules::check_names(&self.settings.names, leaf).is_ok())
     }
 
     fn with_rules(settings: &Settings, protocols: &[&str], rules: Rules) -> Result<Self, Error> {

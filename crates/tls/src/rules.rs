@@ -14,12 +14,23 @@ use crate::{Error, Names, Settings, pem};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rules {
     revoked: Option<PathBuf>,
+    /// Whether the CRL applies only to certificates of its own issuer. etcd's listeners compare only serial numbers.
+    compares_issuer: bool,
     names: Names,
 }
 
 impl Rules {
     pub(crate) fn new(settings: &Settings) -> Self {
-        Self { revoked: settings.revoked.clone(), names: settings.names.clone() }
+        Self {
+            revoked: settings.revoked.clone(),
+            compares_issuer: false,
+            names: settings.names.clone(),
+        }
+    }
+
+    /// Returns the rules for dialled peers. Their server certificates may have another CA than the CRL, with the same serial numbers.
+    pub(crate) fn for_servers(settings: &Settings) -> Self {
+        Self { compares_issuer: true, ..Self::new(settings) }
     }
 
     /// Returns the same rules, but for any name.
@@ -35,7 +46,7 @@ impl Rules {
         others: &[CertificateDer<'_>],
     ) -> Result<(), TlsError> {
         if let Some(path) = &self.revoked {
-            check_revoked(path, std::iter::once(leaf).chain(others))?;
+            check_revoked(path, self.compares_issuer, std::iter::once(leaf).chain(others))?;
         }
         check_names(&self.names, leaf)
     }
@@ -52,6 +63,7 @@ pub(crate) fn names_only_clients(settings: &Settings) -> Result<bool, Error> {
 /// Reads the revocation list at each call, since it can be replaced while the member runs.
 fn check_revoked<'a>(
     path: &Path,
+    compares_issuer: bool,
     presented: impl Iterator<Item = &'a CertificateDer<'a>>,
 ) -> Result<(), TlsError> {
     let refuse = |text: String| TlsError::General(text);
@@ -67,6 +79,10 @@ fn check_revoked<'a>(
     for certificate in presented {
         let (_, parsed) = X509Certificate::from_der(certificate)
             .map_err(|_| TlsError::InvalidCertificate(CertificateError::BadEncoding))?;
+        // Names are compared as text, because the same name has several encodings.
+        if compares_issuer && parsed.issuer().to_string() != list.issuer().to_string() {
+            continue;
+        }
         let serial = &parsed.tbs_certificate.serial;
         if list.iter_revoked_certificates().any(|revoked| &revoked.user_certificate == serial) {
             return Err(refuse(format!("transport: certificate serial {serial:x} revoked")));
@@ -75,7 +91,7 @@ fn check_revoked<'a>(
     Ok(())
 }
 
-fn check_names(names: &Names, leaf: &CertificateDer<'_>) -> Result<(), TlsError> {
+pub(crate) fn check_names(names: &Names, leaf: &CertificateDer<'_>) -> Result<(), TlsError> {
     let is_accepted = match names {
         Names::Any => true,
         Names::Common(allowed) => {

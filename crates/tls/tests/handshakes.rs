@@ -896,3 +896,22 @@ async fn tls_name_of_an_ipv6_address_has_no_zone() {
     let client = Settings { trusted_ca: ours.ca(), ..Settings::default() };
     assert_eq!(meet(&server, &client, "fe80::1%25eth0").await, (Ok(()), Ok(())));
 }
+
+#[tokio::test]
+async fn tls_crl_of_another_ca_does_not_revoke_a_dialled_peer() {
+    let folder = tempfile::tempdir().unwrap();
+    let [servers, clients] = ["servers", "clients"].map(|name| Authority::new(folder.path(), name));
+    let server = Settings { pair: Some(servers.sign("peer", &["peer"])), ..Settings::default() };
+    let acceptor = Acceptor::new(&server, &[]).unwrap();
+    let crl = folder.path().join("crl");
+    let own =
+        Settings { trusted_ca: servers.ca(), revoked: Some(crl.clone()), ..Settings::default() };
+    let connector = Connector::for_peers(&own).unwrap();
+    for (issuer, connects) in [(&clients, true), (&servers, false)] {
+        // The first certificate of each CA has the serial number 0x1f.
+        fs::write(&crl, issuer.revoke(&[0x1f], false)).unwrap();
+        let (near, far) = tokio::net::UnixStream::pair().unwrap();
+        let (dialled, _) = tokio::join!(connector.connect(near, "peer"), acceptor.accept(far));
+        assert_eq!(dialled.is_ok(), connects);
+    }
+}

@@ -60,8 +60,8 @@ impl Secured {
         };
         if connector.as_ref().is_some_and(Connector::skips_names) {
             tracing::warn!(
-                "--peer-cert-file has no allowed name, so a peer is accepted only after it has connected with an allowed client \
-                 certificate; add the names of the peers' server certificates to --peer-cert-allowed-cn or \
+                "--peer-cert-file has no allowed name, so a peer without one is accepted only after it has connected with an allowed \
+                 client certificate; add the names of the peers' server certificates to --peer-cert-allowed-cn or \
                  --peer-cert-allowed-hostname, as etcd requires"
             );
         }
