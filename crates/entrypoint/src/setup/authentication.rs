@@ -39,12 +39,14 @@ pub(super) fn enable(member: &Member, password: &str, signals: &Signals) -> Resu
     let url = format!("unix://{}", data.join(SOCKET).display());
     let mut command = Command::new("etcd");
     member.configure(&mut command);
-    for (flag, urls) in [
+    for (flag, value) in [
         ("listen-client-urls", url.as_str()),
         ("listen-client-http-urls", ""),
         ("listen-metrics-urls", ""),
+        // The certificate would be generated for the socket's name, and kept for later starts.
+        ("auto-tls", "false"),
     ] {
-        command.env_remove(crate::member::variable_of(flag)).arg(format!("--{flag}={urls}"));
+        command.env_remove(crate::member::variable_of(flag)).arg(format!("--{flag}={value}"));
     }
     let mut etcd = command.spawn().context("run etcd")?;
     let enabled = wait_until_enabled(&mut etcd, &url, password, signals);
