@@ -49,7 +49,7 @@ pub(super) fn enable(member: &Member, password: &str, signals: &Signals) -> Resu
         command.env_remove(crate::member::variable_of(flag)).arg(format!("--{flag}={value}"));
     }
     let mut etcd = command.spawn().context("run etcd")?;
-    let enabled = wait_until_enabled(&mut etcd, &url, password, signals);
+    let enabled = wait_until_enabled(&mut etcd, &data, &url, password, signals);
     if enabled.is_ok() && first_word.is_some_and(|word| is_root_password(&url, word)) {
         eprintln!(
             "entrypoint: WARNING: the password of root is only the first word of ETCD_ROOT_PASSWORD, as an earlier image set it. \
@@ -71,6 +71,7 @@ fn is_enabled_in_database(data: &Path) -> Result<bool> {
 
 fn wait_until_enabled(
     etcd: &mut Child,
+    data: &Path,
     url: &str,
     password: &str,
     signals: &Signals,
@@ -86,6 +87,10 @@ fn wait_until_enabled(
             bail!("etcd ended before authentication was enabled: {status}");
         }
         signals.check()?;
+        // A v2 proxy has no users. `--proxy` alone does not tell: etcd may ignore it, and then starts a member.
+        if data.join("proxy").is_dir() {
+            return Ok(());
+        }
         // `NO_USER` only means that another member was faster.
         if error != last_error && !error.contains(NO_USER) {
             eprintln!("entrypoint: authentication is not enabled yet: {error}");
