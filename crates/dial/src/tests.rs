@@ -42,8 +42,8 @@ enum Reply {
     Referral,
     /// The record is sent after the resolver has stopped waiting for the second address family.
     Late(Vec<u8>),
-    /// An address for a query without EDNS, and a format error otherwise.
-    WithoutEdns([u8; 4]),
+    /// An address for a query without EDNS, and otherwise this error code or silence.
+    WithoutEdns([u8; 4], Option<u8>),
 }
 
 fn addresses(found: &[[u8; 4]]) -> Reply {
@@ -60,7 +60,7 @@ fn encoded(name: &str) -> Vec<u8> {
 /// A name server on loopback.
 struct NameServer {
     port: u16,
-    /// The ids of all questions. A question that is sent again has the same id.
+    /// The ids of all questions with EDNS. A question that is sent again has the same id.
     ids: Arc<Mutex<HashSet<[u8; 2]>>>,
     /// While this is false, the server receives questions but does not answer.
     is_answering: watch::Sender<bool>,
@@ -94,7 +94,9 @@ impl NameServer {
             loop {
                 let Ok((length, from)) = datagrams.recv_from(&mut question).await else { continue };
                 let question = &question[..length];
-                seen.lock().unwrap().insert([question[0], question[1]]);
+                if question[11] > 0 {
+                    seen.lock().unwrap().insert([question[0], question[1]]);
+                }
                 let _ = answering.clone().wait_for(|is_answering| *is_answering).await;
                 if let Some((answer, delay)) =
                     answer(question, |name, kind| over_udp(name, kind, false))
@@ -144,8 +146,8 @@ fn answer(question: &[u8], reply: impl Fn(&str, u16) -> Reply) -> Option<(Vec<u8
         Reply::Truncated => (NO_ERROR, Vec::new(), true),
         Reply::Referral => (NO_ERROR, Vec::new(), false),
         Reply::Late(record) => (NO_ERROR, vec![record], false),
-        Reply::WithoutEdns(_) if question[11] > 0 => (FORMAT_ERROR, Vec::new(), false),
-        Reply::WithoutEdns(address) => (NO_ERROR, vec![address.to_vec()], false),
+        Reply::WithoutEdns(_, code) if question[11] > 0 => (code?, Vec::new(), false),
+        Reply::WithoutEdns(address, _) => (NO_ERROR, vec![address.to_vec()], false),
     };
     let mut answer = question[..2].to_vec();
     answer.extend([
@@ -458,8 +460,10 @@ async fn lookup_reads_a_datagram_over_512_bytes() {
 
 #[tokio::test]
 async fn lookup_asks_again_without_edns_if_the_server_rejects_it() {
-    let found = resolve_with("", "m1.test", |_, _| Reply::WithoutEdns([10, 0, 0, 1]));
-    assert_eq!(found.await, ["10.0.0.1"]);
+    for code in [Some(FORMAT_ERROR), Some(SERVER_FAILURE), None] {
+        let reply = move |_: &str, _| Reply::WithoutEdns([10, 0, 0, 1], code);
+        assert_eq!(resolve_with("", "m1.test", reply).await, ["10.0.0.1"], "{code:?}");
+    }
 }
 
 #[tokio::test]
