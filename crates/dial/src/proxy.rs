@@ -248,6 +248,17 @@ impl Proxies {
         }
     }
 
+    /// Reports a failure that the proxy may have caused: the next connection prefers the direct route. Returns false, and does
+    /// nothing, if the target has no proxy.
+    #[must_use]
+    pub fn report_failure(&self, target: &Target, reason: &str) -> bool {
+        let has_proxy = matches!(self.shared.settings.proxy_for(target), Some(Ok(_)));
+        if has_proxy {
+            self.bypass(target, reason);
+        }
+        has_proxy
+    }
+
     /// Prefers the direct route to a target from now on.
     fn bypass(&self, target: &Target, reason: &str) {
         self.warn(&ProxyFailure::new(target, reason));

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use bytes::Bytes;
+use dial::{Protocol, Target};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
@@ -230,6 +231,15 @@ impl PeerClient {
     /// Closes all idle connections.
     pub(super) fn close_idle(&self) {
         self.lock().clear();
+    }
+
+    /// Makes the next request to `url` prefer a direct connection, if the URL has a proxy.
+    pub(super) fn avoid_proxy(&self, url: &Url, reason: &str) {
+        let protocol = if url.is_secure() { Protocol::Https } else { Protocol::Http };
+        let target = Target { protocol, host: url.host().to_owned(), port: url.port() };
+        if url.socket_path().is_none() && self.dialler.proxies.report_failure(&target, reason) {
+            self.lock().remove(url);
+        }
     }
 
     fn take_idle(&self, url: &Url) -> Option<Connection> {

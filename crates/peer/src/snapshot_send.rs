@@ -118,7 +118,10 @@ impl Sending {
                 );
                 match error {
                     PostError::Removed => self.shared.host.removed_from_cluster(to.0),
-                    PostError::Call(_) | PostError::Refused { .. } => {}
+                    // A proxy that passes all other requests may still limit the size or duration of an upload.
+                    PostError::Call(_) | PostError::Refused { .. } => {
+                        self.shared.client.avoid_proxy(&url, "failed to send a snapshot");
+                    }
                 }
             }
         }

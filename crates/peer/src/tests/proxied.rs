@@ -11,6 +11,8 @@ enum Raft {
     Forwarded,
     /// The proxy sends these bytes, and nothing more.
     Answered(&'static str),
+    /// The proxy closes the connection of a snapshot, and forwards all other requests.
+    WithoutSnapshots,
 }
 
 /// Starts a proxy that requires a login, and forwards all requests to `member`. Returns a dialler that uses it.
@@ -45,7 +47,14 @@ async fn forward(mut client: TcpStream, member: SocketAddr, raft: Raft) -> std::
         client.write_all(response.as_bytes()).await?;
         return tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop);
     }
+    if matches!(raft, Raft::WithoutSnapshots) && head.contains("/raft/snapshot ") {
+        return Ok(());
+    }
     let mut server = TcpStream::connect(member).await?;
+    if matches!(raft, Raft::WithoutSnapshots) && !head.contains("/raft/stream/") {
+        // Only the first request of a connection is inspected.
+        head = head.replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n");
+    }
     server.write_all(head.as_bytes()).await?;
     tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
@@ -97,4 +106,20 @@ async fn peer_is_dialled_directly_if_the_proxy_cannot_stream() {
         check("HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n"),
         check("HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"),
     );
+}
+
+#[tokio::test]
+async fn snapshot_is_sent_directly_after_the_proxy_has_cut_it_off() {
+    let mut two = Member::start(2).await;
+    let dialler = proxy_to(two.address, Raft::WithoutSnapshots).await;
+    let (any, limits) = ("127.0.0.1:0".parse().unwrap(), serve::Limits::new(Timeouts::DEFAULT));
+    let one = Member::start_dialling(1, any, CLUSTER, limits, None, dialler).await;
+    two.knows(&one);
+    one.transport.add_peer(2, &[format!("http://0.0.0.0:{}", two.address.port())]);
+    let (reader, _writer, _) = snapshots::database(0);
+    until("a snapshot", || {
+        one.transport.send_snapshot(snapshots::snapshot_message(1, 2, 7), reader.view().snapshot());
+        two.delivered.try_recv().is_ok()
+    })
+    .await;
 }

@@ -10,7 +10,7 @@ use vfs::sim::{Fault, FaultKind, SimDisk};
 use super::*;
 use crate::log_format::lines::Lines;
 
-fn snapshot_message(from: u64, to: u64, index: u64) -> Message {
+pub(super) fn snapshot_message(from: u64, to: u64, index: u64) -> Message {
     let conf_state =
         raft::ConfState { voters: vec![NodeId(from), NodeId(to)], ..Default::default() };
     let metadata = SnapshotMetadata { conf_state, index: LogIndex(index), term: Term(2) };
@@ -19,7 +19,7 @@ fn snapshot_message(from: u64, to: u64, index: u64) -> Message {
 }
 
 /// Creates a database with about this many MiB, and returns its bytes too.
-fn database(mib: u64) -> (backend::Reader, backend::Writer, Vec<u8>) {
+pub(super) fn database(mib: u64) -> (backend::Reader, backend::Writer, Vec<u8>) {
     let disk = SimDisk::new();
     let options = backend::Options { page_size: 4096, initial_map_bytes: 0, sync: true };
     let (mut writer, reader) = backend::open(&disk.dir(), &options).unwrap();
