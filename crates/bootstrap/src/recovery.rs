@@ -36,6 +36,11 @@ pub(crate) fn finish_restore(
     writer: &mut Writer,
 ) -> Result<bool, Error> {
     let raftpb::SnapshotMetadata { conf_state, index, term } = &snapshot.metadata;
+    // Only the restore of etcd 3.5 and later stores this term, and it replaces the members too. If they differ, the database is
+    // from the restore of another cluster.
+    if writer.consistent().term == *term {
+        return Ok(false);
+    }
     writer.restart_log(Consistent { index: *index, term: *term });
     let Some(data) = snapshot.data.as_deref().filter(|data| !data.is_empty()) else {
         return Ok(false);

@@ -64,6 +64,17 @@ fn directory_restored_by_old_etcdctl_starts_with_the_new_members() {
 }
 
 #[test]
+fn database_from_the_restore_of_another_cluster_is_refused() {
+    let disk = restored_by_old_etcdctl();
+    // A newer tool writes the term along with the members.
+    edit(&disk, |writer| writer.restart_log(Consistent { index: 1, term: 1 }));
+    for is_forced in [false, true] {
+        let error = open(dirs(&disk), &options(is_forced)).map(drop).unwrap_err();
+        assert!(matches!(error, Error::OtherCluster { .. }), "{error}");
+    }
+}
+
+#[test]
 fn term_that_etcd_3_4_did_not_update_is_ignored() {
     let disk = restored_by_old_etcdctl();
     commit(run_until_leader(open(dirs(&disk), &options(false)).unwrap()));
