@@ -1,10 +1,12 @@
 //! The directories that `snapshot restore` and `backup` create.
 //!
 //! They get the owner of the data directory or, if it is missing, of the directory that it is created in. So root can restore for
-//! a member that runs as another user.
+//! a member that runs as another user. They are locked while they are filled: a second process would take the files for those
+//! of a killed restore, and delete them.
 
-use std::fs;
+use std::fs::{self, File, TryLockError};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 
@@ -64,7 +66,11 @@ impl Places {
         fill: impl FnOnce(&RestoreTarget) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut created = Vec::new();
-        let filled = self.create_parents(&mut created).and_then(|target| fill(&target));
+        let filled = self.create_dirs(&mut created).and_then(|target| {
+            // The process that has the lock uses the directories.
+            let _locks = self.lock().inspect_err(|_| created.clear())?;
+            fill(&target)
+        });
         if filled.is_err() {
             // Parents come before their children. Directories with other files in them stay.
             created.sort();
@@ -75,8 +81,25 @@ impl Places {
         filled
     }
 
-    /// Creates the data directory, and the parent of a log that is elsewhere. Adds missing directories to `created`.
-    fn create_parents(&self, created: &mut Vec<PathBuf>) -> Result<RestoreTarget, Failure> {
+    /// Locks the data directory and a separate WAL directory, until the returned files are closed.
+    fn lock(&self) -> Result<Vec<File>, Failure> {
+        let id = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
+        let is_separate = !self.is_wal_in_member && id(&self.wal) != id(&self.data);
+        let mut locks = Vec::new();
+        for path in [&self.data].into_iter().chain(is_separate.then_some(&self.wal)) {
+            // A directory without read permission, or on a file system without locks, is used without a lock.
+            let Ok(dir) = File::open(path) else { continue };
+            if matches!(dir.try_lock(), Err(TryLockError::WouldBlock)) {
+                let text = format!("another restore or backup is writing to {path:?}");
+                return Err(Failure::error(text));
+            }
+            locks.push(dir);
+        }
+        Ok(locks)
+    }
+
+    /// Creates the data directory and a separate WAL directory. Adds missing directories to `created`.
+    fn create_dirs(&self, created: &mut Vec<PathBuf>) -> Result<RestoreTarget, Failure> {
         let Some(wal_name) = self.wal.file_name().and_then(|name| name.to_str()) else {
             return Err(Failure::error(format!("wal-dir {:?} has no valid name", self.wal)));
         };
@@ -94,7 +117,10 @@ impl Places {
         let data = create(&self.data)?;
         let wal_parent = match self.is_wal_in_member {
             true => None,
-            false => Some(create(parent_of(&self.wal))?),
+            false => {
+                create(&self.wal)?;
+                Some(create(parent_of(&self.wal))?)
+            }
         };
         Ok(RestoreTarget { data, wal_parent, wal_name: wal_name.to_owned() })
     }

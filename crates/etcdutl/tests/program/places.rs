@@ -79,6 +79,29 @@ fn restore_accepts_new_volumes_for_data_and_wal() {
 }
 
 #[test]
+fn restore_leaves_the_files_of_a_running_restore_alone() {
+    for locked in ["data", "wal"] {
+        let folder = folder();
+        let path = |name: &str| folder.path().join(name);
+        let files = ["data/member.restore/snap/db", "wal/unfinished-restore", "wal/0.tmp"];
+        for file in files.map(path) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "running").unwrap();
+        }
+        let lock = fs::File::open(path(locked)).unwrap();
+        lock.lock().unwrap();
+        let line = "snapshot restore backup --data-dir data --wal-dir wal";
+        let (code, _, err) = etcdutl(&folder, line);
+        let text = format!("Error: another restore or backup is writing to {locked:?}\n");
+        assert!(code == 1 && err.ends_with(&text), "{err}");
+        assert!(files.iter().all(|file| fs::read(path(file)).unwrap() == b"running"));
+        lock.unlock().unwrap();
+        succeed(&folder, line);
+    }
+    succeed(&folder(), "snapshot restore backup --data-dir both --wal-dir both");
+}
+
+#[test]
 fn backups_work_in_a_folder_that_cannot_be_listed() {
     let folder = folder();
     let path = |name: &str| folder.path().join(name);
