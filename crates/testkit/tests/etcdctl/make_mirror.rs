@@ -128,6 +128,25 @@ fn make_mirror_copies_a_value_above_the_default_limit_of_clients() {
     until_keys(&to, 1);
 }
 
+#[test]
+fn make_mirror_reconnects_after_a_revision_that_deletes_and_puts_a_key() {
+    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let folder = folders[0].path();
+    let [source, destination] = start_two(&folders);
+    let (from, to) = (source.endpoint(), destination.endpoint());
+    write(&from, &["put", "z", "1"]);
+    let _mirror = Running::of(make_mirror(&from, &to, &[]));
+    until_mirrored(&to, "z 1");
+    feed(folder, etcdctl(&from, &["txn"]), "\ndel a --from-key\nput z 2\n\n\n");
+    write(&from, &["put", "a", "3"]);
+    until_mirrored(&to, "a 3 z 2");
+
+    source.stop().unwrap();
+    let _source = start(folder, &[&format!("--listen-client-urls=http://{from}")]);
+    write(&from, &["put", "b", "4"]);
+    until_mirrored(&to, "a 3 b 4 z 2");
+}
+
 /// The replacement has the same cluster id, as after a restore with the same flags.
 #[test]
 fn make_mirror_stops_when_the_source_has_lost_revisions() {

@@ -42,6 +42,8 @@ impl History {
     }
 
     pub(super) fn record_put(&mut self, kv: &KeyValue) {
+        // The delete may have been earlier in the same revision, and then no read sees it.
+        self.last_delete.take_if(|(key, revision)| *key == kv.key && *revision == kv.mod_revision);
         if self.last_put.as_ref().is_none_or(|last| last.mod_revision <= kv.mod_revision) {
             self.last_put = Some(kv.clone());
         }
@@ -67,13 +69,8 @@ impl History {
             expect(source, &put.key, put.mod_revision, Some(put)).await?;
         }
         match &self.last_delete {
-            // A put may have followed in the same revision.
-            Some((key, revision))
-                if self.last_put.as_ref().is_none_or(|put| put.mod_revision != *revision) =>
-            {
-                expect(source, key, *revision, None).await
-            }
-            Some(_) | None => Ok(()),
+            Some((key, revision)) => expect(source, key, *revision, None).await,
+            None => Ok(()),
         }
     }
 }
