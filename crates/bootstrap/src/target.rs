@@ -25,6 +25,8 @@ const UNFINISHED: &str = "member.restore";
 const SNAP: &str = "snap";
 /// An empty file in a separate WAL directory, while the restore is not complete.
 const WAL_MARKER: &str = "unfinished-restore";
+/// Deepest level of a WAL directory inside the data directory. It ends the search in a loop of symlinks.
+const WAL_DEPTH_MAX: usize = 16;
 
 /// Where to make the member's directories.
 #[derive(Debug, Clone)]
@@ -58,12 +60,26 @@ pub fn is_free(data: &Arc<dyn Dir>) -> io::Result<bool> {
             || is_lost_and_found(&entry)
             || (entry.is_dir
                 && entry.name != MEMBER
-                && is_wal_free(&data.subdir(&entry.name)?, Some(data))?);
+                && leads_to_free_wal(data.subdir(&entry.name)?, data)?);
         if !is_allowed {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Whether a directory is a free WAL directory, or has only the path to one.
+fn leads_to_free_wal(mut dir: Arc<dyn Dir>, data: &Arc<dyn Dir>) -> io::Result<bool> {
+    for _ in 0..WAL_DEPTH_MAX {
+        if is_wal_free(&dir, Some(data))? {
+            return Ok(true);
+        }
+        match dir.list()?.as_slice() {
+            [only] if only.is_dir => dir = dir.subdir(&only.name)?,
+            _ => break,
+        }
+    }
+    Ok(false)
 }
 
 /// Whether a separate WAL directory is empty. `lost+found`, and the files of a killed restore into `data`, do not count.

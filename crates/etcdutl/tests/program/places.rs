@@ -99,6 +99,7 @@ fn restore_leaves_the_files_of_a_running_restore_alone() {
         succeed(&folder, line);
     }
     succeed(&folder(), "snapshot restore backup --data-dir both --wal-dir both");
+    succeed(&folder(), "snapshot restore backup --data-dir data --wal-dir data/logs/wal");
 }
 
 #[test]
