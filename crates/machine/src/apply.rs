@@ -237,7 +237,11 @@ impl Machine {
         meter: mvcc::Meter<'_>,
         applied: &mut Applied,
     ) -> Result<Outcome, Fatal> {
-        let hashed = entry.hasher.and_then(|hasher| passwords::with_hash(op, entry.index, hasher));
+        // Hashing is slow, and etcd proposes requests for users before it checks the caller.
+        let is_allowed = || self.auth.snapshot().check_admin(caller).is_ok();
+        let hashed = entry
+            .hasher
+            .and_then(|hasher| passwords::with_hash(op, entry.index, hasher, is_allowed));
         let op = hashed.as_ref().unwrap_or(op);
         let rules = self.options.version.auth_rules();
         if let Some(done) = self.auth.apply(entry.index, op, caller, rules, &mut self.writer) {

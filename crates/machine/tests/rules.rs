@@ -1047,3 +1047,32 @@ fn downgrade_target_applies_the_newer_cluster_version() {
     fixture.ok(set_version("3.6.0"));
     fixture.ok(set_version("3.5.0"));
 }
+
+/// Any client of an etcd member can get such entries into the log, and each hash would stall apply.
+#[test]
+fn plain_password_is_hashed_only_if_it_is_stored() {
+    use proto::etcdserverpb::AuthUserChangePasswordRequest;
+
+    let mut fixture = with_auth_enabled();
+    let add = |no_password| {
+        let (name, password) = ("new".to_owned(), "plain".to_owned());
+        let options = Some(proto::authpb::UserAddOptions { no_password });
+        Op::AuthUserAdd(AuthUserAddRequest { name, password, options, ..Default::default() })
+    };
+    let (name, password) = ("u1".to_owned(), "plain".to_owned());
+    let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    for (user, op, is_executed) in [
+        ("", add(false), false),
+        ("u1", add(false), false),
+        ("u1", Op::AuthUserChangePassword(change), false),
+        ("root", add(true), true),
+    ] {
+        fixture.index += 1;
+        let payload = request_of(user, fixture.machine.auth().revision(), op);
+        let entry = Committed { index: fixture.index, term: fixture.term, payload };
+        let hasher: machine::PasswordHasher = |_, _| panic!("the password was hashed");
+        let applied =
+            fixture.machine.apply_with_hasher(&entry, Duration::ZERO, &|_, _| true, Some(hasher));
+        assert_eq!(applied.unwrap().outcome.unwrap().is_ok(), is_executed, "{user}");
+    }
+}

@@ -16,12 +16,23 @@ use sha1::{Digest as _, Sha1};
 /// arguments only.
 pub type PasswordHasher = fn(password: &str, salt: [u8; 16]) -> String;
 
-/// Returns the request of the entry at `index` with the hash of its password. Returns `None` unless it has a password in plain text.
-pub(super) fn with_hash(op: &Op, index: u64, hasher: PasswordHasher) -> Option<Op> {
+/// Returns the request of the entry at `index` with the hash of its password. Returns `None` unless it has a password in plain text
+/// and its caller `is_allowed` to set it.
+pub(super) fn with_hash(
+    op: &Op,
+    index: u64,
+    hasher: PasswordHasher,
+    is_allowed: impl Fn() -> bool,
+) -> Option<Op> {
     let hash = |user: &str, password: &str, given_hash: &str| {
-        (!password.is_empty() && given_hash.is_empty()).then(|| hasher(password, salt(index, user)))
+        (!password.is_empty() && given_hash.is_empty() && is_allowed())
+            .then(|| hasher(password, salt(index, user)))
     };
     if let Op::AuthUserAdd(request) = op {
+        // Every etcd version leaves the password in such a request, and ignores it.
+        if request.options.is_some_and(|options| options.no_password) {
+            return None;
+        }
         let mut request = request.clone();
         request.hashed_password = hash(&request.name, &request.password, &request.hashed_password)?;
         Some(Op::AuthUserAdd(request))
