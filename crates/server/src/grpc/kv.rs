@@ -288,8 +288,14 @@ impl Service {
         let mut credentials = self.requests.credentials(&request);
         let request = request.into_inner();
         let _span = traces::txn(&mut credentials, &request, false);
-        txn_ranges::check(&self.leases, &self.large_reads, &credentials, &request).await?;
-        let answer = self.propose(&credentials, Op::Txn(request), call).await?;
+        let identity =
+            txn_ranges::check(&self.leases, &self.large_reads, &credentials, &request).await?;
+        let proposal = Proposal::of_client(&credentials, Op::Txn(request)).identified_as(identity);
+        let answer = self
+            .requests
+            .propose(proposal.stored_in(&mut call.proposed))
+            .await
+            .map_err(|refusal| status::of(&refusal))?;
         let Applied::Txn(mut response) = answer.response else { return Err(unexpected()) };
         response.header = Some(self.requests.header(answer.revision));
         Ok(response)

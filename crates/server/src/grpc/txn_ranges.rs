@@ -25,26 +25,28 @@ use crate::state::leases::Leases;
 use crate::state::reads::ReadError;
 use crate::state::request::{Refusal, Requests};
 
-/// Returns the error with which apply would refuse `txn`, if etcd members might execute it nevertheless.
+/// Returns the error with which apply would refuse `txn`, if etcd members might execute it nevertheless. Otherwise returns the
+/// caller's identity, if it was established and is still current.
 pub(super) async fn check(
     leases: &Arc<Leases>,
     large_reads: &LargeReads,
     credentials: &Credentials,
     txn: &TxnRequest,
-) -> Result<(), Status> {
+) -> Result<Option<Identity>, Status> {
     let requests = &leases.requests;
     let names_revision = ranges(txn).any(|range| range.revision != 0);
     let needs_permission = requests.access.is_enabled() && ranges(txn).next().is_some();
     if !(names_revision || needs_permission) || !may_be_stripped(requests, txn) {
-        return Ok(());
+        return Ok(None);
     }
     let identity = requests.identify(credentials).await.map_err(status::of_auth)?;
     let caller = Identity::caller(identity.as_ref());
     if !names_revision && requests.access.rights().check_txn(caller, txn, &|_, _| None).is_ok() {
-        return Ok(());
+        return Ok(identity);
     }
     // Boxed, so that other txns do not pay for the size of this future.
-    Box::pin(check_at_read_index(leases, large_reads, credentials, txn, names_revision)).await
+    Box::pin(check_at_read_index(leases, large_reads, credentials, txn, names_revision)).await?;
+    Ok(None)
 }
 
 fn ranges(txn: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
@@ -90,8 +92,15 @@ async fn check_at_read_index(
     }
     let (leases, txn) = (Arc::clone(leases), txn.clone());
     let checking = large_reads.run(move |meter| {
-        let lease_exists = |id| leases.lessor().contains(LeaseId(id));
-        leases.requests.store.check_write_txn(&txn, &lease_exists, meter)
+        // The lessor may be ahead of the store's view, so a missing lease is no reason to refuse the txn here. It only decides
+        // which error comes first.
+        let store = &leases.requests.store;
+        match store.check_write_txn(&txn, &|_| true, meter) {
+            Err(mvcc::Error::Request(_)) => {
+                store.check_write_txn(&txn, &|id| leases.lessor().contains(LeaseId(id)), meter)
+            }
+            checked @ (Ok(_) | Err(mvcc::Error::Storage(_))) => checked,
+        }
     });
     checking.await.map(drop)
 }

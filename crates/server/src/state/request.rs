@@ -88,6 +88,8 @@ pub(crate) enum Refusal {
 pub(crate) struct Proposal<'a> {
     op: Op,
     proposer: Proposer<'a>,
+    /// The client's user, if its credentials have been verified already.
+    identity: Option<Identity>,
     proposed: Option<&'a mut Option<Arc<InternalRaftRequest>>>,
 }
 
@@ -105,18 +107,23 @@ enum Proposer<'a> {
 impl<'a> Proposal<'a> {
     /// A request of a client.
     pub(crate) fn of_client(credentials: &'a Credentials, op: Op) -> Self {
-        Self { op, proposer: Proposer::Client(credentials), proposed: None }
+        Self { op, proposer: Proposer::Client(credentials), identity: None, proposed: None }
     }
 
     /// A request that only a leader may make, such as the revocation of a lease that ran out on its clock.
     pub(crate) fn of_leader(op: Op) -> Self {
-        Self { op, proposer: Proposer::Leader, proposed: None }
+        Self { op, proposer: Proposer::Leader, identity: None, proposed: None }
     }
 
     /// Also stores the request in `proposed` when it is proposed. There the caller can find it, for a log line, if it drops the future
     /// before the outcome.
     pub(crate) fn stored_in(self, proposed: &'a mut Option<Arc<InternalRaftRequest>>) -> Self {
         Self { proposed: Some(proposed), ..self }
+    }
+
+    /// Uses the result of an earlier [`Requests::identify`], if there is one. Verifying a signed token is slow.
+    pub(crate) fn identified_as(self, identity: Option<Identity>) -> Self {
+        Self { identity, ..self }
     }
 
     fn span(&self) -> Option<&'a otlp::Parent> {
@@ -130,7 +137,7 @@ impl<'a> Proposal<'a> {
 impl From<Op> for Proposal<'_> {
     /// A request of the member itself, which needs no permission.
     fn from(op: Op) -> Self {
-        Self { op, proposer: Proposer::Member, proposed: None }
+        Self { op, proposer: Proposer::Member, identity: None, proposed: None }
     }
 }
 
@@ -270,11 +277,12 @@ impl Requests {
     ///
     /// A request that the log did not take, or whose entry was replaced by that of a new leader, is proposed again until its time is up:
     /// it cannot take effect twice. A request that was sent to a leader and got lost with it is not repeated, since it may still take effect.
-    pub(crate) async fn propose(&self, proposal: Proposal<'_>) -> Result<Answer, Refusal> {
+    pub(crate) async fn propose(&self, mut proposal: Proposal<'_>) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let answer = async {
             self.check_gap(&proposal.op)?;
             let identity = match proposal.proposer {
+                Proposer::Client(_) if proposal.identity.is_some() => proposal.identity.take(),
                 Proposer::Client(credentials) => self.identify(credentials).await?,
                 Proposer::Member => None,
                 Proposer::Leader => self.access.own_identity(),

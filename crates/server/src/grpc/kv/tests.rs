@@ -204,3 +204,48 @@ async fn write_txn_whose_range_fails_never_enters_the_log() {
     assert_eq!(response.header.unwrap().revision, 5);
     member.stop().await;
 }
+
+fn get_at(revision: i64) -> TxnOp {
+    TxnOp::RequestRange(RangeRequest { key: "a".into(), revision, ..RangeRequest::default() })
+}
+
+/// Only apply sees keys and leases in the same state.
+#[tokio::test(flavor = "multi_thread")]
+async fn write_txn_with_a_valid_range_leaves_a_missing_lease_to_apply() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, router) = unconnected::start(unconnected::config(dir.path())).await;
+    let mut client = KvClient::new(router);
+    let service = Service::new(unconnected::core(&member), true);
+    for (revision, is_proposed) in [(1, true), (99, false)] {
+        let leased = TxnOp::RequestPut(PutRequest { lease: 7, ..put("b", 1) });
+        let request = txn([leased, get_at(revision)]);
+        let checked = txn_ranges::check(
+            &service.leases,
+            &service.large_reads,
+            &Credentials::default(),
+            &request,
+        )
+        .await;
+        assert_eq!(checked.is_ok(), is_proposed, "{checked:?}");
+        let refusal = client.txn(request).await.unwrap_err();
+        assert_eq!(refusal.message(), "etcdserver: requested lease not found");
+    }
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn write_txn_with_a_range_verifies_its_token_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, router) = unconnected::start(unconnected::config(dir.path())).await;
+    let [root, _] = unconnected::guard(&router, &[]).await;
+    let service = Service::new(unconnected::core(&member), true);
+    let request = txn([TxnOp::RequestPut(put("b", 1)), get_at(0)]);
+    let credentials = service.requests.credentials(&unconnected::by(&root, ()));
+    let checked =
+        txn_ranges::check(&service.leases, &service.large_reads, &credentials, &request).await;
+    // A second verification would fail.
+    let invalid = service.requests.credentials(&unconnected::by("invalid", ()));
+    let proposal = Proposal::of_client(&invalid, Op::Txn(request)).identified_as(checked.unwrap());
+    assert_eq!(service.requests.propose(proposal).await.unwrap().revision, 2);
+    member.stop().await;
+}
