@@ -16,7 +16,7 @@ use axum::response::{IntoResponse, Response};
 use proto::etcdserverpb::{AlarmType, RangeRequest};
 use serde_json::json;
 
-use super::{error, method_not_allowed, not_found};
+use super::{error, method_not_allowed, not_found, v2};
 use crate::grpc;
 use crate::state::request::Requests;
 
@@ -131,13 +131,13 @@ pub(super) async fn answer(
 
 /// Returns the endpoint's checks, except those that the query excludes.
 fn selected(endpoint: Endpoint, query: &str) -> Vec<Check> {
-    let excluded: Vec<&str> = values(query, "exclude").collect();
+    let excluded: Vec<String> = values(query, "exclude").filter(|name| !name.is_empty()).collect();
     for name in &excluded {
-        if !endpoint.checks.iter().any(|check| check.name() == *name) {
+        if !endpoint.checks.iter().any(|check| check.name() == name) {
             tracing::warn!(check = name, "some health checks cannot be excluded");
         }
     }
-    let is_wanted = |check: &Check| !excluded.contains(&check.name());
+    let is_wanted = |check: &Check| !excluded.iter().any(|name| name == check.name());
     endpoint.checks.iter().copied().filter(is_wanted).collect()
 }
 
@@ -174,30 +174,34 @@ async fn run(
         return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
     tracing::debug!(path, reason = lines, status_code = 200, "Health check OK");
-    let is_verbose = query.split('&').any(|pair| pair.split('=').next() == Some("verbose"));
+    let is_verbose = values(query, "verbose").next().is_some();
     let text = if is_verbose { format!("{lines}ok") } else { "ok".to_owned() };
     // Go sends this response in the form of an error too, but with status 200.
     error(StatusCode::OK, &text)
 }
 
-/// Returns all values of a key in a query, in order.
-fn values<'q>(query: &'q str, name: &str) -> impl Iterator<Item = &'q str> {
-    query
-        .split('&')
-        .filter_map(|pair| pair.split_once('='))
-        .filter(move |(key, _)| *key == name)
-        .map(|(_, value)| value)
+/// Returns the decoded values of a key in a query, in order. Like Go's `URL.Query`, it skips malformed pairs.
+fn values(query: &str, name: &str) -> impl Iterator<Item = String> {
+    let decode = |text: &str| {
+        let mut bytes = Vec::new();
+        v2::unescape(text.as_bytes(), &mut bytes).ok()?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    query.split('&').filter(|pair| !pair.contains(';')).filter_map(move |pair| {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        if decode(key)? == name { decode(value) } else { None }
+    })
 }
 
 /// Returns the reason why this member is unhealthy, with etcd's text; `None` if it is healthy. Also logs the reason.
 async fn unhealthy_reason(
     requests: &Requests,
-    excluded: &[&str],
+    excluded: &[String],
     is_serializable: bool,
 ) -> Option<String> {
     for alarm in requests.cluster.get().alarms.list(AlarmType::None.into()) {
         let text = grpc::alarm_text(&alarm, requests.version.minor);
-        if excluded.contains(&&*machine::alarm_name(alarm.alarm)) {
+        if excluded.iter().any(|name| *name == machine::alarm_name(alarm.alarm)) {
             tracing::debug!(alarm = text, "/health excluded alarm");
             continue;
         }
@@ -228,7 +232,7 @@ async fn unhealthy_reason(
 }
 
 async fn health(requests: &Requests, query: &str) -> Response {
-    let excluded: Vec<&str> = values(query, "exclude").collect();
+    let excluded: Vec<String> = values(query, "exclude").collect();
     let is_serializable = values(query, "serializable").any(|value| value == "true");
     match unhealthy_reason(requests, &excluded, is_serializable).await {
         None => {
@@ -364,6 +368,21 @@ mod tests {
             status(requests, "/readyz", "exclude=linearizable_read").await == 503
         };
         assert!(is_refused().await || is_refused().await || is_refused().await);
+        member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn health_queries_are_decoded_as_in_go() {
+        let query = "a=%31+2&%61=x%3Dy&a&a=%zz&a=1;2&b=3&%=4";
+        assert_eq!(values(query, "a").collect::<Vec<_>>(), ["1 2", "x=y", ""]);
+        let dir = tempfile::tempdir().unwrap();
+        let (member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
+        let requests = unconnected::requests(&member);
+        assert_eq!(status(requests, "/health", "%73erializable=tru%65").await, 200);
+        let query = "%76erbose&exclude=linearizable%5Fread";
+        let response = answer(requests, &Method::GET, "/readyz", query).await.unwrap();
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert!(body.ends_with(b"[+]non_learner ok\nok\n"), "{body:?}");
         member.stop().await;
     }
 }

@@ -104,7 +104,7 @@ pub(super) fn has_utf8_path(request: &Request) -> bool {
 }
 
 /// Replaces the content of `bytes` by the unescaped text.
-fn unescape(text: &[u8], bytes: &mut Vec<u8>) -> Result<(), String> {
+pub(in crate::http) fn unescape(text: &[u8], bytes: &mut Vec<u8>) -> Result<(), String> {
     bytes.clear();
     bytes.reserve(text.len());
     let mut rest = text;
