@@ -177,6 +177,7 @@ fn defrag_on_full_disk_fails_and_leaves_database_usable() {
     writer.take_commit().unwrap().run().unwrap();
     disk.set_capacity(Some(disk.used_bytes() + 8192));
     writer.take_defrag().unwrap().run().unwrap_err();
+    assert_eq!(disk.dir().list().unwrap().len(), 1, "the copy is removed");
     disk.set_capacity(None);
     reader.check_health().unwrap();
     apply(&mut writer, &mut model, 50, &mut seed);
@@ -370,4 +371,24 @@ fn snapshot_database_survives_a_power_loss_once_it_is_kept() {
     drop(download.keep().unwrap());
     disk.crash(&mut vfs::sim::LoseAll);
     assert_eq!(open_at_snapshot(&disk.dir(), &options(), 80).unwrap().0.consistent().index, 90);
+}
+
+#[test]
+fn defrag_keeps_the_sync_option() {
+    for sync in [false, true] {
+        let disk = SimDisk::new();
+        let (mut writer, _reader) =
+            backend::open(&disk.dir(), &backend::Options { sync, ..options() }).unwrap();
+        writer.take_defrag().unwrap().run().unwrap();
+        apply(&mut writer, &mut Content::new(), 1, &mut Seeded::new(1));
+        disk.record();
+        writer.take_commit().unwrap().run().unwrap();
+        let journal = disk.take_journal();
+        let mut replayer = Replayer::new(&journal);
+        let mut has_synced = false;
+        while let Some(op) = replayer.advance() {
+            has_synced |= matches!(op, Op::SyncData { .. } | Op::SyncAll { .. });
+        }
+        assert_eq!(has_synced, sync);
+    }
 }

@@ -287,3 +287,13 @@ fn v2_keys_stop_later_versions_unless_the_check_is_skipped() {
         }
     }
 }
+
+/// The replayed promotion and update find no row of their member.
+#[test]
+fn promotion_of_a_member_that_was_removed_later_is_replayed() {
+    let log = [add(MEMBER), add_learner(2), promote(2), update(2), remove(2), add(3)];
+    for version in Version::EMULATED {
+        let (before, after) = restart_with(options(version, 1), options(version, 1), &log);
+        assert_eq!((before, after), (vec![3], vec![3]), "{version}");
+    }
+}

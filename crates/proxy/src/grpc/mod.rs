@@ -397,12 +397,34 @@ async fn sync_endpoints(client: Client, interval: Duration) {
                 continue;
             }
         };
-        // A member without a name has not started yet, and a learner rejects most requests.
-        let started = members.into_iter().filter(|m| !m.name.is_empty() && !m.is_learner);
-        let endpoints: Vec<String> = started.flat_map(|member| member.client_urls).collect();
+        let endpoints = usable_endpoints(members);
         if !endpoints.is_empty() && endpoints != client.endpoints() {
             tracing::info!(endpoints = ?endpoints, "set etcd endpoints by autoSync");
             client.set_endpoints(&endpoints);
         }
+    }
+}
+
+/// Returns the client URLs of the members that serve requests.
+fn usable_endpoints(members: Vec<proto::etcdserverpb::Member>) -> Vec<String> {
+    // A member without a name has not started yet, and a learner rejects most requests.
+    let started = members.into_iter().filter(|m| !m.name.is_empty() && !m.is_learner);
+    started.flat_map(|member| member.client_urls).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::etcdserverpb::Member;
+
+    use super::*;
+
+    #[test]
+    fn auto_sync_skips_learners_and_members_that_have_not_started() {
+        let members =
+            [("voter", false), ("learner", true), ("", false)].map(|(name, is_learner)| {
+                let client_urls = vec![format!("http://{name}:2379")];
+                Member { name: name.to_owned(), is_learner, client_urls, ..Member::default() }
+            });
+        assert_eq!(usable_endpoints(members.into()), ["http://voter:2379"]);
     }
 }

@@ -433,4 +433,13 @@ mod tests {
         assert_eq!(events, 10);
         member.stop().await;
     }
+
+    #[test]
+    fn progress_jitter_of_consecutive_streams_covers_its_range() {
+        let shares: Vec<f64> = (1000..1100).map(spread).collect();
+        assert!(shares.iter().all(|share| (0.0..1.0).contains(share)));
+        for tenth in (0..10).map(|tenth| f64::from(tenth) / 10.0) {
+            assert!(shares.iter().any(|share| (tenth..tenth + 0.1).contains(share)), "{tenth}");
+        }
+    }
 }

@@ -295,3 +295,26 @@ async fn watchers_that_do_not_read_stay_within_the_pool_and_delay_no_other() {
     assert!(pool.used() <= 64 * 1024, "an idle stream holds nothing: {}", pool.used());
     member.stop().await;
 }
+
+/// Clients log in again when they see these reasons. The id of a refusal must not be that of the first watch.
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_with_an_outdated_or_invalid_token_is_refused_with_that_reason() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("secret");
+    std::fs::write(&key, "secret").unwrap();
+    let mut config = unconnected::config(&dir.path().join("data"));
+    config.auth_token = format!("jwt,sign-method=HS256,priv-key={}", key.display());
+    let (member, routes) = unconnected::start(config).await;
+    let [root, user] = unconnected::guard(&routes, &[(Type::Read, "a", "c")]).await;
+    let add = by(&root, AuthRoleAddRequest { name: "r2".to_owned() });
+    AuthClient::new(routes.clone()).role_add(add).await.unwrap();
+    for (token, reason) in [
+        (&*user, "InvalidArgument desc = etcdserver: revision of auth store is old"),
+        ("a.b.c", "Unauthenticated desc = etcdserver: invalid auth token"),
+    ] {
+        let refused = next(&mut open_watch(&routes, token, &["b"]).await).await.unwrap();
+        assert_eq!((refused.canceled, refused.watch_id), (true, -1));
+        assert_eq!(refused.cancel_reason, format!("rpc error: code = {reason}"));
+    }
+    member.stop().await;
+}
