@@ -179,6 +179,13 @@ impl Member {
         Ok(())
     }
 
+    /// Sets a flag, whatever the command line and the environment say.
+    pub(crate) fn override_flag(&mut self, flag: &str, value: &str) {
+        // etcd refuses a variable beside its flag, and takes the last of several flags.
+        self.remove(&variable_of(flag));
+        self.arguments.push(format!("--{flag}={value}"));
+    }
+
     /// Returns the value of a flag, from the command line or the environment. An empty variable counts as absent, as in etcd.
     pub(crate) fn value(&self, flag: &str) -> Option<&str> {
         let mut arguments = self.arguments.iter();

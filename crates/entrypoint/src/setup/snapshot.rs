@@ -21,7 +21,7 @@ const RESTORE_FLAGS: &[&str] =
 /// and the container may have no other place to write to.
 const SCRATCH: &str = "ask-peers.tmp";
 
-/// Writes the member's data directory from a snapshot, or lets the member join its cluster if it was added to that.
+/// Writes the member's data directory from a snapshot, or lets the member join its cluster if that runs already.
 pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -> Result<()> {
     let data = create_data_dir(&member.data_dir())?;
     // A refused start leaves these behind, empty.
@@ -36,6 +36,13 @@ pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -
                 "entrypoint: the snapshot is not restored: this member joins a running cluster"
             );
             return member.join_existing_cluster();
+        }
+        "late" => {
+            eprintln!(
+                "entrypoint: the snapshot is not restored: the cluster has started, and this member gets its data from the leader"
+            );
+            member.override_flag("initial-cluster-state", "existing");
+            return Ok(());
         }
         verdict @ ("started" | "removed") => bail!(
             "{} is not restored: the other members report that this member was {verdict} before, so its data would differ from \

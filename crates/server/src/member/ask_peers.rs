@@ -39,6 +39,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 pub enum Verdict {
     /// It has never run, so it may be restored.
     New,
+    /// It has never run, but its cluster has started without it. It gets its data from the leader, since its file may differ from
+    /// the one that the others restored.
+    Late,
     /// It has run before, and has lost its data.
     Started,
     /// It was removed from the cluster.
@@ -53,6 +56,7 @@ impl Verdict {
     pub fn name(self) -> &'static str {
         match self {
             Self::New => "new",
+            Self::Late => "late",
             Self::Started => "started",
             Self::Removed => "removed",
             Self::Added => "added",
@@ -69,6 +73,8 @@ struct Identity {
     cluster_id: u64,
     member_id: u64,
     peer_urls: BTreeSet<String>,
+    /// Ids of all members in `--initial-cluster`.
+    initial_ids: BTreeSet<u64>,
 }
 
 /// Asks the other members until there is a verdict, however long that takes.
@@ -143,7 +149,7 @@ fn decide(replies: &BTreeMap<String, Reply>) -> Option<Verdict> {
     let verdicts = || replies.values().flatten().copied();
     let verdict = verdicts().max().unwrap_or(Verdict::New);
     let is_majority = 2 * (verdicts().count() + 1) > replies.len() + 1;
-    (verdict != Verdict::New || is_majority).then_some(verdict)
+    (verdict > Verdict::Late || is_majority).then_some(verdict)
 }
 
 impl Identity {
@@ -154,7 +160,8 @@ impl Identity {
         let founding = Founding::new(members, &config.initial_cluster_token);
         let member = founding.member(&config.name)?;
         let peer_urls = member.peer_urls.iter().cloned().collect();
-        Some(Self { cluster_id: founding.cluster_id, member_id: member.id, peer_urls })
+        let initial_ids = founding.members.iter().map(|member| member.id).collect();
+        Some(Self { cluster_id: founding.cluster_id, member_id: member.id, peer_urls, initial_ids })
     }
 
     /// Reads a response to `GET /members`.
@@ -183,7 +190,11 @@ impl Identity {
             return Ok(Verdict::Added);
         }
         self.check_cluster(cluster_id)?;
+        // A member can only join if `--initial-cluster` lists the current members.
+        let can_join = rows.iter().any(|row| !row.client_urls.is_empty())
+            && rows.iter().map(|row| row.id).collect::<BTreeSet<_>>() == self.initial_ids;
         Ok(match rows.iter().find(|row| row.id == self.member_id) {
+            Some(row) if row.client_urls.is_empty() && can_join => Verdict::Late,
             Some(row) if row.client_urls.is_empty() => Verdict::New,
             Some(_) => Verdict::Started,
             None => Verdict::Removed,
@@ -203,7 +214,7 @@ impl Identity {
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Added, New, Removed, Started};
+    use super::Verdict::{Added, Late, New, Removed, Started};
     use super::*;
 
     #[test]
@@ -216,7 +227,9 @@ mod tests {
             (&[Some(New), None, None], None),
             (&[Some(New), None, None, None], None),
             (&[Some(New), Some(New), None, None], Some(New)),
-            (&[Some(New), Some(Started)], Some(Started)),
+            (&[Some(New), Some(Late)], Some(Late)),
+            (&[Some(Late), None, None, None], None),
+            (&[Some(Late), Some(Started)], Some(Started)),
             (&[Some(Started), None, None, None], Some(Started)),
             (&[Some(Started), Some(Removed), Some(Added)], Some(Added)),
         ] {
@@ -230,7 +243,12 @@ mod tests {
     #[test]
     fn member_list_of_a_peer_shows_whether_the_member_has_run() {
         let url = "http://a:2380".to_owned();
-        let own = Identity { cluster_id: 1, member_id: 7, peer_urls: [url.clone()].into() };
+        let own = Identity {
+            cluster_id: 1,
+            member_id: 7,
+            peer_urls: [url.clone()].into(),
+            initial_ids: [7, 9].into(),
+        };
         let row = |id, name: &str, has_run: bool| MemberRow {
             id,
             peer_urls: vec![url.clone()],
@@ -239,6 +257,9 @@ mod tests {
             client_urls: has_run.then(|| "http://a:2379".to_owned()).into_iter().collect(),
         };
         assert_eq!(own.find(1, &[row(7, "", false)]), Ok(New));
+        assert_eq!(own.find(1, &[row(7, "", false), row(9, "b", false)]), Ok(New));
+        assert_eq!(own.find(1, &[row(7, "", false), row(9, "b", true)]), Ok(Late));
+        assert_eq!(own.find(1, &[row(7, "", false), row(5, "c", true)]), Ok(New));
         assert_eq!(own.find(1, &[row(7, "a", true)]), Ok(Started));
         assert_eq!(own.find(1, &[row(8, "a", true)]), Ok(Removed));
         assert_eq!(own.find(2, &[row(8, "", false)]), Ok(Added));
