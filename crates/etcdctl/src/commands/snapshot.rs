@@ -5,7 +5,7 @@
 //!
 //! Upstream: client/v3/snapshot/v3_snapshot.go (3.6.17).
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt};
 use std::path::Path;
@@ -46,9 +46,10 @@ pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
             client = client.with_deadline(None);
         }
         let partial = format!("{path}.part");
-        let mut file = create(&partial)?;
-        let outcome = fetch(&globals, &client, endpoint, &mut file, &partial, &path).await;
-        if outcome.is_err() && check_not_replaced(&file, &partial).is_ok() {
+        let file = create(&partial)?;
+        let created = file.metadata().map_err(|error| interrupted(io_error_text(&error)))?;
+        let outcome = fetch(&globals, &client, endpoint, file, &partial, &path).await;
+        if outcome.is_err() && check_not_replaced(&created, &partial).is_ok() {
             // Best effort: the reason for the failure is what the user needs.
             let _ = std::fs::remove_file(&partial);
         }
@@ -76,14 +77,14 @@ async fn fetch(
     globals: &Globals,
     client: &Client,
     endpoint: &str,
-    file: &mut File,
+    mut file: File,
     partial: &str,
     path: &str,
 ) -> Result<String, Failure> {
     let start = Instant::now();
     log("created temporary db file").text("path", partial).print();
 
-    let streaming = stream_into(client, file, endpoint);
+    let streaming = stream_into(client, &mut file, endpoint);
     let Received { size_bytes, version } = if globals.has_command_timeout {
         // Opening the stream has the same time limit and a better error, so it must notice first.
         let limit = globals.command_timeout + OPENING_HEAD_START;
@@ -139,8 +140,8 @@ fn create(partial: &str) -> Result<File, Failure> {
 }
 
 /// Fails if another `snapshot save` has taken the temporary name, whose file may be incomplete.
-fn check_not_replaced(file: &File, partial: &str) -> io::Result<()> {
-    let (own, found) = (file.metadata()?, std::fs::symlink_metadata(partial)?);
+fn check_not_replaced(own: &Metadata, partial: &str) -> io::Result<()> {
+    let found = std::fs::symlink_metadata(partial)?;
     match (own.dev(), own.ino()) == (found.dev(), found.ino()) {
         true => Ok(()),
         false => Err(io::Error::other("another process has replaced the file")),
@@ -180,8 +181,10 @@ async fn stream_into(
 }
 
 /// Gives the file its final name, durably.
-fn finish(file: &File, partial: &str, path: &str) -> io::Result<()> {
-    check_not_replaced(file, partial)?;
+fn finish(file: File, partial: &str, path: &str) -> io::Result<()> {
+    check_not_replaced(&file.metadata()?, partial)?;
+    // Some network and FUSE file systems cannot rename an open file.
+    drop(file);
     std::fs::rename(partial, path)?;
     let directory = match Path::new(path).parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -189,7 +192,9 @@ fn finish(file: &File, partial: &str, path: &str) -> io::Result<()> {
     };
     match File::open(directory) {
         // A directory without read permission cannot be synced. Journaling file systems commit the rename with the file.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => file.sync_all(),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            File::open(path)?.sync_all()
+        }
         directory => directory?.sync_all(),
     }
 }
