@@ -1,4 +1,4 @@
-# Members of the cluster: 1, 3 or 5. It cannot be changed after the installation.
+# Number of members: 1, 3 or 5. It cannot be changed after installation.
 members: 3
 
 image:
@@ -10,27 +10,27 @@ pullSecrets: []
 
 storage:
   size: 8Gi
-  # Empty: the cluster's default class.
+  # Empty: the cluster's default StorageClass.
   class: ""
 
-# Flags of etcd as variables: ETCD_AUTO_COMPACTION_RETENTION is --auto-compaction-retention. The values are texts.
+# etcd flags as environment variables: ETCD_AUTO_COMPACTION_RETENTION is --auto-compaction-retention. Values are strings.
 settings:
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h
 
 tls:
-  # A secret with ca.crt, tls.crt and tls.key, as cert-manager makes them, for clients and members. The certificate is used by
-  # servers and clients, and names RELEASE.NAMESPACE.svc, *.RELEASE-members.NAMESPACE.svc, and the latter with .cluster.local:
-  # a member looks up the name of an address that connects to it.
-  # Empty: no encryption.
+  # Name of a Secret with ca.crt, tls.crt and tls.key, as cert-manager creates it, for client and peer TLS. The certificate must
+  # allow server and client authentication. Its SANs must include RELEASE.NAMESPACE.svc, *.RELEASE-members.NAMESPACE.svc, and
+  # the latter with .cluster.local, because a member verifies a connecting peer by reverse DNS.
+  # Empty: no TLS.
   secret: ""
 
 authentication:
-  # A secret whose key `password` has the password of the user root. Empty: no authentication.
+  # Name of a Secret with root's password in the key `password`. Empty: no authentication.
   secret: ""
 
 backups:
-  # Each file is replaced at its times, so these numbers of files are all that there will be. Empty: no backups.
+  # File names and their cron schedules. Each CronJob overwrites its file, so one snapshot per entry is kept. Empty: no backups.
   files: {}
   #  hourly: "7 * * * *"
   #  daily: "17 1 * * *"

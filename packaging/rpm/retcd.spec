@@ -1,4 +1,4 @@
-# Packs files that `cargo xtask dist` has put in place: nothing is compiled here.
+# Packages the files that `cargo xtask dist` has staged: nothing is compiled here.
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none
@@ -14,7 +14,7 @@ Version: @ETCD@
 Release: @OWN@
 Summary: etcd, written in Rust
 License: Apache-2.0
-# The programs are static.
+# The binaries are statically linked.
 AutoReqProv: no
 Requires(pre): /usr/sbin/useradd /usr/sbin/groupadd coreutils grep sed
 # From 4.19 on, rpm requires the owners of a package's files.
@@ -26,7 +26,7 @@ Conflicts: etcd
 A strongly consistent, replicated key-value store with the API, the flags,
 the data directory and the peer protocol of etcd.
 
-This package has the server etcd and the tools etcdctl and etcdutl.
+This package contains the etcd server and the tools etcdctl and etcdutl.
 
 %install
 cp -a %{prepared_files}/. %{buildroot}/
@@ -60,7 +60,7 @@ fi
 record=/etc/etcd/data-dir.conf
 default=/var/lib/etcd/default
 
-# Prints the data directory that a file of settings names.
+# Prints the data directory that an environment file sets.
 named_in() {
     sed -n 's/^[[:space:]]*ETCD_DATA_DIR=//p' "$1" 2>/dev/null | tail -n 1 | tr -d "\"'\r" |
         sed 's|[[:space:]/]*$||; s|^[^/]|/var/lib/etcd/&|'
@@ -94,11 +94,11 @@ fi
 [ -e /var/lib/etcd ] || install -d -o etcd -g etcd -m 0700 /var/lib/etcd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    # Does not wait for the member, which may wait for others.
+    # Does not wait for the member, which may wait for a quorum.
     [ "$1" = 1 ] || systemctl --no-block try-restart etcd.service
 fi
 
-# The service stays enabled, for the package that takes this one's place.
+# The service stays enabled, for a package that replaces this one.
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
     systemctl stop etcd.service

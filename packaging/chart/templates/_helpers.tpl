@@ -11,18 +11,18 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ if .Values.tls.secret }}https{{ else }}http{{ end }}
 {{- end }}
 
-{{/* The address of a member, for a name that may be a variable. */}}
+{{/* The DNS name of a member. `.name` may be a reference to an environment variable. */}}
 {{- define "retcd.host" -}}
 {{ .name }}.{{ .root.Release.Name }}-members.{{ .root.Release.Namespace }}.svc
 {{- end }}
 
-{{/* The user of the image, which has no rights. */}}
+{{/* Runs as the image's unprivileged user. */}}
 {{- define "retcd.pod-security" -}}
 runAsNonRoot: true
 runAsUser: 1001
 runAsGroup: 1001
 fsGroup: 1001
-# Otherwise each start of a member opens all of its files to the group.
+# Otherwise the kubelet adds group permissions to all files at every start.
 fsGroupChangePolicy: OnRootMismatch
 seccompProfile:
   type: RuntimeDefault

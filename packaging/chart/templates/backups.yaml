@@ -5,7 +5,7 @@ metadata:
   name: {{ .Release.Name }}-backups
   labels: {{- include "retcd.labels" . | nindent 4 }}
   annotations:
-    # Backups outlive the installation.
+    # Keep the backups after `helm uninstall`.
     helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
@@ -46,7 +46,7 @@ spec:
               image: {{ include "retcd.image" $ }}
               imagePullPolicy: {{ $.Values.image.pullPolicy }}
               securityContext: {{- include "retcd.security" $ | nindent 16 }}
-              # The file is replaced when the new one is complete.
+              # The old snapshot is replaced only when the new one is complete.
               args: [etcdctl, snapshot, save, /backups/{{ $file }}.db]
               env:
                 - name: ETCDCTL_ENDPOINTS
@@ -58,7 +58,7 @@ spec:
                 {{- end }}
                 {{- if $.Values.authentication.secret }}
                 - { name: ETCDCTL_USER, value: root }
-                # From a file, as in the members: a line end after the password does not count.
+                # Read from a file, as the members do, so that a trailing newline is ignored.
                 - { name: ETCDCTL_PASSWORD_FILE, value: /authentication/password }
                 {{- end }}
               volumeMounts:

@@ -17,7 +17,7 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-members
   replicas: {{ .Values.members }}
-  # A member is ready when it has a quorum, so the first ones have to start together.
+  # A member is ready when it has a quorum, so the pods must start in parallel.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -29,7 +29,7 @@ spec:
         {{- include "retcd.labels" . | nindent 8 }}
         app.kubernetes.io/component: member
     spec:
-      # Otherwise a service with the name etcd gives the members variables that look like flags.
+      # Otherwise a Service named etcd injects ETCD_* variables, which look like flags.
       enableServiceLinks: false
       securityContext: {{- include "retcd.pod-security" . | nindent 8 }}
       imagePullSecrets: {{- toYaml .Values.pullSecrets | nindent 8 }}
@@ -81,7 +81,7 @@ spec:
             {{- range $name, $value := .Values.settings }}
             - { name: {{ $name }}, value: {{ $value | quote }} }
             {{- end }}
-          # The member may wait long for others when it starts, and for a snapshot.
+          # At startup a member may wait a long time for a quorum or a snapshot.
           startupProbe:
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 5
@@ -123,7 +123,7 @@ spec:
             storage: {{ .Values.storage.size }}
 {{- if gt (int .Values.members) 1 }}
 ---
-# One member at a time: the others keep their quorum.
+# Evict one member at a time, to keep the quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -11,7 +11,7 @@ spec:
   ports:
     - { name: client, port: 2379, targetPort: client }
 ---
-# The members' own names, which they need before they are ready.
+# Headless Service for the members' DNS names, which must resolve before the pods are ready.
 apiVersion: v1
 kind: Service
 metadata:
