@@ -1,0 +1,107 @@
+# The environment of all steps, their prerequisites, and the setup steps `tools`, `build` and `real-etcd`.
+
+export CARGO_TERM_COLOR=never
+# CI builds each source file once, so incremental compilation would only cost time.
+export CARGO_INCREMENTAL=0
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
+bin="$CARGO_TARGET_DIR/debug"
+# Test data that is kept outside the repository.
+shared="${RETCD_SHARED:-$PWD/../shared}"
+# RETCD_CI_SCALE=10 divides the counts by ten, for a quick run.
+scale="${RETCD_CI_SCALE:-1}"
+# Each run has a new seed, so that repeated runs cover more cases.
+seed="${RETCD_CI_SEED:-$(date +%s)}"
+
+# Sets `scratch`, which is on disk, and `tmpfs`, for tests that compare responses and need no durability.
+create_scratch_directories() {
+    scratch=$(mktemp -d)
+    tmpfs=$scratch
+    trap 'rm -rf "$scratch" "$tmpfs"' EXIT
+    if [ -d /dev/shm ] && [ "$(df -Pm /dev/shm | awk 'NR==2 {print $4}')" -ge 2000 ]; then
+        tmpfs=$(mktemp -d /dev/shm/retcd-ci-XXXXXX)
+    fi
+}
+
+installed() { command -v "$1" >/dev/null; }
+
+require() {
+    local command
+    for command in "$@"; do
+        installed "$command" || fail "$command is not installed: see the head of .ci/run, and the step 'tools'"
+    done
+}
+
+apt_install() {
+    [ $# -gt 0 ] || return 0
+    apt-get -q update
+    DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends "$@"
+}
+
+# conda_install COMMAND PACKAGE: installs a package from conda-forge below the target directory, and adds it to this step's PATH.
+conda_install() {
+    local prefix="$CARGO_TARGET_DIR/$1"
+    [ -x "$prefix/bin/$1" ] || micromamba create -y -q -p "$prefix" -c conda-forge "$2"
+    PATH="$prefix/bin:$PATH"
+}
+
+# Returns whether the external test data has this directory. A clone does not have it, so a full run may skip the checks that need
+# it, with a notice. Missing data is a failure if RETCD_SHARED is set, or if the step was named and would check nothing.
+# Usage: has_shared DIRECTORY CHECK, where CHECK is a step or a test.
+has_shared() {
+    [ ! -d "$shared/$1" ] || return 0
+    if [ -n "${RETCD_SHARED:-}" ] || [ "${selected[$2]:-}" = named ]; then
+        fail "$2 needs $shared/$1"
+    fi
+    notice "SKIPPED: $2, because $shared/$1 is missing"
+    return 1
+}
+
+# Prints the directory of the newest unpacked Debian package of etcd, unless RETCD_REAL_ETCD names another.
+real_etcd_directory() {
+    local directory=${RETCD_REAL_ETCD:-}
+    [ -n "$directory" ] || directory=$(printf '%s\n' "$CARGO_TARGET_DIR"/real-etcd/[0-9]* | sort -V | tail -n 1)
+    [ -x "$directory/usr/bin/etcd" ] || fail "$directory/usr/bin/etcd is missing: run the step 'real-etcd'"
+    echo "$directory"
+}
+
+step_tools() {
+    require cargo python3 micromamba
+    cargo --version
+    local missing=()
+    installed zstd || missing+=(zstd)
+    installed cc || missing+=(gcc libc6-dev)
+    installed openssl || missing+=(openssl)
+    installed curl || missing+=(curl)
+    installed ip || missing+=(iproute2)
+    installed setpriv || missing+=(util-linux)
+    installed useradd || missing+=(passwd)
+    installed fsfreeze || [ -x /usr/sbin/fsfreeze ] || missing+=(util-linux)
+    installed mkfs.ext4 || [ -x /usr/sbin/mkfs.ext4 ] || missing+=(e2fsprogs)
+    installed mount || missing+=(mount)
+    installed strace || missing+=(strace)
+    installed go || [ -x /usr/local/go/bin/go ] || missing+=(golang-go)
+    installed shellcheck || missing+=(shellcheck)
+    # For the tests of shell completion.
+    installed zsh || missing+=(zsh)
+    installed fish || missing+=(fish)
+    # For the client libraries.
+    python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
+    installed node || missing+=(nodejs)
+    installed npm || missing+=(npm)
+    installed protoc || missing+=(protobuf-compiler)
+    [ -f /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
+    apt_install "${missing[@]}"
+    cargo fetch --locked
+}
+
+# The only build. It uses the test profile, so all steps run with overflow checks and debug assertions. It includes all targets,
+# because tests enable more features of some dependencies, which would otherwise be compiled twice.
+step_build() {
+    cargo build --locked --profile test --workspace --all-targets
+}
+
+step_real_etcd() {
+    "$bin/testkit" fetch-etcd
+    # Debian does not package the newest releases, so they are built from etcd's Go modules.
+    "$bin/testkit" build-etcd
+}

@@ -1,0 +1,278 @@
+# The checks. Each function `step_NAME` is a step of the schedule in .ci/run.
+
+# Static checks
+
+step_format() {
+    cargo fmt --all -- --check
+}
+
+step_scripts() {
+    # The files that .ci/run sources share its variables, so they are checked as part of it.
+    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test
+    .ci/self-test
+    conda_install actionlint actionlint
+    actionlint .github/workflows/*.yml
+}
+
+step_lint() {
+    lower_priority
+    cargo clippy --locked --workspace --all-targets -- -D warnings
+}
+
+step_documentation() {
+    lower_priority
+    RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items
+}
+
+step_chores() {
+    "$bin/xtask" layers
+    "$bin/xtask" tidy
+    "$bin/xtask" codegen --check
+}
+
+# The fuzz targets are a separate workspace, and running them needs a nightly toolchain. `tests` replays their corpora.
+step_fuzz_targets() {
+    lower_priority
+    cargo check --locked --manifest-path fuzz/Cargo.toml
+}
+
+# The README's two commands
+
+# With default flags, a member serves on the default port and keeps its data in the working directory.
+step_start() {
+    local etcdctl pid tries=0 code=0
+    etcdctl=$(real_etcd_directory)/usr/bin/etcdctl
+    mkdir -p "$scratch/start"
+    (cd "$scratch/start" && exec "$bin/etcd") >"$scratch/start.log" 2>&1 &
+    pid=$!
+    until "$etcdctl" put greeting hello >/dev/null 2>&1; do
+        tries=$((tries + 1))
+        if [ $tries -gt 100 ] || ! kill -0 $pid 2>/dev/null; then
+            cat "$scratch/start.log"
+            fail "the member does not serve on its default port"
+        fi
+        sleep 0.1
+    done
+    [ "$("$etcdctl" get greeting --print-value-only)" = hello ] || fail "get after put"
+    [ -d "$scratch/start/default.etcd/member/wal" ] || fail "no default.etcd in the working directory"
+    kill -INT $pid
+    wait $pid || code=$?
+    # Like etcd, the member exits with the signal that stopped it.
+    [ $code = 0 ] || [ $code = 130 ] || fail "exit code $code after SIGINT"
+}
+
+# With CI=true, a test fails instead of skipping when a prerequisite is missing. The cluster tests have their own steps.
+step_tests() {
+    # The completion tests would skip a missing shell even with CI=true.
+    require zsh fish
+    local real_etcd filter=()
+    real_etcd=$(real_etcd_directory)
+    has_shared raft-testdata upstream_scripts || filter+=(--skip upstream_scripts)
+    has_shared formats/fixtures check_data_reports_no_problem_for_shared_fixtures ||
+        filter+=(--skip check_data_reports_no_problem_for_shared_fixtures)
+    CI=true RETCD_CLUSTERS=apart RETCD_BIN_DIR="$bin" RETCD_REAL_ETCD="$real_etcd" \
+        RETCD_SHARED="$shared" RETCD_RAFT_TESTDATA="$shared/raft-testdata" \
+        cargo test --locked --workspace ${filter[0]:+--} "${filter[@]}"
+}
+
+# Releases, packages and the manual
+
+# Data directories, commands and flags of earlier releases still work.
+step_released() {
+    has_shared released released || return 0
+    "$shared/released/check" "$bin"
+}
+
+# Builds the packages from the test binaries, then installs, upgrades and runs each.
+step_packages() {
+    local missing=() packages
+    installed rpmbuild || missing+=(rpm)
+    installed umoci || missing+=(umoci)
+    installed crun || missing+=(crun)
+    apt_install "${missing[@]}"
+    conda_install helm kubernetes-helm
+    packages=$("$bin/xtask" dist --programs "$bin")
+    .ci/packages "$packages"
+}
+
+step_manual() {
+    tests/manual/run --programs "$bin"
+}
+
+# A single member compared with etcd
+
+# Sends random requests to etcd and retcd, and compares every response.
+step_differential() {
+    "$bin/testkit" differential --operations $((120000 / scale)) --seed "$seed" --folder "$tmpfs"
+    # The same with users, whose permissions change during the run.
+    local version
+    for version in 3.5 3.6 3.7; do
+        "$bin/testkit" differential --operations $((8000 / scale)) --seed "$seed" --folder "$tmpfs" --users \
+            --kinds "etcd-$version:ours-$version" --phases 2 --stop mixed
+    done
+}
+
+step_differential_v2() {
+    timeout 120 "$bin/testkit" differential-v2 --seed "$seed"
+}
+
+# etcd and retcd swap data directories after SIGTERM and SIGKILL: first with frequent raft snapshots, then with values that fill
+# several WAL segments.
+step_exchange() {
+    "$bin/testkit" differential --operations $((20000 / scale)) --seed "$seed" --phases 11 --swap --stop mixed \
+        --flag=--snapshot-count=100 --folder "$tmpfs"
+    "$bin/testkit" differential --operations $((8000 / scale)) --seed "$seed" --phases 5 --swap --stop mixed \
+        --value-bytes 200000 --folder "$scratch"
+}
+
+# SIGKILL under load, on disk. Every fourth time, etcd also reads a copy of the data directory.
+step_kills() {
+    "$bin/testkit" crash --rounds $((scale > 1 ? 4 : 20)) --seed "$seed" --flag=--snapshot-count=1000 --folder "$scratch"
+}
+
+# Data directories and snapshots that etcd wrote, two of them with authentication enabled.
+step_fixtures() {
+    has_shared formats/fixtures fixtures || return 0
+    local log="$scratch/fixtures.log" passed
+    PYTHONDONTWRITEBYTECODE=1 python3 "$shared/formats/tools/check_fixtures.py" "$shared/formats/fixtures" \
+        --server "$bin/etcd" --etcdctl "$bin/etcdctl" >"$log" 2>&1 || true
+    cat "$log"
+    if grep -q '^FAIL' "$log"; then fail "fixtures"; fi
+    passed=$(sed -nE 's/^([0-9]+) passed.*/\1/p' "$log")
+    [ "${passed:-0}" -ge 131 ] || fail "${passed:-0} of the 131 checks passed"
+    "$bin/testkit" fixtures "$shared/formats/fixtures"
+}
+
+# Protocols and clients
+
+# A well-behaved client is served beside hostile connections, and secrets do not leak.
+step_attacks() {
+    "$bin/testkit" attack --connections $((10000 / scale))
+    "$bin/testkit" canary
+}
+
+# The HTTP/2 conformance suite, against a minimal server built on `crates/http2` and against a member.
+step_h2spec() {
+    local suite="$CARGO_TARGET_DIR/h2spec" go=go port failed=0
+    installed go || go=/usr/local/go/bin/go
+    "$go" build -C tests/h2spec -o "$suite" github.com/summerwind/h2spec/cmd/h2spec
+    mkfifo "$scratch/h2spec.port"
+    "$bin/examples/h2spec_server" >"$scratch/h2spec.port" &
+    local server=$!
+    read -r port <"$scratch/h2spec.port"
+    "$suite" generic hpack http2 --strict --port "$port" || failed=1
+    kill $server
+    # Over TLS a member also serves requests other than gRPC. It treats an invalid preface as HTTP/1.1, so http2/3.5/2 is left out.
+    local url=https://127.0.0.1:2379
+    "$bin/etcd" --data-dir "$scratch/h2spec.etcd" --auto-tls --max-concurrent-streams 100 \
+        --listen-client-urls $url --advertise-client-urls $url >"$scratch/h2spec.log" 2>&1 &
+    local member=$!
+    curl -fksS -o /dev/null --retry 30 --retry-connrefused --retry-delay 1 $url/health || failed=1
+    "$suite" generic hpack http2/3.5/1 http2/4 http2/5 http2/6 http2/7 http2/8 --strict \
+        --tls --insecure --path /version --port 2379 || failed=1
+    kill $member
+    wait $member || true
+    [ $failed = 0 ] || fail "h2spec"
+}
+
+# Client libraries in Go, Python, JavaScript and Rust, against members that emulate the oldest and the newest version.
+step_clients() {
+    CI=true tests/clients/run all --etcd "$bin/etcd" --emulate 3.5 --emulate 3.7 --folder "$tmpfs"
+}
+
+# Simulation
+
+# require_count MINIMUM PATTERN LOG: fails unless the numbers before PATTERN in the log add up to MINIMUM.
+require_count() {
+    local count
+    count=$({ grep -hoE "[0-9]+ ($2)" "$3" || true; } | awk '{n += $1} END {print n + 0}')
+    echo "$count in total: $2"
+    [ "$count" -ge "$1" ] || fail "expected at least $1: $2"
+}
+
+# Simulated power failures at every file operation: of a whole member, and of the WAL, the database and the backend alone.
+step_cuts() {
+    local reopenings=$((200000 / scale))
+    SIM_CRASH_REOPENINGS=$reopenings WAL_CRASH_REOPENINGS=$((30000 / scale)) \
+        BOLT_CRASH_IMAGES="${BOLT_CRASH_IMAGES:-16}" BACKEND_CRASH_IMAGES="${BACKEND_CRASH_IMAGES:-16}" \
+        cargo test --locked --workspace --test crash -- --nocapture | tee "$scratch/cuts.log"
+    require_count $reopenings 'reopenings|images reopened' "$scratch/cuts.log"
+}
+
+# Deterministic simulation of clusters. Half of the seeds are fixed, and half derive from the commit hash.
+step_simulation() {
+    lower_priority
+    local raft_seeds=$((10000 / scale)) server_seeds=$((550 / scale)) commit
+    commit=$(git rev-parse --short=8 HEAD 2>/dev/null || echo 1)
+    # `-p sim` instead of `--workspace` would rebuild the dependencies with fewer features.
+    RETCD_BIN_DIR="$bin" RETCD_CLUSTERS=apart SIM_RAFT_SEEDS=$raft_seeds SIM_SERVER_SEEDS=$server_seeds \
+        SIM_SEED_BASE=$((16#$commit)) \
+        cargo test --locked --workspace --test cluster --test server -- --nocapture | tee "$scratch/simulation.log"
+    require_count $raft_seeds 'raft seeds run' "$scratch/simulation.log"
+    require_count $server_seeds 'server seeds run' "$scratch/simulation.log"
+}
+
+# Clusters of real processes
+
+# With CI=true, a fault that cannot be injected on this machine is a failure.
+cluster() {
+    CI=true "$bin/testkit" cluster --seed "$seed" "$@"
+}
+
+# Mixed clusters with Debian's etcd.
+step_clusters_debian() {
+    cluster roll --folder "$scratch" --kinds real,real,real --to ours,ours,ours
+    cluster pairs --folder "$tmpfs" --operations $((50000 / scale))
+    cluster snapshot --folder "$scratch"
+    cluster learner --folder "$scratch"
+    cluster tokens --folder "$scratch"
+    cluster v2 --folder "$scratch"
+    cluster restore --folder "$scratch"
+}
+
+# Mixed clusters with etcd 3.6 and 3.7.
+step_clusters_newer() {
+    local version
+    for version in 3.6 3.7; do
+        local etcd="etcd-$version" ours="ours-$version"
+        cluster roll --folder "$scratch" --kinds "$etcd,$etcd,$etcd" --to ours,ours,ours --operations 100
+        cluster pairs --folder "$tmpfs" --kinds "$etcd:$ours,$ours:$etcd" --operations $((4000 / scale))
+        cluster snapshot --folder "$scratch" --kinds "$etcd:$ours,$ours:$etcd" --ways compacted
+    done
+    cluster learner --folder "$scratch" --kinds etcd-3.6:ours,ours:etcd-3.7
+}
+
+step_failover() {
+    cluster failover --folder "$scratch" --rounds $((scale > 1 ? 4 : 14))
+}
+
+# Sixteen cycles inject each fault once, and one of them twice.
+step_faults() {
+    cluster faults --folder "$scratch" --kinds ours,ours,ours --cycles $((scale > 1 ? 4 : 16))
+}
+
+step_faults_mixed() {
+    cluster faults --folder "$scratch" --kinds ours,real,ours --cycles 2
+    cluster faults --folder "$scratch" --kinds etcd-3.6,ours,ours --cycles 2
+    cluster faults --folder "$scratch" --kinds ours,etcd-3.7,ours --cycles 2
+    cluster deploy --folder "$scratch" --kinds ours,ours,ours
+    cluster names --folder "$scratch"
+}
+
+# Load
+
+# A well-behaved client is served despite slow and hung disks, a paused leader, restarts and misbehaving clients.
+step_degraded() {
+    "$bin/bench" degraded-check "$bin/etcd" --folder "$scratch"
+}
+
+# A member stays below its memory limit with lists that are larger than the limit, and with watchers that do not read.
+step_memory() {
+    "$bin/bench" memory "$bin/etcd" --limit-mib 128 --values-mb 150 --listers 8 --watchers 200 --folder "$scratch"
+}
+
+# A smoke test of the load generator. The run is too short to measure anything.
+step_bench() {
+    "$bin/bench" compare real "$bin/etcd" --rounds 1 --seconds 0.5 --warmup 0.2 --folder "$scratch" \
+        --load-keys 20000 --load-rounds 1
+}
