@@ -1,4 +1,4 @@
-//! Checks which crates use each other: compares the layers in ARCHITECTURE.md with cargo's dependency graph.
+//! Checks which crates use each other: compares the table `LAYERS` with cargo's dependency graph.
 //!
 //! Dependencies only go in one direction. A dependency or a crate that is not in the table is an error, so each new
 //! line needs a reason. Tests may use any crate, as long as no crate depends on itself through its tests.
@@ -223,7 +223,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
         for dependency in metadata.dependencies(package, Edges::Normal) {
             let other = dependency.name.as_str();
             if workspace.contains_key(other) && !layer.uses.contains(&other) {
-                complaints.push(format!("{name} uses {other}, which is not to its right"));
+                complaints.push(format!("{name} uses {other}, which LAYERS does not allow"));
             }
         }
         for dependency in metadata.dependencies(package, Edges::All) {

@@ -1,8 +1,9 @@
 //! The project's maintenance tasks as `cargo xtask <task>`, without any tools to install.
 //!
-//! Only `codegen` writes to the source tree, and only without `--check`. `dist` and `pgo` build programs. The other tasks fail if they
+//! Only `codegen` writes to the source tree, and only without `--check`. `dist` and `pgo` build binaries. The other tasks fail if they
 //! find a problem. This is how CI runs them.
 
+mod check;
 mod codegen;
 mod dist;
 mod layers;
@@ -17,14 +18,15 @@ use anyhow::{Context, Result, bail};
 const USAGE: &str = "\
 usage: cargo xtask <task>
 
+  check               run rustfmt, clippy and the tests; does not need root
   codegen [--check]   generate the code in src/gen of crates/proto, rpc and otlp from the .proto files;
                       with --check: fail when what is checked in differs
   dist [--target TRIPLE] [--programs FOLDER | --pgo FILE]
-                      build the packages that users install, in target/packages; with --programs: from these programs,
-                      instead of building optimised ones; with --pgo: optimised for what `pgo` has counted
-  layers              check who depends on whom
-  pgo                 count how often etcd executes each part of its code under load, in target/etcd.profdata
-  tidy                check licences, versions and sources of dependencies, and the shape of our own files
+                      build the packages that users install, in target/packages; with --programs: from existing binaries
+                      instead of an optimised build; with --pgo: with profile-guided optimisation
+  layers              check the dependencies between crates
+  pgo                 record a PGO profile of etcd under load, in target/etcd.profdata
+  tidy                check licences, versions and sources of dependencies, and our manifests, doc comments and links
 ";
 
 fn main() -> ExitCode {
@@ -42,6 +44,7 @@ fn main() -> ExitCode {
 fn run(arguments: &[&str]) -> Result<()> {
     let root = workspace_root()?;
     match arguments {
+        ["check"] => check::run(&root),
         ["codegen"] => codegen::run(&root, codegen::Mode::Write),
         ["codegen", "--check"] => codegen::run(&root, codegen::Mode::Check),
         ["dist", flags @ ..] => dist::run(&root, flags).map(|folder| print_path(&folder)),

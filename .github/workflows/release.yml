@@ -1,0 +1,55 @@
+# Builds the packages for a version tag, and attaches them to a draft release.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install the toolchain and rpmbuild
+        run: |
+          rustup toolchain install 1.95 --profile minimal --component llvm-tools
+          rustup default 1.95
+          sudo apt-get -q update
+          sudo apt-get -q install -y --no-install-recommends rpm
+      - name: Record a PGO profile
+        run: cargo xtask pgo
+      - name: Build the packages
+        run: cargo xtask dist --pgo target/etcd.profdata
+      - name: Check that the tag matches the version
+        run: test -f "target/packages/linux-amd64/etcd-$GITHUB_REF_NAME-linux-amd64.tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: target/packages/linux-amd64/
+          if-no-files-found: error
+
+  # A separate job, so that build scripts of dependencies never run with write permission.
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages
+      - name: Create the draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          sha256sum --check SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "$GITHUB_REF_NAME" \
+            --notes "Read CHANGELOG.md before you upgrade." ./*
