@@ -24,16 +24,16 @@ const COMMAND: Command = Command {
     name: "grpc-proxy",
     subject: "grpc proxy",
     flags: flags! {
-        "advertise-client-url" Text "127.0.0.1:23790" "address that clients are told";
-        "auto-tls" Bool "" "secure clients' connections with a generated certificate";
-        "cacert" Text "" "authority that members' certificates are checked with";
-        "cert" Text "" "certificate shown to members; must have no common name";
-        "cert-file" Text "" "certificate shown to clients";
-        "client-crl-file" Text "" "list of clients' certificates that are revoked";
-        "data-dir" Text "default.proxy" "folder for generated certificates";
-        "debug" Bool "" "log more";
-        "dial-keepalive-time" Duration "0s" "silence after which members are pinged (0 for never)";
-        "dial-keepalive-timeout" Duration "20s" "how long members may take to answer a ping";
+        "advertise-client-url" Text "127.0.0.1:23790" "address to advertise to clients";
+        "auto-tls" Bool "" "serve TLS with a self-signed certificate";
+        "cacert" Text "" "CA that verifies the members' certificates";
+        "cert" Text "" "certificate presented to members; must have no common name";
+        "cert-file" Text "" "certificate presented to clients";
+        "client-crl-file" Text "" "certificate revocation list (CRL) for clients";
+        "data-dir" Text "default.proxy" "directory for self-signed certificates";
+        "debug" Bool "" "log at debug level";
+        "dial-keepalive-time" Duration "0s" "idle time after which members are pinged (0 for never)";
+        "dial-keepalive-timeout" Duration "20s" "timeout for a member's response to a ping";
         "discovery-srv" Text "" "DNS domain whose SRV records name the endpoints";
         "discovery-srv-name" Text "" "suffix of the service's name in SRV records";
         "enable-pprof" Bool "" "serve profiles at /debug/pprof/";
@@ -42,27 +42,27 @@ const COMMAND: Command = Command {
         "experimental-enable-grpc-logging" Bool "" "log every request and response";
         "experimental-leasing-prefix" Text "" "prefix of keys that tell which proxy answers reads of a key from memory";
         "experimental-serializable-ordering" Bool "" "never answer serializable reads with an older revision than before";
-        "grpc-keepalive-interval" Duration "2h0m0s" "silence after which clients are pinged (0 for never)";
-        "grpc-keepalive-min-time" Duration "5s" "least time between two pings of a client";
-        "grpc-keepalive-timeout" Duration "20s" "how long clients may take to answer a ping";
+        "grpc-keepalive-interval" Duration "2h0m0s" "idle time after which clients are pinged (0 for never)";
+        "grpc-keepalive-min-time" Duration "5s" "minimum time between two pings of a client";
+        "grpc-keepalive-timeout" Duration "20s" "timeout for a client's response to a ping";
         "insecure-discovery" Bool "" "take endpoints from SRV records that have no TLS or do not answer";
         "insecure-skip-tls-verify" Bool "" "do not check members' certificates (for tests only)";
-        "key" Text "" "key of the certificate shown to members";
-        "key-file" Text "" "key of the certificate shown to clients";
+        "key" Text "" "key of the certificate presented to members";
+        "key-file" Text "" "key of the certificate presented to clients";
         "listen-addr" Text "127.0.0.1:23790" "address to accept clients on";
         "listen-cipher-suites" List "" "TLS 1.2 cipher suites for clients, with commas";
-        "max-concurrent-streams" Uint32 "4294967295" "most streams of one client's connection";
-        "max-recv-bytes" Int "2147483647" "largest message that is taken from the cluster";
-        "max-send-bytes" Int "1572864" "largest message that is sent to the cluster";
+        "max-concurrent-streams" Uint32 "4294967295" "maximum number of concurrent streams on one client connection";
+        "max-recv-bytes" Int "2147483647" "maximum size of a message from the cluster";
+        "max-send-bytes" Int "1572864" "maximum size of a message to the cluster";
         "metrics-addr" Text "" "URL of one more listener, for metrics and health";
-        "namespace" Text "" "put before all keys";
+        "namespace" Text "" "prefix for all keys";
         "permit-without-stream" Bool "" "ping members on connections without calls too";
         "resolver-prefix" Text "" "prefix below which proxies that know of each other are registered";
-        "resolver-ttl" Int "0" "seconds that the registration outlives the proxy";
+        "resolver-ttl" Int "0" "TTL of the registration, in seconds";
         "self-signed-cert-validity" Uint "1" "years that a generated certificate is valid";
-        "tls-max-version" Text "" "highest TLS version for clients: TLS1.2 or TLS1.3";
-        "tls-min-version" Text "TLS1.2" "lowest TLS version for clients: TLS1.2 or TLS1.3";
-        "trusted-ca-file" Text "" "authority that clients' certificates are checked with";
+        "tls-max-version" Text "" "maximum TLS version for clients: TLS1.2 or TLS1.3";
+        "tls-min-version" Text "TLS1.2" "minimum TLS version for clients: TLS1.2 or TLS1.3";
+        "trusted-ca-file" Text "" "CA that verifies client certificates";
     },
 };
 

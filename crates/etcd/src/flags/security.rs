@@ -122,7 +122,7 @@ pub(super) fn build(
     for (settings, side) in [(&security.client_tls, "client"), (&security.peer_tls, "peer")] {
         if settings.client_cert_auth && settings.trusted_ca.is_none() {
             notices.push(Notice::Warning(format!(
-                "{side} certificates are asked for without an authority of their own: those of the system are believed"
+                "{side} certificates are required, but no CA file is set: the system's CAs are trusted"
             )));
         }
     }

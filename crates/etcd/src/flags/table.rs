@@ -140,7 +140,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Text,
         "",
         Full,
-        "Directory of the write-ahead log, when it is not to lie in the data directory.",
+        "Directory of the WAL (default: inside the data directory).",
     ),
     flag(
         "snapshot-count",
@@ -195,7 +195,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("listen-client-http-urls", Urls, "", Full, "URLs that serve only HTTP to clients."),
     flag("listen-metrics-urls", Urls, "", Full, "URLs that serve only metrics and health."),
     flag("max-snapshots", Unsigned(64), "5", Full, "Raft snapshot files to keep (0: all)."),
-    flag("max-wals", Unsigned(64), "5", Full, "Write-ahead log segments to keep (0: all)."),
+    flag("max-wals", Unsigned(64), "5", Full, "WAL files to keep (0: all)."),
     flag(
         "quota-backend-bytes",
         Signed,
@@ -208,50 +208,50 @@ pub(super) const FLAGS: &[Flag] = &[
         Text,
         "auto",
         Full,
-        "Memory that the member plans with, such as 512MiB (auto: the cgroup's limit, else the machine's memory).",
+        "Memory limit that sizes the member's buffers, such as 512MiB (auto: the cgroup's limit, else the machine's memory).",
     ),
     flag(
         "backend-batch-interval",
         Duration,
         "0",
         Full,
-        "Longest time between two commits of the database (0: 100ms).",
+        "Maximum time between two backend commits (0: 100ms).",
     ),
     flag(
         "backend-batch-limit",
         Signed,
         "0",
         Full,
-        "Most operations in one commit of the database (0: 10000).",
+        "Maximum number of operations in one backend commit (0: 10000).",
     ),
     flag(
         "backend-bbolt-freelist-type",
         Text,
         "map",
         Ignored,
-        "Kind of free list; there is one kind here.",
+        "Type of bbolt's freelist; retcd has only one.",
     ),
-    flag("max-txn-ops", Unsigned(64), "128", Full, "Most operations in one transaction."),
+    flag("max-txn-ops", Unsigned(64), "128", Full, "Maximum number of operations in one transaction."),
     flag(
         "max-request-bytes",
         Unsigned(64),
         "1572864",
         Full,
-        "Largest request that is accepted, in bytes.",
+        "Maximum request size, in bytes.",
     ),
     flag(
         "max-concurrent-streams",
         Unsigned(32),
         "4294967295",
         Full,
-        "Most concurrent streams on one client connection.",
+        "Maximum number of concurrent streams on one client connection.",
     ),
     flag(
         "grpc-keepalive-min-time",
         Duration,
         "5s",
         Full,
-        "Shortest interval at which a client may ping.",
+        "Minimum interval between a client's keepalive pings.",
     ),
     flag(
         "grpc-keepalive-interval",
@@ -260,7 +260,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Full,
         "Idle time after which a client is pinged (0: never).",
     ),
-    flag("grpc-keepalive-timeout", Duration, "20s", Full, "Time a client has to answer a ping."),
+    flag("grpc-keepalive-timeout", Duration, "20s", Full, "Timeout for a client's response to a keepalive ping."),
     flag("socket-reuse-port", Bool, "false", Full, "Set SO_REUSEPORT on listeners.")
         .key("socket-options.reuse-port"),
     flag("socket-reuse-address", Bool, "false", Full, "Set SO_REUSEADDR on listeners.")
@@ -291,35 +291,35 @@ pub(super) const FLAGS: &[Flag] = &[
         Urls,
         "http://localhost:2380",
         Full,
-        "Peer URLs of this member, told to the cluster.",
+        "Peer URLs that this member advertises to the cluster.",
     ),
     flag(
         "initial-cluster",
         Text,
         "default=http://localhost:2380",
         Full,
-        "The members that start a new cluster: NAME=URL,NAME=URL.",
+        "The members that bootstrap the cluster: NAME=URL,NAME=URL.",
     ),
     flag(
         "initial-cluster-state",
         OneOf(&["new", "existing"]),
         "new",
         Full,
-        "Whether the cluster is new or exists.",
+        "Whether to bootstrap a new cluster or join an existing one.",
     ),
     flag(
         "initial-cluster-token",
         Text,
         "etcd-cluster",
         Full,
-        "Keeps clusters made from equal URLs apart.",
+        "Token that gives clusters with the same URLs different IDs.",
     ),
     flag(
         "advertise-client-urls",
         Urls,
         "http://localhost:2379",
         Full,
-        "Client URLs of this member, told to the cluster.",
+        "Client URLs that this member advertises to the cluster.",
     ),
     flag(
         "discovery",
@@ -334,7 +334,7 @@ pub(super) const FLAGS: &[Flag] = &[
         OneOf(&["exit", "proxy"]),
         "proxy",
         Full,
-        "What to do when v2 discovery finds the cluster full. There is no proxy of v2: both exit.",
+        "Action if v2 discovery finds the cluster full: exit, or run as a v2 proxy (up to 3.5).",
     )
     .key_until(5),
     flag("discovery-proxy", Text, "", Full, "HTTP proxy for v2 discovery.").until(6),
@@ -398,7 +398,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Full,
         "Refuse membership changes that would lose the quorum.",
     ),
-    flag("pre-vote", Bool, "true", Full, "Ask for votes before raising the term."),
+    flag("pre-vote", Bool, "true", Full, "Run raft's pre-vote phase before an election."),
     flag(
         "auto-compaction-mode",
         Text,
@@ -418,15 +418,15 @@ pub(super) const FLAGS: &[Flag] = &[
         Bool,
         "false",
         Full,
-        "Start as a cluster of one, forgetting the other members.",
+        "Start as a single-member cluster, and remove the other members.",
     ),
-    flag("max-learners", Signed, "1", Full, "Most learners in the cluster, from 3.6 on.").since(6),
+    flag("max-learners", Signed, "1", Full, "Maximum number of learners in the cluster, from 3.6 on.").since(6),
     flag(
         "emulated-version",
         Text,
         "",
         Full,
-        "etcd version to stand for: 3.5, 3.6 or 3.7. A flag of retcd alone. Default: the cluster's; 3.5 for a new one.",
+        "etcd version to emulate: 3.5, 3.6 or 3.7. Only retcd has this flag. Default: the cluster's; 3.5 for a new one.",
     ),
     flag("enable-v2", Bool, "false", Full, "Serve the v2 API, up to 3.5.").until(5),
     flag("experimental-enable-v2v3", Text, "", Full, "Keep v2 keys in v3, below this prefix.")
@@ -447,9 +447,9 @@ pub(super) const FLAGS: &[Flag] = &[
         .key("client-transport-security.client-cert-file"),
     flag("client-key-file", Text, "", Full, "Key for this member's own client calls.")
         .key("client-transport-security.client-key-file"),
-    flag("client-cert-auth", Bool, "false", Full, "Ask clients for certificates.")
+    flag("client-cert-auth", Bool, "false", Full, "Require client certificates.")
         .key("client-transport-security.client-cert-auth"),
-    flag("client-crl-file", Text, "", Full, "Revoked client certificates.")
+    flag("client-crl-file", Text, "", Full, "Certificate revocation list (CRL) for clients.")
         .key("clienttlsinfo.crlfile"),
     flag(
         "client-cert-allowed-cn",
@@ -469,7 +469,7 @@ pub(super) const FLAGS: &[Flag] = &[
     .key("client-transport-security.allowed-hostname"),
     flag("trusted-ca-file", Text, "", Full, "CA that client certificates are checked against.")
         .key("client-transport-security.trusted-ca-file"),
-    flag("auto-tls", Bool, "false", Full, "Generated certificates for clients.")
+    flag("auto-tls", Bool, "false", Full, "Generate a self-signed certificate for the client listeners.")
         .key("client-transport-security.auto-tls"),
     flag("peer-cert-file", Text, "", Full, "Certificate of the peer listeners.")
         .key("peer-transport-security.cert-file"),
@@ -479,7 +479,7 @@ pub(super) const FLAGS: &[Flag] = &[
         .key("peer-transport-security.client-cert-file"),
     flag("peer-client-key-file", Text, "", Full, "Key for calls to other members.")
         .key("peer-transport-security.client-key-file"),
-    flag("peer-client-cert-auth", Bool, "false", Full, "Ask other members for certificates.")
+    flag("peer-client-cert-auth", Bool, "false", Full, "Require peer certificates.")
         .key("peer-transport-security.client-cert-auth"),
     flag(
         "peer-trusted-ca-file",
@@ -489,9 +489,9 @@ pub(super) const FLAGS: &[Flag] = &[
         "CA that other members' certificates are checked against.",
     )
     .key("peer-transport-security.trusted-ca-file"),
-    flag("peer-auto-tls", Bool, "false", Full, "Generated certificates for peers.")
+    flag("peer-auto-tls", Bool, "false", Full, "Generate a self-signed certificate for the peer listeners.")
         .key("peer-transport-security.auto-tls"),
-    flag("peer-crl-file", Text, "", Full, "Revoked peer certificates.").key("peertlsinfo.crlfile"),
+    flag("peer-crl-file", Text, "", Full, "Certificate revocation list (CRL) for peers.").key("peertlsinfo.crlfile"),
     flag("peer-cert-allowed-cn", List, "", Full, "Common names that peer certificates may carry.")
         .key("peer-transport-security.allowed-cn"),
     flag(
@@ -507,7 +507,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Bool,
         "false",
         Full,
-        "No check of the address in peer certificates.",
+        "Skip the SAN check of the caller's address in peer certificates.",
     )
     .key("peer-transport-security.skip-client-san-verification")
     .since(6),
@@ -516,18 +516,18 @@ pub(super) const FLAGS: &[Flag] = &[
         Unsigned(64),
         "1",
         Full,
-        "Years that generated certificates last.",
+        "Validity of self-signed certificates, in years.",
     ),
     flag("cipher-suites", List, "", Full, "TLS cipher suites."),
-    flag("tls-min-version", Text, "TLS1.2", Full, "Lowest TLS version."),
-    flag("tls-max-version", Text, "", Full, "Highest TLS version."),
-    flag("cors", Text, "*", Full, "Allowed origins."),
+    flag("tls-min-version", Text, "TLS1.2", Full, "Minimum TLS version."),
+    flag("tls-max-version", Text, "", Full, "Maximum TLS version."),
+    flag("cors", Text, "*", Full, "Allowed CORS origins."),
     flag("host-whitelist", Text, "*", Full, "Accepted host names of requests."),
-    flag("auth-token", Text, "simple", Full, "Kind of auth token."),
-    flag("bcrypt-cost", Unsigned(64), "10", Full, "Cost of hashing a password."),
-    flag("auth-token-ttl", Unsigned(64), "300", Full, "Seconds that a simple token lasts."),
+    flag("auth-token", Text, "simple", Full, "Type of auth token: simple, or jwt with options."),
+    flag("bcrypt-cost", Unsigned(64), "10", Full, "bcrypt cost of password hashes."),
+    flag("auth-token-ttl", Unsigned(64), "300", Full, "TTL of a simple token, in seconds."),
     // Logs, metrics, tracing.
-    flag("logger", Text, "zap", Full, "Only zap, the structured form."),
+    flag("logger", Text, "zap", Full, "Logger; only zap is available."),
     flag(
         "log-outputs",
         List,
@@ -536,7 +536,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "default, stderr, stdout and files, with commas; or systemd/journal alone.",
     ),
     flag("log-level", Text, "info", Full, "debug, info, warn, error, dpanic, panic or fatal."),
-    flag("log-format", Text, "json", Full, "Form of a log line.").since(6),
+    flag("log-format", Text, "json", Full, "Log format.").since(6),
     flag("enable-log-rotation", Bool, "false", Full, "Rotate the log file."),
     flag("log-rotation-config-json", Text, LOG_ROTATION, Full, "How to rotate the log file."),
     flag("enable-pprof", Bool, "false", Full, "Profiling over HTTP."),
@@ -546,7 +546,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Duration,
         "100ms",
         Full,
-        "Time to apply a request that is worth a warning.",
+        "Log a warning if applying a request takes longer.",
     )
     .since(6),
     flag(
@@ -554,7 +554,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Duration,
         "300ms",
         Full,
-        "Time to answer a request that is worth a warning.",
+        "Log a warning if a unary request takes longer.",
     )
     .since(6),
     flag("enable-distributed-tracing", Bool, "false", Full, "OpenTelemetry tracing.").since(6),
@@ -563,7 +563,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("distributed-tracing-service-name", Text, "etcd", Full, "OpenTelemetry service name.")
         .since(6),
     flag("distributed-tracing-instance-id", Text, "", Full, "OpenTelemetry instance.").since(6),
-    flag("distributed-tracing-sampling-rate", Signed, "0", Full, "Traces in a million requests.")
+    flag("distributed-tracing-sampling-rate", Signed, "0", Full, "Sampled traces per million requests.")
         .since(6),
     // Features and maintenance.
     flag(
@@ -587,7 +587,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Signed,
         "0",
         Full,
-        "Revisions that one step of a compaction removes (0: 1000).",
+        "Maximum number of revisions in one compaction batch (0: 1000).",
     )
     .since(6),
     flag(
@@ -595,7 +595,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Duration,
         "0",
         Full,
-        "Pause between two steps of a compaction (0: 10ms).",
+        "Pause between two compaction batches (0: 10ms).",
     )
     .since(6),
     flag(
@@ -603,7 +603,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Duration,
         "0",
         Full,
-        "Time between two progress messages of an idle watch (0: 10m).",
+        "Interval of progress notifications on an idle watch (0: 10m).",
     )
     .since(6),
     flag(
@@ -611,7 +611,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Duration,
         "5s",
         Full,
-        "Time between a leader's looks at a downgrade (0: none).",
+        "Interval at which the leader checks whether a downgrade is complete (0: never).",
     )
     .since(6),
     flag(
@@ -663,17 +663,17 @@ pub(super) const FLAGS: &[Flag] = &[
     )
     .until(6),
     // The v2 proxy, which was removed together with the v2 API.
-    flag("proxy", OneOf(&["off", "readonly", "on"]), "off", Full, "Be a proxy of the v2 API.")
+    flag("proxy", OneOf(&["off", "readonly", "on"]), "off", Full, "Run as a v2 proxy.")
         .until(5),
-    flag("proxy-failure-wait", Unsigned(64), "5000", Full, "Time without a failed member (ms).")
+    flag("proxy-failure-wait", Unsigned(64), "5000", Full, "Time for which the v2 proxy skips a failed member (ms).")
         .until(5),
-    flag("proxy-refresh-interval", Unsigned(64), "30000", Full, "Search for members (ms).")
+    flag("proxy-refresh-interval", Unsigned(64), "30000", Full, "Interval at which the v2 proxy refreshes the member list (ms).")
         .until(5),
-    flag("proxy-dial-timeout", Unsigned(64), "1000", Full, "Limit to dial a member (ms).").until(5),
-    flag("proxy-write-timeout", Unsigned(64), "5000", Ignored, "Of the proxy of v2.").until(5),
-    flag("proxy-read-timeout", Unsigned(64), "0", Ignored, "Of the proxy of v2.").until(5),
+    flag("proxy-dial-timeout", Unsigned(64), "1000", Full, "Dial timeout of the v2 proxy (ms).").until(5),
+    flag("proxy-write-timeout", Unsigned(64), "5000", Ignored, "Write timeout of the v2 proxy.").until(5),
+    flag("proxy-read-timeout", Unsigned(64), "0", Ignored, "Read timeout of the v2 proxy.").until(5),
     flag("feature-gates", Text, "", Full, "Features to turn on or off.").since(6),
-    flag("unsafe-no-fsync", Bool, "false", Full, "Never sync; loses data at a power cut."),
+    flag("unsafe-no-fsync", Bool, "false", Full, "Disable fsync; a power failure then loses data."),
     flag("config-file", Text, "", Full, "Configuration file.").no_key(),
     flag("version", Bool, "false", Full, "Print the version and exit.").no_key(),
 ];

@@ -48,7 +48,7 @@ pub fn long_help() -> String {
             let _ = writeln!(text, "  --{name} '{default}'{versions}\n    {help}");
         }
     };
-    list("Served", Support::Full);
+    list("Supported", Support::Full);
     list("Accepted and ignored", Support::Ignored);
     let _ = writeln!(text, "\nFeature gates, for --feature-gates A=true,B=false:\n");
     for gate in GATES {

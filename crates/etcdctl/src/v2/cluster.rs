@@ -8,8 +8,8 @@
 //! Before a command, the endpoints are replaced by those in the cluster's member list ([`Cluster::open`]). Calls that must not be
 //! repeated are sent once, even if they fail.
 //!
-//! Upstream: `client/v2/client.go` (3.5.16). Differs: each request has a connection of its own, name and password are only sent to
-//! the host that they are for, and HTTP proxies are not used.
+//! Upstream: `client/v2/client.go` (3.5.16). Differs: each request has a connection of its own, and name and password are only sent to
+//! the host that they are for.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
