@@ -4,7 +4,7 @@
 //! protobuf message of that length. A member that emulates this version decodes, validates and executes each request. If the top
 //! bit of the kind is set, it skips the validation, as for a log entry from another member, which may have been less strict.
 
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -204,9 +204,11 @@ impl Member {
             assert!(commit.run().is_ok(), "the disk has no faults");
         }
         let seen = visible_state(&self.machine);
+        let auth = Arc::clone(self.machine.auth());
         drop(self.machine);
         if let Some(machine) = open(&self.disk, self.version) {
             assert_eq!(visible_state(&machine), seen);
+            assert_eq!(machine.auth(), &auth);
         }
     }
 }
@@ -228,13 +230,12 @@ fn open(disk: &SimDisk, version: Version) -> Option<Machine> {
     }
 }
 
-/// The state that clients can see: revision, keys, leases with their keys, and the users with their permissions.
+/// The state that clients can see: revision, keys, and leases with their keys.
 #[derive(Debug, PartialEq)]
 struct VisibleState {
     revision: i64,
     keys: Option<RangeResponse>,
     leases: Vec<(i64, Vec<Bytes>)>,
-    auth: String,
 }
 
 fn visible_state(machine: &Machine) -> VisibleState {
@@ -258,6 +259,5 @@ fn visible_state(machine: &Machine) -> VisibleState {
         revision: machine.revision(),
         keys: keys.and_then(|range| range.into_response().ok()),
         leases,
-        auth: format!("{:?}", machine.auth()),
     }
 }
