@@ -68,7 +68,7 @@ impl Service {
             leases.requests.identify(&call.credentials()).await?.ok_or(auth::Error::UserEmpty)?;
         let rights = leases.requests.access.rights();
         rights.check_lease_writes(Identity::caller(Some(&identity)), id.0, &|id, from| {
-            first_key_from(leases, id, from)
+            leases.first_key_from(id, from)
         })?;
         leases.requests.access.recheck(Some(rights.revision()))
     }
@@ -119,7 +119,7 @@ impl Service {
         let rights = leases.requests.access.rights();
         let caller = Identity::caller(Some(&identity));
         for &id in ids {
-            rights.check_lease_reads(caller, id, &|id, from| first_key_from(leases, id, from))?;
+            rights.check_lease_reads(caller, id, &|id, from| leases.first_key_from(id, from))?;
         }
         Ok(Some(rights.revision()))
     }
@@ -165,11 +165,6 @@ impl Call {
     fn credentials(&self) -> Credentials {
         Credentials::of(&self.metadata, &self.extensions)
     }
-}
-
-/// Returns the first key of a lease at or after `from`.
-fn first_key_from(leases: &Leases, id: i64, from: &[u8]) -> Option<lease::Key> {
-    leases.lessor().first_key_from(LeaseId(id), from)
 }
 
 /// Result of a renewal on this member.

@@ -5,8 +5,8 @@
 //! member refuses. It does the same when it replays our WAL. A txn that never enters the log cannot make members diverge.
 //!
 //! The refusal is a linearizable read, and returns the error that apply would return. Other txns are proposed as usual, and pay
-//! for a read index only if a range names a revision. A compaction or a change of permissions that commits between this check and
-//! the txn is not covered.
+//! for a read index only if a range names a revision. The check misses a compaction that commits between it and the txn, and a change
+//! of permissions or alarms that this member has not applied yet.
 //!
 //! Upstream: `removeNeedlessRangeReqs` in `server/etcdserver` (3.5.37, 3.6.18); fixed in 3.7.0 (etcd PR 21432).
 
@@ -81,7 +81,7 @@ async fn check_at_read_index(
     confirmed.map_err(|refusal| status::of(&refusal))?;
     if requests.access.is_enabled() {
         let identity = requests.identify(credentials).await.map_err(status::of_auth)?;
-        let leased = |id, from: &[u8]| leases.lessor().first_key_from(LeaseId(id), from);
+        let leased = |id, from: &[u8]| leases.first_key_from(id, from);
         let rights = requests.access.rights();
         rights
             .check_txn(Identity::caller(identity.as_ref()), txn, &leased)

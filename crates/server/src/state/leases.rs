@@ -3,7 +3,7 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use lease::Lessor;
+use lease::{LeaseId, Lessor};
 
 use super::request::Requests;
 
@@ -28,6 +28,11 @@ impl Leases {
     /// Returns the time, as leases count it.
     pub(crate) fn now(&self) -> Duration {
         self.epoch.elapsed()
+    }
+
+    /// Returns the first key of a lease at or after `from`.
+    pub(crate) fn first_key_from(&self, id: i64, from: &[u8]) -> Option<lease::Key> {
+        self.lessor().first_key_from(LeaseId(id), from)
     }
 
     /// Locks the lessor. Poison is ignored, because a panic with the lock held ends the process.
