@@ -27,8 +27,10 @@ enum State {
         is_line_empty: bool,
         is_head: bool,
     },
-    /// After a head, until hyper has parsed it.
-    HeadEnded,
+    /// After a head, until hyper has parsed it. `passed` bytes of the body came with the head.
+    HeadEnded {
+        passed: u64,
+    },
     /// In a body, or in a chunk including its line end.
     Data {
         left: u64,
@@ -47,11 +49,13 @@ const CHUNK_START: State = State::ChunkSize { size: 0, is_complete: false };
 impl Escaper {
     /// Continues after a head. `length` is that of the body, or `None` if it is chunked.
     pub(super) fn begin_body(&mut self, length: Option<u64>) {
-        self.state = match length {
-            _ if self.state != State::HeadEnded => State::Off,
-            Some(0) => State::Method,
-            Some(left) => State::Data { left, is_chunk: false },
-            None => CHUNK_START,
+        self.state = match (self.state, length) {
+            (State::HeadEnded { passed: 0 }, None) => CHUNK_START,
+            (State::HeadEnded { passed }, Some(length)) if passed == length => State::Method,
+            (State::HeadEnded { passed }, Some(length)) if passed < length => {
+                State::Data { left: length - passed, is_chunk: false }
+            }
+            _ => State::Off,
         };
     }
 
@@ -86,8 +90,16 @@ impl Escaper {
         while let Some(&byte) = bytes.get(count) {
             let mut taken = 1;
             self.state = match (self.state, byte) {
-                (State::HeadEnded, _) if count > 0 => break,
-                (State::HeadEnded | State::Off, _) => {
+                // A body in a separate read costs hyper another poll. JSON cannot be a request line or a chunk size, and without a line
+                // end no pipelined request follows it, so it may come with its head.
+                (State::HeadEnded { .. }, b'{')
+                    if count > 0 && !bytes[count..].contains(&b'\r') =>
+                {
+                    taken = bytes.len() - count;
+                    State::HeadEnded { passed: taken as u64 }
+                }
+                (State::HeadEnded { .. }, _) if count > 0 => break,
+                (State::HeadEnded { .. } | State::Off, _) => {
                     taken = bytes.len() - count;
                     State::Off
                 }
@@ -95,7 +107,9 @@ impl Escaper {
                 (State::Target, b' ') => State::Lines { is_line_empty: false, is_head: true },
                 (State::Target, _) if escape_of(byte).is_some() => break,
                 (State::Method | State::Target, _) | (State::Lines { .. }, b'\r') => self.state,
-                (State::Lines { is_line_empty: true, is_head: true }, b'\n') => State::HeadEnded,
+                (State::Lines { is_line_empty: true, is_head: true }, b'\n') => {
+                    State::HeadEnded { passed: 0 }
+                }
                 (State::Lines { is_line_empty: true, is_head: false }, b'\n') => State::Method,
                 (State::Lines { is_head, .. }, _) => {
                     State::Lines { is_line_empty: byte == b'\n', is_head }
@@ -183,6 +197,19 @@ mod tests {
                 let text = format!("[{target} {}]", String::from_utf8_lossy(&body));
                 Reply::Http(Response::new(Full::from(text)))
             })
+        }
+    }
+
+    #[test]
+    fn json_body_passes_with_its_head_and_the_next_target_is_escaped() {
+        let request = b"POST /a HTTP/1.1\r\nContent-Length: 7\r\n\r\n{\"a\":1}";
+        for missing in [0, 3] {
+            let (first, rest) = request.split_at(request.len() - missing);
+            let mut escaper = Escaper::default();
+            assert_eq!(escaper.pass(first), first.len());
+            escaper.begin_body(Some(7));
+            assert_eq!(escaper.pass(rest), rest.len());
+            assert_eq!(escaper.pass(b"GET /\" HTTP/1.1"), b"GET /".len());
         }
     }
 
