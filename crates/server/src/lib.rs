@@ -1,22 +1,27 @@
 //! Everything around the core of a member: threads, sockets, timers, services, and the start from a data directory.
 //!
 //! `replica`, `machine` and the crates under them make the decisions; this crate carries them out. Start reading at
-//! [`Member`], then `driver` for the threads, `state::request` for the path of a request, and `grpc` for the services.
+//! [`Member`], then `driver` for the threads, `grpc` for the path of a request, and `state` for what all requests share.
 //!
-//! | Folder | Holds |
+//! A module imports only from the modules below it in this table. `cargo xtask layers` checks that.
+//!
+//! | Module | Holds |
 //! | --- | --- |
-//! | `config` | the configuration, as the command line and the file give it |
-//! | `member` | start and stop of a member: data directory, joining a cluster, TLS, signals |
-//! | `driver` | the threads of a member: node loop, log writer, apply, committer, watch |
-//! | `state` | state that all services share, and their access to the pipeline |
-//! | `access` | authentication: tokens, passwords, current permissions |
-//! | `listen` | sockets, and the routing of connections to gRPC or HTTP |
-//! | `grpc` | KV, Watch, Lease, Cluster, Maintenance, Auth, Lock, Election, health |
-//! | `http` | the JSON gateway, health, version, and what the peer port answers |
-//! | `tasks` | background tasks: auto-compaction, corruption checks, cluster version |
-//! | `observe` | metrics, spans, log lines in etcd's form |
-//! | `v2_proxy` | the proxy of the v2 API, which runs instead of a member |
 //! | `fuzz` | bodies of the fuzz targets |
+//! | `v2_proxy` | the proxy of the v2 API, which runs instead of a member |
+//! | `member` | start and stop of a member: data directory, joining a cluster, TLS |
+//! | `listen` | sockets and connections |
+//! | `http` | routing, the JSON gateway, the v2 API, health, metrics, and the routes of the peer port |
+//! | `grpc` | the method table and the services: KV, Watch, Lease, Cluster, Maintenance, Auth, Lock, Election, health |
+//! | `tasks` | background tasks: lease expiry, auto-compaction, corruption checks, cluster version |
+//! | `ops` | operations that services and tasks share: maintenance, leases, membership |
+//! | `driver` | the threads of a member: node loop, log writer, apply, committer, watch |
+//! | `state` | the state of a running member; proposals and linearizable reads |
+//! | `access` | authentication: tokens, passwords, current permissions |
+//! | `pipeline` | the queues and the status through which services and threads communicate |
+//! | `observe` | metrics, spans, log lines in etcd's form |
+//! | `config` | the configuration, as the command line and the file give it |
+//! | `version` | the emulated versions, and the version of this binary |
 
 mod access;
 pub mod config;
@@ -27,14 +32,16 @@ mod http;
 mod listen;
 mod member;
 mod observe;
+mod pipeline;
 mod state;
 mod tasks;
 mod v2_proxy;
+pub mod version;
 
 pub use access::TokenOptionsError;
 pub use config::Config;
 pub use driver::Failure;
 pub use member::ask_peers::{Verdict, ask_peers};
 pub use member::bootstrap::StartError;
-pub use member::{Member, RunError, signal, systemd, version};
+pub use member::{Member, RunError, signal, systemd};
 pub use v2_proxy::{V2ProxyOptions, run_v2_proxy};

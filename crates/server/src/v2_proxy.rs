@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 
 use crate::access::ConnectionInfo;
 use crate::config::{Config, Url};
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use crate::listen::{self, GrpcOptions, Traffic};
 use crate::member::bootstrap::StartError;
 use crate::member::joining;

@@ -28,6 +28,7 @@
 //!
 //! Upstream: `server/auth/store.go`, `simple_token.go`, `jwt.go` (3.5.30, 3.7.1), `server/etcdserver/v3_server.go`.
 
+mod authorize;
 mod es512;
 mod identity;
 mod jwt;
@@ -48,7 +49,7 @@ pub(crate) use passwords::{PasswordError, Passwords};
 pub use tokens::TokenOptionsError;
 pub(crate) use tokens::{TokenError, Tokens};
 
-use crate::state::raft_status::RaftStatus;
+use crate::pipeline::raft_status::RaftStatus;
 
 /// See the module's documentation.
 #[derive(Debug)]
@@ -62,6 +63,9 @@ pub(crate) struct Access {
     pub(crate) passwords: Passwords,
     /// Whether the common name of a client's certificate is accepted as a user name.
     trusts_certificates: bool,
+    raft_status: Arc<RaftStatus>,
+    /// Maximum time to wait until this member has applied the entry that created a simple token.
+    token_timeout: Duration,
 }
 
 impl Access {
@@ -71,6 +75,8 @@ impl Access {
         passwords: Passwords,
         trusts_certificates: bool,
         rights: &Arc<Snapshot>,
+        raft_status: Arc<RaftStatus>,
+        token_timeout: Duration,
     ) -> Self {
         Self {
             revision: AtomicU64::new(revision_in_force(rights)),
@@ -78,6 +84,8 @@ impl Access {
             tokens,
             passwords,
             trusts_certificates,
+            raft_status,
+            token_timeout,
         }
     }
 
@@ -160,8 +168,6 @@ impl Access {
     pub(crate) async fn identify(
         &self,
         credentials: &Credentials,
-        raft_status: &RaftStatus,
-        limit: Duration,
     ) -> Result<Option<Identity>, auth::Error> {
         if !self.is_enabled() {
             return Ok(None);
@@ -183,8 +189,10 @@ impl Access {
                 .map(|user| Identity { user: user.to_string(), revision }));
         };
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
-        let found =
-            self.tokens.identify(token, raft_status, limit, || self.rights().revision()).await;
+        let found = self
+            .tokens
+            .identify(token, &self.raft_status, self.token_timeout, || self.rights().revision())
+            .await;
         match found {
             Some(identity) => Ok(Some(identity)),
             None => {
@@ -199,11 +207,9 @@ impl Access {
     pub(crate) async fn authenticate(
         &self,
         credentials: &Credentials,
-        raft_status: &RaftStatus,
-        limit: Duration,
     ) -> Result<Option<Authenticated>, auth::Error> {
         let has_token = credentials.given().is_some_and(|given| given.token.is_some());
-        let found = self.identify(credentials, raft_status, limit).await?;
+        let found = self.identify(credentials).await?;
         let Some(Identity { user, revision }) = found.filter(|_| has_token) else {
             return Ok(None);
         };

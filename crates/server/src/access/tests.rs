@@ -5,9 +5,9 @@ use crate::member::unconnected;
 async fn auth_enable_refuses_a_read_that_began_before() {
     let dir = tempfile::tempdir().unwrap();
     let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     let reading = async { unconnected::guard(&routes, &[]).await };
-    let read = requests.read(&Default::default(), |_, _| Ok(()), reading).await;
+    let read = server.access.read(&Default::default(), |_, _| Ok(()), reading).await;
     assert_eq!(read, Err(auth::Error::UserEmpty));
     member.stop().await;
 }

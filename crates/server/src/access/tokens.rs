@@ -11,7 +11,7 @@ use super::Identity;
 use super::es512::{self, Es512};
 use super::jwt::{Jwt, JwtOptions, PRIVATE_KEY};
 use super::simple::{SimpleTokens, random_prefix};
-use crate::state::raft_status::RaftStatus;
+use crate::pipeline::raft_status::RaftStatus;
 
 /// Why the value of `--auth-token` is refused.
 #[derive(Debug, thiserror::Error)]

@@ -10,12 +10,12 @@ use stages::node::Input;
 use tokio::runtime::Handle;
 
 use super::environment::MemberEnvironment;
-use super::mailbox::{Receiver, Sender, Wait};
-use super::node_loop::Work;
 use super::watching::Watching;
-use super::{Waiter, waking};
-use crate::state::proposals::Waiters;
-use crate::state::request::Outcome;
+use crate::pipeline::Work;
+use crate::pipeline::mailbox::{Receiver, Sender, Wait};
+use crate::pipeline::proposals::Outcome;
+use crate::pipeline::proposals::Waiters;
+use crate::pipeline::{Waiter, waking};
 
 /// Runs the stage until it is told to stop, then makes the last commit.
 pub(crate) fn run(

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use stages::Committer;
 use stages::commit::{CommitFailure, Effect, Job};
 
-use super::Waiter;
 use super::environment::MemberEnvironment;
-use super::mailbox::{Receiver, Sender, Wait};
-use super::node_loop::Work;
-use crate::state::peers::Peers;
+use crate::pipeline::Waiter;
+use crate::pipeline::Work;
+use crate::pipeline::mailbox::{Receiver, Sender, Wait};
+use crate::pipeline::peers::Peers;
 
 /// Runs the committer until the apply stage has ended and all its jobs are done.
 pub(crate) fn run(

@@ -13,17 +13,17 @@ use stages::{CompactionDone, Environment, LogWrite};
 use tokio::sync::watch;
 
 use super::activity::Activities;
-use super::mailbox::Sender;
 use super::response_memory::ResponseMemory;
 use crate::access::{Access, Passwords};
 use crate::config::Config;
 use crate::observe::log_format;
 use crate::observe::metrics::Metrics;
 use crate::observe::tell::{self, ApplyLog};
-use crate::state::cluster_view::ClusterView;
-use crate::state::peers::Peers;
-use crate::state::proposals::{Backlog, RequestIds};
-use crate::state::raft_status::RaftStatus;
+use crate::pipeline::cluster_view::ClusterView;
+use crate::pipeline::mailbox::Sender;
+use crate::pipeline::peers::Peers;
+use crate::pipeline::proposals::{Backlog, RequestIds};
+use crate::pipeline::raft_status::RaftStatus;
 use crate::state::v2::V2State;
 
 /// etcd warns if a write to the WAL takes longer.

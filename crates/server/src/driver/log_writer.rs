@@ -9,8 +9,8 @@ use stages::LogWriter;
 use stages::log::LogWork;
 
 use super::environment::MemberEnvironment;
-use super::mailbox::{Receiver, Sender, Wait};
-use super::node_loop::Work;
+use crate::pipeline::Work;
+use crate::pipeline::mailbox::{Receiver, Sender, Wait};
 
 /// Time without a write after which the last commit index is written, although nothing waits for it.
 const PAUSE: Duration = Duration::from_millis(5);

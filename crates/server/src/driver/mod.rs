@@ -13,7 +13,7 @@
 //! stages the time, and writes log lines and metrics about them. [`activity`] shows whether their threads make progress.
 //!
 //! Node loop, log writer and apply stage share one thread until the member learns of another member
-//! ([`stages::node`] explains why). Messages to and from other members go through [`crate::state::peers`]. Their
+//! ([`stages::node`] explains why). Messages to and from other members go through [`crate::pipeline::peers`]. Their
 //! streams are tasks on the node loop's thread.
 //!
 //! A stage that fails reports its error through [`Failures`] and ends. Then the member stops, because it can no longer trust
@@ -28,21 +28,16 @@ pub(crate) mod apply;
 pub(crate) mod committer;
 pub(crate) mod environment;
 pub(crate) mod log_writer;
-pub(crate) mod mailbox;
 pub(crate) mod node_loop;
 pub(crate) mod response_memory;
-pub(crate) mod waking;
 pub(crate) mod watching;
 
 use std::thread::JoinHandle;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use self::mailbox::Sender;
-use self::node_loop::Work;
-
-/// A caller who waits for a commit or a defragmentation. Only a defragmentation can report an error.
-pub(crate) type Waiter = oneshot::Sender<Result<(), String>>;
+use crate::pipeline::Work;
+use crate::pipeline::mailbox::Sender;
 
 /// The failure of a stage, which ends the process.
 #[derive(Debug, thiserror::Error)]

@@ -17,59 +17,24 @@ use std::thread::JoinHandle;
 use replica::Status;
 use stages::apply::Order;
 use stages::log::LogWork;
-use stages::node::{Effect, Input};
+use stages::node::Effect;
 use stages::{ApplyStage, LogWriter, NodeLoop};
 use tokio::runtime::Runtime;
-use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::sleep_until;
 
 use super::apply::{self, Recipients};
 use super::environment::MemberEnvironment;
-use super::mailbox::{Receiver, Sender, mailbox};
-use super::{Failures, Waiter, log_writer};
-use crate::state::proposals::Waiters;
-use crate::state::reads::Reads;
-use crate::state::request::Outcome;
+use super::{Failures, log_writer};
+use crate::pipeline::mailbox::{Receiver, Sender, mailbox};
+use crate::pipeline::proposals::Outcome;
+use crate::pipeline::proposals::Waiters;
+use crate::pipeline::reads::Reads;
+use crate::pipeline::{Waiter, Work};
 
 /// Maximum number of inputs that clients can queue. With 256 bytes each they take some megabytes, and on two cores clients
 /// never have that many in flight. Beyond it, requests are refused with "too many requests".
 pub(crate) const INBOX_CAPACITY: usize = 20_000;
-
-/// Work for the thread.
-#[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "nearly all values are the large one, and a box would cost each an allocation"
-)]
-pub(crate) enum Work {
-    /// For the node loop itself.
-    Node(Input<Waiter>),
-    /// Asks for the replication progress of all members. The answer is empty unless this member leads.
-    Followers(oneshot::Sender<Vec<replica::Follower>>),
-    /// Another stage has failed: end at once. Do not wait for the apply stage, which may be waiting for the failed one.
-    StageFailed,
-}
-
-impl Work {
-    /// Returns the size of the entries in a proposal. Other work is small, or limited by the leader's window.
-    pub(crate) fn bytes(&self) -> usize {
-        let Self::Node(Input::Replica(input)) = self else { return 0 };
-        stages::proposal_bytes(input).unwrap_or(0)
-    }
-}
-
-impl From<replica::Input> for Work {
-    fn from(input: replica::Input) -> Self {
-        Self::Node(Input::Replica(input))
-    }
-}
-
-impl From<stages::apply::Request<Waiter>> for Work {
-    fn from(request: stages::apply::Request<Waiter>) -> Self {
-        Self::Node(Input::Apply(request))
-    }
-}
 
 /// Why the node loop failed.
 #[derive(Debug, thiserror::Error)]

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use memory::{Pool, Reservation};
 
-use crate::state::proposals::Waiters;
-use crate::state::request::{Outcome, Requests};
+use crate::pipeline::proposals::Outcome;
+use crate::pipeline::proposals::Waiters;
+use crate::state::Server;
 
 /// A response of this size is always built.
 const FREE_BYTES: usize = 128 * 1024;
@@ -33,8 +34,9 @@ impl Clone for ResponseMemory {
 }
 
 impl ResponseMemory {
-    pub(crate) fn new(requests: &Requests) -> Self {
-        let (waiters, pool) = (Arc::clone(&requests.waiters), requests.memory.responses.clone());
+    pub(crate) fn new(server: &Server) -> Self {
+        let (waiters, pool) =
+            (Arc::clone(&server.pipeline.waiters), server.memory.responses.clone());
         Self { waiters, pool, entry: RefCell::default(), batch: Vec::new() }
     }
 

@@ -30,8 +30,8 @@ use mvcc::{EventBatch, StorageError};
 use proto::etcdserverpb::WatchCreateRequest;
 use stages::watch::{WatchStage, Work};
 
-use super::mailbox::{Receiver, Sender, Wait};
-use crate::state::request::Requests;
+use crate::pipeline::mailbox::{Receiver, Sender, Wait};
+use crate::state::Server;
 
 /// Rows of history that are read before new events get their turn: about two milliseconds of work.
 const CATCH_UP_ROWS: usize = 4096;
@@ -58,7 +58,7 @@ const RESERVATION_STEP_BYTES: usize = 64 * 1024;
 /// The watch stage, shared by its thread, the apply stage and the streams.
 #[derive(Debug)]
 pub(crate) struct Watching {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     /// Start of the stage's time.
     epoch: Instant,
     inbox: Sender<Work>,
@@ -87,14 +87,14 @@ struct State {
 }
 
 impl Watching {
-    pub(crate) fn new(requests: &Arc<Requests>, epoch: Instant, inbox: Sender<Work>) -> Self {
-        let revision = requests.store.current_revision();
+    pub(crate) fn new(server: &Arc<Server>, epoch: Instant, inbox: Sender<Work>) -> Self {
+        let revision = server.storage.store.current_revision();
         let mut stage = WatchStage::new(revision, Limits::default(), CATCH_UP_ROWS);
-        stage.hub.set_memory_limit(requests.memory.watch.capacity() / 2);
+        stage.hub.set_memory_limit(server.memory.watch.capacity() / 2);
         let state =
             State { stage, last_events: 0, events: None, failure: None, wakers: HashMap::new() };
         Self {
-            requests: Arc::clone(requests),
+            server: Arc::clone(server),
             epoch,
             inbox,
             streams: AtomicUsize::new(0),
@@ -132,7 +132,7 @@ impl Watching {
 
     /// Queues the batches that fit into the mailbox, and skips the rest. An empty mailbox takes a batch of any size.
     fn queue_or_skip(&self, mut batches: Vec<Arc<EventBatch>>) {
-        let bytes_max = self.requests.memory.limits.watch_mailbox_bytes;
+        let bytes_max = self.server.memory.limits.watch_mailbox_bytes;
         let queued = self.mailbox_bytes.load(Ordering::Relaxed);
         let mut added = 0;
         let is_too_much = |batch: &Arc<EventBatch>| {
@@ -158,7 +158,7 @@ impl Watching {
         if bytes != state.events.as_ref().map_or(0, Reservation::bytes) {
             // Release the old one first, so that the pool never counts both.
             state.events = None;
-            state.events = Some(self.requests.memory.watch.force(bytes));
+            state.events = Some(self.server.memory.watch.force(bytes));
             self.events_bytes.store(bytes, Ordering::Relaxed);
         }
     }
@@ -221,7 +221,7 @@ impl Watching {
         gathered: impl Iterator<Item = Work>,
     ) -> Result<ControlFlow<()>, StorageError> {
         let before = state.stage.hub.stats().events;
-        let flow = state.stage.turn(gathered, &self.requests.store, self.epoch.elapsed())?;
+        let flow = state.stage.turn(gathered, &self.server.storage.store, self.epoch.elapsed())?;
         state.last_events = state.stage.hub.stats().events - before;
         self.reserve_events(&mut state);
         let woken = state.take_woken();
@@ -234,13 +234,13 @@ impl Watching {
 
     /// Opens a watch stream.
     pub(crate) fn open(self: &Arc<Self>) -> OpenStream {
-        let interval = self.requests.config.watch_progress_interval;
+        let interval = self.server.config.watch_progress_interval;
         // Up to a tenth more, different for each stream, so that they do not all send progress at the same time.
-        let jitter = interval.mul_f64(0.1 * spread(self.requests.ids.next()));
+        let jitter = interval.mul_f64(0.1 * spread(self.server.pipeline.ids.next()));
         let mut state = self.lock();
         self.streams.fetch_add(1, Ordering::Relaxed);
         fence(Ordering::SeqCst);
-        let revision = self.requests.store.current_revision();
+        let revision = self.server.storage.store.current_revision();
         let id = state.stage.open_stream(revision, self.epoch.elapsed(), interval + jitter);
         drop(state);
         self.inbox.send_all([Work::Look]);
@@ -272,7 +272,7 @@ pub(crate) struct OpenStream {
 impl OpenStream {
     /// Carries out a request of the client on the hub, and wakes the streams that have messages.
     fn with_hub(&self, act: impl FnOnce(&mut Hub, StreamId, i64)) {
-        let revision = self.watching.requests.store.current_revision();
+        let revision = self.watching.server.storage.store.current_revision();
         let mut state = self.watching.lock();
         act(&mut state.stage.hub, self.id, revision);
         let needs_catch_up = state.stage.hub.needs_catch_up();
@@ -291,7 +291,7 @@ impl OpenStream {
     ///
     /// [`Access::revision_in_force`]: crate::access::Access::revision_in_force
     pub(crate) fn create(&self, request: &WatchCreateRequest, checked_revision: u64) -> bool {
-        let access = &self.watching.requests.access;
+        let access = &self.watching.server.access;
         let mut is_checked = false;
         self.with_hub(|hub, id, revision| {
             // The lock is held: a stream that checks its watchers after a later change will find this one.
@@ -336,7 +336,7 @@ impl OpenStream {
 
     /// Returns the size of the stream's next chunk.
     pub(crate) fn chunk_bytes(&self) -> usize {
-        let pool = &self.watching.requests.memory.watch;
+        let pool = &self.watching.server.memory.watch;
         let chunks = pool.used().saturating_sub(self.watching.events_bytes.load(Ordering::Relaxed));
         if chunks + CHUNK_BYTES <= pool.capacity() / 8 * 3 {
             CHUNK_BYTES
@@ -412,7 +412,7 @@ mod tests {
             for _ in 0..10 {
                 tokio::runtime::Handle::current().block_on(kv.put(put.clone())).unwrap();
             }
-            let bytes_max = watching.requests.memory.limits.watch_mailbox_bytes;
+            let bytes_max = watching.server.memory.limits.watch_mailbox_bytes;
             assert!((1..=bytes_max).contains(&watching.mailbox_bytes.load(Ordering::Relaxed)));
         });
 

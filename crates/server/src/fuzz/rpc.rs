@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use axum::body::Body;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -209,10 +209,10 @@ pub(super) fn run_calls(bytes: &[u8], wait_limit: Duration) -> Vec<CallResult> {
 
 /// Returns true if this member is the only voter. With another voter it would wait for a quorum that never comes.
 fn is_alone(member: &Member) -> bool {
-    let requests = unconnected::requests(member);
-    let known = requests.cluster.get();
+    let server = unconnected::server(member);
+    let known = server.cluster.get();
     let mut voters = known.membership.members().filter(|member| !member.is_learner);
-    voters.next().is_some_and(|voter| voter.id == requests.member_id) && voters.next().is_none()
+    voters.next().is_some_and(|voter| voter.id == server.local.member_id) && voters.next().is_none()
 }
 
 fn config(data_dir: &Path, state: u8) -> Config {
@@ -377,7 +377,7 @@ impl Client {
     /// Checks that the member still works: it can commit a proposal of its own, and answer a client.
     async fn check_alive(&mut self, member: &Member) {
         let published =
-            timeout(ANSWER_TIMEOUT, publish::publish(unconnected::requests(member))).await;
+            timeout(ANSWER_TIMEOUT, publish::publish(unconnected::server(member))).await;
         assert!(published.is_ok(), "nothing gets through the log any more");
         let put = pb::PutRequest { key: Bytes::from_static(b"last"), ..pb::PutRequest::default() };
         let method = methods().iter().find(|known| known.path == "/etcdserverpb.KV/Put");

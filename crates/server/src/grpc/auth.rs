@@ -29,17 +29,17 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{limits, status};
 use crate::access::{Credentials, PasswordError, Passwords, TokenError};
-use crate::state::request::{Proposal, Requests};
+use crate::state::{Proposal, Server};
 
 /// Implements the generated `Auth` trait.
 #[derive(Debug)]
 pub(crate) struct Service {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
 }
 
 impl Service {
-    pub(crate) fn new(requests: &Arc<Requests>) -> Self {
-        Self { requests: Arc::clone(requests) }
+    pub(crate) fn new(server: &Arc<Server>) -> Self {
+        Self { server: Arc::clone(server) }
     }
 
     /// Proposes a client's request, and returns the header of the response and the state machine's answer.
@@ -48,8 +48,8 @@ impl Service {
         request: Request<T>,
         op: impl FnOnce(T) -> Op,
     ) -> Result<(Option<ResponseHeader>, Answer), Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let credentials = self.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
         self.propose_op(&credentials, op(request.into_inner())).await
     }
 
@@ -59,40 +59,41 @@ impl Service {
         op: Op,
     ) -> Result<(Option<ResponseHeader>, Answer), Status> {
         let answer = self
-            .requests
+            .server
+            .raft
             .propose(Proposal::of_client(credentials, op))
             .await
             .map_err(|refusal| status::of(&refusal))?;
         let Applied::Auth(found) = answer.response else { return Err(unexpected()) };
-        Ok((Some(self.requests.header(answer.revision)), found))
+        Ok((Some(self.server.header(answer.revision)), found))
     }
 
     /// Hashes a password. While authentication is on, the caller must have an identity: hashing is slow, and not for
     /// anonymous callers.
     async fn hash(&self, credentials: &Credentials, password: String) -> Result<String, Status> {
         Passwords::check(&password).map_err(|error| of_password(&error))?;
-        self.requests.require_identity(credentials).await.map_err(status::of_auth)?;
-        self.requests.access.passwords.hash(password).await.map_err(|error| of_password(&error))
+        self.server.access.require_identity(credentials).await.map_err(status::of_auth)?;
+        self.server.access.passwords.hash(password).await.map_err(|error| of_password(&error))
     }
 
     /// Checks the password, proposes the login, and returns the user's token.
     async fn log_in(&self, request: &AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
-        let requests = &self.requests;
+        let server = &self.server;
         loop {
-            let login = requests.access.rights().login(&request.name);
+            let login = server.access.rights().login(&request.name);
             let login = login.map_err(|refused| refuse_login(&request.name, refused))?;
-            if !requests.access.passwords.verify(request.password.clone(), &login).await {
+            if !server.access.passwords.verify(request.password.clone(), &login).await {
                 tracing::info!(user_name = request.name, "invalid password");
                 return Err(refuse_login(&request.name, auth::Error::AuthFailed));
             }
-            let prefix = requests.access.token_prefix();
+            let prefix = server.access.token_prefix();
             let op = Op::Authenticate(InternalAuthenticateRequest {
                 name: request.name.clone(),
                 password: String::new(),
                 simple_token: prefix.clone(),
             });
             let answer =
-                requests.propose(op.into()).await.map_err(|refusal| status::of(&refusal))?;
+                server.raft.propose(op.into()).await.map_err(|refusal| status::of(&refusal))?;
             let Applied::Auth(Answer::Authenticated { revision, index }) = answer.response else {
                 return Err(unexpected());
             };
@@ -100,7 +101,7 @@ impl Service {
                 tracing::info!("revision when password checked became stale; retrying");
                 continue;
             }
-            let token = requests.access.token(&request.name, &prefix, index, revision);
+            let token = server.access.token(&request.name, &prefix, index, revision);
             let token = token.map_err(|error| match error {
                 TokenError::VerifyOnly => Error::VerifyOnlyKey.into(),
                 TokenError::None => Status::from(Error::AuthFailed),
@@ -111,7 +112,7 @@ impl Service {
                 token_fingerprint = crate::access::fingerprint(&token),
                 "authenticated a user"
             );
-            let header = Some(requests.header(answer.revision));
+            let header = Some(server.header(answer.revision));
             return Ok(AuthenticateResponse { header, token });
         }
     }
@@ -151,8 +152,8 @@ impl Auth for Service {
         &self,
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        self.requests.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+        limits::admit(&self.server, request.metadata())?;
+        self.server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
         self.log_in(request.get_ref()).await.map(Response::new)
     }
 
@@ -160,8 +161,8 @@ impl Auth for Service {
         &self,
         request: Request<AuthUserAddRequest>,
     ) -> Result<Response<AuthUserAddResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let credentials = self.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
         let mut user = request.into_inner();
         check_name("user", &user.name)?;
         let password = std::mem::take(&mut user.password);
@@ -177,8 +178,8 @@ impl Auth for Service {
         &self,
         request: Request<AuthUserChangePasswordRequest>,
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let credentials = self.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
         let mut user = request.into_inner();
         let password = std::mem::take(&mut user.password);
         if !password.is_empty() {

@@ -23,7 +23,7 @@ use tonic::body::Body;
 use super::deadline::{Deadline, deadline_error};
 use super::response;
 use crate::observe::slow::OtherCall;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Header with the compression of a request's messages.
 pub(super) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -68,7 +68,7 @@ impl From<CallBody> for Body {
 /// Answers the call of a client.
 pub(super) async fn answer(
     service: Arc<dyn Called>,
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     mut request: http::Request<CallBody>,
 ) -> Reply<Body> {
     let deadline = match Deadline::of_call(request.headers()) {
@@ -83,9 +83,9 @@ pub(super) async fn answer(
         request.extensions_mut().insert(deadline);
     }
 
-    let mut record = requests.metrics.calls.begin(request.uri().path(), request.headers());
+    let mut record = server.metrics.calls.begin(request.uri().path(), request.headers());
     if let Some(record) = &mut record {
-        record.span = requests.traces.as_ref().and_then(|traces| traces.begin(&mut request));
+        record.span = server.traces.as_ref().and_then(|traces| traces.begin(&mut request));
         request = request.map(|body| match body {
             CallBody::Whole(bytes) => {
                 record.count_received(&bytes);
@@ -95,7 +95,7 @@ pub(super) async fn answer(
         });
     }
 
-    let slow = OtherCall::begin(&requests, &request);
+    let slow = OtherCall::begin(&server, &request);
     let reply = match deadline {
         None => service.call(request).await,
         Some(deadline) => match deadline.limit(|| service.call(request)).await {

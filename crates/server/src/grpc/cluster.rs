@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 use super::reconfiguration::{HEALTHY_AFTER_SECONDS, ReconfigView, check_caught_up};
 use super::{limits, status};
 use crate::config::Url;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// How often the leader checks again whether a learner has caught up, one heartbeat apart, before it refuses to promote it.
 const LOOKS_AT_LEARNER: usize = 5;
@@ -26,17 +26,17 @@ const LOOKS_AT_LEARNER: usize = 5;
 /// Implements the generated `Cluster` trait.
 #[derive(Debug)]
 pub(crate) struct Service {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
 }
 
 impl Service {
-    pub(crate) fn new(requests: &Arc<Requests>) -> Self {
-        Self { requests: Arc::clone(requests) }
+    pub(crate) fn new(server: &Arc<Server>) -> Self {
+        Self { server: Arc::clone(server) }
     }
 
     /// Returns the response header, which has no revision in this service.
     fn header(&self) -> ResponseHeader {
-        self.requests.bare_header()
+        self.server.bare_header()
     }
 
     /// Proposes a configuration change and returns the members after it.
@@ -46,7 +46,8 @@ impl Service {
         member_id: u64,
         context: Vec<u8>,
     ) -> Result<Vec<etcdserverpb::Member>, Status> {
-        self.requests
+        self.server
+            .raft
             .propose_conf_change(kind, member_id, context)
             .await
             .map_err(|refusal| status::of(&refusal))
@@ -59,13 +60,13 @@ impl Cluster for Service {
         &self,
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let credentials = self.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
         let MemberAddRequest { peer_urls, is_learner } = request.into_inner();
         let mut peer_urls = parse_urls(&peer_urls)?;
         peer_urls.sort_unstable();
-        self.requests.require_admin(&credentials).await.map_err(status::of_auth)?;
-        check_reconfig(&self.requests, |view| view.check_add(is_learner))?;
+        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
+        check_reconfig(&self.server, |view| view.check_add(is_learner))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
         let id = ids::added_member_id(&peer_urls, now);
         let member = Member { id, peer_urls, is_learner, ..Member::default() };
@@ -81,13 +82,14 @@ impl Cluster for Service {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        self.requests
-            .require_admin(&self.requests.credentials(&request))
+        limits::admit(&self.server, request.metadata())?;
+        self.server
+            .access
+            .require_admin(&self.server.credentials(&request))
             .await
             .map_err(status::of_auth)?;
         let id = request.get_ref().id;
-        check_reconfig(&self.requests, |view| view.check_remove(id))?;
+        check_reconfig(&self.server, |view| view.check_remove(id))?;
         let members = self.change(ConfChangeKind::RemoveNode, id, Vec::new()).await?;
         Ok(Response::new(MemberRemoveResponse { header: Some(self.header()), members }))
     }
@@ -96,19 +98,19 @@ impl Cluster for Service {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let credentials = self.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
         let MemberUpdateRequest { id, peer_urls } = request.into_inner();
-        self.requests.require_admin(&credentials).await.map_err(status::of_auth)?;
+        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
         // etcd commits any text as a URL, and a malformed URL stops all members. Here it is refused. If the member does not
         // exist either, the client gets that error, as in etcd.
         let peer_urls = parse_urls(&peer_urls).map_err(|status| {
-            let is_known = self.requests.cluster.get().membership.member(id).is_some();
+            let is_known = self.server.cluster.get().membership.member(id).is_some();
             if is_known { status } else { Error::MemberNotFound.into() }
         })?;
         // Keep the member a learner if it is one. etcd's own proposal leaves this out, and 3.5 members then promote the
         // learner.
-        let is_learner = is_learner(&self.requests, id);
+        let is_learner = is_learner(&self.server, id);
         let member = Member { id, peer_urls, is_learner, ..Member::default() };
         let context = ConfChangeContext { member, is_promote: false };
         let members = self.change(ConfChangeKind::UpdateNode, id, context.encode()).await?;
@@ -119,13 +121,13 @@ impl Cluster for Service {
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let credentials = self.requests.credentials(&request);
-        self.requests.require_identity(&credentials).await.map_err(status::of_auth)?;
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
+        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
         if request.get_ref().linearizable {
-            self.requests.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+            self.server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
         }
-        let members = self.requests.cluster.get().membership.to_messages();
+        let members = self.server.cluster.get().membership.to_messages();
         Ok(Response::new(MemberListResponse { header: Some(self.header()), members }))
     }
 
@@ -133,18 +135,18 @@ impl Cluster for Service {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let credentials = self.requests.credentials(&request);
-        self.requests.require_admin(&credentials).await.map_err(status::of_auth)?;
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
+        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
         let id = request.get_ref().id;
         // Leadership may change while this member waits for the learner. The request is then forwarded to the new leader.
-        let promoted = match self.requests.raft_status.is_leader() {
-            true => promote(&self.requests, id).await,
+        let promoted = match self.server.raft.status.is_leader() {
+            true => promote(&self.server, id).await,
             false => Err(Error::NotLeader.into()),
         };
         let members = match promoted {
             Err(status) if status.message() == Error::NotLeader.message() => {
-                crate::state::forward::promote(&self.requests, id, credentials.token()).await?
+                crate::state::forward::promote(&self.server, id, credentials.token()).await?
             }
             decided => decided?,
         };
@@ -153,57 +155,55 @@ impl Cluster for Service {
 }
 
 /// Promotes a learner to a voter. Only the leader can do this, because only it knows how far the learner has caught up.
-pub(crate) async fn promote(
-    requests: &Requests,
-    id: u64,
-) -> Result<Vec<etcdserverpb::Member>, Status> {
-    caught_up(requests, id)
+pub(crate) async fn promote(server: &Server, id: u64) -> Result<Vec<etcdserverpb::Member>, Status> {
+    caught_up(server, id)
         .await
-        .and_then(|()| check_reconfig(requests, |view| view.check_promote()))
-        .inspect_err(|status| requests.metrics.promotions.refused(status.message()))?;
+        .and_then(|()| check_reconfig(server, |view| view.check_promote()))
+        .inspect_err(|status| server.metrics.promotions.refused(status.message()))?;
     let member = Member { id, ..Member::default() };
     let context = ConfChangeContext { member, is_promote: true };
-    requests
+    server
+        .raft
         .propose_conf_change(ConfChangeKind::AddNode, id, context.encode())
         .await
-        .inspect(|_| requests.metrics.promotions.succeeded.count())
+        .inspect(|_| server.metrics.promotions.succeeded.count())
         .map_err(|refusal| status::of(&refusal))
 }
 
 /// Waits a few heartbeats for a learner to catch up. Otherwise a promotion that is requested as soon as the learner serves
 /// would be refused, only because the learner's latest acknowledgement has not arrived yet.
-async fn caught_up(requests: &Requests, id: u64) -> Result<(), Status> {
+async fn caught_up(server: &Server, id: u64) -> Result<(), Status> {
     // A follower may have reported the new learner to the client before the leader has applied its entry.
-    let applied = requests.raft_status.wait_applied(requests.raft_status.commit());
-    let applied = tokio::time::timeout(requests.config.request_timeout(), applied).await;
+    let applied = server.raft.status.wait_applied(server.raft.status.commit());
+    let applied = tokio::time::timeout(server.config.request_timeout(), applied).await;
     applied.map_err(|_| Error::TimeoutWaitAppliedIndex)?;
     let mut looks = 0;
     loop {
-        let followers = requests.followers().await.map_err(|refusal| status::of(&refusal))?;
-        match check_caught_up(&followers, id, requests.member_id) {
+        let followers = server.raft.followers().await.map_err(|refusal| status::of(&refusal))?;
+        match check_caught_up(&followers, id, server.local.member_id) {
             Err(Error::LearnerNotReady) if looks < LOOKS_AT_LEARNER => looks += 1,
             // Raft learns of a new member just after the state machine.
-            Err(Error::MemberNotFound) if looks == 0 && is_learner(requests, id) => looks += 1,
+            Err(Error::MemberNotFound) if looks == 0 && is_learner(server, id) => looks += 1,
             decided => return Ok(decided?),
         }
-        tokio::time::sleep(requests.config.heartbeat).await;
+        tokio::time::sleep(server.config.heartbeat).await;
     }
 }
 
-fn is_learner(requests: &Requests, id: u64) -> bool {
-    requests.cluster.get().membership.member(id).is_some_and(|member| member.is_learner)
+fn is_learner(server: &Server, id: u64) -> bool {
+    server.cluster.get().membership.member(id).is_some_and(|member| member.is_learner)
 }
 
 /// Runs `check` on the cluster as this member sees it now, unless `--strict-reconfig-check` is off.
 fn check_reconfig(
-    requests: &Requests,
+    server: &Server,
     check: impl FnOnce(&ReconfigView<'_>) -> Result<(), Error>,
 ) -> Result<(), Status> {
-    if !requests.config.strict_reconfig_check {
+    if !server.config.strict_reconfig_check {
         return Ok(());
     }
-    let known = requests.cluster.get();
-    let since = |id: u64| requests.peers.transport().and_then(|peers| peers.active_since(id));
+    let known = server.cluster.get();
+    let since = |id: u64| server.peers.transport().and_then(|peers| peers.active_since(id));
     let mut connected = BTreeSet::new();
     let mut healthy = BTreeSet::new();
     for member in known.membership.members() {
@@ -215,7 +215,7 @@ fn check_reconfig(
     }
     let view = ReconfigView {
         membership: &known.membership,
-        own: requests.member_id,
+        own: server.local.member_id,
         connected: &connected,
         healthy: &healthy,
     };

@@ -14,81 +14,81 @@ use rpc::errors::Error;
 use tonic::Status;
 
 use super::status;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Carries out the request, and returns the cluster version as the response shows it.
 pub(crate) async fn carry_out(
-    requests: &Requests,
+    server: &Server,
     request: &DowngradeRequest,
 ) -> Result<String, Status> {
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => {
-            let (_, cluster) = validate(requests, &request.version).await?;
-            Ok(answer(requests, cluster))
+            let (_, cluster) = validate(server, &request.version).await?;
+            Ok(answer(server, cluster))
         }
         Ok(DowngradeAction::Enable) => {
-            let (target, _) = validate(requests, &request.version).await?;
-            set(requests, Some(target)).await?;
+            let (target, _) = validate(server, &request.version).await?;
+            set(server, Some(target)).await?;
             // In etcd 3.5, enable and cancel take effect but send no response, and the client's call times out. Here both
             // answer.
-            Ok(answer(requests, cluster_version(requests)?))
+            Ok(answer(server, cluster_version(server)?))
         }
         Ok(DowngradeAction::Cancel) => {
-            let cancelled = cancel(requests).await;
-            if requests.version.minor < 6 {
+            let cancelled = cancel(server).await;
+            if server.local.version.minor < 6 {
                 cancelled?;
             } else if let Err(error) = cancelled {
                 tracing::warn!(error = error.message(), "failed to cancel downgrade");
             }
-            Ok(answer(requests, cluster_version(requests)?))
+            Ok(answer(server, cluster_version(server)?))
         }
         Err(_) => Err(Error::UnknownMethod.into()),
     }
 }
 
 /// Ends a downgrade, whether it is complete or not.
-pub(crate) async fn cancel(requests: &Requests) -> Result<(), Status> {
-    requests.linearizable().await.map_err(|refusal| status::of(&refusal))?;
-    if !requests.cluster.get().membership.downgrade().enabled {
+pub(crate) async fn cancel(server: &Server) -> Result<(), Status> {
+    server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+    if !server.cluster.get().membership.downgrade().enabled {
         return Err(Error::NoInflightDowngrade.into());
     }
-    set(requests, None).await
+    set(server, None).await
 }
 
 /// Checks that a downgrade to `target` may begin. Returns the parsed target and the cluster version.
-async fn validate(requests: &Requests, target: &str) -> Result<(Version, Version), Status> {
+async fn validate(server: &Server, target: &str) -> Result<(Version, Version), Status> {
     let target = parse_target(target).ok_or(Error::WrongDowngradeVersionFormat)?;
-    if requests.version.minor >= 6 {
-        cluster_version(requests)?;
+    if server.local.version.minor >= 6 {
+        cluster_version(server)?;
     }
-    requests.linearizable().await.map_err(|refusal| status::of(&refusal))?;
-    let cluster = cluster_version(requests)?;
+    server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+    let cluster = cluster_version(server)?;
     if target != cluster.one_below() {
         return Err(Error::InvalidDowngradeTargetVersion.into());
     }
-    if requests.cluster.get().membership.downgrade().enabled {
+    if server.cluster.get().membership.downgrade().enabled {
         return Err(Error::DowngradeInProcess.into());
     }
     Ok((target, cluster))
 }
 
-async fn set(requests: &Requests, target: Option<Version>) -> Result<(), Status> {
+async fn set(server: &Server, target: Option<Version>) -> Result<(), Status> {
     let request = DowngradeInfoSetRequest {
         enabled: target.is_some(),
         ver: target.map(|target| target.to_string()).unwrap_or_default(),
     };
-    let set = requests.propose(Op::DowngradeInfoSet(request).into()).await;
+    let set = server.raft.propose(Op::DowngradeInfoSet(request).into()).await;
     set.map(drop).map_err(|refusal| status::of(&refusal))
 }
 
-fn cluster_version(requests: &Requests) -> Result<Version, Status> {
-    let version = requests.cluster.get().membership.version();
-    version.ok_or_else(|| Error::ClusterVersionUnavailable.status(requests.version.minor))
+fn cluster_version(server: &Server) -> Result<Version, Status> {
+    let version = server.cluster.get().membership.version();
+    version.ok_or_else(|| Error::ClusterVersionUnavailable.status(server.local.version.minor))
 }
 
 /// Formats the cluster version for the response: `3.5.0` in 3.5, `3.6` in later versions.
-fn answer(requests: &Requests, cluster: Version) -> String {
-    if requests.version.minor < 6 {
+fn answer(server: &Server, cluster: Version) -> String {
+    if server.local.version.minor < 6 {
         cluster.to_string()
     } else {
         format!("{}.{}", cluster.major, cluster.minor)

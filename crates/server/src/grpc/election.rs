@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 use super::limits;
 use super::own::{self, Caller, LocalClient};
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Capacity of the queue of proclamations for an observing client. Further ones stay in the watch.
 const OBSERVED_AHEAD: usize = 16;
@@ -33,17 +33,17 @@ const OBSERVED_AHEAD: usize = 16;
 /// Implements the generated `Election` trait.
 #[derive(Debug)]
 pub(crate) struct Service {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     own: LocalClient,
 }
 
 impl Service {
-    pub(super) fn new(requests: &Arc<Requests>, own: &LocalClient) -> Self {
-        Self { requests: Arc::clone(requests), own: own.clone() }
+    pub(super) fn new(server: &Arc<Server>, own: &LocalClient) -> Self {
+        Self { server: Arc::clone(server), own: own.clone() }
     }
 
     fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        limits::admit(&self.requests, request.metadata())
+        limits::admit(&self.server, request.metadata())
     }
 }
 
@@ -55,7 +55,7 @@ impl Election for Service {
     ) -> Result<Response<CampaignResponse>, Status> {
         self.admit(&request)?;
         let (caller, CampaignRequest { name, lease, value }) = self.own.caller(request);
-        let caller = caller.authenticated(&self.requests).await?;
+        let caller = caller.authenticated(&self.server).await?;
         let lease = caller.lease(lease).await?;
         let prefix = own::prefix_of(&name);
         let key = own::key_of(&prefix, lease);
@@ -115,11 +115,11 @@ impl Election for Service {
         let metadata = request.metadata().clone();
         let (caller, LeaderRequest { name }) = self.own.caller(request);
         let (sender, receiver) = mpsc::channel(OBSERVED_AHEAD);
-        let requests = Arc::clone(&self.requests);
+        let server = Arc::clone(&self.server);
         tokio::spawn(async move {
             let client = sender.clone();
             let observing = async {
-                let caller = caller.authenticated(&requests).await?;
+                let caller = caller.authenticated(&server).await?;
                 Observer { caller, prefix: own::prefix_of(&name), sender }.run().await
             };
             tokio::select! {
@@ -135,12 +135,7 @@ impl Election for Service {
         });
         let found = ReceiverStream::new(receiver);
         let end = Error::NoLeader.into();
-        Ok(Response::new(Box::pin(limits::end_without_leader(
-            &self.requests,
-            &metadata,
-            found,
-            end,
-        ))))
+        Ok(Response::new(Box::pin(limits::end_without_leader(&self.server, &metadata, found, end))))
     }
 
     async fn resign(

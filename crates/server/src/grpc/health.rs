@@ -15,21 +15,22 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
 use super::limits;
-use crate::state::Core;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Implements the generated `Health` trait.
 #[derive(Debug)]
 pub(crate) struct Service {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     /// Number of defragmentations in progress.
     defragmentations: watch::Sender<usize>,
 }
 
 impl Service {
-    pub(super) fn new(core: &Core) -> Self {
-        let Core { requests, defragmentations, .. } = core.clone();
-        Self { requests, defragmentations }
+    pub(super) fn new(server: &Arc<Server>) -> Self {
+        Self {
+            server: Arc::clone(server),
+            defragmentations: server.storage.defragmentations.clone(),
+        }
     }
 }
 
@@ -62,7 +63,7 @@ impl Health for Service {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
@@ -73,7 +74,7 @@ impl Health for Service {
         &self,
         request: Request<HealthListRequest>,
     ) -> Result<Response<HealthListResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         let whole = answer(status_of(*self.defragmentations.borrow()));
         Ok(Response::new(HealthListResponse { statuses: [(String::new(), whole)].into() }))
     }
@@ -85,13 +86,12 @@ impl Health for Service {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         // The stream stays open until the client leaves or, if the client requires a leader, until the leader is lost. The
         // status does not give the reason: etcd's gRPC library sends the same one.
         let end = Status::cancelled("Stream has ended.");
-        let led = |statuses| {
-            limits::end_without_leader(&self.requests, request.metadata(), statuses, end)
-        };
+        let led =
+            |statuses| limits::end_without_leader(&self.server, request.metadata(), statuses, end);
         let statuses: Self::WatchStream = if request.get_ref().service.is_empty() {
             let counts = WatchStream::new(self.defragmentations.subscribe());
             Box::pin(changes(counts).map(|status| Ok(answer(status))))

@@ -36,15 +36,12 @@ use super::{receive, response, status, txn_ranges};
 use crate::access::Credentials;
 use crate::observe::slow;
 use crate::observe::traces;
-use crate::state::Core;
-use crate::state::leases::Leases;
-use crate::state::request::{Proposal, Refusal, Requests};
+use crate::state::{Proposal, Refusal, Server};
 
 /// Executes the calls.
 #[derive(Debug, Clone)]
 pub(crate) struct Service {
-    requests: Arc<Requests>,
-    leases: Arc<Leases>,
+    server: Arc<Server>,
     quota: Arc<QuotaCheck>,
     /// Revision of the last compaction that has removed all its rows.
     compacted: watch::Sender<i64>,
@@ -54,33 +51,32 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    fn new(core: &Core, is_for_clients: bool) -> Self {
+    fn new(server: &Arc<Server>, is_for_clients: bool) -> Self {
         Self {
-            requests: Arc::clone(&core.requests),
-            leases: Arc::clone(&core.leases),
-            quota: Arc::new(QuotaCheck::new(core)),
-            compacted: core.compacted.clone(),
-            large_reads: LargeReads::new(&core.requests.memory),
+            server: Arc::clone(server),
+            quota: Arc::new(QuotaCheck::new(server)),
+            compacted: server.storage.compacted.clone(),
+            large_reads: LargeReads::new(&server.memory),
             is_for_clients,
         }
     }
 
     /// Waits until all compactions so far have removed their rows and this is committed.
     async fn wait_compacted(&self) -> Result<(), Refusal> {
-        let revision = self.requests.store.compact_revision();
+        let revision = self.server.storage.store.compact_revision();
         let mut compacted = self.compacted.subscribe();
         compacted.wait_for(|last| *last >= revision).await.map_err(|_| Refusal::Stopped)?;
-        self.requests.commit().await
+        self.server.raft.commit().await
     }
 
     /// Starts to time a call, for the log line about slow requests. Calls of the lock and election services are not logged.
     fn start_timing<T>(&self, path: &'static str, request: &Request<T>) -> slow::Call<'static> {
         let path = self.is_for_clients.then_some(path);
-        slow::Call::begin(&self.requests, path, request.extensions())
+        slow::Call::begin(&self.server, path, request.extensions())
     }
 
     fn rules(&self) -> mvcc::Rules {
-        mvcc::Rules::of_minor(self.requests.version.minor)
+        mvcc::Rules::of_minor(self.server.local.version.minor)
     }
 
     /// Reads the store: directly if the read is short, otherwise as a large read, which reserves memory. `quick` returns `None` for
@@ -91,11 +87,12 @@ impl Service {
         quick: fn(&mvcc::Reader, &R) -> Result<Option<Q>, mvcc::Error>,
         large: fn(&mvcc::Reader, &R, mvcc::Meter<'_>) -> Result<Option<T>, mvcc::Error>,
     ) -> Result<(T, Option<Reservation>), Status> {
-        let read = quick(&self.requests.store, request).map_err(|error| status::of_read(&error))?;
+        let read =
+            quick(&self.server.storage.store, request).map_err(|error| status::of_read(&error))?;
         if let Some(read) = read {
             return Ok((read.into(), None));
         }
-        let (store, request) = (self.requests.store.clone(), request.clone());
+        let (store, request) = (self.server.storage.store.clone(), request.clone());
         // Boxed, so that short reads do not pay for the size of this future.
         let reading = Box::pin(self.large_reads.run(move |meter| large(&store, &request, meter)));
         reading.await.map(|(read, reservation)| (read, Some(reservation)))
@@ -121,18 +118,18 @@ impl Service {
     ) -> Result<slow::Found, Status> {
         // A learner serves serializable reads only.
         if request.get_ref().serializable {
-            limits::check_metadata(&self.requests, request.metadata())?;
+            limits::check_metadata(&self.server, request.metadata())?;
         } else {
-            limits::admit(&self.requests, request.metadata())?;
+            limits::admit(&self.server, request.metadata())?;
         }
-        let mut credentials = self.requests.credentials(request);
+        let mut credentials = self.server.credentials(request);
         let range = request.get_ref();
         mvcc::check::range(range, self.rules())
             .map_err(|error| Status::from(status::of_check(&error)))?;
         let _span = traces::range(&mut credentials, range);
         // Requests that are refused before this are not timed, as in etcd.
         let deadline = Deadline::of(request.extensions());
-        let reading = slow::Reading::begin(&self.requests, slow::Read::Range(range), deadline);
+        let reading = slow::Reading::begin(&self.server, slow::Read::Range(range), deadline);
         let answer = self.read_now(&credentials, range, agreement).await;
         match &answer {
             Ok(found) => reading.end(Ok(|| found.shown())),
@@ -149,13 +146,14 @@ impl Service {
     ) -> Result<slow::Found, Status> {
         let begun = Instant::now();
         if !request.serializable {
-            self.requests.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+            self.server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
             *agreement = Some(begun.elapsed());
         }
         let reading =
             self.read_store(request, mvcc::Reader::range_if_quick, mvcc::Reader::select_range);
         let answer = self
-            .requests
+            .server
+            .access
             .read(
                 credentials,
                 |rights, caller| rights.check_read(caller, &request.key, &request.range_end),
@@ -164,13 +162,13 @@ impl Service {
             .await
             .map_err(status::of_auth)?;
         // A range whose revision is compacted counts too, as in etcd.
-        self.requests.metrics.applying.ranges.count();
+        self.server.metrics.applying.ranges.count();
         let (answer, mut reservation) = answer?;
         if let Some(reservation) = &mut reservation {
             reservation.shrink_to(answer.held_bytes());
         }
         let (pairs, count, revision) = (answer.pairs(), answer.count(), answer.revision());
-        let encoded = answer.encode(&self.requests.header(revision));
+        let encoded = answer.encode(&self.server.header(revision));
         Ok(slow::Found { encoded, reservation, pairs, count, revision })
     }
 
@@ -182,10 +180,10 @@ impl Service {
         deadline: Option<Deadline>,
     ) -> Result<(TxnResponse, Option<Reservation>), Status> {
         if !is_serializable(request) {
-            self.requests.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+            self.server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
         }
         // The wait above is not part of the measured time, as in etcd.
-        let reading = slow::Reading::begin(&self.requests, slow::Read::Txn(request), deadline);
+        let reading = slow::Reading::begin(&self.server, slow::Read::Txn(request), deadline);
         let answer = self.read_only_txn_now(credentials, request).await;
         match &answer {
             Ok((answer, _)) => reading.end(Ok(|| slow::txn_response(answer))),
@@ -202,7 +200,8 @@ impl Service {
         let reading =
             self.read_store(request, mvcc::Reader::txn_if_quick, mvcc::Reader::txn_metered);
         let (mut response, reservation) = self
-            .requests
+            .server
+            .access
             .read(
                 credentials,
                 // A transaction without puts has no leases to check.
@@ -211,29 +210,29 @@ impl Service {
             )
             .await
             .map_err(status::of_auth)??;
-        self.requests.metrics.applying.read_txn(&response.responses);
+        self.server.metrics.applying.read_txn(&response.responses);
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        response.header = Some(self.requests.header(revision));
+        response.header = Some(self.server.header(revision));
         Ok((response, reservation))
     }
 
     fn check_put(&self, request: &Request<PutRequest>) -> Result<(), Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         self.quota.check(quota::put_cost(request.get_ref()))?;
         mvcc::check::put(request.get_ref()).map_err(|error| Status::from(status::of_check(&error)))
     }
 
     fn check_delete_range(&self, request: &Request<DeleteRangeRequest>) -> Result<(), Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         mvcc::check::delete_range(request.get_ref())
             .map_err(|error| Status::from(status::of_check(&error)))
     }
 
     fn check_txn(&self, request: &Request<TxnRequest>) -> Result<(), Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         let cost = quota::txn_cost(request.get_ref());
         self.quota.check(cost)?;
-        let ops_max = usize::try_from(self.requests.config.max_txn_ops).unwrap_or(usize::MAX);
+        let ops_max = usize::try_from(self.server.config.max_txn_ops).unwrap_or(usize::MAX);
         mvcc::check::txn(request.get_ref(), ops_max, self.rules())
             .map_err(|error| Status::from(status::of_check(&error)))
     }
@@ -245,7 +244,8 @@ impl Service {
         op: Op,
         call: &mut slow::Call<'_>,
     ) -> Result<Answer, Status> {
-        self.requests
+        self.server
+            .raft
             .propose(Proposal::of_client(credentials, op).stored_in(&mut call.proposed))
             .await
             .map_err(|refusal| status::of(&refusal))
@@ -256,12 +256,12 @@ impl Service {
         request: Request<PutRequest>,
         call: &mut slow::Call<'_>,
     ) -> Result<PutResponse, Status> {
-        let mut credentials = self.requests.credentials(&request);
+        let mut credentials = self.server.credentials(&request);
         let request = request.into_inner();
         let _span = traces::put(&mut credentials, &request);
         let answer = self.propose(&credentials, Op::Put(request), call).await?;
         let Applied::Put(mut response) = answer.response else { return Err(unexpected()) };
-        response.header = Some(self.requests.header(answer.revision));
+        response.header = Some(self.server.header(answer.revision));
         Ok(response)
     }
 
@@ -270,12 +270,12 @@ impl Service {
         request: Request<DeleteRangeRequest>,
         call: &mut slow::Call<'_>,
     ) -> Result<DeleteRangeResponse, Status> {
-        let mut credentials = self.requests.credentials(&request);
+        let mut credentials = self.server.credentials(&request);
         let request = request.into_inner();
         let _span = traces::delete_range(&mut credentials, &request);
         let answer = self.propose(&credentials, Op::DeleteRange(request), call).await?;
         let Applied::DeleteRange(mut response) = answer.response else { return Err(unexpected()) };
-        response.header = Some(self.requests.header(answer.revision));
+        response.header = Some(self.server.header(answer.revision));
         Ok(response)
     }
 
@@ -285,19 +285,20 @@ impl Service {
         request: Request<TxnRequest>,
         call: &mut slow::Call<'_>,
     ) -> Result<TxnResponse, Status> {
-        let mut credentials = self.requests.credentials(&request);
+        let mut credentials = self.server.credentials(&request);
         let request = request.into_inner();
         let _span = traces::txn(&mut credentials, &request, false);
         let identity =
-            txn_ranges::check(&self.leases, &self.large_reads, &credentials, &request).await?;
+            txn_ranges::check(&self.server, &self.large_reads, &credentials, &request).await?;
         let proposal = Proposal::of_client(&credentials, Op::Txn(request)).identified_as(identity);
         let answer = self
-            .requests
+            .server
+            .raft
             .propose(proposal.stored_in(&mut call.proposed))
             .await
             .map_err(|refusal| status::of(&refusal))?;
         let Applied::Txn(mut response) = answer.response else { return Err(unexpected()) };
-        response.header = Some(self.requests.header(answer.revision));
+        response.header = Some(self.server.header(answer.revision));
         Ok(response)
     }
 }
@@ -346,7 +347,7 @@ impl Service {
         // If the request is refused here, dropping `call` writes the log line about a slow request, if one is due.
         self.check_txn(&request)?;
         if is_read_only(request.get_ref()) {
-            let mut credentials = self.requests.credentials(&request);
+            let mut credentials = self.server.credentials(&request);
             let deadline = Deadline::of(request.extensions());
             let request = request.into_inner();
             let _span = traces::txn(&mut credentials, &request, true);
@@ -372,21 +373,21 @@ impl Service {
     }
 
     async fn serve_put(&self, request: Request<Bytes>) -> Result<Reply<Body>, Status> {
-        let _held = receive::count(&self.requests, request.get_ref());
+        let _held = receive::count(&self.server, request.get_ref());
         let response = self.put_timed(receive::decode(request)?).await?;
-        response::of_message(&self.requests.memory, response, None).await
+        response::of_message(&self.server.memory, response, None).await
     }
 
     async fn serve_delete_range(&self, request: Request<Bytes>) -> Result<Reply<Body>, Status> {
-        let _held = receive::count(&self.requests, request.get_ref());
+        let _held = receive::count(&self.server, request.get_ref());
         let response = self.delete_range_timed(receive::decode(request)?).await?;
-        response::of_message(&self.requests.memory, response, None).await
+        response::of_message(&self.server.memory, response, None).await
     }
 
     async fn serve_txn(&self, request: Request<Bytes>) -> Result<Reply<Body>, Status> {
-        let (request, _held) = receive::decode_txn(&self.requests, request).await?;
+        let (request, _held) = receive::decode_txn(&self.server, request).await?;
         let (response, reservation) = self.txn_timed(request).await?;
-        response::of_message(&self.requests.memory, response, reservation).await
+        response::of_message(&self.server.memory, response, reservation).await
     }
 }
 
@@ -425,13 +426,16 @@ impl Kv for Service {
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let mut credentials = self.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let mut credentials = self.server.credentials(&request);
         let request = request.into_inner();
-        self.requests.require_admin(&credentials).await.map_err(status::of_auth)?;
+        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
         let _span = traces::compact(&mut credentials, &request);
-        let outcome =
-            self.requests.propose(Proposal::of_client(&credentials, Op::Compaction(request))).await;
+        let outcome = self
+            .server
+            .raft
+            .propose(Proposal::of_client(&credentials, Op::Compaction(request)))
+            .await;
         // As in etcd, a refused compaction, for example at a revision that is compacted already, also waits until earlier
         // compactions are complete.
         let is_applied = outcome.is_ok() || matches!(outcome, Err(Refusal::Request(_)));
@@ -439,9 +443,7 @@ impl Kv for Service {
             self.wait_compacted().await.map_err(|refusal| status::of(&refusal))?;
         }
         let answer = outcome.map_err(|refusal| status::of(&refusal))?;
-        Ok(Response::new(CompactionResponse {
-            header: Some(self.requests.header(answer.revision)),
-        }))
+        Ok(Response::new(CompactionResponse { header: Some(self.server.header(answer.revision)) }))
     }
 }
 
@@ -479,8 +481,8 @@ pub(crate) struct KvEndpoint {
 
 impl KvEndpoint {
     /// `is_for_clients` is false for the calls that the lock and election services make.
-    pub(crate) fn new(core: &Core, bytes_max: usize, is_for_clients: bool) -> Self {
-        let service = Arc::new(Service::new(core, is_for_clients));
+    pub(crate) fn new(server: &Arc<Server>, bytes_max: usize, is_for_clients: bool) -> Self {
+        let service = Arc::new(Service::new(server, is_for_clients));
         let generated = KvServer::from_arc(Arc::clone(&service))
             .max_decoding_message_size(bytes_max)
             .accept_compressed(super::GZIP);
@@ -503,7 +505,7 @@ impl Called for KvEndpoint {
         macro_rules! unary {
             ($method:ident) => {{
                 let service = Arc::clone(&self.service);
-                let received = receive::message(request, &service.requests, self.bytes_max);
+                let received = receive::message(request, &service.server, self.bytes_max);
                 return Box::pin(async move {
                     let reply = match received.await {
                         Ok(request) => service.$method(request).await,
@@ -546,14 +548,14 @@ impl ServerStreamingService<RangeRequest> for RangeStreamCall {
     type Future = Pin<Box<dyn Future<Output = Result<Response<Pages>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<RangeRequest>) -> Self::Future {
-        let requests = Arc::clone(&self.service.requests);
+        let server = Arc::clone(&self.service.server);
         Box::pin(async move {
-            range_stream::check_version(&requests)?;
-            limits::admit(&requests, request.metadata())?;
-            let credentials = requests.credentials(&request);
-            let guard = LeaderGuard::start(&requests, request.metadata());
+            range_stream::check_version(&server)?;
+            limits::admit(&server, request.metadata())?;
+            let credentials = server.credentials(&request);
+            let guard = LeaderGuard::start(&server, request.metadata());
             let request = request.into_inner();
-            let pages = range_stream::start(&requests, &credentials, request, guard).await?;
+            let pages = range_stream::start(&server, &credentials, request, guard).await?;
             Ok(Response::new(pages))
         })
     }

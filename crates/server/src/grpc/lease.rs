@@ -30,29 +30,28 @@ use super::quota::QuotaCheck;
 use super::{limits, status, wording};
 use crate::access::{Credentials, Identity};
 use crate::observe::traces;
-use crate::state::Core;
+use crate::state::Server;
 use crate::state::forward::{self, ForwardedLease};
-use crate::state::leases::Leases;
-use crate::state::request::{Proposal, Refusal};
+use crate::state::{Proposal, Refusal};
 use crate::tasks::stall::StallGuard;
 
 /// Implements the generated `Lease` trait.
 #[derive(Debug, Clone)]
 pub(crate) struct Service {
-    leases: Arc<Leases>,
+    server: Arc<Server>,
     quota: QuotaCheck,
 }
 
 impl Service {
-    pub(super) fn new(core: &Core) -> Self {
-        Self { leases: Arc::clone(&core.leases), quota: QuotaCheck::new(core) }
+    pub(super) fn new(server: &Arc<Server>) -> Self {
+        Self { server: Arc::clone(server), quota: QuotaCheck::new(server) }
     }
 
     async fn keep_alive(&self, call: &Call, id: LeaseId) -> Result<LeaseKeepAliveResponse, Status> {
-        let _span = traces::lease_renew(self.leases.requests.span(&call.extensions), id.0);
+        let _span = traces::lease_renew(self.server.span(&call.extensions), id.0);
         self.check_renewal(call, id).await.map_err(status::of_auth)?;
         // Taken before the renewal, so that its revision is never ahead of what the renewal saw.
-        let header = self.leases.requests.header(0);
+        let header = self.server.header(0);
         let ttl = self.renew(id).await?;
         Ok(LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl })
     }
@@ -60,17 +59,17 @@ impl Service {
     /// Checks that the user may write all keys of the lease, since a renewal keeps them. The member that received the request
     /// checks this, even if the leader renews the lease.
     async fn check_renewal(&self, call: &Call, id: LeaseId) -> Result<(), auth::Error> {
-        let leases = &self.leases;
-        if !leases.requests.access.is_enabled() {
+        let server = &self.server;
+        if !server.access.is_enabled() {
             return Ok(());
         }
         let identity =
-            leases.requests.identify(&call.credentials()).await?.ok_or(auth::Error::UserEmpty)?;
-        let rights = leases.requests.access.rights();
+            server.access.identify(&call.credentials()).await?.ok_or(auth::Error::UserEmpty)?;
+        let rights = server.access.rights();
         rights.check_lease_writes(Identity::caller(Some(&identity)), id.0, &|id, from| {
-            leases.first_key_from(id, from)
+            server.leases.first_key_from(id, from)
         })?;
-        leases.requests.access.recheck(Some(rights.revision()))
+        server.access.recheck(Some(rights.revision()))
     }
 
     /// Renews a lease on this member or through the leader. Returns its time to live, or 0 if the lease does not exist (any
@@ -79,16 +78,16 @@ impl Service {
     /// A new leader counts the time of leases only after it has applied an entry of its own term, and leadership may change
     /// at any moment. In both cases the renewal is repeated until the request times out.
     async fn renew(&self, id: LeaseId) -> Result<i64, Status> {
-        let deadline = Instant::now() + self.leases.requests.config.request_timeout();
+        let deadline = Instant::now() + self.server.config.request_timeout();
         loop {
-            if self.leases.requests.raft_status.is_leader() {
-                match renew_here(&self.leases, id).await? {
+            if self.server.raft.status.is_leader() {
+                match renew_here(&self.server, id).await? {
                     Renewed::For(ttl) => return Ok(ttl),
                     Renewed::NotFound => return Ok(0),
                     Renewed::NotPrimary => {}
                 }
             } else {
-                match forward::keep_alive(&self.leases.requests, id.0).await? {
+                match forward::keep_alive(&self.server, id.0).await? {
                     ForwardedLease::Known(ttl) => return Ok(ttl),
                     ForwardedLease::NotFound => return Ok(0),
                     ForwardedLease::LedHere => continue,
@@ -110,16 +109,17 @@ impl Service {
         credentials: &Credentials,
         ids: &[i64],
     ) -> Result<Option<u64>, auth::Error> {
-        let leases = &self.leases;
-        if !leases.requests.access.is_enabled() {
+        let server = &self.server;
+        if !server.access.is_enabled() {
             return Ok(None);
         }
-        let identity =
-            leases.requests.identify(credentials).await?.ok_or(auth::Error::UserEmpty)?;
-        let rights = leases.requests.access.rights();
+        let identity = server.access.identify(credentials).await?.ok_or(auth::Error::UserEmpty)?;
+        let rights = server.access.rights();
         let caller = Identity::caller(Some(&identity));
         for &id in ids {
-            rights.check_lease_reads(caller, id, &|id, from| leases.first_key_from(id, from))?;
+            rights.check_lease_reads(caller, id, &|id, from| {
+                server.leases.first_key_from(id, from)
+            })?;
         }
         Ok(Some(rights.revision()))
     }
@@ -131,11 +131,11 @@ impl Service {
         credentials: &Credentials,
         response: &LeaseTimeToLiveResponse,
     ) -> Result<(), auth::Error> {
-        let requests = &self.leases.requests;
-        if !requests.access.is_enabled() {
+        let server = &self.server;
+        if !server.access.is_enabled() {
             return Ok(());
         }
-        let identity = requests.identify(credentials).await?.ok_or(auth::Error::UserEmpty)?;
+        let identity = server.access.identify(credentials).await?.ok_or(auth::Error::UserEmpty)?;
         // A Go leader does not sort the keys.
         let keys: BTreeSet<&[u8]> = response.keys.iter().map(|key| &key[..]).collect();
         let first_from = |_, from: &[u8]| {
@@ -143,7 +143,7 @@ impl Service {
             rest.next().map(|key| lease::Key::from(*key))
         };
         let caller = Identity::caller(Some(&identity));
-        requests.access.rights().check_lease_reads(caller, response.id, &first_from)
+        server.access.rights().check_lease_reads(caller, response.id, &first_from)
     }
 }
 
@@ -179,31 +179,31 @@ pub(crate) enum Renewed {
 }
 
 /// Renews a lease on the leader.
-pub(crate) async fn renew_here(leases: &Leases, id: LeaseId) -> Result<Renewed, Status> {
-    if !ensure_leadership(leases).await? {
+pub(crate) async fn renew_here(server: &Server, id: LeaseId) -> Result<Renewed, Status> {
+    if !ensure_leadership(server).await? {
         return Ok(Renewed::NotPrimary);
     }
-    if !leases.lessor().contains(id) {
-        if !catch_up(leases).await? {
+    if !server.leases.lessor().contains(id) {
+        if !catch_up(server).await? {
             return Ok(Renewed::NotPrimary);
         }
-    } else if leases.requests.version.minor < 7 {
+    } else if server.local.version.minor < 7 {
         // Since 3.7, the renewal of a known lease does not wait (feature gate FastLeaseKeepAlive, on by default). Before, it sees a
         // committed revocation. But it must not fail or come late because the disk is slow: the lease would expire.
-        let status = &leases.requests.raft_status;
+        let status = &server.raft.status;
         let applied = status.wait_applied(status.commit());
-        let _ = tokio::time::timeout(leases.requests.config.heartbeat, applied).await;
+        let _ = tokio::time::timeout(server.config.heartbeat, applied).await;
     }
     loop {
-        let renewed = leases.lessor().renew(id, leases.now());
+        let renewed = server.leases.lessor().renew(id, server.leases.now());
         match renewed {
             Ok(Renewal::Renewed { ttl }) => {
-                leases.requests.metrics.leases.renewed.count();
+                server.metrics.leases.renewed.count();
                 tracing::debug!(lease_id = %id, ttl, "renewed a lease");
                 return Ok(Renewed::For(ttl));
             }
             Ok(Renewal::ClearCheckpoint) => {
-                match while_leading(leases, clear_checkpoint(leases, id)).await {
+                match while_leading(server, clear_checkpoint(server, id)).await {
                     Some(cleared) => cleared?,
                     None => return Ok(Renewed::NotPrimary),
                 }
@@ -211,7 +211,7 @@ pub(crate) async fn renew_here(leases: &Leases, id: LeaseId) -> Result<Renewed, 
             Err(RenewError::NotFound { .. }) => return Ok(Renewed::NotFound),
             // The lease has expired and is being revoked. Wait for the result.
             Err(RenewError::Expired { .. }) => {
-                match while_leading(leases, wait_until_gone(leases, id)).await {
+                match while_leading(server, wait_until_gone(server, id)).await {
                     Some(gone) => gone?,
                     // The next leader may never have heard of the revocation.
                     None => return Ok(Renewed::NotPrimary),
@@ -227,20 +227,20 @@ pub(crate) async fn renew_here(leases: &Leases, id: LeaseId) -> Result<Renewed, 
 ///
 /// Upstream: `ensureLeadership` in `server/etcdserver/server.go` (3.6.14). Differs: etcd forgets a pause at the next tick,
 /// which may come before it reads the messages of the new leader.
-async fn ensure_leadership(leases: &Leases) -> Result<bool, Status> {
-    let limit = TICKS_UNTIL_DOUBT * leases.requests.config.heartbeat;
-    let Some(pauses) = leases.requests.raft_status.doubts_leadership(limit) else {
+async fn ensure_leadership(server: &Server) -> Result<bool, Status> {
+    let limit = TICKS_UNTIL_DOUBT * server.config.heartbeat;
+    let Some(pauses) = server.raft.status.doubts_leadership(limit) else {
         return Ok(true);
     };
-    let Some(proof) = while_leading(leases, leases.requests.linearizable()).await else {
+    let Some(proof) = while_leading(server, server.raft.linearizable()).await else {
         return Ok(false);
     };
-    if !leases.requests.raft_status.is_leader() {
+    if !server.raft.status.is_leader() {
         return Ok(false);
     }
     match proof {
         Ok(()) => {
-            leases.requests.raft_status.leadership_proved(pauses);
+            server.raft.status.leadership_proved(pauses);
             Ok(true)
         }
         Err(error) => {
@@ -251,8 +251,8 @@ async fn ensure_leadership(leases: &Leases) -> Result<bool, Status> {
 }
 
 /// Runs `work` while this member leads. Returns `None` as soon as it does not, without starting `work` if it did not lead before.
-async fn while_leading<T>(leases: &Leases, work: impl Future<Output = T>) -> Option<T> {
-    let status = &leases.requests.raft_status;
+async fn while_leading<T>(server: &Server, work: impl Future<Output = T>) -> Option<T> {
+    let status = &server.raft.status;
     let mut leadership = status.leadership();
     let deposed = async { while status.is_leader() && leadership.changed().await.is_ok() {} };
     tokio::select! {
@@ -266,33 +266,33 @@ async fn while_leading<T>(leases: &Leases, work: impl Future<Output = T>) -> Opt
 /// stops leading first.
 ///
 /// Differs from etcd, which waits for one second. Here the followers may commit an entry two syncs before the leader has written it.
-async fn catch_up(leases: &Leases) -> Result<bool, Status> {
-    let status = &leases.requests.raft_status;
-    let applied = while_leading(leases, status.wait_applied(status.commit()));
-    match tokio::time::timeout(leases.requests.config.request_timeout(), applied).await {
+async fn catch_up(server: &Server) -> Result<bool, Status> {
+    let status = &server.raft.status;
+    let applied = while_leading(server, status.wait_applied(status.commit()));
+    match tokio::time::timeout(server.config.request_timeout(), applied).await {
         Ok(applied) => Ok(applied.is_some()),
         Err(_) => Err(Error::TimeoutWaitAppliedIndex.into()),
     }
 }
 
 /// Clears the checkpoint of a renewed lease, so that the next leader also gives it its full time.
-async fn clear_checkpoint(leases: &Leases, id: LeaseId) -> Result<(), Status> {
+async fn clear_checkpoint(server: &Server, id: LeaseId) -> Result<(), Status> {
     let checkpoints = vec![LeaseCheckpoint { id: id.0, remaining_ttl: 0 }];
     let clear = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-    match leases.requests.propose(clear.into()).await {
+    match server.raft.propose(clear.into()).await {
         // If the lease was revoked meanwhile, the renewal finds that out. An error would end the stream, with its other leases.
         Ok(_) | Err(Refusal::Request(machine::RequestError::LeaseNotFound)) => Ok(()),
         Err(refusal) => Err(status::of(&refusal)),
     }
 }
 
-async fn wait_until_gone(leases: &Leases, id: LeaseId) -> Result<(), Status> {
-    let deadline = Instant::now() + leases.requests.config.request_timeout();
-    while leases.lessor().contains(id) {
+async fn wait_until_gone(server: &Server, id: LeaseId) -> Result<(), Status> {
+    let deadline = Instant::now() + server.config.request_timeout();
+    while server.leases.lessor().contains(id) {
         if Instant::now() >= deadline {
             return Err(Error::Timeout.into());
         }
-        tokio::time::sleep(leases.requests.config.heartbeat).await;
+        tokio::time::sleep(server.config.heartbeat).await;
     }
     Ok(())
 }
@@ -309,14 +309,16 @@ pub(crate) enum TimeToLive {
 }
 
 /// Looks up a lease and its remaining time, which only the leader knows.
-pub(crate) fn time_to_live_here(leases: &Leases, request: &LeaseTimeToLiveRequest) -> TimeToLive {
+pub(crate) fn time_to_live_here(server: &Server, request: &LeaseTimeToLiveRequest) -> TimeToLive {
     let id = LeaseId(request.id);
-    let lessor = leases.lessor();
+    let lessor = server.leases.lessor();
     // A new leader may not have applied the grant yet, so it cannot say that the lease does not exist.
     if !lessor.is_primary() {
         return TimeToLive::NotPrimary;
     }
-    let Ok(times) = lessor.time_to_live(id, leases.now()) else { return TimeToLive::NotFound };
+    let Ok(times) = lessor.time_to_live(id, server.leases.now()) else {
+        return TimeToLive::NotFound;
+    };
     let Some(ttl) = times.remaining else { return TimeToLive::NotPrimary };
     let keys = if request.keys {
         lessor.keys(id).map(|key| bytes::Bytes::copy_from_slice(key)).collect()
@@ -338,27 +340,27 @@ impl Lease for Service {
         &self,
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        limits::admit(&self.leases.requests, request.metadata())?;
-        let mut credentials = self.leases.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let mut credentials = self.server.credentials(&request);
         let mut request = request.into_inner();
         self.quota.check(quota::LEASE_COST_BYTES)?;
-        self.leases.requests.require_identity(&credentials).await.map_err(status::of_auth)?;
+        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
         while request.id == 0 {
             // The generated ID is positive, and never 0.
             request.id =
-                i64::try_from(self.leases.requests.ids.next() & 0x7fff_ffff_ffff_ffff).unwrap_or(0);
+                i64::try_from(self.server.pipeline.ids.next() & 0x7fff_ffff_ffff_ffff).unwrap_or(0);
         }
         let _span = traces::lease_grant(&mut credentials, &request);
         let answer = self
-            .leases
-            .requests
+            .server
+            .raft
             .propose(Proposal::of_client(&credentials, Op::LeaseGrant(request)))
             .await
             .map_err(|refusal| status::of(&refusal))?;
         let Applied::LeaseGrant(mut response) = answer.response else {
             return Err(Status::internal("the state machine answered another request"));
         };
-        response.header = Some(self.leases.requests.header(answer.revision));
+        response.header = Some(self.server.header(answer.revision));
         Ok(Response::new(response))
     }
 
@@ -366,19 +368,17 @@ impl Lease for Service {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        limits::admit(&self.leases.requests, request.metadata())?;
-        let mut credentials = self.leases.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let mut credentials = self.server.credentials(&request);
         let _span = traces::lease_revoke(&mut credentials, request.get_ref().id);
-        self.leases.requests.require_identity(&credentials).await.map_err(status::of_auth)?;
+        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
         let answer = self
-            .leases
-            .requests
+            .server
+            .raft
             .propose(Proposal::of_client(&credentials, Op::LeaseRevoke(request.into_inner())))
             .await
             .map_err(|refusal| status::of(&refusal))?;
-        Ok(Response::new(LeaseRevokeResponse {
-            header: Some(self.leases.requests.header(answer.revision)),
-        }))
+        Ok(Response::new(LeaseRevokeResponse { header: Some(self.server.header(answer.revision)) }))
     }
 
     type LeaseKeepAliveStream =
@@ -388,7 +388,7 @@ impl Lease for Service {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        limits::admit(&self.leases.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         let service = self.clone();
         let call = Call::of(&request);
         let metadata = request.metadata().clone();
@@ -399,13 +399,13 @@ impl Lease for Service {
                 service.keep_alive(&call, LeaseId(request.id)).await
             }
         });
-        let requests = &self.leases.requests;
+        let server = &self.server;
         let answers = UntilErrorOrStall {
             answers: Some(Box::pin(answers)),
-            guard: StallGuard::start(requests),
+            guard: StallGuard::start(server),
         };
         let answers =
-            limits::end_without_leader(requests, &metadata, answers, Error::NoLeader.into());
+            limits::end_without_leader(server, &metadata, answers, Error::NoLeader.into());
         Ok(Response::new(Box::pin(answers)))
     }
 
@@ -413,25 +413,25 @@ impl Lease for Service {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        limits::admit(&self.leases.requests, request.metadata())?;
-        let credentials = self.leases.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
         let request = request.into_inner();
-        self.leases.requests.require_identity(&credentials).await.map_err(status::of_auth)?;
-        let header = Some(self.leases.requests.header(0));
+        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
+        let header = Some(self.server.header(0));
         let unknown = || LeaseTimeToLiveResponse {
             id: request.id,
             ttl: -1,
             ..LeaseTimeToLiveResponse::default()
         };
-        let deadline = Instant::now() + self.leases.requests.config.request_timeout();
+        let deadline = Instant::now() + self.server.config.request_timeout();
         let response = loop {
-            let answer = if self.leases.requests.raft_status.is_leader() {
-                match catch_up(&self.leases).await? {
-                    true => time_to_live_here(&self.leases, &request),
+            let answer = if self.server.raft.status.is_leader() {
+                match catch_up(&self.server).await? {
+                    true => time_to_live_here(&self.server, &request),
                     false => TimeToLive::NotPrimary,
                 }
             } else {
-                match forward::time_to_live(&self.leases.requests, request).await? {
+                match forward::time_to_live(&self.server, request).await? {
                     ForwardedLease::Known(response) => TimeToLive::Known(response),
                     ForwardedLease::NotFound => TimeToLive::NotFound,
                     ForwardedLease::LedHere => TimeToLive::NotPrimary,
@@ -445,9 +445,7 @@ impl Lease for Service {
                 TimeToLive::NotPrimary if Instant::now() >= deadline => {
                     return Err(Error::LeaderChanged.into());
                 }
-                TimeToLive::NotPrimary => {
-                    tokio::time::sleep(self.leases.requests.config.heartbeat).await
-                }
+                TimeToLive::NotPrimary => tokio::time::sleep(self.server.config.heartbeat).await,
             }
         };
         // Only the keys of the lease need read permission. The rest of the response does not.
@@ -461,17 +459,15 @@ impl Lease for Service {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        limits::admit(&self.leases.requests, request.metadata())?;
-        let ids: Vec<i64> = self.leases.lessor().leases().into_iter().map(|id| id.0).collect();
-        let credentials = self.leases.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let ids: Vec<i64> =
+            self.server.leases.lessor().leases().into_iter().map(|id| id.0).collect();
+        let credentials = self.server.credentials(&request);
         let checked_revision =
             self.check_keys(&credentials, &ids).await.map_err(status::of_auth)?;
-        self.leases.requests.access.recheck(checked_revision).map_err(status::of_auth)?;
+        self.server.access.recheck(checked_revision).map_err(status::of_auth)?;
         let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
-        Ok(Response::new(LeaseLeasesResponse {
-            header: Some(self.leases.requests.header(0)),
-            leases,
-        }))
+        Ok(Response::new(LeaseLeasesResponse { header: Some(self.server.header(0)), leases }))
     }
 }
 
@@ -500,11 +496,11 @@ impl<T, S: Stream<Item = Result<T, Status>>> Stream for UntilErrorOrStall<S> {
 
 /// Proposes checkpoints of the remaining time of long leases, so that the next leader does not give them their full time
 /// again.
-async fn propose_checkpoints(leases: &Leases) {
+async fn propose_checkpoints(server: &Server) {
     /// Maximum number of checkpoints in one entry, as in etcd.
     const PER_ENTRY: usize = 1000;
     loop {
-        let due = leases.lessor().due_checkpoints(leases.now(), PER_ENTRY);
+        let due = server.leases.lessor().due_checkpoints(server.leases.now(), PER_ENTRY);
         if due.is_empty() {
             return;
         }
@@ -513,7 +509,7 @@ async fn propose_checkpoints(leases: &Leases) {
             .map(|(id, remaining_ttl)| LeaseCheckpoint { id: id.0, remaining_ttl })
             .collect();
         let op = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-        if let Err(error) = leases.requests.propose(Proposal::of_leader(op)).await {
+        if let Err(error) = server.raft.propose(Proposal::of_leader(op)).await {
             // These leases get their next checkpoint after a renewal, or from the next leader.
             tracing::warn!(error = %error, "failed to checkpoint leases");
             return;
@@ -522,7 +518,7 @@ async fn propose_checkpoints(leases: &Leases) {
 }
 
 /// Revokes expired leases and checkpoints the others, whenever this member leads. Runs until the member stops.
-pub(crate) async fn expire(leases: Arc<Leases>) {
+pub(crate) async fn expire(server: Arc<Server>) {
     /// As in etcd, expired leases are revoked twice a second, up to `EXPIRED_PER_ROUND` each time, with at most
     /// `IN_FLIGHT_MAX` revocations in progress.
     const EVERY: std::time::Duration = std::time::Duration::from_millis(500);
@@ -532,26 +528,26 @@ pub(crate) async fn expire(leases: Arc<Leases>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        if !leases.requests.raft_status.is_leader() {
+        if !server.raft.status.is_leader() {
             continue;
         }
-        if leases.requests.config.lease_checkpoint_interval.is_some() {
+        if server.config.lease_checkpoint_interval.is_some() {
             // In a separate task, because revocations must not wait for it.
-            let leases = Arc::clone(&leases);
-            tokio::spawn(async move { propose_checkpoints(&leases).await });
+            let server = Arc::clone(&server);
+            tokio::spawn(async move { propose_checkpoints(&server).await });
         }
-        let expired = leases.lessor().expired(leases.now(), lease::EXPIRED_PER_ROUND);
+        let expired = server.leases.lessor().expired(server.leases.now(), lease::EXPIRED_PER_ROUND);
         for id in expired {
             let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
-            let leases = Arc::clone(&leases);
+            let server = Arc::clone(&server);
             tokio::spawn(async move {
                 tracing::debug!(lease_id = %id, "revoking a lease that has run out");
                 // Dropped if this member no longer leads: the lease may have been renewed on the new leader.
                 let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id: id.0 });
-                let revoked = leases.requests.propose(Proposal::of_leader(revoke)).await;
+                let revoked = server.raft.propose(Proposal::of_leader(revoke)).await;
                 drop(permit);
                 match revoked {
-                    Ok(_) => leases.requests.metrics.leases.expired.count(),
+                    Ok(_) => server.metrics.leases.expired.count(),
                     Err(
                         Refusal::Request(machine::RequestError::LeaseNotFound)
                         | Refusal::Dropped
@@ -577,18 +573,19 @@ mod tests {
         const ID: i64 = 7;
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let core = unconnected::core(&member);
-        let leases = &core.leases;
-        leases
-            .requests
+        let server = unconnected::server(&member);
+        let server = server;
+        server
+            .raft
             .propose(Op::LeaseGrant(LeaseGrantRequest { id: ID, ttl: 100 }).into())
             .await
             .unwrap();
         // The state between the election and the first entry of the new term.
-        leases.lessor().demote();
-        let service = Service::new(core);
-        let first_entry =
-            async { leases.lessor().promote(std::time::Duration::ZERO, leases.now()) };
+        server.leases.lessor().demote();
+        let service = Service::new(server);
+        let first_entry = async {
+            server.leases.lessor().promote(std::time::Duration::ZERO, server.leases.now())
+        };
         let (renewed, ()) = tokio::join!(biased; service.renew(LeaseId(ID)), first_entry);
         assert_eq!(renewed.unwrap(), 100);
         member.stop().await;
@@ -600,34 +597,34 @@ mod tests {
         let election = std::time::Duration::from_secs(3600);
         let config = crate::config::Config { election, ..unconnected::config(dir) };
         let (member, _) = unconnected::start_without_leader(config);
-        let leases = &unconnected::core(&member).leases;
-        leases.requests.raft_status.wait_applied(raft::LogIndex(2)).await;
+        let server = unconnected::server(&member);
+        server.raft.status.wait_applied(raft::LogIndex(2)).await;
         // After this the node loop has no new status to report.
-        leases.requests.followers().await.unwrap();
-        set_role(leases, raft::Role::Leader);
+        server.raft.followers().await.unwrap();
+        set_role(server, raft::Role::Leader);
         member
     }
 
     /// Sets the role, with a commit index that is never applied.
-    fn set_role(leases: &Leases, role: raft::Role) {
+    fn set_role(server: &Server, role: raft::Role) {
         let leader =
-            raft::NodeId(if role == raft::Role::Leader { leases.requests.member_id } else { 7 });
+            raft::NodeId(if role == raft::Role::Leader { server.local.member_id } else { 7 });
         let status =
             replica::Status { role, leader, commit: raft::LogIndex(100), ..Default::default() };
-        leases.requests.raft_status.update(&status);
+        server.raft.status.update(&status);
     }
 
     #[tokio::test]
     async fn lease_renewal_stops_waiting_when_leadership_is_lost() {
         let dir = tempfile::tempdir().unwrap();
         let member = start_as_leader(dir.path()).await;
-        let leases = &unconnected::core(&member).leases;
+        let server = unconnected::server(&member);
         // First it waits for apply, then for a proof of leadership.
         for had_paused in [false, true] {
-            set_role(leases, raft::Role::Leader);
-            leases.requests.raft_status.ticked(had_paused);
-            let depose = async { set_role(leases, raft::Role::Follower) };
-            let (renewed, ()) = tokio::join!(biased; renew_here(leases, LeaseId(7)), depose);
+            set_role(server, raft::Role::Leader);
+            server.raft.status.ticked(had_paused);
+            let depose = async { set_role(server, raft::Role::Follower) };
+            let (renewed, ()) = tokio::join!(biased; renew_here(server, LeaseId(7)), depose);
             assert_eq!(renewed.unwrap(), Renewed::NotPrimary);
         }
         member.stop().await;
@@ -637,19 +634,19 @@ mod tests {
     async fn lease_is_renewed_although_apply_waits_for_the_disk() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let leases = &unconnected::core(&member).leases;
+        let server = unconnected::server(&member);
         let grant = Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 });
-        leases.requests.propose(grant.into()).await.unwrap();
-        leases.requests.followers().await.unwrap();
+        server.raft.propose(grant.into()).await.unwrap();
+        server.raft.followers().await.unwrap();
         let status = replica::Status {
             role: raft::Role::Leader,
-            leader: raft::NodeId(leases.requests.member_id),
+            leader: raft::NodeId(server.local.member_id),
             commit: raft::LogIndex(100),
             reads_locally: true,
             ..Default::default()
         };
-        leases.requests.raft_status.update(&status);
-        assert_eq!(renew_here(leases, LeaseId(7)).await.unwrap(), Renewed::For(100));
+        server.raft.status.update(&status);
+        assert_eq!(renew_here(server, LeaseId(7)).await.unwrap(), Renewed::For(100));
         member.stop().await;
     }
 
@@ -661,16 +658,12 @@ mod tests {
     async fn lease_that_is_revoked_during_its_renewal_has_a_ttl_of_zero() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let leases = &unconnected::core(&member).leases;
-        leases.requests.propose(grant(7)).await.unwrap();
-        leases
-            .requests
-            .propose(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }).into())
-            .await
-            .unwrap();
+        let server = unconnected::server(&member);
+        server.raft.propose(grant(7)).await.unwrap();
+        server.raft.propose(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }).into()).await.unwrap();
         // The renewal found a checkpoint before the revocation was applied.
-        clear_checkpoint(leases, LeaseId(7)).await.unwrap();
-        assert_eq!(Service::new(unconnected::core(&member)).renew(LeaseId(7)).await.unwrap(), 0);
+        clear_checkpoint(server, LeaseId(7)).await.unwrap();
+        assert_eq!(Service::new(unconnected::server(&member)).renew(LeaseId(7)).await.unwrap(), 0);
         member.stop().await;
     }
 
@@ -678,13 +671,13 @@ mod tests {
     async fn lease_time_to_live_waits_until_a_new_leader_has_applied_the_grant() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let core = unconnected::core(&member);
-        let (service, leases) = (Service::new(core), &core.leases);
-        leases.lessor().demote();
+        let server = unconnected::server(&member);
+        let (service, server) = (Service::new(server), server);
+        server.leases.lessor().demote();
         let request = Request::new(LeaseTimeToLiveRequest { id: 7, keys: false });
         let catch_up = async {
-            leases.requests.propose(grant(7)).await.unwrap();
-            leases.lessor().promote(std::time::Duration::ZERO, leases.now());
+            server.raft.propose(grant(7)).await.unwrap();
+            server.leases.lessor().promote(std::time::Duration::ZERO, server.leases.now());
         };
         let (found, ()) = tokio::join!(biased; service.lease_time_to_live(request), catch_up);
         assert_eq!(found.unwrap().get_ref().granted_ttl, 100);
@@ -697,15 +690,15 @@ mod tests {
         let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
         let readable = [(proto::authpb::permission::Type::Read, "a", "")];
         let [_, user] = unconnected::guard(&routes, &readable).await;
-        let core = unconnected::core(&member);
-        let (service, leases) = (Service::new(core), &core.leases);
-        leases.requests.propose(grant(7)).await.unwrap();
+        let server = unconnected::server(&member);
+        let (service, server) = (Service::new(server), server);
+        server.raft.propose(grant(7)).await.unwrap();
         for (key, expected) in [("a", Ok(1)), ("secret", Err(tonic::Code::PermissionDenied))] {
-            leases.lessor().demote();
+            server.leases.lessor().demote();
             let request = unconnected::by(&user, LeaseTimeToLiveRequest { id: 7, keys: true });
             let attach = async {
-                leases.lessor().attach(LeaseId(7), key.as_bytes()).unwrap();
-                leases.lessor().promote(std::time::Duration::ZERO, leases.now());
+                server.leases.lessor().attach(LeaseId(7), key.as_bytes()).unwrap();
+                server.leases.lessor().promote(std::time::Duration::ZERO, server.leases.now());
             };
             let (found, ()) = tokio::join!(biased; service.lease_time_to_live(request), attach);
             let found = found.map(|found| found.get_ref().keys.len()).map_err(|error| error.code());

@@ -12,7 +12,7 @@ use tokio_stream::Stream;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Metadata with the client's API version.
 pub(crate) const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
@@ -23,23 +23,23 @@ const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const LEADERLESS_TIMEOUTS: u32 = 3;
 
 /// Refuses every request on a learner, and the requests that [`check_metadata`] refuses.
-pub(crate) fn admit(requests: &Requests, metadata: &MetadataMap) -> Result<(), Status> {
-    if requests.raft_status.is_learner() {
-        return Err(Error::NotSupportedForLearner.status(requests.version.minor));
+pub(crate) fn admit(server: &Server, metadata: &MetadataMap) -> Result<(), Status> {
+    if server.raft.status.is_learner() {
+        return Err(Error::NotSupportedForLearner.status(server.local.version.minor));
     }
-    check_metadata(requests, metadata)
+    check_metadata(server, metadata)
 }
 
 /// Refuses a request whose client version is not valid text, and a request that requires a leader while there is none.
 /// Requests that learners serve too are checked with this function alone.
-pub(crate) fn check_metadata(requests: &Requests, metadata: &MetadataMap) -> Result<(), Status> {
-    if requests.version.checks_client_version()
+pub(crate) fn check_metadata(server: &Server, metadata: &MetadataMap) -> Result<(), Status> {
+    if server.local.version.checks_client_version()
         && let Some(version) = metadata.as_ref().get(CLIENT_API_VERSION)
         && std::str::from_utf8(version.as_bytes()).is_err()
     {
         return Err(Error::InvalidClientAPIVersion.into());
     }
-    if needs_leader(metadata) && requests.raft_status.leader() == raft::NodeId::NONE {
+    if needs_leader(metadata) && server.raft.status.leader() == raft::NodeId::NONE {
         return Err(Error::NoLeader.into());
     }
     Ok(())
@@ -51,15 +51,15 @@ fn needs_leader(metadata: &MetadataMap) -> bool {
 }
 
 /// Returns when there has been no leader for [`LEADERLESS_TIMEOUTS`] election timeouts.
-async fn leader_lost(requests: &Requests) {
-    let mut leadership = requests.raft_status.leadership();
+async fn leader_lost(server: &Server) {
+    let mut leadership = server.raft.status.leadership();
     loop {
         let change = leadership.changed();
-        let has_leader = requests.raft_status.leader() != raft::NodeId::NONE;
+        let has_leader = server.raft.status.leader() != raft::NodeId::NONE;
         let changed = if has_leader {
             change.await
         } else {
-            match timeout(LEADERLESS_TIMEOUTS * requests.config.election, change).await {
+            match timeout(LEADERLESS_TIMEOUTS * server.config.election, change).await {
                 Ok(changed) => changed,
                 Err(_) => return,
             }
@@ -82,10 +82,10 @@ pub(crate) struct LeaderGuard {
 
 impl LeaderGuard {
     /// Starts to watch the leader, if the client requires one.
-    pub(crate) fn start(requests: &Arc<Requests>, metadata: &MetadataMap) -> Option<Self> {
+    pub(crate) fn start(server: &Arc<Server>, metadata: &MetadataMap) -> Option<Self> {
         needs_leader(metadata).then(|| {
-            let requests = Arc::clone(requests);
-            let watching = tokio::spawn(async move { leader_lost(&requests).await });
+            let server = Arc::clone(server);
+            let watching = tokio::spawn(async move { leader_lost(&server).await });
             Self { watching: Some(watching), is_lost: false }
         })
     }
@@ -117,7 +117,7 @@ impl Drop for LeaderGuard {
 /// Wraps a stream so that it ends with the status `end` when there has been no leader for some time. Changes nothing for
 /// clients that do not require a leader.
 pub(crate) fn end_without_leader<T, S>(
-    requests: &Arc<Requests>,
+    server: &Arc<Server>,
     metadata: &MetadataMap,
     answers: S,
     end: Status,
@@ -126,7 +126,7 @@ where
     S: Stream<Item = Result<T, Status>> + Send,
     T: Send,
 {
-    let guard = LeaderGuard::start(requests, metadata);
+    let guard = LeaderGuard::start(server, metadata);
     EndWithoutLeader { answers: Box::pin(answers), guard, end: Some(end) }
 }
 

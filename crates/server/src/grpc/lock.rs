@@ -13,27 +13,27 @@ use tonic::{Request, Response, Status};
 
 use super::limits;
 use super::own::{self, LocalClient};
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Implements the generated `Lock` trait.
 #[derive(Debug)]
 pub(crate) struct Service {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     own: LocalClient,
 }
 
 impl Service {
-    pub(super) fn new(requests: &Arc<Requests>, own: &LocalClient) -> Self {
-        Self { requests: Arc::clone(requests), own: own.clone() }
+    pub(super) fn new(server: &Arc<Server>, own: &LocalClient) -> Self {
+        Self { server: Arc::clone(server), own: own.clone() }
     }
 }
 
 #[tonic::async_trait]
 impl Lock for Service {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         let (caller, LockRequest { name, lease }) = self.own.caller(request);
-        let caller = caller.authenticated(&self.requests).await?;
+        let caller = caller.authenticated(&self.server).await?;
         let lease = caller.lease(lease).await?;
         let prefix = own::prefix_of(&name);
         let key = own::key_of(&prefix, lease);
@@ -74,7 +74,7 @@ impl Lock for Service {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         let (caller, UnlockRequest { key }) = self.own.caller(request);
         let deleted = caller.delete(key).await?;
         Ok(Response::new(UnlockResponse { header: deleted.header }))

@@ -27,9 +27,8 @@ use tonic::{Code, Request, Response, Status};
 use super::{downgrade, health, limits, status};
 use crate::config::QUOTA_DEFAULT_BYTES;
 use crate::observe::log_format::Transfer;
-use crate::state::Core;
-use crate::state::request::{Proposal, Refusal, Requests};
 use crate::state::storage_version::storage_version;
+use crate::state::{Proposal, Refusal, Server};
 
 /// Size of a snapshot chunk, as in etcd.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -50,33 +49,36 @@ fn change_count(count: &watch::Sender<usize>, change: impl FnOnce(usize) -> usiz
 /// Implements the generated `Maintenance` trait.
 #[derive(Debug)]
 pub(crate) struct Service {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     backend: backend::Reader,
     /// Number of defragmentations in progress, for the health service.
     defragmentations: watch::Sender<usize>,
 }
 
 impl Service {
-    pub(super) fn new(core: &Core) -> Self {
-        let Core { requests, backend, defragmentations, .. } = core.clone();
-        Self { requests, backend, defragmentations }
+    pub(super) fn new(server: &Arc<Server>) -> Self {
+        Self {
+            server: Arc::clone(server),
+            backend: server.storage.backend.clone(),
+            defragmentations: server.storage.defragmentations.clone(),
+        }
     }
 
     /// Requires an administrator, for calls that affect or return the whole database.
     async fn require_admin<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let allowed = self.requests.require_admin(&self.requests.credentials(request)).await;
-        allowed.map_err(|error| status::of_maintenance_auth(error, self.requests.version.minor))
+        let allowed = self.server.access.require_admin(&self.server.credentials(request)).await;
+        allowed.map_err(|error| status::of_maintenance_auth(error, self.server.local.version.minor))
     }
 
     /// Returns the status fields that exist since 3.6. All of them are empty in 3.5.
     fn status_since_3_6(&self) -> StatusResponse {
-        let requests = &self.requests;
-        if requests.version.minor < 6 {
+        let server = &self.server;
+        if server.local.version.minor < 6 {
             return StatusResponse::default();
         }
-        let known = requests.cluster.get();
+        let known = server.cluster.get();
         let downgrade = known.membership.downgrade();
-        let quota = match requests.config.quota_backend_bytes {
+        let quota = match server.config.quota_backend_bytes {
             0 => i64::try_from(QUOTA_DEFAULT_BYTES).unwrap_or(i64::MAX),
             bytes => bytes,
         };
@@ -98,13 +100,13 @@ impl Maintenance for Service {
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let credentials = self.requests.credentials(&request);
+        limits::admit(&self.server, request.metadata())?;
+        let credentials = self.server.credentials(&request);
         let request = request.into_inner();
         let allowed = if request.action == i32::from(AlarmAction::Get) {
-            self.requests.require_identity(&credentials).await
+            self.server.access.require_identity(&credentials).await
         } else {
-            self.requests.require_admin(&credentials).await
+            self.server.access.require_admin(&credentials).await
         };
         allowed.map_err(status::of_auth)?;
         // An unknown action crashes etcd. An unknown alarm type crashes 3.5, and is raised as an alarm by later versions.
@@ -113,11 +115,12 @@ impl Maintenance for Service {
             return Err(Status::invalid_argument("etcdserver: unknown alarm action"));
         };
         let is_known = AlarmType::try_from(request.alarm).is_ok();
-        if !is_known && action == AlarmAction::Activate && self.requests.version.minor < 6 {
+        if !is_known && action == AlarmAction::Activate && self.server.local.version.minor < 6 {
             return Err(Status::invalid_argument("etcdserver: unknown alarm type"));
         }
         let answer = self
-            .requests
+            .server
+            .raft
             .propose(Proposal::of_client(&credentials, Op::Alarm(request)))
             .await
             .map_err(|refusal| status::of(&refusal))?;
@@ -125,7 +128,7 @@ impl Maintenance for Service {
             return Err(Status::internal("the state machine answered another request"));
         };
         Ok(Response::new(AlarmResponse {
-            header: Some(self.requests.header(answer.revision)),
+            header: Some(self.server.header(answer.revision)),
             alarms,
         }))
     }
@@ -134,29 +137,29 @@ impl Maintenance for Service {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        let requests = &self.requests;
-        limits::check_metadata(requests, request.metadata())?;
-        let credentials = requests.credentials(&request);
-        requests.require_identity(&credentials).await.map_err(status::of_auth)?;
+        let server = &self.server;
+        limits::check_metadata(server, request.metadata())?;
+        let credentials = server.credentials(&request);
+        server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
         let size = self.backend.size();
-        let leader = requests.raft_status.leader();
+        let leader = server.raft.status.leader();
         let mut errors = Vec::new();
         if leader == raft::NodeId::NONE {
             errors.push(Error::NoLeader.message().to_owned());
         }
-        let alarms = requests.cluster.get().alarms.list(AlarmType::None.into());
-        errors.extend(alarms.iter().map(|alarm| alarm_text(alarm, requests.version.minor)));
+        let alarms = server.cluster.get().alarms.list(AlarmType::None.into());
+        errors.extend(alarms.iter().map(|alarm| alarm_text(alarm, server.local.version.minor)));
         let to_i64 = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         Ok(Response::new(StatusResponse {
-            header: Some(requests.header(0)),
-            version: requests.version.to_string(),
+            header: Some(server.header(0)),
+            version: server.local.version.to_string(),
             db_size: to_i64(size.total_bytes),
             db_size_in_use: to_i64(size.in_use_bytes),
             leader: leader.0,
-            raft_index: requests.raft_status.commit().0,
-            raft_applied_index: requests.raft_status.applied().0,
-            raft_term: requests.raft_status.term().0,
-            is_learner: requests.raft_status.is_learner(),
+            raft_index: server.raft.status.commit().0,
+            raft_applied_index: server.raft.status.applied().0,
+            raft_term: server.raft.status.term().0,
+            is_learner: server.raft.status.is_learner(),
             errors,
             ..self.status_since_3_6()
         }))
@@ -166,11 +169,11 @@ impl Maintenance for Service {
         &self,
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         self.require_admin(&request).await?;
         let (reply, done) = oneshot::channel();
-        self.requests.node.send_all([apply::Request::Defragment(reply).into()]);
-        let done = if self.requests.config.stops_grpc_on_defrag {
+        self.server.pipeline.node.send_all([apply::Request::Defragment(reply).into()]);
+        let done = if self.server.config.stops_grpc_on_defrag {
             let defragmentations = self.defragmentations.clone();
             if change_count(&defragmentations, |count| count + 1) == 1 {
                 health::log_status(false);
@@ -195,11 +198,11 @@ impl Maintenance for Service {
     }
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         self.require_admin(&request).await?;
-        self.requests.commit().await.map_err(|refusal| status::of(&refusal))?;
-        let (view, header) = (self.backend.view(), self.requests.header(0));
-        let rule = if self.requests.version.has_storage_version() {
+        self.server.raft.commit().await.map_err(|refusal| status::of(&refusal))?;
+        let (view, header) = (self.backend.view(), self.server.header(0));
+        let rule = if self.server.local.version.has_storage_version() {
             HashRule::V3_6
         } else {
             HashRule::V3_5
@@ -214,18 +217,22 @@ impl Maintenance for Service {
         &self,
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
+        limits::admit(&self.server, request.metadata())?;
         self.require_admin(&request).await?;
         let revision = request.get_ref().revision;
-        let store = self.requests.store.clone();
+        let store = self.server.storage.store.clone();
         let found = blocking(move || store.hash_kv(revision))
             .await?
             .map_err(|error| status::of_read(&error))?;
         Ok(Response::new(HashKvResponse {
-            header: Some(self.requests.header(found.current_revision)),
+            header: Some(self.server.header(found.current_revision)),
             hash: found.hashed.hash,
             compact_revision: found.hashed.compact_revision,
-            hash_revision: if self.requests.version.minor < 6 { 0 } else { found.hashed.revision },
+            hash_revision: if self.server.local.version.minor < 6 {
+                0
+            } else {
+                found.hashed.revision
+            },
         }))
     }
 
@@ -235,12 +242,12 @@ impl Maintenance for Service {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        limits::check_metadata(&self.requests, request.metadata())?;
+        limits::check_metadata(&self.server, request.metadata())?;
         self.require_admin(&request).await?;
         // The snapshot contains everything that is applied so far.
-        self.requests.commit().await.map_err(|refusal| status::of(&refusal))?;
+        self.server.raft.commit().await.map_err(|refusal| status::of(&refusal))?;
         let view = self.backend.view();
-        let version = if self.requests.version.has_storage_version() {
+        let version = if self.server.local.version.has_storage_version() {
             let version = meta::storage_version(&view);
             version.map_err(|error| Status::internal(error.to_string()))?.unwrap_or_default()
         } else {
@@ -267,25 +274,26 @@ impl Maintenance for Service {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        self.requests
-            .require_admin(&self.requests.credentials(&request))
+        limits::admit(&self.server, request.metadata())?;
+        self.server
+            .access
+            .require_admin(&self.server.credentials(&request))
             .await
             .map_err(status::of_auth)?;
-        if !self.requests.raft_status.is_leader() {
+        if !self.server.raft.status.is_leader() {
             return Err(Error::NotLeader.into());
         }
         let target = request.get_ref().target_id;
         let is_voter = {
-            let known = self.requests.cluster.get();
+            let known = self.server.cluster.get();
             known.membership.member(target).is_some_and(|member| !member.is_learner)
         };
         if !is_voter {
             return Err(Error::BadLeaderTransferee.into());
         }
-        if target != self.requests.member_id {
+        if target != self.server.local.member_id {
             let to = raft::NodeId(target);
-            self.requests.move_leader(to).await.map_err(|refusal| status::of(&refusal))?;
+            self.server.raft.move_leader(to).await.map_err(|refusal| status::of(&refusal))?;
         }
         Ok(Response::new(MoveLeaderResponse { header: None }))
     }
@@ -294,13 +302,14 @@ impl Maintenance for Service {
         &self,
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        self.requests
-            .require_admin(&self.requests.credentials(&request))
+        limits::admit(&self.server, request.metadata())?;
+        self.server
+            .access
+            .require_admin(&self.server.credentials(&request))
             .await
             .map_err(status::of_auth)?;
-        let version = downgrade::carry_out(&self.requests, request.get_ref()).await?;
-        Ok(Response::new(DowngradeResponse { header: Some(self.requests.header(0)), version }))
+        let version = downgrade::carry_out(&self.server, request.get_ref()).await?;
+        Ok(Response::new(DowngradeResponse { header: Some(self.server.header(0)), version }))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The gRPC services. They validate a request, pass it to `Requests`, and fill in the header of the response. The crates below
+//! The gRPC services. They validate a request, pass it to `Server`, and fill in the header of the response. The crates below
 //! (`machine`, `mvcc`, `lease`, `auth`) execute it.
 //!
 //! The lock and election services call KV, Lease and Watch within this process ([`own`]).
@@ -55,15 +55,15 @@ use rpc::v3lockpb::lock_server::{self, LockServer};
 use tonic::codec::CompressionEncoding;
 
 use crate::driver::watching::Watching;
-use crate::state::Core;
+use crate::state::Server;
 use wording::Generated;
 
 /// Compression that clients may use for their requests.
 const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 
 /// Returns all gRPC services that clients can call.
-pub(crate) fn services(core: &Core, watching: &Arc<Watching>) -> Services {
-    let bytes_max = core.requests.message_bytes_max();
+pub(crate) fn services(server: &Arc<Server>, watching: &Arc<Watching>) -> Services {
+    let bytes_max = server.message_bytes_max();
     // Settings of every generated server; a macro, because the servers have no common trait. Requests may use gzip, as in
     // etcd, where it is registered with grpc-go. Responses are not compressed: clients accept them uncompressed, and
     // compression costs CPU time.
@@ -72,23 +72,23 @@ pub(crate) fn services(core: &Core, watching: &Arc<Watching>) -> Services {
             Generated($server.max_decoding_message_size(bytes_max).accept_compressed(GZIP))
         };
     }
-    let kv = |is_for_clients| kv::KvEndpoint::new(core, bytes_max, is_for_clients);
-    let watches = || Generated(watch::Watches::new(&core.requests, watching, bytes_max));
-    let leases = || served!(LeaseServer::new(lease::Service::new(core)));
+    let kv = |is_for_clients| kv::KvEndpoint::new(server, bytes_max, is_for_clients);
+    let watches = || Generated(watch::Watches::new(&server, watching, bytes_max));
+    let leases = || served!(LeaseServer::new(lease::Service::new(server)));
     // Calls that the lock and election services make are not counted or logged as client calls.
     let own = own::LocalClient::new(
         Services::for_own_calls().with(kv(false)).with(watches()).with(leases()),
     );
-    Services::for_clients(&core.requests)
+    Services::for_clients(&server)
         .with(kv(true))
         .with(watches())
         .with(leases())
-        .with(served!(ClusterServer::new(cluster::Service::new(&core.requests))))
-        .with(served!(MaintenanceServer::new(maintenance::Service::new(core))))
-        .with(served!(AuthServer::new(auth::Service::new(&core.requests))))
-        .with(served!(HealthServer::new(health::Service::new(core))))
-        .with(served!(LockServer::new(lock::Service::new(&core.requests, &own))))
-        .with(served!(ElectionServer::new(election::Service::new(&core.requests, &own))))
+        .with(served!(ClusterServer::new(cluster::Service::new(&server))))
+        .with(served!(MaintenanceServer::new(maintenance::Service::new(server))))
+        .with(served!(AuthServer::new(auth::Service::new(&server))))
+        .with(served!(HealthServer::new(health::Service::new(server))))
+        .with(served!(LockServer::new(lock::Service::new(&server, &own))))
+        .with(served!(ElectionServer::new(election::Service::new(&server, &own))))
 }
 
 /// Returns the services that etcd 3.5 has on its peer port, too.
@@ -97,7 +97,7 @@ pub(crate) fn peer_port_services(services: &Services) -> Services {
 }
 
 /// Returns the error message that a client receives for this refusal.
-pub(crate) fn text_of(refusal: &crate::state::request::Refusal) -> String {
+pub(crate) fn text_of(refusal: &crate::state::Refusal) -> String {
     status::of(refusal).message().to_owned()
 }
 

@@ -30,7 +30,7 @@ use tonic::{Code, Extensions, Request, Status, Streaming};
 use super::services::Services;
 use super::status;
 use crate::access::Credentials;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Time to live, in seconds, of the lease that is created for a call without one. It is not kept alive.
 const LEASE_TTL_SECONDS: i64 = 60;
@@ -71,10 +71,9 @@ pub(super) struct Caller {
 
 impl Caller {
     /// Checks the client's token now, for a call that may wait longer than the token is valid.
-    pub(super) async fn authenticated(mut self, requests: &Requests) -> Result<Self, Status> {
+    pub(super) async fn authenticated(mut self, server: &Server) -> Result<Self, Status> {
         let credentials = Credentials::of(&self.metadata, &self.extensions);
-        let limit = requests.config.request_timeout();
-        let user = requests.access.authenticate(&credentials, &requests.raft_status, limit).await;
+        let user = server.access.authenticate(&credentials).await;
         if let Some(user) = user.map_err(|error| as_client_error(status::of_auth(error)))? {
             self.extensions.insert(user);
         }

@@ -8,21 +8,23 @@ use rpc::errors::Error;
 use tonic::Status;
 
 use crate::observe::log_format;
-use crate::state::Core;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Refuses requests that would exceed the database quota.
 #[derive(Debug, Clone)]
 pub(super) struct QuotaCheck {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     backend: backend::Reader,
     quota: machine::Quota,
 }
 
 impl QuotaCheck {
-    pub(super) fn new(core: &Core) -> Self {
-        let Core { requests, backend, quota, .. } = core.clone();
-        Self { requests, backend, quota }
+    pub(super) fn new(server: &Arc<Server>) -> Self {
+        Self {
+            server: Arc::clone(server),
+            backend: server.storage.backend.clone(),
+            quota: server.storage.quota,
+        }
     }
 
     /// Refuses a request for which there is no room, and raises the NOSPACE alarm. An alarm that is active already is not raised
@@ -31,20 +33,20 @@ impl QuotaCheck {
         if cost_bytes == 0 || self.quota.has_room(self.backend.size_when_committed(), cost_bytes) {
             return Ok(());
         }
-        let requests = Arc::clone(&self.requests);
+        let server = Arc::clone(&self.server);
         let kind = AlarmType::Nospace.into();
-        let standing = requests.cluster.get().alarms.list(kind);
-        if standing.iter().any(|alarm| alarm.member_id == requests.member_id) {
+        let standing = server.cluster.get().alarms.list(kind);
+        if standing.iter().any(|alarm| alarm.member_id == server.local.member_id) {
             return Err(Error::NoSpace.into());
         }
-        log_format::over_quota(&requests.config);
+        log_format::over_quota(&server.config);
         let alarm = AlarmRequest {
             action: AlarmAction::Activate.into(),
-            member_id: requests.member_id,
+            member_id: server.local.member_id,
             alarm: kind,
         };
         tokio::spawn(async move {
-            if let Err(error) = requests.propose(Op::Alarm(alarm).into()).await {
+            if let Err(error) = server.raft.propose(Op::Alarm(alarm).into()).await {
                 tracing::warn!(error = %error, "failed to raise alarm");
             }
         });

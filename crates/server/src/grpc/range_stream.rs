@@ -31,7 +31,7 @@ use super::limits::LeaderGuard;
 use super::status;
 use crate::access::{Credentials, Identity};
 use crate::observe::traces;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Keys in the first page. Later pages are resized when the size of the pairs is known.
 const FIRST_KEYS: i64 = 10;
@@ -46,8 +46,8 @@ const FREE_BYTES: usize = 64 * 1024;
 const RANGE_RESPONSE: u32 = 1;
 
 /// Refuses the call if the emulated etcd version is older than 3.7.
-pub(super) fn check_version(requests: &Requests) -> Result<(), Status> {
-    match requests.version.minor {
+pub(super) fn check_version(server: &Server) -> Result<(), Status> {
+    match server.local.version.minor {
         7.. => Ok(()),
         _ => Err(Status::unimplemented("unknown method RangeStream for service etcdserverpb.KV")),
     }
@@ -56,12 +56,12 @@ pub(super) fn check_version(requests: &Requests) -> Result<(), Status> {
 /// Checks the request and returns the stream of pages. The stream ends when `guard` reports that the leader is lost; without
 /// a guard it does not depend on the leader.
 pub(super) async fn start(
-    requests: &Arc<Requests>,
+    server: &Arc<Server>,
     credentials: &Credentials,
     request: RangeRequest,
     mut guard: Option<LeaderGuard>,
 ) -> Result<Pages, Status> {
-    mvcc::check::range(&request, mvcc::Rules::of_minor(requests.version.minor))
+    mvcc::check::range(&request, mvcc::Rules::of_minor(server.local.version.minor))
         .map_err(|error| Status::from(status::of_check(&error)))?;
     let is_by_key = request.sort_target() == SortTarget::Key;
     match request.sort_order() {
@@ -85,7 +85,7 @@ pub(super) async fn start(
     let span = traces::range_stream(credentials, &request);
     if !request.serializable {
         let linearizable =
-            async { requests.linearizable().await.map_err(|refusal| status::of(&refusal)) };
+            async { server.raft.linearizable().await.map_err(|refusal| status::of(&refusal)) };
         match &mut guard {
             Some(guard) => tokio::select! {
                 read_index = linearizable => read_index?,
@@ -94,8 +94,8 @@ pub(super) async fn start(
             None => linearizable.await?,
         }
     }
-    let identity = requests.identify(credentials).await.map_err(status::of_auth)?;
-    let pages = Pages::new(requests, identity.as_ref(), request).map_err(status::of_auth)?;
+    let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
+    let pages = Pages::new(server, identity.as_ref(), request).map_err(status::of_auth)?;
     Ok(Pages { guard, _span: span, ..pages })
 }
 
@@ -108,7 +108,7 @@ fn no_leader_told() -> String {
 /// The pages of one response. A page is read when the stream is polled, which takes about as long as any other request.
 #[derive(Debug)]
 pub(crate) struct Pages {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     /// Auth revision of the permissions that allowed the read; `None` while authentication is off.
     rights_at: Option<u64>,
     /// The part of the range that is still to be read, in key order. From the second page on, its revision is fixed.
@@ -133,13 +133,13 @@ pub(crate) struct Pages {
 
 impl Pages {
     fn new(
-        requests: &Arc<Requests>,
+        server: &Arc<Server>,
         identity: Option<&Identity>,
         request: RangeRequest,
     ) -> Result<Self, auth::Error> {
         let mut rights_at = None;
-        if requests.access.is_enabled() {
-            let rights = requests.access.rights();
+        if server.access.is_enabled() {
+            let rights = server.access.rights();
             rights.check_read(Identity::caller(identity), &request.key, &request.range_end)?;
             rights_at = Some(rights.revision());
         }
@@ -147,7 +147,7 @@ impl Pages {
         let sort_target = request.sort_target();
         let rest = RangeRequest { sort_target: SortTarget::Key.into(), ..request };
         Ok(Self {
-            requests: Arc::clone(requests),
+            server: Arc::clone(server),
             rights_at,
             rest,
             sort_target,
@@ -166,15 +166,15 @@ impl Pages {
     fn page(&mut self) -> Result<Bytes, Status> {
         self.reservation = None;
         let page = self.read_page().map_err(|error| status::of_read(&error))?;
-        self.reservation = Some(self.requests.memory.responses.force(page.len()));
+        self.reservation = Some(self.server.memory.responses.force(page.len()));
         // Refuse the page if the permissions changed while it was read.
-        self.requests.access.recheck(self.rights_at).map_err(status::of_auth)?;
+        self.server.access.recheck(self.rights_at).map_err(status::of_auth)?;
         Ok(page)
     }
 
     fn read_page(&mut self) -> Result<Bytes, mvcc::Error> {
-        let requests = Arc::clone(&self.requests);
-        let store = &requests.store;
+        let server = Arc::clone(&self.server);
+        let store = &server.storage.store;
         let page = loop {
             let limit = self.wanted.map_or(self.page_keys, |wanted| wanted.min(self.page_keys));
             self.rest.limit = limit;
@@ -182,7 +182,7 @@ impl Pages {
                 break store.range(&self.rest)?;
             }
             // The number of keys follows the previous page, whose pairs may have been much smaller.
-            let pool = &requests.memory.responses;
+            let pool = &server.memory.responses;
             let meter = |bytes| {
                 limit == 1
                     || bytes <= FREE_BYTES
@@ -220,7 +220,7 @@ impl Pages {
             self.sent
         };
         let page = mvcc::EncodedRange { count, ..page };
-        Ok(page.encode(&requests.header(first_seen)))
+        Ok(page.encode(&server.header(first_seen)))
     }
 
     /// Moves the start of the next page behind this page. If a sort target is set, reads this page again in that order.
@@ -243,7 +243,7 @@ impl Pages {
                 again.range_end = self.rest.key.clone();
             }
         }
-        let kvs = self.requests.store.range_page(&again)?.kvs;
+        let kvs = self.server.storage.store.range_page(&again)?.kvs;
         Ok(mvcc::EncodedRange { kvs, ..page })
     }
 
@@ -258,7 +258,7 @@ impl Pages {
 
     /// Doubles or halves the number of keys per page, to keep pages near the size of the largest request.
     fn resize(&mut self, bytes: usize) {
-        let aim = self.requests.config.max_request_bytes;
+        let aim = self.server.config.max_request_bytes;
         let bytes = bytes as u64;
         if bytes < aim / 2 {
             self.page_keys = self.page_keys.saturating_mul(2);

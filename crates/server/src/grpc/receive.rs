@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::call::{self, CallBody};
 use super::{limits, status, wording};
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Smaller requests are not counted.
 const LARGE_BYTES: usize = 32 * 1024;
@@ -43,7 +43,7 @@ type Refusal = Box<http::Response<Body>>;
 /// Returns the only message of a request, decompressed but not decoded, with the request's metadata and extensions.
 pub(super) fn message(
     request: http::Request<CallBody>,
-    requests: &Requests,
+    server: &Server,
     bytes_max: usize,
 ) -> impl Future<Output = Result<Request<Bytes>, Refusal>> + Send + use<> {
     match call::plain_message(request.headers(), request.body(), bytes_max) {
@@ -55,7 +55,7 @@ pub(super) fn message(
         // Boxed, so that ordinary calls do not pay for the size of this future.
         None => Either::Right(Box::pin(through_tonic(
             request,
-            requests.memory.requests.clone(),
+            server.memory.requests.clone(),
             bytes_max,
         ))),
     }
@@ -102,8 +102,8 @@ async fn reserve_for_gzip(
 }
 
 /// Counts a large message against the budget until the result is dropped. New requests wait while the pool is full.
-pub(super) fn count(requests: &Requests, message: &Bytes) -> Option<Reservation> {
-    (message.len() >= LARGE_BYTES).then(|| requests.memory.requests.force(message.len()))
+pub(super) fn count(server: &Server, message: &Bytes) -> Option<Reservation> {
+    (message.len() >= LARGE_BYTES).then(|| server.memory.requests.force(message.len()))
 }
 
 /// Decodes a message.
@@ -115,22 +115,22 @@ pub(super) fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Re
 
 /// Decodes a transaction. One with very many operations is refused, or waits for memory, before it is decoded.
 pub(super) async fn decode_txn(
-    requests: &Requests,
+    server: &Server,
     request: Request<Bytes>,
 ) -> Result<(Request<TxnRequest>, Option<Reservation>), Status> {
     let (metadata, extensions, message) = request.into_parts();
     // An element takes at least two bytes.
     let shape = (message.len() > 2 * MANY_ELEMENTS).then(|| TxnShape::of(&message));
     let reservation = match shape.filter(|shape| shape.elements > MANY_ELEMENTS) {
-        None => count(requests, &message),
+        None => count(server, &message),
         Some(shape) => {
-            limits::admit(requests, &metadata)?;
-            if shape.longest_list > requests.config.max_txn_ops as usize {
+            limits::admit(server, &metadata)?;
+            if shape.longest_list > server.config.max_txn_ops as usize {
                 return Err(Error::TooManyOps.into());
             }
             Some(
                 Box::pin(reserve(
-                    &requests.memory.requests,
+                    &server.memory.requests,
                     message.len() + shape.elements * ELEMENT_BYTES,
                 ))
                 .await?,

@@ -15,14 +15,14 @@ use tonic::server::NamedService;
 
 use super::call::{self, Answer, CallBody, Called};
 use super::wording::unknown_service;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// The services by name.
 #[derive(Clone)]
 pub(crate) struct Services {
     services: Arc<[(&'static str, Arc<dyn Called>)]>,
     /// `None` for the calls that the lock and election services make: only the calls of clients are counted, logged and limited.
-    of_clients: Option<Arc<Requests>>,
+    of_clients: Option<Arc<Server>>,
 }
 
 impl fmt::Debug for Services {
@@ -33,8 +33,8 @@ impl fmt::Debug for Services {
 
 impl Services {
     /// Creates services for clients.
-    pub(super) fn for_clients(requests: &Arc<Requests>) -> Self {
-        Self { services: Arc::default(), of_clients: Some(Arc::clone(requests)) }
+    pub(super) fn for_clients(server: &Arc<Server>) -> Self {
+        Self { services: Arc::default(), of_clients: Some(Arc::clone(server)) }
     }
 
     /// Creates services for the lock and election services.
@@ -67,8 +67,8 @@ impl Services {
                 Box::pin(std::future::ready(Reply::Http(unknown_service(path).into_http())))
             }
             (Some((_, service)), None) => service.call(request),
-            (Some((_, service)), Some(requests)) => {
-                Box::pin(call::answer(Arc::clone(service), Arc::clone(requests), request))
+            (Some((_, service)), Some(server)) => {
+                Box::pin(call::answer(Arc::clone(service), Arc::clone(server), request))
             }
         }
     }

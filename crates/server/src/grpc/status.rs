@@ -5,9 +5,9 @@ use mvcc::check::CheckError;
 use rpc::errors::Error;
 use tonic::{Code, Status};
 
+use crate::pipeline::reads::ReadError;
+use crate::state::Refusal;
 use crate::state::proposal_timeout::ProposalTimeout;
-use crate::state::reads::ReadError;
-use crate::state::request::Refusal;
 
 /// The status for a refusal.
 pub(crate) fn of(refusal: &Refusal) -> Status {

@@ -21,31 +21,29 @@ use tonic::Status;
 use super::large_reads::LargeReads;
 use super::status;
 use crate::access::{Credentials, Identity};
-use crate::state::leases::Leases;
-use crate::state::reads::ReadError;
-use crate::state::request::{Refusal, Requests};
+use crate::pipeline::reads::ReadError;
+use crate::state::{Refusal, Server};
 
 /// Returns the error with which apply would refuse `txn`, if etcd members might execute it nevertheless. Otherwise returns the
 /// caller's identity, if it was established and is still current.
 pub(super) async fn check(
-    leases: &Arc<Leases>,
+    server: &Arc<Server>,
     large_reads: &LargeReads,
     credentials: &Credentials,
     txn: &TxnRequest,
 ) -> Result<Option<Identity>, Status> {
-    let requests = &leases.requests;
     let names_revision = ranges(txn).any(|range| range.revision != 0);
-    let needs_permission = requests.access.is_enabled() && ranges(txn).next().is_some();
-    if !(names_revision || needs_permission) || !may_be_stripped(requests, txn) {
+    let needs_permission = server.access.is_enabled() && ranges(txn).next().is_some();
+    if !(names_revision || needs_permission) || !may_be_stripped(server, txn) {
         return Ok(None);
     }
-    let identity = requests.identify(credentials).await.map_err(status::of_auth)?;
+    let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
     let caller = Identity::caller(identity.as_ref());
-    if !names_revision && requests.access.rights().check_txn(caller, txn, &|_, _| None).is_ok() {
+    if !names_revision && server.access.rights().check_txn(caller, txn, &|_, _| None).is_ok() {
         return Ok(identity);
     }
     // Boxed, so that other txns do not pay for the size of this future.
-    Box::pin(check_at_read_index(leases, large_reads, credentials, txn, names_revision)).await?;
+    Box::pin(check_at_read_index(server, large_reads, credentials, txn, names_revision)).await?;
     Ok(None)
 }
 
@@ -59,30 +57,29 @@ fn ranges(txn: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
 }
 
 /// Whether a member of this cluster may execute `txn` without its ranges. All members refuse a txn that an alarm forbids.
-fn may_be_stripped(requests: &Requests, txn: &TxnRequest) -> bool {
-    let cluster = requests.cluster.get();
+fn may_be_stripped(server: &Server, txn: &TxnRequest) -> bool {
+    let cluster = server.cluster.get();
     cluster.membership.version().is_none_or(Version::strips_txn_ranges)
         && cluster.alarms.restriction().check(quota::txn_cost(txn)).is_ok()
 }
 
 async fn check_at_read_index(
-    leases: &Arc<Leases>,
+    server: &Arc<Server>,
     large_reads: &LargeReads,
     credentials: &Credentials,
     txn: &TxnRequest,
     names_revision: bool,
 ) -> Result<(), Status> {
-    let requests = &leases.requests;
-    let mut confirmed = requests.linearizable().await;
+    let mut confirmed = server.raft.linearizable().await;
     if confirmed == Err(Refusal::Read(ReadError::LeaderChanged)) {
         // Clients retry a read after this error, but not a write.
-        confirmed = requests.linearizable().await;
+        confirmed = server.raft.linearizable().await;
     }
     confirmed.map_err(|refusal| status::of(&refusal))?;
-    if requests.access.is_enabled() {
-        let identity = requests.identify(credentials).await.map_err(status::of_auth)?;
-        let leased = |id, from: &[u8]| leases.first_key_from(id, from);
-        let rights = requests.access.rights();
+    if server.access.is_enabled() {
+        let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
+        let leased = |id, from: &[u8]| server.leases.first_key_from(id, from);
+        let rights = server.access.rights();
         rights
             .check_txn(Identity::caller(identity.as_ref()), txn, &leased)
             .map_err(status::of_auth)?;
@@ -90,15 +87,17 @@ async fn check_at_read_index(
     if !names_revision {
         return Ok(());
     }
-    let (leases, txn) = (Arc::clone(leases), txn.clone());
+    let (server, txn) = (Arc::clone(server), txn.clone());
     let checking = large_reads.run(move |meter| {
         // The lessor may be ahead of the store's view, so a missing lease is no reason to refuse the txn here. It only decides
         // which error comes first.
-        let store = &leases.requests.store;
+        let store = &server.storage.store;
         match store.check_write_txn(&txn, &|_| true, meter) {
-            Err(mvcc::Error::Request(_)) => {
-                store.check_write_txn(&txn, &|id| leases.lessor().contains(LeaseId(id)), meter)
-            }
+            Err(mvcc::Error::Request(_)) => store.check_write_txn(
+                &txn,
+                &|id| server.leases.lessor().contains(LeaseId(id)),
+                meter,
+            ),
             checked @ (Ok(_) | Err(mvcc::Error::Storage(_))) => checked,
         }
     });

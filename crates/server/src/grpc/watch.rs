@@ -43,7 +43,7 @@ use super::{status, wording};
 use crate::access::{Credentials, Identity};
 use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES, Watching};
 use crate::observe::traces;
-use crate::state::request::Requests;
+use crate::state::Server;
 use crate::tasks::stall::StallGuard;
 use output::Output;
 
@@ -61,41 +61,37 @@ const EVENTS_LOST: &str = "etcdserver: unsent events exceeded --memory-limit and
 /// Serves the `Watch` method without the generated server.
 #[derive(Debug, Clone)]
 pub(crate) struct Watches {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     watching: Arc<Watching>,
     bytes_max: usize,
 }
 
 impl Watches {
-    pub(crate) fn new(
-        requests: &Arc<Requests>,
-        watching: &Arc<Watching>,
-        bytes_max: usize,
-    ) -> Self {
-        Self { requests: Arc::clone(requests), watching: Arc::clone(watching), bytes_max }
+    pub(crate) fn new(server: &Arc<Server>, watching: &Arc<Watching>, bytes_max: usize) -> Self {
+        Self { server: Arc::clone(server), watching: Arc::clone(watching), bytes_max }
     }
 
     fn start(&self, request: Request<Streaming<WatchRequest>>) -> Result<Responses, Status> {
-        limits::admit(&self.requests, request.metadata())?;
-        let guard = LeaderGuard::start(&self.requests, request.metadata());
+        limits::admit(&self.server, request.metadata())?;
+        let guard = LeaderGuard::start(&self.server, request.metadata());
         let stream = Arc::new(self.watching.open());
         let (end, ended) = oneshot::channel();
         let user = Arc::default();
         let caller = Caller {
-            requests: Arc::clone(&self.requests),
+            server: Arc::clone(&self.server),
             metadata: request.metadata().clone(),
             extensions: request.extensions().clone(),
             user: Arc::clone(&user),
         };
-        let is_recorded = self.requests.span(request.extensions()).is_some();
+        let is_recorded = self.server.span(request.extensions()).is_some();
         let spans = is_recorded.then(|| Arc::new(Spans::default()));
         let requests = request.into_inner();
         let reader = Reader { stream: Arc::clone(&stream), caller, spans: spans.clone() };
         let reading = tokio::spawn(read_requests(reader, requests, end));
         Ok(Responses {
-            requests: Arc::clone(&self.requests),
+            server: Arc::clone(&self.server),
             user,
-            checked_revision: self.requests.access.revision_in_force(),
+            checked_revision: self.server.access.revision_in_force(),
             stream,
             fragment_bytes: self.bytes_max,
             messages: VecDeque::new(),
@@ -105,7 +101,7 @@ impl Watches {
             spans,
             reading: reading.abort_handle(),
             guard,
-            stall: StallGuard::start(&self.requests),
+            stall: StallGuard::start(&self.server),
         })
     }
 }
@@ -158,7 +154,7 @@ impl Reader {
         let mut checked = self.caller.check(create).await;
         if let Some(spans) = &self.spans {
             spans.asked(match checked {
-                Ok(_) => traces::watch(self.caller.requests.span(&self.caller.extensions), create),
+                Ok(_) => traces::watch(self.caller.server.span(&self.caller.extensions), create),
                 Err(_) => Span::NONE,
             });
         }
@@ -227,7 +223,7 @@ impl Spans {
 
 /// The client that opened the stream. Its permissions are checked when a watcher is created, and after each change.
 struct Caller {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     metadata: MetadataMap,
     extensions: Extensions,
     /// Name of the user, from the first watcher that was created with authentication enabled. All requests of a stream have
@@ -238,19 +234,19 @@ struct Caller {
 impl Caller {
     /// Checks the permission for a new watcher. Returns the revision of the permissions, for [`OpenStream::create`].
     async fn check(&self, create: &WatchCreateRequest) -> Result<u64, auth::Error> {
-        let requests = &self.requests;
-        let revision = requests.access.revision_in_force();
+        let server = &self.server;
+        let revision = server.access.revision_in_force();
         // A malformed request is refused later, with an error of its own.
         if revision == 0 || create.start_revision < 0 {
             return Ok(revision);
         }
         let credentials = Credentials::of(&self.metadata, &self.extensions);
-        let identity = requests.identify(&credentials).await?;
+        let identity = server.access.identify(&credentials).await?;
         // An empty key stands for the first possible one. The range end is checked as the client gave it: one zero byte means
         // all keys from `key` on.
         let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
         let caller = Identity::caller(identity.as_ref());
-        requests.access.rights().check_read(caller, key, &create.range_end)?;
+        server.access.rights().check_read(caller, key, &create.range_end)?;
         if let Some(identity) = identity {
             let _ = self.user.set(identity.user);
         }
@@ -272,7 +268,7 @@ fn reason(refused: auth::Error) -> String {
 /// The response body of one call.
 #[derive(Debug)]
 struct Responses {
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     /// See [`Caller::user`].
     user: Arc<OnceLock<String>>,
     /// Revision of the permissions at the last check of all watchers.
@@ -300,8 +296,8 @@ enum State {
 
 impl Responses {
     fn encode(&mut self, message: &Message) {
-        let sends = self.requests.metrics.watch_sends.as_ref().map(|sends| (sends, Instant::now()));
-        let header = self.requests.bare_header();
+        let sends = self.server.metrics.watch_sends.as_ref().map(|sends| (sends, Instant::now()));
+        let header = self.server.bare_header();
         for response in message.encode(&header, self.fragment_bytes) {
             self.output.push(response);
         }
@@ -312,15 +308,15 @@ impl Responses {
 
     /// Whether permissions have changed since the last check. Costs one load of an atomic.
     fn must_check(&self) -> bool {
-        self.requests.access.revision_in_force() != self.checked_revision
+        self.server.access.revision_in_force() != self.checked_revision
     }
 
     /// Returns the status that ends the stream if its user may no longer read the range of a watcher. See the module's
     /// documentation.
     fn check_permissions(&mut self) -> Option<Status> {
-        self.checked_revision = self.requests.access.revision_in_force();
+        self.checked_revision = self.server.access.revision_in_force();
         let user = self.user.get()?;
-        let rights = self.requests.access.rights();
+        let rights = self.server.access.rights();
         // The identity was proved when the watchers were created. Only the permissions count now.
         let caller = auth::Caller { user, revision: rights.revision() };
         let may_read = |key: &[u8], end: &[u8]| rights.check_read(caller, key, end).is_ok();
@@ -383,13 +379,13 @@ impl Responses {
 
     /// Takes the next chunk of the output, and counts it in the `watch` pool until it is sent.
     fn take_chunk(&mut self) -> Result<Bytes, RereadError> {
-        let store = &self.requests.store;
+        let store = &self.server.storage.store;
         if self.output.len_bytes() < SMALL_CHUNK_BYTES {
             // The usual case does without the pool's lock.
             return self.output.take(SMALL_CHUNK_BYTES, store);
         }
         let chunk = self.output.take(self.stream.chunk_bytes(), store)?;
-        Ok(self.requests.memory.watch.force(chunk.len()).attach(chunk))
+        Ok(self.server.memory.watch.force(chunk.len()).attach(chunk))
     }
 
     /// Returns the next chunk, or the end of the stream if evicted events cannot be read.

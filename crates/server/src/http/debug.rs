@@ -6,15 +6,15 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Returns the variables, sorted by name.
-pub(super) async fn vars(requests: &Requests) -> Response {
+pub(super) async fn vars(server: &Server) -> Response {
     let variables = [
-        ("cmdline", json!(requests.config.command_line)),
+        ("cmdline", json!(server.config.command_line)),
         ("file_descriptor_limit", json!(file_limit())),
         ("memstats", json!({ "Sys": resident_bytes() })),
-        ("raft.status", raft_status(requests).await),
+        ("raft.status", raft_status(server).await),
     ];
     let lines: Vec<String> =
         variables.iter().map(|(name, value)| format!("\"{name}\": {value}")).collect();
@@ -23,15 +23,15 @@ pub(super) async fn vars(requests: &Requests) -> Response {
 }
 
 /// Raft status in the form of the Go library; ids are hexadecimal.
-async fn raft_status(requests: &Requests) -> Value {
-    let status = &requests.raft_status;
+async fn raft_status(server: &Server) -> Value {
+    let status = &server.raft.status;
     let state = match (status.is_leader(), status.leader()) {
         (true, _) => "StateLeader",
         (false, raft::NodeId::NONE) => "StateCandidate",
         (false, _) => "StateFollower",
     };
     let followers = match status.is_leader() {
-        true => requests.followers().await.unwrap_or_default(),
+        true => server.raft.followers().await.unwrap_or_default(),
         false => Vec::new(),
     };
     let progress: serde_json::Map<String, Value> = followers
@@ -42,7 +42,7 @@ async fn raft_status(requests: &Requests) -> Value {
         })
         .collect();
     json!({
-        "id": format!("{:x}", requests.member_id),
+        "id": format!("{:x}", server.local.member_id),
         "term": status.term().0,
         "commit": status.commit().0,
         "lead": format!("{:x}", status.leader().0),

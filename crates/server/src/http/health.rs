@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::{error, method_not_allowed, not_found, v2};
 use crate::grpc;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// A condition for this member to be healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,34 +42,34 @@ impl Check {
     }
 
     /// Runs the check. The error says what is wrong.
-    async fn make(self, requests: &Requests) -> Result<(), String> {
+    async fn make(self, server: &Server) -> Result<(), String> {
         match self {
-            Self::DataCorruption if requests.cluster.get().alarms.stands(AlarmType::Corrupt) => {
+            Self::DataCorruption if server.cluster.get().alarms.stands(AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
-            Self::NonLearner if requests.raft_status.is_learner() => {
+            Self::NonLearner if server.raft.status.is_learner() => {
                 Err("not supported for learner".to_owned())
             }
             Self::DataCorruption | Self::NonLearner => Ok(()),
-            Self::Disk => match requests.raft_status.stalled() {
+            Self::Disk => match server.raft.status.stalled() {
                 Some(stage) => Err(format!("{} is stalled", stage.name())),
                 None => Ok(()),
             },
-            Self::SerializableRead => read(requests),
+            Self::SerializableRead => read(server),
             Self::LinearizableRead => {
-                requests.linearizable().await.map_err(|refusal| grpc::text_of(&refusal))?;
-                read(requests)
+                server.raft.linearizable().await.map_err(|refusal| grpc::text_of(&refusal))?;
+                read(server)
             }
         }
     }
 }
 
 /// Reads a key from this member's state.
-fn read(requests: &Requests) -> Result<(), String> {
+fn read(server: &Server) -> Result<(), String> {
     let request =
         RangeRequest { key: "\0".into(), limit: 1, keys_only: true, ..RangeRequest::default() };
-    requests.metrics.applying.ranges.count();
-    requests.store.range(&request).map(drop).map_err(|error| error.to_string())
+    server.metrics.applying.ranges.count();
+    server.storage.store.range(&request).map(drop).map_err(|error| error.to_string())
 }
 
 /// An endpoint and its checks.
@@ -95,14 +95,14 @@ const ENDPOINTS: [Endpoint; 2] = [
 
 /// Answers requests to the health endpoints; `None` for any other path.
 pub(super) async fn answer(
-    requests: &Requests,
+    server: &Server,
     method: &Method,
     path: &str,
     query: &str,
 ) -> Option<Response> {
     if path == "/health" {
         return Some(match *method {
-            Method::GET => health(requests, query).await,
+            Method::GET => health(server, query).await,
             _ => {
                 tracing::warn!(status_code = 405, "/health error");
                 method_not_allowed()
@@ -125,7 +125,7 @@ pub(super) async fn answer(
     } else if method != Method::GET {
         method_not_allowed()
     } else {
-        run(requests, endpoint, path, &checks, query).await
+        run(server, endpoint, path, &checks, query).await
     })
 }
 
@@ -142,7 +142,7 @@ fn selected(endpoint: Endpoint, query: &str) -> Vec<Check> {
 }
 
 async fn run(
-    requests: &Requests,
+    server: &Server,
     endpoint: Endpoint,
     path: &str,
     checks: &[Check],
@@ -157,8 +157,8 @@ async fn run(
             continue;
         }
         let name = check.name();
-        let made = check.make(requests).await;
-        requests.metrics.checks.checked(endpoint.name, name, made.is_ok());
+        let made = check.make(server).await;
+        server.metrics.checks.checked(endpoint.name, name, made.is_ok());
         match made {
             Ok(()) if *check == Check::Disk && checks.len() > 1 => {}
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
@@ -195,12 +195,12 @@ fn values(query: &str, name: &str) -> impl Iterator<Item = String> {
 
 /// Returns the reason why this member is unhealthy, with etcd's text; `None` if it is healthy. Also logs the reason.
 async fn unhealthy_reason(
-    requests: &Requests,
+    server: &Server,
     excluded: &[String],
     is_serializable: bool,
 ) -> Option<String> {
-    for alarm in requests.cluster.get().alarms.list(AlarmType::None.into()) {
-        let text = grpc::alarm_text(&alarm, requests.version.minor);
+    for alarm in server.cluster.get().alarms.list(AlarmType::None.into()) {
+        let text = grpc::alarm_text(&alarm, server.local.version.minor);
         if excluded.iter().any(|name| *name == machine::alarm_name(alarm.alarm)) {
             tracing::debug!(alarm = text, "/health excluded alarm");
             continue;
@@ -213,12 +213,12 @@ async fn unhealthy_reason(
             Ok(AlarmType::None) | Err(_) => "ALARM UNKNOWN".to_owned(),
         });
     }
-    if !is_serializable && requests.raft_status.leader() == raft::NodeId::NONE {
+    if !is_serializable && server.raft.status.leader() == raft::NodeId::NONE {
         tracing::warn!("serving /health false; no leader");
         return Some("RAFT NO LEADER".to_owned());
     }
-    let confirmed = if is_serializable { Ok(()) } else { requests.linearizable().await };
-    let read = confirmed.map_err(|refusal| grpc::text_of(&refusal)).and_then(|()| read(requests));
+    let confirmed = if is_serializable { Ok(()) } else { server.raft.linearizable().await };
+    let read = confirmed.map_err(|refusal| grpc::text_of(&refusal)).and_then(|()| read(server));
     match read {
         Ok(()) => {
             tracing::debug!("serving /health true");
@@ -231,18 +231,18 @@ async fn unhealthy_reason(
     }
 }
 
-async fn health(requests: &Requests, query: &str) -> Response {
+async fn health(server: &Server, query: &str) -> Response {
     let excluded: Vec<String> = values(query, "exclude").collect();
     let is_serializable = values(query, "serializable").any(|value| value == "true");
-    match unhealthy_reason(requests, &excluded, is_serializable).await {
+    match unhealthy_reason(server, &excluded, is_serializable).await {
         None => {
-            requests.metrics.checks.succeeded.count();
+            server.metrics.checks.succeeded.count();
             tracing::debug!(status_code = 200, "/health OK");
             let body = json!({ "health": "true", "reason": "" }).to_string();
             ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response()
         }
         Some(reason) => {
-            requests.metrics.checks.failed.count();
+            server.metrics.checks.failed.count();
             let body = json!({ "health": "false", "reason": reason }).to_string();
             tracing::warn!(output = body, status_code = 503, "/health error");
             error(StatusCode::SERVICE_UNAVAILABLE, &body)
@@ -261,8 +261,8 @@ mod tests {
     use crate::observe::log_format::lines::Lines;
 
     /// Returns the reason from a `/health` response that reports an unhealthy member.
-    async fn reason(requests: &Requests, query: &str) -> String {
-        let response = answer(requests, &Method::GET, "/health", query).await.unwrap();
+    async fn reason(server: &Server, query: &str) -> String {
+        let response = answer(server, &Method::GET, "/health", query).await.unwrap();
         let status = response.status();
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
@@ -274,23 +274,23 @@ mod tests {
     async fn health_reports_an_alarm_as_the_reason() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let requests = unconnected::requests(&member);
+        let server = unconnected::server(&member);
         let raise = AlarmRequest {
             action: AlarmAction::Activate.into(),
             member_id: 7,
             alarm: AlarmType::Corrupt.into(),
         };
-        requests.propose(Op::Alarm(raise).into()).await.unwrap();
+        server.raft.propose(Op::Alarm(raise).into()).await.unwrap();
         let (lines, _told) = Lines::gather();
-        assert_eq!(reason(requests, "").await, "ALARM CORRUPT");
+        assert_eq!(reason(server, "").await, "ALARM CORRUPT");
         let told = ["WARN", "serving /health false due to an alarm", "memberID:7 alarm:CORRUPT"];
         assert_eq!(lines.with(&told), 1);
         assert_eq!(lines.with(&["WARN", "/health error", "ALARM CORRUPT", "503"]), 1);
-        let well = answer(requests, &Method::GET, "/health", "exclude=CORRUPT").await.unwrap();
+        let well = answer(server, &Method::GET, "/health", "exclude=CORRUPT").await.unwrap();
         assert_eq!(well.status(), StatusCode::OK);
         assert_eq!(lines.with(&["DEBUG", "/health excluded alarm", "alarm:CORRUPT"]), 1);
         assert_eq!(lines.with(&["DEBUG", "serving /health true"]), 1);
-        let refused = answer(requests, &Method::POST, "/health", "").await.unwrap();
+        let refused = answer(server, &Method::POST, "/health", "").await.unwrap();
         assert_eq!(refused.status(), StatusCode::METHOD_NOT_ALLOWED);
         assert_eq!(lines.with(&["WARN", "/health error", "405"]), 1);
         member.stop().await;
@@ -300,18 +300,19 @@ mod tests {
     async fn health_distinguishes_missing_leader_from_failed_read() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
-        let requests = unconnected::requests(&member);
+        let server = unconnected::server(&member);
         let (lines, _told) = Lines::gather();
-        assert_eq!(reason(requests, "").await, "RAFT NO LEADER");
+        assert_eq!(reason(server, "").await, "RAFT NO LEADER");
         assert_eq!(lines.with(&["WARN", "serving /health false; no leader"]), 1);
         // Lose the leader while the read waits for it. The member itself may report that there is no leader first; then try
         // again.
         loop {
-            requests
-                .raft_status
+            server
+                .raft
+                .status
                 .update(&replica::Status { leader: raft::NodeId(7), ..replica::Status::default() });
-            let lose = async { requests.reads.leader_changed() };
-            let (reason, ()) = tokio::join!(biased; reason(requests, ""), lose);
+            let lose = async { server.pipeline.reads.leader_changed() };
+            let (reason, ()) = tokio::join!(biased; reason(server, ""), lose);
             if reason != "RAFT NO LEADER" {
                 assert_eq!(reason, "RANGE ERROR:etcdserver: leader changed");
                 break;
@@ -323,22 +324,22 @@ mod tests {
         member.stop().await;
     }
 
-    async fn status(requests: &Requests, path: &str, query: &str) -> u16 {
-        answer(requests, &Method::GET, path, query).await.unwrap().status().as_u16()
+    async fn status(server: &Server, path: &str, query: &str) -> u16 {
+        answer(server, &Method::GET, path, query).await.unwrap().status().as_u16()
     }
 
     #[tokio::test]
     async fn health_excludes_an_alarm_of_several_members() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let requests = unconnected::requests(&member);
+        let server = unconnected::server(&member);
         for member_id in [7, 8] {
             let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
             let raise = AlarmRequest { action, member_id, alarm };
-            requests.propose(Op::Alarm(raise).into()).await.unwrap();
+            server.raft.propose(Op::Alarm(raise).into()).await.unwrap();
         }
-        assert_eq!(reason(requests, "exclude=CORRUPT").await, "ALARM NOSPACE");
-        assert_eq!(status(requests, "/health", "exclude=NOSPACE").await, 200);
+        assert_eq!(reason(server, "exclude=CORRUPT").await, "ALARM NOSPACE");
+        assert_eq!(status(server, "/health", "exclude=NOSPACE").await, 200);
         member.stop().await;
     }
 
@@ -348,7 +349,7 @@ mod tests {
         let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
         unconnected::guard(&routes, &[]).await;
         for path in ["/health", "/livez", "/readyz"] {
-            assert_eq!(status(unconnected::requests(&member), path, "").await, 200, "{path}");
+            assert_eq!(status(unconnected::server(&member), path, "").await, 200, "{path}");
         }
         member.stop().await;
     }
@@ -357,15 +358,15 @@ mod tests {
     async fn member_without_a_leader_is_alive_and_a_learner_is_not_ready() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
-        let requests = unconnected::requests(&member);
-        assert_eq!(status(requests, "/health", "serializable=true").await, 200);
-        assert_eq!(status(requests, "/livez", "").await, 200);
-        assert_eq!(status(requests, "/readyz", "exclude=linearizable_read").await, 200);
+        let server = unconnected::server(&member);
+        assert_eq!(status(server, "/health", "serializable=true").await, 200);
+        assert_eq!(status(server, "/livez", "").await, 200);
+        assert_eq!(status(server, "/readyz", "exclude=linearizable_read").await, 200);
         // The node loop may overwrite the status before the check reads it; then try again.
         let learner = replica::Status { is_learner: true, ..replica::Status::default() };
         let is_refused = async || {
-            requests.raft_status.update(&learner);
-            status(requests, "/readyz", "exclude=linearizable_read").await == 503
+            server.raft.status.update(&learner);
+            status(server, "/readyz", "exclude=linearizable_read").await == 503
         };
         assert!(is_refused().await || is_refused().await || is_refused().await);
         member.stop().await;
@@ -377,10 +378,10 @@ mod tests {
         assert_eq!(values(query, "a").collect::<Vec<_>>(), ["1 2", "x=y", ""]);
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
-        let requests = unconnected::requests(&member);
-        assert_eq!(status(requests, "/health", "%73erializable=tru%65").await, 200);
+        let server = unconnected::server(&member);
+        assert_eq!(status(server, "/health", "%73erializable=tru%65").await, 200);
         let query = "%76erbose&exclude=linearizable%5Fread";
-        let response = answer(requests, &Method::GET, "/readyz", query).await.unwrap();
+        let response = answer(server, &Method::GET, "/readyz", query).await.unwrap();
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
         assert!(body.ends_with(b"[+]non_learner ok\nok\n"), "{body:?}");
         member.stop().await;

@@ -6,9 +6,11 @@
 //!
 //! Upstream: server/embed/serve.go, and Go's net/http for errors such as 404.
 
+pub(crate) mod call_router;
 mod debug;
 pub(crate) mod gateway;
 mod health;
+mod metrics_page;
 pub(crate) mod peer_port;
 mod unread;
 mod v2;
@@ -28,9 +30,9 @@ use crate::config::V2Api;
 use crate::driver::watching::Watching;
 use crate::grpc;
 use crate::grpc::Services;
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use crate::observe::metrics;
-use crate::state::Core;
+use crate::state::Server;
 use crate::state::storage_version::storage_version;
 use gateway::Gateway;
 use unread::UnreadBody;
@@ -49,28 +51,28 @@ pub(crate) struct ClientRoutes {
 
 impl ClientRoutes {
     /// Creates the gRPC services, and the gateway if it is enabled.
-    pub(crate) fn new(core: &Core, watching: &Arc<Watching>) -> Self {
-        let services = grpc::services(core, watching);
-        let gateway = core
-            .requests
+    pub(crate) fn new(server: &Arc<Server>, watching: &Arc<Watching>) -> Self {
+        let services = grpc::services(server, watching);
+        let gateway = server
             .config
             .enable_grpc_gateway
             .then(|| {
-                let websocket_tasks = Arc::clone(&core.websocket_tasks);
-                let bytes_max = core.requests.message_bytes_max();
+                let websocket_tasks = Arc::clone(&server.websocket_tasks);
+                let bytes_max = server.message_bytes_max();
                 Gateway::new(
                     &services,
                     bytes_max,
-                    core.requests.version,
-                    &core.requests.config,
-                    &core.requests.memory,
+                    server.local.version,
+                    &server.config,
+                    &server.memory,
                     websocket_tasks,
                 )
             })
             .map(Arc::new);
-        let prefix = &core.requests.config.v2_over_v3;
+        let prefix = &server.config.v2_over_v3;
         let over_v3 = prefix.as_ref().map(|prefix| OverV3::new(&services, prefix));
-        let front = Front { core: core.clone(), watching: Arc::clone(watching), gateway, over_v3 };
+        let front =
+            Front { server: Arc::clone(server), watching: Arc::clone(watching), gateway, over_v3 };
         Self { services, front: Arc::new(front) }
     }
 
@@ -113,16 +115,17 @@ impl ClientRoutes {
 /// Answers all client requests that are not gRPC calls.
 #[derive(Debug)]
 struct Front {
-    core: Core,
+    server: Arc<Server>,
     watching: Arc<Watching>,
     gateway: Option<Arc<Gateway>>,
     over_v3: Option<OverV3>,
 }
 
 /// For listeners that serve only health and metrics. Hosts and origins are not checked there.
-pub(crate) fn metrics_entrance(core: &Core, watching: &Arc<Watching>) -> CallRouter {
+pub(crate) fn metrics_entrance(server: &Arc<Server>, watching: &Arc<Watching>) -> CallRouter {
     let watching = Arc::clone(watching);
-    let front = Arc::new(Front { core: core.clone(), watching, gateway: None, over_v3: None });
+    let front =
+        Arc::new(Front { server: Arc::clone(server), watching, gateway: None, over_v3: None });
     CallRouter::new(None, move |request: Request| {
         let front = Arc::clone(&front);
         async move {
@@ -167,7 +170,7 @@ impl Front {
     /// Refuses hosts that are not on `--host-whitelist`. Otherwise an attacker's page could reach this member after its own
     /// host name was changed to resolve to this member's address (DNS rebinding).
     fn refuse_host(&self, request: &Request) -> Option<Response> {
-        let allowed = &self.core.requests.config.host_whitelist;
+        let allowed = &self.server.config.host_whitelist;
         let named = request
             .uri()
             .host()
@@ -188,7 +191,7 @@ impl Front {
 
     /// Returns the origin whose pages may read the response, if there is one.
     fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        let allowed = &self.core.requests.config.cors;
+        let allowed = &self.server.config.cors;
         if allowed.is_empty() || allowed.iter().any(|origin| origin == "*") {
             return Some(HeaderValue::from_static("*"));
         }
@@ -216,28 +219,26 @@ impl Front {
         }
         let request = Request::from_parts(head, body);
         if path.starts_with("/v2/")
-            && self.core.requests.config.v2 == V2Api::Served
-            && let Some(store) = &self.core.requests.v2
+            && self.server.config.v2 == V2Api::Served
+            && let Some(store) = &self.server.storage.v2
         {
-            return v2::answer(&self.core, store, self.over_v3.as_ref(), &path, request).await;
+            return v2::answer(&self.server, store, self.over_v3.as_ref(), &path, request).await;
         }
         match (path.as_str(), &self.gateway) {
             ("/debug/vars", _) => match *request.method() {
-                Method::GET => debug::vars(&self.core.requests).await,
+                Method::GET => debug::vars(&self.server).await,
                 _ => method_not_allowed(),
             },
-            ("/debug/pprof", _) if self.core.requests.config.enable_pprof => {
+            ("/debug/pprof", _) if self.server.config.enable_pprof => {
                 moved(profile::PREFIX, &request)
             }
-            (path, _)
-                if self.core.requests.config.enable_pprof && path.starts_with(profile::PREFIX) =>
-            {
+            (path, _) if self.server.config.enable_pprof && path.starts_with(profile::PREFIX) => {
                 let name = path.strip_prefix(profile::PREFIX).unwrap_or_default();
                 let query = request.uri().query().unwrap_or_default();
-                profile::answer(&self.core.requests.config.command_line, name, query).await
+                profile::answer(&self.server.config.command_line, name, query).await
             }
             ("/version", _) => match *request.method() {
-                Method::GET => version_of_cluster(&self.core),
+                Method::GET => version_of_cluster(&self.server),
                 _ => method_not_allowed(),
             },
             (path, Some(_)) if path.starts_with(GATEWAY) && self.shows_ignored_name(&request) => {
@@ -265,19 +266,19 @@ impl Front {
     /// Returns true if the client's certificate has a common name. The gateway ignores it, which the client might not expect.
     fn shows_ignored_name(&self, request: &Request) -> bool {
         let info = request.extensions().get::<ConnectionInfo>();
-        self.core.requests.config.client_tls.client_cert_auth
-            && self.core.requests.access.is_enabled()
+        self.server.config.client_tls.client_cert_auth
+            && self.server.access.is_enabled()
             && info.and_then(|info| info.common_name.as_ref()).is_some_and(|name| !name.is_empty())
     }
 
     /// Answers requests for health and metrics; `None` for any other path.
     async fn look(&self, head: &Parts, path: &str) -> Option<Response> {
         if path == "/metrics" {
-            let text = metrics::page(&self.core, &self.watching);
+            let text = metrics_page::page(&self.server, &self.watching);
             return Some(metrics_response(&head.headers, metrics::CONTENT_TYPE, text.into()).await);
         }
         let query = head.uri.query().unwrap_or_default();
-        health::answer(&self.core.requests, &head.method, path, query).await
+        health::answer(&self.server, &head.method, path, query).await
     }
 }
 
@@ -427,9 +428,8 @@ pub(crate) fn method_not_allowed() -> Response {
     response
 }
 
-pub(crate) fn version_of_cluster(core: &Core) -> Response {
-    let cluster = core
-        .requests
+pub(crate) fn version_of_cluster(server: &Arc<Server>) -> Response {
+    let cluster = server
         .cluster
         .get()
         .membership
@@ -437,9 +437,10 @@ pub(crate) fn version_of_cluster(core: &Core) -> Response {
         .map_or_else(|| "not_decided".to_owned(), |v| v.to_string());
     // Formatted by hand to keep etcd's order of fields.
     let mut body =
-        format!(r#"{{"etcdserver":"{}","etcdcluster":"{cluster}""#, core.requests.version);
-    if core.requests.version.has_storage_version() {
-        let storage = storage_version(&core.backend).unwrap_or_else(|| "unknown".to_owned());
+        format!(r#"{{"etcdserver":"{}","etcdcluster":"{cluster}""#, server.local.version);
+    if server.local.version.has_storage_version() {
+        let storage =
+            storage_version(&server.storage.backend).unwrap_or_else(|| "unknown".to_owned());
         body.push_str(&format!(r#","storage":"{storage}""#));
     }
     body.push('}');

@@ -7,6 +7,8 @@
 
 mod promotion;
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
@@ -25,8 +27,7 @@ use serde_json::json;
 use super::{error, method_not_allowed, not_found, version_of_cluster};
 use crate::config::{Config, Url};
 use crate::grpc;
-use crate::state::Core;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -36,18 +37,18 @@ const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 /// Whether the peer port also serves gRPC, as etcd 3.5 does unless it uses TLS there. If the client port serves only clients with
 /// a certificate, so that it knows them all, the peer port serves none. Neither does a TCP peer port if clients are restricted to
 /// Unix sockets.
-pub(crate) fn serves_grpc(requests: &Requests, has_tls: bool) -> bool {
-    let Config { client_tls, listen_client_urls, listen_peer_urls, .. } = &*requests.config;
+pub(crate) fn serves_grpc(server: &Server, has_tls: bool) -> bool {
+    let Config { client_tls, listen_client_urls, listen_peer_urls, .. } = &*server.config;
     let needs_certificate =
         client_tls.asks_for_certificates() && listen_client_urls.iter().all(Url::is_secure);
     let is_unix = |url: &Url| url.socket_path().is_some();
     let is_local_only =
         listen_client_urls.iter().all(is_unix) && !listen_peer_urls.iter().all(is_unix);
-    requests.version.minor < 6 && !has_tls && !needs_certificate && !is_local_only
+    server.local.version.minor < 6 && !has_tls && !needs_certificate && !is_local_only
 }
 
 /// Builds the router for these paths.
-pub(crate) fn routes(core: &Core) -> Router {
+pub(crate) fn routes(server: &Arc<Server>) -> Router {
     Router::new()
         .route("/version", any(version))
         .route("/members", any(members))
@@ -58,53 +59,53 @@ pub(crate) fn routes(core: &Core) -> Router {
         .route("/leases/internal", any(time_to_live))
         .route("/downgrade/enabled", any(downgrade_enabled))
         .fallback(async || not_found())
-        .with_state(core.clone())
+        .with_state(Arc::clone(server))
 }
 
-async fn version(State(core): State<Core>, method: Method) -> Response {
+async fn version(State(server): State<Arc<Server>>, method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
-    version_of_cluster(&core)
+    version_of_cluster(&server)
 }
 
-async fn members(State(core): State<Core>, method: Method) -> Response {
+async fn members(State(server): State<Arc<Server>>, method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
-    list(&core.requests, rows(&core.requests.cluster.get().membership))
+    list(&server, rows(&server.cluster.get().membership))
 }
 
 fn rows(membership: &Membership) -> Vec<MemberRow> {
     membership.members().map(MemberRow::from).collect()
 }
 
-fn list(requests: &Requests, rows: Vec<MemberRow>) -> Response {
+fn list(server: &Server, rows: Vec<MemberRow>) -> Response {
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-    with_cluster_id(requests, (headers, format!("{}\n", json!(rows))).into_response())
+    with_cluster_id(server, (headers, format!("{}\n", json!(rows))).into_response())
 }
 
-fn with_cluster_id(requests: &Requests, mut response: Response) -> Response {
-    if let Ok(id) = HeaderValue::try_from(format!("{:x}", requests.cluster_id)) {
+fn with_cluster_id(server: &Server, mut response: Response) -> Response {
+    if let Ok(id) = HeaderValue::try_from(format!("{:x}", server.local.cluster_id)) {
         response.headers_mut().insert(CLUSTER_ID, id);
     }
     response
 }
 
-async fn hash_kv(State(core): State<Core>, request: Request) -> Response {
+async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Response {
     if request.method() != Method::GET {
         return method_not_allowed();
     }
     let given =
         request.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
-    if given.is_some_and(|id| id != format!("{:x}", core.requests.cluster_id)) {
+    if given.is_some_and(|id| id != format!("{:x}", server.local.cluster_id)) {
         return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
     }
     let Ok(body) = to_bytes(request.into_body(), BODY_BYTES_MAX).await else {
         return error(StatusCode::BAD_REQUEST, "error reading body");
     };
     let Some(revision) = requests::revision_to_hash(&body) else { return unreadable() };
-    let store = core.requests.store.clone();
+    let store = server.storage.store.clone();
     let hashed = tokio::task::spawn_blocking(move || store.hash_kv(revision)).await;
     let hash = match hashed {
         Ok(Ok(hash)) => hash,
@@ -120,7 +121,7 @@ async fn hash_kv(State(core): State<Core>, request: Request) -> Response {
                 | mvcc::RequestError::LeaseNotFound { .. }
                 | mvcc::RequestError::Malformed(_) => "mvcc: the hash cannot be made",
             };
-            return with_cluster_id(&core.requests, error(StatusCode::BAD_REQUEST, text));
+            return with_cluster_id(&server, error(StatusCode::BAD_REQUEST, text));
         }
         Ok(Err(failed)) => {
             return error(StatusCode::INTERNAL_SERVER_ERROR, &failed.to_string());
@@ -134,11 +135,11 @@ async fn hash_kv(State(core): State<Core>, request: Request) -> Response {
     if hash.hashed.compact_revision != 0 {
         answer["compact_revision"] = json!(hash.hashed.compact_revision);
     }
-    if core.requests.version.minor >= 6 {
+    if server.local.version.minor >= 6 {
         answer["hash_revision"] = json!(hash.hashed.revision);
     }
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-    with_cluster_id(&core.requests, (headers, answer.to_string()).into_response())
+    with_cluster_id(&server, (headers, answer.to_string()).into_response())
 }
 
 /// Reads a request about a lease.
@@ -161,13 +162,13 @@ fn protobuf(body: Vec<u8>) -> Response {
     (headers, body).into_response()
 }
 
-async fn keep_alive(State(core): State<Core>, request: Request) -> Response {
+async fn keep_alive(State(server): State<Arc<Server>>, request: Request) -> Response {
     let body = match read_lease_request(request).await {
         Ok(body) => body,
         Err(refused) => return refused,
     };
     let Some(id) = requests::lease_to_renew(body) else { return unreadable() };
-    match grpc::renew_here(&core.leases, lease::LeaseId(id)).await {
+    match grpc::renew_here(&server, lease::LeaseId(id)).await {
         Ok(grpc::Renewed::For(ttl)) => {
             protobuf(LeaseKeepAliveResponse { header: None, id, ttl }.encode_to_vec())
         }
@@ -179,22 +180,22 @@ async fn keep_alive(State(core): State<Core>, request: Request) -> Response {
     }
 }
 
-async fn time_to_live(State(core): State<Core>, request: Request) -> Response {
+async fn time_to_live(State(server): State<Arc<Server>>, request: Request) -> Response {
     let body = match read_lease_request(request).await {
         Ok(body) => body,
         Err(refused) => return refused,
     };
     let Some(request) = requests::time_to_live_request(body) else { return unreadable() };
     // A committed entry may grant or revoke the lease. On a slow disk, the leader applies it up to two syncs later.
-    let status = &core.requests.raft_status;
+    let status = &server.raft.status;
     let applied = status.wait_applied(status.commit());
-    if tokio::time::timeout(core.requests.config.request_timeout(), applied).await.is_err() {
+    if tokio::time::timeout(server.config.request_timeout(), applied).await.is_err() {
         return error(
             StatusCode::REQUEST_TIMEOUT,
             "waiting for node to catch up its applied index has timed out",
         );
     }
-    match grpc::time_to_live_here(&core.leases, &request) {
+    match grpc::time_to_live_here(&server, &request) {
         grpc::TimeToLive::Known(response) => {
             let response =
                 LeaseTimeToLiveResponse { header: Some(ResponseHeader::default()), ..response };
@@ -208,19 +209,19 @@ async fn time_to_live(State(core): State<Core>, request: Request) -> Response {
     }
 }
 
-async fn downgrade_enabled(State(core): State<Core>, method: Method) -> Response {
+async fn downgrade_enabled(State(server): State<Arc<Server>>, method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
-    let response = match core.requests.linearizable().await {
+    let response = match server.raft.linearizable().await {
         Ok(()) => {
-            let enabled = core.requests.cluster.get().membership.downgrade().enabled;
+            let enabled = server.cluster.get().membership.downgrade().enabled;
             let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"))];
             (headers, enabled.to_string()).into_response()
         }
         Err(refusal) => error(StatusCode::INTERNAL_SERVER_ERROR, &grpc::text_of(&refusal)),
     };
-    with_cluster_id(&core.requests, response)
+    with_cluster_id(&server, response)
 }
 
 #[cfg(test)]

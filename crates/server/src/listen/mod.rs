@@ -13,8 +13,6 @@
 //!
 //! Upstream: server/embed/serve.go, client/pkg/transport/unix_listener.go (3.5.30).
 
-pub(crate) mod call_router;
-
 use std::convert::Infallible;
 use std::future::{Future as _, poll_fn};
 use std::io;
@@ -34,8 +32,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 
 use crate::config::{Config, Url};
+use crate::http::call_router::{CallRouter, ConnectionRouter};
 use crate::member::bootstrap::StartError;
-use call_router::{CallRouter, ConnectionRouter};
 
 /// First byte of a TLS handshake.
 const TLS_RECORD: u8 = 22;

@@ -124,11 +124,11 @@ async fn ask_all(
     client: &Arc<PeerClient>,
 ) -> BTreeMap<String, Reply> {
     let limit = config.peer_dial_limit();
-    let mut requests = JoinSet::new();
+    let mut server = JoinSet::new();
     for (name, urls) in config.initial_cluster.iter().filter(|(name, _)| *name != config.name) {
         let (name, urls) = (name.clone(), urls.clone());
         let (own, client) = (Arc::clone(own), Arc::clone(client));
-        requests.spawn(async move {
+        server.spawn(async move {
             let mut reply = Err("no peer URL".to_owned());
             for url in urls {
                 let response =
@@ -141,7 +141,7 @@ async fn ask_all(
             (name, reply)
         });
     }
-    requests.join_all().await.into_iter().collect()
+    server.join_all().await.into_iter().collect()
 }
 
 /// Combines the replies of all other members. A peer may lag behind, so the latest stage in a member's life wins.

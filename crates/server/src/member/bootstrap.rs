@@ -14,10 +14,10 @@ use vfs::real::{RealDir, Syncs};
 
 use super::joining::{JoinError, Joining};
 use super::signal::Stop;
-use super::version;
 use crate::config::{Config, V2Api};
 use crate::observe::log_format;
 use crate::observe::raft_log;
+use crate::version;
 
 /// The largest quota that etcd recommends.
 const QUOTA_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use raft::NodeId;
 use replica::Input;
 
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Interval between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
@@ -22,12 +22,12 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Reports to raft which members are connected, until there is a leader.
-pub(crate) async fn report_connections(requests: Arc<Requests>) {
-    let config = &requests.config;
+pub(crate) async fn report_connections(server: Arc<Server>) {
+    let config = &server.config;
     let election_ticks = config.election_ticks();
-    let is_alone = requests.cluster.get().membership.members().len() == 1;
+    let is_alone = server.cluster.get().membership.members().len() == 1;
     if is_alone {
-        log_skipped(&requests, 1, None, "started as single-node; fast-forwarding election ticks");
+        log_skipped(&server, 1, None, "started as single-node; fast-forwarding election ticks");
     } else if config.initial_election_tick_advance {
         tracing::info!(election_ticks, "starting initial election tick advance");
     } else {
@@ -36,26 +36,26 @@ pub(crate) async fn report_connections(requests: Arc<Requests>) {
     }
     let mut is_logged = is_alone;
     for _ in 0..REPORT_TIME_MAX.as_millis() / REPORT_INTERVAL.as_millis() {
-        if requests.raft_status.leader() != NodeId::NONE {
+        if server.raft.status.leader() != NodeId::NONE {
             return;
         }
-        let connected = connected(&requests);
+        let connected = connected(&server);
         if connected.len() > 1 && !is_logged {
             is_logged = true;
             let text = "initialized peer connections; fast-forwarding election ticks";
-            log_skipped(&requests, raft::LISTEN_TICKS, Some(connected.len()), text);
+            log_skipped(&server, raft::LISTEN_TICKS, Some(connected.len()), text);
         }
-        requests.node.send_all([Input::Connected(connected).into()]);
+        server.pipeline.node.send_all([Input::Connected(connected).into()]);
         tokio::time::sleep(REPORT_INTERVAL).await;
     }
 }
 
 /// Writes etcd's log line about the part of the election timeout that is skipped.
-fn log_skipped(requests: &Requests, ticks_left: u32, connected: Option<usize>, text: &str) {
-    let (heartbeat, election_ticks) = (requests.config.heartbeat, requests.config.election_ticks());
+fn log_skipped(server: &Server, ticks_left: u32, connected: Option<usize>, text: &str) {
+    let (heartbeat, election_ticks) = (server.config.heartbeat, server.config.election_ticks());
     let ticks = election_ticks.saturating_sub(ticks_left);
     tracing::info!(
-        local_member_id = format!("{:x}", requests.member_id),
+        local_member_id = format!("{:x}", server.local.member_id),
         forward_ticks = ticks,
         forward_duration = gotext::format_duration(heartbeat * ticks),
         election_ticks,
@@ -65,10 +65,10 @@ fn log_skipped(requests: &Requests, ticks_left: u32, connected: Option<usize>, t
     );
 }
 
-fn connected(requests: &Requests) -> BTreeSet<NodeId> {
-    let Some(transport) = requests.peers.transport() else { return BTreeSet::new() };
-    let known = requests.cluster.get();
-    let others = known.membership.members().filter(|member| member.id != requests.member_id);
+fn connected(server: &Server) -> BTreeSet<NodeId> {
+    let Some(transport) = server.peers.transport() else { return BTreeSet::new() };
+    let known = server.cluster.get();
+    let others = known.membership.members().filter(|member| member.id != server.local.member_id);
     let connected = others.filter(|member| transport.active_since(member.id).is_some());
     connected.map(|member| NodeId(member.id)).collect()
 }

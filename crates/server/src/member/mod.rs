@@ -8,7 +8,6 @@ mod drain_tests;
 pub(crate) mod faulty;
 pub(crate) mod first_election;
 pub(crate) mod joining;
-pub(crate) mod older;
 #[cfg(test)]
 mod one_way;
 pub(crate) mod publish;
@@ -20,7 +19,6 @@ pub mod systemd;
 mod tests;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod unconnected;
-pub mod version;
 #[cfg(test)]
 mod versions;
 
@@ -34,22 +32,22 @@ use tokio::task::JoinSet;
 use crate::access::Tokens;
 use crate::config::{ClusterState, Config};
 use crate::driver::Failure;
-use crate::driver::node_loop::Work;
 use crate::grpc;
 use crate::http;
+use crate::http::call_router::CallRouter;
 use crate::http::peer_port;
 use crate::listen;
-use crate::listen::call_router::CallRouter;
 use crate::listen::{Listener, Traffic};
 use crate::observe::log_format;
 use crate::observe::traces;
-use crate::state::Core;
+use crate::pipeline::Work;
+use crate::state::Server;
 use crate::tasks::cluster_version;
 use crate::tasks::corruption;
+use crate::version::Version;
 use bootstrap::StartError;
 use secure::Secured;
 use signal::{Stop, Stops};
-use version::Version;
 
 /// Time that a removed member keeps running, so that the entry that removes it reaches the other members. One second, as in etcd.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
@@ -80,7 +78,7 @@ impl Stopping {
 /// A running member.
 #[derive(Debug)]
 pub struct Member {
-    core: Core,
+    server: Arc<Server>,
     /// Threads of the stages, in the order in which they end.
     stages: Vec<JoinHandle<()>>,
     failures: mpsc::UnboundedReceiver<Failure>,
@@ -169,28 +167,28 @@ impl Member {
             signals,
         )?;
 
-        let mut peer_routes = peer_port::routes(&member.core);
-        if let Some(transport) = member.core.requests.peers.transport() {
+        let mut peer_routes = peer_port::routes(&member.server);
+        if let Some(transport) = member.server.peers.transport() {
             peer_routes = peer_routes.merge(transport.routes());
         }
         tracing::info!(
-            local_member_id = format!("{:x}", member.core.requests.member_id),
-            initial_advertise_peer_urls = ?log_format::urls(&member.core.requests.config.initial_advertise_peer_urls),
-            listen_peer_urls = ?log_format::urls(&member.core.requests.config.listen_peer_urls),
-            advertise_client_urls = ?log_format::urls(&member.core.requests.config.advertise_client_urls),
-            listen_client_urls = ?log_format::urls(&member.core.requests.config.listen_client_urls),
-            listen_metrics_urls = ?log_format::urls(&member.core.requests.config.listen_metrics_urls),
+            local_member_id = format!("{:x}", member.server.local.member_id),
+            initial_advertise_peer_urls = ?log_format::urls(&member.server.config.initial_advertise_peer_urls),
+            listen_peer_urls = ?log_format::urls(&member.server.config.listen_peer_urls),
+            advertise_client_urls = ?log_format::urls(&member.server.config.advertise_client_urls),
+            listen_client_urls = ?log_format::urls(&member.server.config.listen_client_urls),
+            listen_metrics_urls = ?log_format::urls(&member.server.config.listen_metrics_urls),
             "now serving peer/client/metrics"
         );
         let (http2, grpc_clients) = mpsc::channel(GRPC_CLIENTS_WAITING_MAX);
         let http2 =
-            peer_port::serves_grpc(&member.core.requests, secured.peers.is_some()).then_some(http2);
+            peer_port::serves_grpc(&member.server, secured.peers.is_some()).then_some(http2);
         for listener in peer_listeners {
             let address = listener.address();
             tracing::info!(address, "serving peer traffic");
             let (listener, tls) = listener.into_parts(secured.peers.as_ref());
             let (routes, http2) = (peer_routes.clone(), http2.clone());
-            let timeouts = member.core.requests.config.peer_timeouts;
+            let timeouts = member.server.config.peer_timeouts;
             let mut stopping = member.stopping.subscribe();
             member.listeners.spawn(async move {
                 let serving = peer::serve_with_timeouts(
@@ -211,14 +209,14 @@ impl Member {
             });
         }
         // Serve metrics before there is a leader: they help to find out why there is none.
-        let metrics = http::metrics_entrance(&member.core, &watching);
+        let metrics = http::metrics_entrance(&member.server, &watching);
         member.listen(metrics_listeners, Traffic::Metrics, &secured, &metrics);
         let published = async {
-            publish::publish(&member.core.requests).await;
-            cluster_version::settled(&member.core.requests).await;
+            publish::publish(&member.server).await;
+            cluster_version::settled(&member.server).await;
         };
         // Without a quorum this can take forever. So it ends for the same reasons as a running member.
-        let mut removal = member.core.requests.peers.removal();
+        let mut removal = member.server.peers.removal();
         tokio::select! {
             () = published => {
                 tracing::info!("ready to serve client requests");
@@ -234,7 +232,7 @@ impl Member {
             }
             _ = removal.wait_for(|removed| *removed) => return Ok(member),
         }
-        let routes = http::ClientRoutes::new(&member.core, &watching);
+        let routes = http::ClientRoutes::new(&member.server, &watching);
         if http_listeners.is_empty() {
             member.listen(client_listeners, Traffic::All, &secured, &routes.all());
         } else {
@@ -249,7 +247,7 @@ impl Member {
         ));
         systemd::ready();
         if let Some(interval) = systemd::watchdog_interval() {
-            member.tasks.spawn(systemd::watch(Arc::clone(&member.core.requests), interval));
+            member.tasks.spawn(systemd::watch(Arc::clone(&member.server), interval));
         }
         Ok(member)
     }
@@ -278,13 +276,13 @@ impl Member {
     }
 
     pub(crate) fn connection_options(&self) -> listen::GrpcOptions {
-        listen::GrpcOptions::of(&self.core.requests.config, &self.core.requests.memory)
+        listen::GrpcOptions::of(&self.server.config, &self.server.memory)
     }
 
     /// The etcd version that the member emulates.
     #[must_use]
     pub fn version(&self) -> Version {
-        self.core.requests.version
+        self.server.local.version
     }
 
     /// Runs until a signal asks for a stop, then stops cleanly. Returns `None` if the member stopped because it was removed.
@@ -303,7 +301,7 @@ impl Member {
                 // If this member leads, it must still tell the others about the removal.
                 tokio::time::sleep(REMOVAL_GRACE).await;
                 tracing::error!(
-                    local_member_id = format!("{:x}", self.core.requests.member_id),
+                    local_member_id = format!("{:x}", self.server.local.member_id),
                     "this member was removed from the cluster: it stops, and its data directory cannot be used again"
                 );
                 self.shut_down().await?;
@@ -317,7 +315,7 @@ impl Member {
         if let Some(end) = self.pending.take() {
             return end;
         }
-        let mut removal = self.core.requests.peers.removal();
+        let mut removal = self.server.peers.removal();
         tokio::select! {
             biased;
             // Check for failures first: a failed member must not end as if it had only been asked to stop.
@@ -329,32 +327,31 @@ impl Member {
 
     /// Transfers leadership to another member, so that the cluster does not have to wait for an election timeout.
     async fn yield_leadership(&self) {
-        let known = self.core.requests.cluster.get();
+        let known = self.server.cluster.get();
         let voters = known.membership.members().filter(|member| !member.is_learner).count();
-        if !self.core.requests.raft_status.is_leader() || voters < 2 {
+        if !self.server.raft.status.is_leader() || voters < 2 {
             if voters == 1 {
                 tracing::info!(
-                    local_member_id = format!("{:x}", self.core.requests.member_id),
-                    current_leader_member_id =
-                        format!("{:x}", self.core.requests.raft_status.leader().0),
+                    local_member_id = format!("{:x}", self.server.local.member_id),
+                    current_leader_member_id = format!("{:x}", self.server.raft.status.leader().0),
                     "skipped leadership transfer for single voting member cluster"
                 );
             }
             return;
         }
-        let mut leadership = self.core.requests.raft_status.leadership();
-        self.core.requests.node.send_all([replica::Input::YieldLeadership.into()]);
+        let mut leadership = self.server.raft.status.leadership();
+        self.server.pipeline.node.send_all([replica::Input::YieldLeadership.into()]);
         let handed_over = async {
-            let status = &self.core.requests.raft_status;
+            let status = &self.server.raft.status;
             while (status.is_leader() || status.leader() == raft::NodeId::NONE)
                 && leadership.changed().await.is_ok()
             {}
         };
-        match tokio::time::timeout(self.core.requests.config.election, handed_over).await {
+        match tokio::time::timeout(self.server.config.election, handed_over).await {
             Ok(()) => {
                 tracing::info!("leadership transfer finished");
                 // Proposals that followers have sent to this member meanwhile are still to be passed on to the new leader.
-                tokio::time::sleep(self.core.requests.config.heartbeat).await;
+                tokio::time::sleep(self.server.config.heartbeat).await;
             }
             Err(_) => tracing::warn!("failed to transfer leadership in an election timeout"),
         }
@@ -375,11 +372,9 @@ impl Member {
     /// A stage failed meanwhile, for example during the last commit. Everything else has ended nevertheless.
     async fn shut_down(mut self) -> Result<(), Failure> {
         let (name, data_dir) =
-            (self.core.requests.config.name.clone(), self.core.requests.config.data_dir.clone());
-        let advertise_peer_urls =
-            log_format::urls(&self.core.requests.config.initial_advertise_peer_urls);
-        let advertise_client_urls =
-            log_format::urls(&self.core.requests.config.advertise_client_urls);
+            (self.server.config.name.clone(), self.server.config.data_dir.clone());
+        let advertise_peer_urls = log_format::urls(&self.server.config.initial_advertise_peer_urls);
+        let advertise_client_urls = log_format::urls(&self.server.config.advertise_client_urls);
         tracing::info!(
             name,
             data_dir = %data_dir.display(),
@@ -392,23 +387,23 @@ impl Member {
         self.yield_leadership().await;
         self.stopping.others.send_replace(true);
         self.tasks.abort_all();
-        if let Some(transport) = self.core.requests.peers.transport() {
+        if let Some(transport) = self.server.peers.transport() {
             transport.stop().await;
         }
-        self.core.requests.node.send_all([Work::Node(::stages::node::Input::Stop)]);
+        self.server.pipeline.node.send_all([Work::Node(::stages::node::Input::Stop)]);
         let stages = std::mem::take(&mut self.stages);
         // Ignore the results: a panic of a stage has ended the process, except in tests.
         let joined = tokio::task::spawn_blocking(move || {
             stages.into_iter().for_each(|stage| drop(stage.join()))
         });
         let _ = joined.await;
-        self.core.requests.waiters.clear();
+        self.server.pipeline.waiters.clear();
         self.listeners.shutdown().await;
         if let Some(exporter) = self.exporter.take() {
             exporter.shutdown(traces::SHUTDOWN_LIMIT).await;
         }
         // Conversations and tasks keep the database open.
-        self.core.websocket_tasks.shutdown().await;
+        self.server.websocket_tasks.shutdown().await;
         self.tasks.shutdown().await;
         tracing::info!(
             name,

@@ -47,9 +47,9 @@ async fn start_leader(config: Config) -> Member {
     let leader = Member::start(config).await.unwrap();
     for key in ["a", "b", "c", "d"] {
         let put = PutRequest { key: key.into(), ..PutRequest::default() };
-        leader.core.requests.propose(Op::Put(put).into()).await.unwrap();
+        leader.server.raft.propose(Op::Put(put).into()).await.unwrap();
     }
-    leader.core.requests.commit().await.unwrap();
+    leader.server.raft.commit().await.unwrap();
     leader
 }
 
@@ -60,16 +60,16 @@ async fn join(leader: &Member, joiner: Config) -> Member {
         machine::Member { id: JOINER_ID, peer_urls, is_learner: true, ..Default::default() };
     let context = ConfChangeContext { member, is_promote: false }.encode();
     let kind = ConfChangeKind::AddLearnerNode;
-    leader.core.requests.propose_conf_change(kind, JOINER_ID, context).await.unwrap();
+    leader.server.raft.propose_conf_change(kind, JOINER_ID, context).await.unwrap();
     let mut joiner = Config { initial_cluster_state: ClusterState::Existing, ..joiner };
-    joiner.initial_cluster.extend(leader.core.requests.config.initial_cluster.clone());
+    joiner.initial_cluster.extend(leader.server.config.initial_cluster.clone());
     let joined = tokio::time::timeout(PATIENCE, Member::start(joiner)).await;
     let joined = joined.expect("the member does not join").unwrap();
     assert_eq!(
-        joined.core.requests.store.current_revision(),
-        leader.core.requests.store.current_revision()
+        joined.server.storage.store.current_revision(),
+        leader.server.storage.store.current_revision()
     );
-    assert_eq!(joined.core.requests.cluster.get().membership.members().len(), 2);
+    assert_eq!(joined.server.cluster.get().membership.members().len(), 2);
     joined
 }
 
@@ -115,7 +115,7 @@ async fn member_joins_although_it_cannot_dial_the_leader() {
         })
         .await;
         let joiner = join(&leader, config(JOINER, folders[1].path(), PEERS)).await;
-        let received = joiner.core.requests.metrics.peers.of(leader.core.requests.member_id);
+        let received = joiner.server.metrics.peers.of(leader.server.local.member_id);
         assert_eq!(received.snapshots_received.succeeded.get() > 0, needs_database);
         joiner.stop().await;
         leader.stop().await;

@@ -6,44 +6,44 @@ use std::time::Duration;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 
-use super::older;
 use crate::observe::log_format;
-use crate::state::request::{Refusal, Requests};
+use crate::state::{Refusal, Server};
+use crate::tasks::pre_3_5_members;
 
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Publishes the attributes of this member. Tries until it succeeds or the member stops. Clients are only served afterwards,
 /// so there is a leader by then.
-pub(crate) async fn publish(requests: &Requests) {
-    let name = requests.config.name.clone();
+pub(crate) async fn publish(server: &Server) {
+    let name = server.config.name.clone();
     let client_urls: Vec<String> =
-        requests.config.advertise_client_urls.iter().map(ToString::to_string).collect();
-    let op = if older::are_there(requests).await {
-        machine::v2::publication(requests.member_id, name, client_urls)
+        server.config.advertise_client_urls.iter().map(ToString::to_string).collect();
+    let op = if pre_3_5_members::exist(server).await {
+        machine::v2::publication(server.local.member_id, name, client_urls)
     } else {
         Op::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
-            member_id: requests.member_id,
+            member_id: server.local.member_id,
             member_attributes: Some(Attributes { name, client_urls }),
         })
     };
-    let propose = || async { requests.propose(op.clone().into()).await.map(drop) };
-    let limits = (requests.config.election * 2, requests.config.request_timeout());
+    let propose = || async { server.raft.propose(op.clone().into()).await.map(drop) };
+    let limits = (server.config.election * 2, server.config.request_timeout());
     if !repeat_until_applied(propose, limits).await {
         return;
     }
     tracing::info!(
-        local_member_id = format!("{:x}", requests.member_id),
+        local_member_id = format!("{:x}", server.local.member_id),
         local_member_attributes = format!(
             "{{Name:{} ClientURLs:[{}]}}",
-            requests.config.name,
-            log_format::urls(&requests.config.advertise_client_urls).join(" ")
+            server.config.name,
+            log_format::urls(&server.config.advertise_client_urls).join(" ")
         ),
         // The path of the attributes in the v2 store.
-        request_path = (requests.version.minor < 6)
-            .then(|| format!("/0/members/{:x}/attributes", requests.member_id)),
-        cluster_id = format!("{:x}", requests.cluster_id),
-        publish_timeout = gotext::format_duration(requests.config.request_timeout()),
+        request_path = (server.local.version.minor < 6)
+            .then(|| format!("/0/members/{:x}/attributes", server.local.member_id)),
+        cluster_id = format!("{:x}", server.local.cluster_id),
+        publish_timeout = gotext::format_duration(server.config.request_timeout()),
         "published local member to cluster through raft"
     );
 }

@@ -21,8 +21,7 @@ use crate::config::{ClusterState, Config};
 use crate::driver::activity::Activities;
 use crate::driver::apply::Recipients;
 use crate::driver::environment::{CallbackState, MemberEnvironment};
-use crate::driver::mailbox::{Receiver, Wait, mailbox, sized_mailbox};
-use crate::driver::node_loop::{INBOX_CAPACITY, NodeThread, Work};
+use crate::driver::node_loop::{INBOX_CAPACITY, NodeThread};
 use crate::driver::response_memory::ResponseMemory;
 use crate::driver::watching::Watching;
 use crate::driver::{Failure, Failures, committer};
@@ -30,15 +29,16 @@ use crate::grpc;
 use crate::observe::metrics::Metrics;
 use crate::observe::tell::ApplyLog;
 use crate::observe::traces::Traces;
-use crate::state::Core;
-use crate::state::cluster_view::ClusterView;
+use crate::pipeline::cluster_view::ClusterView;
+use crate::pipeline::mailbox::{Receiver, Wait, mailbox, sized_mailbox};
+use crate::pipeline::peers::Peers;
+use crate::pipeline::proposals::{Backlog, RequestIds, Waiters};
+use crate::pipeline::raft_status::RaftStatus;
+use crate::pipeline::reads::Reads;
+use crate::pipeline::{Pipeline, Work};
 use crate::state::leases::Leases;
-use crate::state::peers::Peers;
-use crate::state::proposals::{Backlog, RequestIds, Waiters};
-use crate::state::raft_status::RaftStatus;
-use crate::state::reads::Reads;
-use crate::state::request::Requests;
 use crate::state::v2::V2State;
+use crate::state::{LocalMember, RaftNode, Server, Storage};
 use crate::tasks::cluster_version;
 use crate::tasks::compactor;
 use crate::tasks::corruption;
@@ -106,36 +106,57 @@ impl Member {
             Passwords::new(config.bcrypt_cost),
             config.client_tls.client_cert_auth,
             machine.auth(),
+            Arc::clone(&raft_status),
+            config.request_timeout(),
         ));
         let metrics = Arc::new(Metrics::new(version, config.metrics_extensive));
         let tracing = config.tracing.as_ref();
         let (traces, exporter) =
             tracing.map(|tracing| Traces::start(tracing, version)).transpose()?.unzip();
         let v2 = machine.v2().map(|store| Arc::new(V2State::new(store.clone(), epoch)));
-        let requests = Arc::new(Requests {
-            cluster_id,
-            member_id,
-            version,
-            memory: memory.clone(),
-            raft_status: Arc::clone(&raft_status),
-            cluster: Arc::clone(&cluster),
-            access: Arc::clone(&access),
-            reads: Arc::clone(&reads),
+        let local = LocalMember { cluster_id, member_id, version };
+        let pipeline = Pipeline {
+            node: node_sender.clone(),
+            ids: Arc::clone(&ids),
             waiters: Arc::clone(&waiters),
             backlog: Arc::clone(&backlog),
-            ids: Arc::clone(&ids),
+            reads: Arc::clone(&reads),
+            status: Arc::clone(&raft_status),
+            cluster: Arc::clone(&cluster),
             peers: Arc::clone(&peers),
-            node: node_sender.clone(),
-            store: machine.reader(),
-            v2: v2.clone(),
+        };
+        let compacted = watch::channel(finished_compaction).0;
+        let server = Arc::new(Server {
+            local,
+            raft: RaftNode::new(
+                local,
+                Arc::clone(&config),
+                Arc::clone(&metrics),
+                Arc::clone(&access),
+                pipeline.clone(),
+            ),
+            cluster: Arc::clone(&cluster),
+            peers: Arc::clone(&peers),
+            access: Arc::clone(&access),
+            storage: Storage {
+                store: machine.reader(),
+                backend: backend.clone(),
+                v2: v2.clone(),
+                quota: machine::Quota::from_flag(config.quota_backend_bytes),
+                compacted: compacted.clone(),
+                defragmentations: watch::channel(0).0,
+            },
+            leases: Leases::new(machine.lessor(), epoch),
+            pipeline,
+            memory: memory.clone(),
             metrics: Arc::clone(&metrics),
             traces,
+            forwarded_promotions: Default::default(),
+            websocket_tasks: Arc::default(),
             config,
         });
-        let leases = Arc::new(Leases::new(&requests, machine.lessor(), epoch));
-        let compacted = watch::channel(finished_compaction).0;
-        let config = &requests.config;
-        let watching = Arc::new(Watching::new(&requests, epoch, watch_sender.clone()));
+        let config = &server.config;
+        let watching = Arc::new(Watching::new(&server, epoch, watch_sender.clone()));
 
         let (failures, failed) = Failures::channel(node_sender.clone());
         let preallocator = wal.preallocator();
@@ -157,7 +178,7 @@ impl Member {
             preallocate: preallocate_sender,
             watch: watch_sender,
             v2,
-            response_memory: ResponseMemory::new(&requests),
+            response_memory: ResponseMemory::new(&server),
             callback_state: CallbackState::default(),
         };
         let log_files = LogFiles {
@@ -177,7 +198,7 @@ impl Member {
                 cluster_id,
                 member_id,
                 server_version: version.to_string(),
-                peer_urls: requests
+                peer_urls: server
                     .config
                     .initial_advertise_peer_urls
                     .iter()
@@ -190,7 +211,7 @@ impl Member {
                 metrics: Arc::clone(&metrics.peers),
                 streams: streams.handle().clone(),
             },
-            peer::SizeLimits::new(&requests.memory.limits, requests.config.max_request_bytes),
+            peer::SizeLimits::new(&server.memory.limits, server.config.max_request_bytes),
             peers.transport_host(cluster),
             tokio::runtime::Handle::current(),
         );
@@ -264,30 +285,21 @@ impl Member {
             failures.spawn("watch", move || hub.run(&watch_inbox)).map_err(stage_error)?,
         ];
         let mut tasks = JoinSet::new();
-        tasks.spawn(grpc::expire_leases(Arc::clone(&leases)));
-        tasks.spawn(compactor::run(Arc::clone(&requests)));
-        tasks.spawn(corruption::watch(Arc::clone(&requests)));
-        tasks.spawn(corruption::watch_compactions(Arc::clone(&requests)));
-        tasks.spawn(cluster_version::watch(Arc::clone(&requests)));
-        tasks.spawn(cluster_version::watch_downgrade(Arc::clone(&requests)));
-        tasks.spawn(old_patch_versions::watch(Arc::clone(&requests)));
-        tasks.spawn(stall::watch(Arc::clone(&requests), activities));
+        tasks.spawn(grpc::expire_leases(Arc::clone(&server)));
+        tasks.spawn(compactor::run(Arc::clone(&server)));
+        tasks.spawn(corruption::watch(Arc::clone(&server)));
+        tasks.spawn(corruption::watch_compactions(Arc::clone(&server)));
+        tasks.spawn(cluster_version::watch(Arc::clone(&server)));
+        tasks.spawn(cluster_version::watch_downgrade(Arc::clone(&server)));
+        tasks.spawn(old_patch_versions::watch(Arc::clone(&server)));
+        tasks.spawn(stall::watch(Arc::clone(&server), activities));
         tasks.spawn(descriptors::watch());
-        tasks.spawn(v2_expiry::run(Arc::clone(&requests)));
+        tasks.spawn(v2_expiry::run(Arc::clone(&server)));
         if !has_no_peers {
-            tasks.spawn(first_election::report_connections(Arc::clone(&requests)));
+            tasks.spawn(first_election::report_connections(Arc::clone(&server)));
         }
-        let core = Core {
-            quota: machine::Quota::from_flag(requests.config.quota_backend_bytes),
-            requests,
-            leases,
-            backend,
-            compacted,
-            defragmentations: watch::channel(0).0,
-            websocket_tasks: Arc::default(),
-        };
         let member = Self {
-            core,
+            server,
             stages,
             failures: failed,
             tasks,
@@ -299,7 +311,7 @@ impl Member {
         };
         if has_no_peers {
             // There is no other member to wait for.
-            member.core.requests.node.send_all([replica::Input::Campaign.into()]);
+            member.server.pipeline.node.send_all([replica::Input::Campaign.into()]);
         }
         Ok((member, watching))
     }

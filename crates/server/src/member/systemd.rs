@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Notifies systemd that the member is ready. If systemd did not ask for that, this only writes to the log, as etcd does.
 pub fn ready() {
@@ -41,10 +41,10 @@ fn interval_of(micros: &str, pid: Option<&str>, own_pid: u32) -> Option<Duration
 }
 
 /// Notifies systemd twice in each interval, as long as the node loop ticks.
-pub(crate) async fn watch(requests: Arc<Requests>, interval: Duration) {
+pub(crate) async fn watch(server: Arc<Server>, interval: Duration) {
     loop {
         // If the node loop hangs, stay silent, so that the watchdog acts.
-        if !requests.raft_status.is_silent_for(interval)
+        if !server.raft.status.is_silent_for(interval)
             && let Err(error) = notify(b"WATCHDOG=1")
         {
             tracing::warn!(error = %error, "failed to notify the watchdog of systemd");

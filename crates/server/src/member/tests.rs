@@ -16,7 +16,7 @@ use tokio::io::AsyncReadExt as _;
 use super::faulty::{FaultyDisk, Step};
 use super::*;
 use crate::config::{ClusterState, Url};
-use crate::state::request::{Refusal, Requests};
+use crate::state::{Refusal, Server};
 
 /// Timeout for everything that must end. It is long enough for a slow machine, and costs nothing in a successful test.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -51,12 +51,12 @@ async fn put(routes: &CallRouter, key: &str) -> Result<(), tonic::Status> {
 }
 
 /// Makes the member use its disk in all ways that occur between start and stop. The requests may fail.
-async fn use_disk(requests: &Requests, routes: &CallRouter) {
+async fn use_disk(server: &Server, routes: &CallRouter) {
     let mut maintenance = MaintenanceClient::new(routes.clone());
     for key in ["a", "b", "c", "d"] {
         let _ = put(routes, key).await;
     }
-    let _ = requests.commit().await;
+    let _ = server.raft.commit().await;
     let compaction = CompactionRequest { revision: 3, physical: true };
     let _ = KvClient::new(routes.clone()).compact(compaction).await;
     let _ = maintenance.defragment(DefragmentRequest {}).await;
@@ -64,10 +64,10 @@ async fn use_disk(requests: &Requests, routes: &CallRouter) {
 
 /// Uses the disk. Returns `None` if the member can still commit afterwards, otherwise the failure that ends it.
 async fn outcome(member: &mut Member, routes: &CallRouter) -> Option<Failure> {
-    let requests = Arc::clone(&member.core.requests);
+    let server = Arc::clone(&member.server);
     let commits = async {
-        use_disk(&requests, routes).await;
-        put(routes, "after").await.is_ok() && requests.commit().await.is_ok()
+        use_disk(&server, routes).await;
+        put(routes, "after").await.is_ok() && server.raft.commit().await.is_ok()
     };
     let has_committed = tokio::select! {
         biased;
@@ -176,7 +176,7 @@ async fn shutdown_reports_failure_of_the_last_commit() {
         drop(routes);
         // The write is in the log, although it is missing in the database.
         let (member, _) = unconnected::start(quiet_config(dir.path())).await;
-        assert_eq!(member.core.requests.store.current_revision(), 2);
+        assert_eq!(member.server.storage.store.current_revision(), 2);
         member.stop().await;
     }
 }
@@ -200,8 +200,8 @@ async fn shutdown_completes_although_a_running_commit_fails() {
             }
             (_, _) => Ok(()),
         });
-        let requests = Arc::clone(&member.core.requests);
-        let commit = tokio::spawn(async move { requests.commit().await });
+        let server = Arc::clone(&member.server);
+        let commit = tokio::spawn(async move { server.raft.commit().await });
         reaches.recv().await.unwrap();
         let mut stopping = member.stopping.subscribe();
         let release = async {
@@ -236,7 +236,7 @@ async fn stage_failure_ends_the_other_stages() {
         let disk = FaultyDisk::new();
         let (mut member, _) = start(quiet_config(dir.path()), &disk, is_alone).await;
         let (failures, _received) =
-            crate::driver::Failures::channel(member.core.requests.node.clone());
+            crate::driver::Failures::channel(member.server.pipeline.node.clone());
         failures.spawn("watch", || Err("cannot read the history")).unwrap().join().unwrap();
         let stages = std::mem::take(&mut member.stages);
         let joined = tokio::task::spawn_blocking(move || {
@@ -252,12 +252,12 @@ async fn wal_without_acknowledged_entries_ends_the_member_with_advice() {
     let (mut member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
     let commit = raft::LogIndex(1000);
     let heartbeat = raft::Message {
-        to: raft::NodeId(member.core.requests.member_id),
+        to: raft::NodeId(member.server.local.member_id),
         from: raft::NodeId(7),
         term: raft::Term(9),
         body: raft::Body::Heartbeat { commit, context: bytes::Bytes::new() },
     };
-    member.core.requests.node.send_all([replica::Input::Received(heartbeat).into()]);
+    member.server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
     let failure = tokio::time::timeout(PATIENCE, unconnected::failed(&mut member)).await.unwrap();
     let failure = failure.to_string();
     for part in [
@@ -294,12 +294,12 @@ async fn start_waiting_defragmentation(
 }
 
 /// Puts a value of this size. Returns when the apply stage has also reported its uncommitted bytes.
-async fn put_bytes(requests: &Requests, key: &str, bytes: usize) -> Result<(), Refusal> {
+async fn put_bytes(server: &Server, key: &str, bytes: usize) -> Result<(), Refusal> {
     let value = vec![b'v'; bytes].into();
     let put = PutRequest { key: key.to_owned().into(), value, ..PutRequest::default() };
-    let answer = requests.propose(Op::Put(put).into()).await;
+    let answer = server.raft.propose(Op::Put(put).into()).await;
     // The node loop answers this in its next turn.
-    requests.followers().await.unwrap();
+    server.raft.followers().await.unwrap();
     answer.map(drop)
 }
 
@@ -310,26 +310,26 @@ async fn put_waits_while_too_much_is_uncommitted_and_leases_do_not() {
     let disk = FaultyDisk::new();
     let config = Config { max_request_bytes: 2 * VALUE_BYTES as u64, ..quiet_config(dir.path()) };
     let (member, routes) = unconnected::start_on_disk(config, &disk).await;
-    let requests = Arc::clone(&member.core.requests);
+    let server = Arc::clone(&member.server);
     let (may_go_on, defragmentation) = start_waiting_defragmentation(&disk, &routes).await;
     let mut puts = 0;
-    while !requests.backlog.is_full() {
-        put_bytes(&requests, "large", VALUE_BYTES).await.unwrap();
+    while !server.pipeline.backlog.is_full() {
+        put_bytes(&server, "large", VALUE_BYTES).await.unwrap();
         puts += 1;
         assert!(puts <= 8, "nothing holds the puts back");
     }
 
-    let refused = requests.hold_back(&Op::Put(PutRequest::default()), Duration::ZERO).await;
+    let refused = server.raft.hold_back(&Op::Put(PutRequest::default()), Duration::ZERO).await;
     assert_eq!(refused.unwrap_err(), Refusal::TooManyRequests);
     let waiting = tokio::spawn({
-        let requests = Arc::clone(&requests);
-        async move { put_bytes(&requests, "small", 1).await }
+        let server = Arc::clone(&server);
+        async move { put_bytes(&server, "small", 1).await }
     });
     let lease = LeaseGrantRequest { id: 7, ttl: 100 };
-    requests.propose(Op::LeaseGrant(lease).into()).await.unwrap();
-    requests.propose(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }).into()).await.unwrap();
+    server.raft.propose(Op::LeaseGrant(lease).into()).await.unwrap();
+    server.raft.propose(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }).into()).await.unwrap();
     let delete = DeleteRangeRequest { key: "large".into(), ..DeleteRangeRequest::default() };
-    requests.propose(Op::DeleteRange(delete).into()).await.unwrap();
+    server.raft.propose(Op::DeleteRange(delete).into()).await.unwrap();
     assert!(!waiting.is_finished());
 
     drop(may_go_on);
@@ -345,11 +345,11 @@ async fn quota_limits_puts_during_a_defragmentation() {
     let disk = FaultyDisk::new();
     let config = Config { quota_backend_bytes: 16 << 20, ..quiet_config(dir.path()) };
     let (member, routes) = unconnected::start_on_disk(config, &disk).await;
-    let requests = Arc::clone(&member.core.requests);
+    let server = Arc::clone(&member.server);
     let (may_go_on, defragmentation) = start_waiting_defragmentation(&disk, &routes).await;
     let mut puts = 0;
     let refusal = loop {
-        match put_bytes(&requests, &format!("key{puts}"), VALUE_BYTES).await {
+        match put_bytes(&server, &format!("key{puts}"), VALUE_BYTES).await {
             Ok(()) => puts += 1,
             Err(refusal) => break refusal,
         }
@@ -357,14 +357,14 @@ async fn quota_limits_puts_during_a_defragmentation() {
     };
     assert_eq!(refusal, Refusal::Request(machine::RequestError::OverQuota));
     assert!(puts > 12, "refused after {puts} MiB of 16");
-    let alarms = requests.cluster.get().alarms.list(AlarmType::Nospace.into());
+    let alarms = server.cluster.get().alarms.list(AlarmType::Nospace.into());
     assert_eq!(alarms.len(), 1);
 
     drop(may_go_on);
     defragmentation.await.unwrap().unwrap();
-    requests.commit().await.unwrap();
+    server.raft.commit().await.unwrap();
     // The estimate agrees with the size of the file.
-    let file_bytes = member.core.backend.size().total_bytes;
+    let file_bytes = member.server.storage.backend.size().total_bytes;
     assert!(file_bytes < 18 << 20, "{file_bytes}");
     member.stop().await;
 }
@@ -376,8 +376,8 @@ async fn defrag_gets_its_turn_while_commits_are_always_due() {
     let disk = FaultyDisk::new();
     let config = Config { backend_batch_interval: Duration::ZERO, ..quiet_config(dir.path()) };
     let (member, routes) = unconnected::start_on_disk(config, &disk).await;
-    let requests = Arc::clone(&member.core.requests);
-    let (store, stopping) = (requests.store.clone(), member.stopping.subscribe());
+    let server = Arc::clone(&member.server);
+    let (store, stopping) = (server.storage.store.clone(), member.stopping.subscribe());
     disk.set_rule(move |step, name| {
         if (step, name) == (Step::Sync, "db") {
             let revision = store.current_revision();
@@ -389,7 +389,7 @@ async fn defrag_gets_its_turn_while_commits_are_always_due() {
     });
     let puts = tokio::spawn(async move {
         let put = PutRequest { key: "a".into(), ..PutRequest::default() };
-        while requests.propose(Op::Put(put.clone()).into()).await.is_ok() {}
+        while server.raft.propose(Op::Put(put.clone()).into()).await.is_ok() {}
     });
     let mut maintenance = MaintenanceClient::new(routes);
     let defragmentation = maintenance.defragment(DefragmentRequest {});
@@ -457,12 +457,12 @@ async fn member_without_fsync_starts_after_a_kill_and_removes_temporary_files() 
     let (dir, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let config = Config { snapshot_count: Some(10), ..quiet_config(dir.path()) };
     let (member, routes) = unconnected::start(config).await;
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     put(&routes, "before").await.unwrap();
-    while requests.raft_status.applied().0 < 14 {
-        requests.propose(Op::Alarm(Default::default()).into()).await.unwrap();
+    while server.raft.status.applied().0 < 14 {
+        server.raft.propose(Op::Alarm(Default::default()).into()).await.unwrap();
     }
-    requests.commit().await.unwrap();
+    server.raft.commit().await.unwrap();
     put(&routes, "after").await.unwrap();
     copy_files(dir.path(), killed.path());
     member.stop().await;
@@ -474,7 +474,7 @@ async fn member_without_fsync_starts_after_a_kill_and_removes_temporary_files() 
         std::fs::write(snap.join(name), "left over").unwrap();
     }
     let (member, _) = unconnected::start(quiet_config(killed.path())).await;
-    assert_eq!(unconnected::requests(&member).store.current_revision(), 3);
+    assert_eq!(unconnected::server(&member).storage.store.current_revision(), 3);
     assert!(names().all(|name| !name.to_string_lossy().contains("tmp")));
     member.stop().await;
 }
@@ -485,17 +485,18 @@ async fn force_new_cluster_removes_a_learner_of_the_log_or_the_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config { snapshot_count: Some(snapshot_count), ..quiet_config(dir.path()) };
         let (member, routes) = unconnected::start(config.clone()).await;
-        let requests = unconnected::requests(&member);
+        let server = unconnected::server(&member);
         let peer_urls = vec![format!("unix://{}", dir.path().join("learner").display())];
         let learner = machine::Member { id: 5, peer_urls, is_learner: true, ..Default::default() };
         let context = machine::ConfChangeContext { member: learner, is_promote: false }.encode();
-        requests
+        server
+            .raft
             .propose_conf_change(raft::ConfChangeKind::AddLearnerNode, 5, context)
             .await
             .unwrap();
         for key in ["a", "b", "c"] {
             put(&routes, key).await.unwrap();
-            requests.commit().await.unwrap();
+            server.raft.commit().await.unwrap();
         }
         drop(routes);
         member.stop().await;
@@ -503,9 +504,9 @@ async fn force_new_cluster_removes_a_learner_of_the_log_or_the_snapshot() {
         for force_new_cluster in [true, false] {
             let (member, _) =
                 unconnected::start(Config { force_new_cluster, ..config.clone() }).await;
-            let requests = unconnected::requests(&member);
-            assert_eq!(requests.cluster.get().membership.members().len(), 1, "{snapshot_count}");
-            assert_eq!(requests.followers().await.unwrap().len(), 1, "{snapshot_count}");
+            let server = unconnected::server(&member);
+            assert_eq!(server.cluster.get().membership.members().len(), 1, "{snapshot_count}");
+            assert_eq!(server.raft.followers().await.unwrap().len(), 1, "{snapshot_count}");
             member.stop().await;
         }
     }
@@ -516,18 +517,18 @@ async fn force_new_cluster_removes_a_learner_of_the_log_or_the_snapshot() {
 async fn lease_renewal_waits_until_its_committed_grant_is_applied() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     // After this the node loop has no new status to report.
-    requests.followers().await.unwrap();
-    requests.raft_status.update(&replica::Status {
+    server.raft.followers().await.unwrap();
+    server.raft.status.update(&replica::Status {
         role: raft::Role::Leader,
-        leader: raft::NodeId(requests.member_id),
-        commit: requests.raft_status.commit().next(),
+        leader: raft::NodeId(server.local.member_id),
+        commit: server.raft.status.commit().next(),
         reads_locally: true,
         ..Default::default()
     });
-    let renew = grpc::renew_here(&member.core.leases, lease::LeaseId(7));
-    let grant = requests.propose(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 }).into());
+    let renew = grpc::renew_here(&member.server, lease::LeaseId(7));
+    let grant = server.raft.propose(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 }).into());
     let (renewed, granted) = tokio::join!(biased; renew, grant);
     granted.unwrap();
     assert_eq!(renewed.unwrap(), grpc::Renewed::For(100));

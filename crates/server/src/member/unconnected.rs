@@ -32,9 +32,8 @@ use crate::config::{AutoCompaction, ClusterState, Config, Url, V2Api};
 use crate::driver::Failure;
 use crate::driver::watching::Watching;
 use crate::http::ClientRoutes;
-use crate::listen::call_router::CallRouter;
-use crate::state::Core;
-use crate::state::request::Requests;
+use crate::http::call_router::CallRouter;
+use crate::state::Server;
 
 impl Member {
     /// Stops a member. Ignores failures of its stages.
@@ -154,7 +153,7 @@ pub(crate) fn start_without_leader(mut config: Config) -> (Member, CallRouter) {
         config.initial_cluster.push(("other".to_owned(), other));
     }
     let (member, watching) = start_stages(config);
-    let call_router = ClientRoutes::new(&member.core, &watching).all();
+    let call_router = ClientRoutes::new(&member.server, &watching).all();
     (member, call_router)
 }
 
@@ -190,9 +189,9 @@ pub(crate) async fn start_on_disk(config: Config, disk: &Arc<FaultyDisk>) -> (Me
 }
 
 async fn serve(member: Member, watching: &Arc<Watching>) -> (Member, CallRouter) {
-    publish::publish(&member.core.requests).await;
-    crate::tasks::cluster_version::settled(&member.core.requests).await;
-    let call_router = ClientRoutes::new(&member.core, watching).all();
+    publish::publish(&member.server).await;
+    crate::tasks::cluster_version::settled(&member.server).await;
+    let call_router = ClientRoutes::new(&member.server, watching).all();
     (member, call_router)
 }
 
@@ -236,21 +235,16 @@ pub(crate) fn by<T>(token: &str, message: T) -> Request<T> {
 
 /// Returns the services for other members.
 pub(crate) fn peer_routes(member: &Member) -> axum::Router {
-    let routes = crate::http::peer_port::routes(&member.core);
-    match member.core.requests.peers.transport() {
+    let routes = crate::http::peer_port::routes(&member.server);
+    match member.server.peers.transport() {
         Some(transport) => routes.merge(transport.routes()),
         None => routes,
     }
 }
 
-/// Returns all parts of the member's state.
-pub(crate) const fn core(member: &Member) -> &Core {
-    &member.core
-}
-
-/// Returns the state that requests need.
-pub(crate) const fn requests(member: &Member) -> &Arc<Requests> {
-    &member.core.requests
+/// Returns the member's state.
+pub(crate) const fn server(member: &Member) -> &Arc<Server> {
+    &member.server
 }
 
 /// Returns the failure of a stage, if one has failed.

@@ -11,10 +11,10 @@ use proto::etcdserverpb::{
 
 use super::Member;
 use super::unconnected::{config, start};
-use super::version::{Version, parse_emulated};
 use crate::config::Config;
 use crate::grpc;
 use crate::tasks::cluster_version;
+use crate::version::{Version, parse_emulated};
 
 fn config_of(data_dir: &Path, version: &str) -> Config {
     let emulated_version = (!version.is_empty()).then(|| parse_emulated(version).unwrap());
@@ -23,12 +23,12 @@ fn config_of(data_dir: &Path, version: &str) -> Config {
 
 async fn downgrade(member: &Member, action: DowngradeAction, to: &str) -> Result<String, String> {
     let request = DowngradeRequest { action: action.into(), version: to.to_owned() };
-    let answer = grpc::downgrade(&member.core.requests, &request).await;
+    let answer = grpc::downgrade(&member.server, &request).await;
     answer.map_err(|status| format!("{:?} {}", status.code(), status.message()))
 }
 
 fn cluster_version(member: &Member) -> String {
-    let version = member.core.requests.cluster.get().membership.version();
+    let version = member.server.cluster.get().membership.version();
     version.map(|version| version.to_string()).unwrap_or_default()
 }
 
@@ -55,12 +55,12 @@ async fn emulated_version_stays_until_the_operator_changes_it() {
     ] {
         let (member, _) = start(config_of(dir.path(), asked)).await;
         // The leader does this every few seconds.
-        cluster_version::look(&member.core.requests).await;
+        cluster_version::look(&member.server).await;
         assert_eq!(cluster_version(&member), cluster, "asked for {asked:?}");
-        assert_eq!(member.core.requests.version.to_string(), own, "asked for {asked:?}");
+        assert_eq!(member.server.local.version.to_string(), own, "asked for {asked:?}");
         let storage = (own != "3.5.37").then_some(cluster);
         until("storage version", || {
-            let found = meta::storage_version(&member.core.backend.view()).unwrap();
+            let found = meta::storage_version(&member.server.storage.backend.view()).unwrap();
             found.as_deref() == storage
         })
         .await;
@@ -91,23 +91,22 @@ async fn downgrade_lowers_cluster_version_then_storage_then_member() {
         let answer = downgrade(&member, action, to).await;
         assert_eq!(answer, expected.map(str::to_owned).map_err(str::to_owned), "{action:?} {to}");
     }
-    cluster_version::look(&member.core.requests).await;
+    cluster_version::look(&member.server).await;
     assert_eq!(cluster_version(&member), "3.5.0");
-    until("rows of 3.5", || meta::storage_version(&member.core.backend.view()).unwrap().is_none())
-        .await;
-    cluster_version::look(&member.core.requests).await;
+    until("rows of 3.5", || {
+        meta::storage_version(&member.server.storage.backend.view()).unwrap().is_none()
+    })
+    .await;
+    cluster_version::look(&member.server).await;
     assert_eq!(cluster_version(&member), "3.5.0", "it does not rise while the downgrade lasts");
-    cluster_version::end_downgrade(&member.core.requests).await;
-    assert!(
-        member.core.requests.cluster.get().membership.downgrade().enabled,
-        "this member is still 3.6"
-    );
+    cluster_version::end_downgrade(&member.server).await;
+    assert!(member.server.cluster.get().membership.downgrade().enabled, "this member is still 3.6");
     member.stop().await;
 
     let (member, _) = start(config_of(dir.path(), "")).await;
-    assert_eq!(member.core.requests.version, Version::EMULATED[0]);
-    cluster_version::end_downgrade(&member.core.requests).await;
-    assert!(!member.core.requests.cluster.get().membership.downgrade().enabled);
+    assert_eq!(member.server.local.version, Version::EMULATED[0]);
+    cluster_version::end_downgrade(&member.server).await;
+    assert!(!member.server.cluster.get().membership.downgrade().enabled);
     let answer = downgrade(&member, Cancel, "").await;
     let none = "FailedPrecondition etcdserver: no inflight downgrade job";
     assert_eq!(answer, Err(none.to_owned()));
@@ -129,22 +128,23 @@ async fn lease_checkpoint_is_persisted_and_cleared_by_renewal() {
             ..config_of(dir.path(), version)
         };
         let (member, _) = start(config).await;
-        let requests = &member.core.requests;
-        requests
+        let server = &member.server;
+        server
+            .raft
             .propose(Op::LeaseGrant(LeaseGrantRequest { id: ID, ttl: TTL }).into())
             .await
             .unwrap();
         let row = || {
-            let view = member.core.backend.view();
+            let view = member.server.storage.backend.view();
             let rows = lease_rows::all(&view).unwrap();
             let rows: Vec<_> = rows.map(Result::unwrap).collect();
             assert_eq!(rows.len(), 1);
             rows[0].remaining_ttl
         };
-        let applied = requests.raft_status.applied();
-        until("a checkpoint", || requests.raft_status.applied() > applied).await;
+        let applied = server.raft.status.applied();
+        until("a checkpoint", || server.raft.status.applied() > applied).await;
         assert_eq!(row() > 0, is_kept, "{version} {persist}");
-        let renewed = grpc::renew_here(&member.core.leases, lease::LeaseId(ID)).await.unwrap();
+        let renewed = grpc::renew_here(&member.server, lease::LeaseId(ID)).await.unwrap();
         assert_eq!(renewed, grpc::Renewed::For(TTL));
         assert_eq!(row(), 0);
         member.stop().await;

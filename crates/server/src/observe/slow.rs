@@ -30,8 +30,8 @@ use rpc::raw::{
 use super::log_format::{self, Form};
 use crate::access::ConnectionInfo;
 use crate::grpc::deadline::Deadline;
-use crate::member::version::Version;
-use crate::state::request::Requests;
+use crate::state::Server;
+use crate::version::Version;
 
 /// Methods that respond with a stream, and those whose handlers use [`Call`] directly.
 const OTHERS: &[&str] = &[
@@ -55,11 +55,11 @@ pub(crate) struct OtherCall {
 }
 
 impl OtherCall {
-    pub(crate) fn begin<B>(requests: &Requests, request: &Request<B>) -> Self {
+    pub(crate) fn begin<B>(server: &Server, request: &Request<B>) -> Self {
         let is_logged_here = !OTHERS.contains(&request.uri().path());
         let is_kept = is_logged_here || tracing::enabled!(tracing::Level::DEBUG);
         Self {
-            call: is_logged_here.then(|| Call::begin(requests, None, request.extensions())),
+            call: is_logged_here.then(|| Call::begin(server, None, request.extensions())),
             path: if is_kept { request.uri().path_and_query().cloned() } else { None },
         }
     }
@@ -115,7 +115,7 @@ pub(crate) struct Call<'a> {
 impl Call<'_> {
     /// Starts timing a call. Without a path, ending or dropping the call logs nothing.
     pub(crate) fn begin(
-        requests: &Requests,
+        server: &Server,
         path: Option<&'static str>,
         extensions: &http::Extensions,
     ) -> Self {
@@ -123,8 +123,8 @@ impl Call<'_> {
             path,
             remote: extensions.get::<ConnectionInfo>().and_then(|connection| connection.remote),
             start: Instant::now(),
-            limit: requests.config.warning_unary_request_duration,
-            version: requests.version,
+            limit: server.config.warning_unary_request_duration,
+            version: server.local.version,
             agreement: None,
             range: None,
             proposed: None,
@@ -217,7 +217,7 @@ pub(crate) enum Read<'a> {
 
 /// A read in progress. When it ends, it is counted, and logged if it was slow, even if it ends at the client's deadline.
 pub(crate) struct Reading<'a> {
-    requests: &'a Requests,
+    server: &'a Server,
     read: Read<'a>,
     begun: Instant,
     deadline: Option<Deadline>,
@@ -226,12 +226,8 @@ pub(crate) struct Reading<'a> {
 
 impl<'a> Reading<'a> {
     /// Starts timing a read.
-    pub(crate) fn begin(
-        requests: &'a Requests,
-        read: Read<'a>,
-        deadline: Option<Deadline>,
-    ) -> Self {
-        Self { requests, read, begun: Instant::now(), deadline, is_over: false }
+    pub(crate) fn begin(server: &'a Server, read: Read<'a>, deadline: Option<Deadline>) -> Self {
+        Self { server, read, begun: Instant::now(), deadline, is_over: false }
     }
 
     /// Ends the read with a response or an error. The response is only formatted if the read was slow.
@@ -241,17 +237,17 @@ impl<'a> Reading<'a> {
     }
 
     fn tell(&self, answer: Result<impl FnOnce() -> String, &dyn Display>) {
-        let (took, limit) = (self.begun.elapsed(), self.requests.config.warning_apply_duration);
-        if let Some(requests) = &self.requests.metrics.requests {
+        let (took, limit) = (self.begun.elapsed(), self.server.config.warning_apply_duration);
+        if let Some(server) = &self.server.metrics.requests {
             match self.read {
-                Read::Range(_) => requests.answered("Range", answer.is_ok(), took),
-                Read::Txn(_) => requests.read_only_txn_answered(answer.is_ok(), took),
+                Read::Range(_) => server.answered("Range", answer.is_ok(), took),
+                Read::Txn(_) => server.read_only_txn_answered(answer.is_ok(), took),
             }
         }
         if took <= limit {
             return;
         }
-        let form = Form::of(self.requests.version);
+        let form = Form::of(self.server.local.version);
         let (prefix, request) = match self.read {
             Read::Range(range) => ("read-only range ", log_format::range(range, form)),
             Read::Txn(txn) => ("read-only txn ", log_format::txn(txn, form)),
@@ -498,7 +494,7 @@ mod tests {
         assert_eq!(stats("KV/Range", "key:\"r\""), 1);
         assert_eq!(lines.with(&["apply request took too long", "context canceled", "\"r\""]), 1);
         assert_eq!(lines.with(&["secret"]), 0);
-        let consensus = &unconnected::requests(&member).metrics.consensus;
+        let consensus = &unconnected::server(&member).metrics.consensus;
         assert_eq!(consensus.failed_proposals.get(), 2);
         member.stop().await;
     }

@@ -32,7 +32,7 @@ use tonic::Status;
 use crate::access::{ConnectionInfo, Credentials};
 use crate::config::Tracing;
 use crate::member::bootstrap::StartError;
-use crate::state::request::Refusal;
+use crate::state::Refusal;
 
 /// Time to export the remaining spans when the member stops.
 pub(crate) const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);

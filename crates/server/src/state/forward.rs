@@ -17,7 +17,7 @@ use rpc::errors::Error;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::request::Requests;
+use super::Server;
 
 /// Pause between two attempts.
 pub(crate) const RETRY: Duration = Duration::from_millis(50);
@@ -34,44 +34,41 @@ pub(crate) enum ForwardedLease<T> {
 }
 
 /// Lets the leader renew a lease. Returns the TTL in seconds.
-pub(crate) async fn keep_alive(
-    requests: &Requests,
-    id: i64,
-) -> Result<ForwardedLease<i64>, Status> {
+pub(crate) async fn keep_alive(server: &Server, id: i64) -> Result<ForwardedLease<i64>, Status> {
     let body = LeaseKeepAliveRequest { id }.encode_to_vec();
-    ask_of_lease(requests, "/leases", body, answers::renewed).await
+    ask_of_lease(server, "/leases", body, answers::renewed).await
 }
 
 /// Asks the leader for the TTL of a lease.
 pub(crate) async fn time_to_live(
-    requests: &Requests,
+    server: &Server,
     request: LeaseTimeToLiveRequest,
 ) -> Result<ForwardedLease<LeaseTimeToLiveResponse>, Status> {
     let request = LeaseInternalRequest { lease_time_to_live_request: Some(request) };
-    ask_of_lease(requests, "/leases/internal", request.encode_to_vec(), answers::time_to_live).await
+    ask_of_lease(server, "/leases/internal", request.encode_to_vec(), answers::time_to_live).await
 }
 
 async fn ask_of_lease<T>(
-    requests: &Requests,
+    server: &Server,
     path: &str,
     body: Vec<u8>,
     decode: impl Fn(Bytes) -> Option<T>,
 ) -> Result<ForwardedLease<T>, Status> {
-    let deadline = Instant::now() + requests.config.request_timeout();
+    let deadline = Instant::now() + server.config.request_timeout();
     let question = Question::post(path, body).protobuf();
-    let mut leadership = requests.raft_status.leadership();
+    let mut leadership = server.raft.status.leadership();
     'leaders: loop {
         leadership.mark_unchanged();
-        if requests.raft_status.is_leader() {
+        if server.raft.status.is_leader() {
             return Ok(ForwardedLease::LedHere);
         }
-        let urls = leader_urls(requests);
+        let urls = leader_urls(server);
         for url in &urls {
             let left = deadline.saturating_duration_since(Instant::now());
             // A leader that was paused or lost its power never answers. Short leases would run out while their renewals wait
             // for it, so ask its successor as soon as there is one.
             let answer = tokio::select! {
-                answer = requests.peers.client().call(url, question.clone(), left) => answer,
+                answer = server.peers.client().call(url, question.clone(), left) => answer,
                 Ok(()) = leadership.changed() => continue 'leaders,
             };
             match answer {
@@ -132,11 +129,11 @@ impl Drop for Forwarding<'_> {
 
 /// Asks the leader to promote a learner. The caller has checked the client's permission; `token` is the client's.
 pub(crate) async fn promote(
-    requests: &Requests,
+    server: &Server,
     id: u64,
     token: Option<&str>,
 ) -> Result<Vec<Member>, Status> {
-    let _forwarding = requests.peers.promotions.add(id);
+    let _forwarding = server.forwarded_promotions.add(id);
     let path = format!("/members/promote/{id}");
     let mut headers = HeaderMap::new();
     if let Some(token) = token {
@@ -145,14 +142,14 @@ pub(crate) async fn promote(
         headers.insert(header::AUTHORIZATION, value);
     }
     let question = Question::post(&path, "").with_headers(headers);
-    let has_only_certificate = token.is_none() && requests.access.is_enabled();
-    let deadline = Instant::now() + requests.config.request_timeout();
+    let has_only_certificate = token.is_none() && server.access.is_enabled();
+    let deadline = Instant::now() + server.config.request_timeout();
     let mut is_told = false;
     loop {
-        let urls = leader_urls(requests);
+        let urls = leader_urls(server);
         for url in &urls {
             let left = deadline.saturating_duration_since(Instant::now());
-            match requests.peers.client().call(url, question.clone(), left).await {
+            match server.peers.client().call(url, question.clone(), left).await {
                 Ok(answer) if answer.status == StatusCode::OK => {
                     let rows = answers::members(&answer.body).map_err(|error| {
                         Status::new(
@@ -215,9 +212,9 @@ fn refused(answer: &Answer, has_only_certificate: bool) -> Status {
     }
 }
 
-fn leader_urls(requests: &Requests) -> Vec<String> {
-    let leader = requests.raft_status.leader().0;
-    requests
+fn leader_urls(server: &Server) -> Vec<String> {
+    let leader = server.raft.status.leader().0;
+    server
         .cluster
         .get()
         .membership
@@ -246,12 +243,12 @@ mod tests {
         let mut config = unconnected::config(dir.path());
         config.initial_cluster.push(("paused".to_owned(), vec![url]));
         let (member, _) = unconnected::start_without_leader(config);
-        let requests = unconnected::requests(&member);
-        let mut changes = requests.cluster.changes();
+        let server = unconnected::server(&member);
+        let mut changes = server.cluster.changes();
         let leader = loop {
-            let known = requests.cluster.get();
+            let known = server.cluster.get();
             if let Some(found) =
-                known.membership.members().find(|found| found.id != requests.member_id)
+                known.membership.members().find(|found| found.id != server.local.member_id)
             {
                 break NodeId(found.id);
             }
@@ -259,18 +256,18 @@ mod tests {
         };
         // Repeated, because the node loop has a status of its own.
         let elect = async |leader, role| loop {
-            requests.raft_status.update(&RaftState { leader, role, ..RaftState::default() });
+            server.raft.status.update(&RaftState { leader, role, ..RaftState::default() });
             sleep(Duration::from_millis(5)).await;
         };
-        let mut renewal = Box::pin(keep_alive(requests, 7));
+        let mut renewal = Box::pin(keep_alive(server, 7));
         tokio::select! {
             asked = paused.accept() => drop(asked.unwrap()),
             _ = &mut renewal => panic!("it was answered"),
             () = elect(leader, Role::Follower) => {}
         }
         let renewed = tokio::select! {
-            renewed = timeout(requests.config.request_timeout() / 2, &mut renewal) => renewed,
-            () = elect(NodeId(requests.member_id), Role::Leader) => unreachable!("this is repeated for ever"),
+            renewed = timeout(server.config.request_timeout() / 2, &mut renewal) => renewed,
+            () = elect(NodeId(server.local.member_id), Role::Leader) => unreachable!("this is repeated for ever"),
         };
         assert!(matches!(renewed, Ok(Ok(ForwardedLease::LedHere))), "{renewed:?}");
         drop(renewal);

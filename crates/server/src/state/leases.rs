@@ -1,28 +1,21 @@
 //! The leases of this member, and the clock that they count by.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use lease::{LeaseId, Lessor};
 
-use super::request::Requests;
-
-/// The lessor, which the apply stage changes too, and the requests that leases cause.
+/// The lessor, which the apply stage changes too, and its clock.
 #[derive(Debug)]
 pub(crate) struct Leases {
-    pub(crate) requests: Arc<Requests>,
     lessor: machine::SharedLessor,
     /// Start of the time that leases count.
     epoch: Instant,
 }
 
 impl Leases {
-    pub(crate) fn new(
-        requests: &Arc<Requests>,
-        lessor: machine::SharedLessor,
-        epoch: Instant,
-    ) -> Self {
-        Self { requests: Arc::clone(requests), lessor, epoch }
+    pub(crate) fn new(lessor: machine::SharedLessor, epoch: Instant) -> Self {
+        Self { lessor, epoch }
     }
 
     /// Returns the time, as leases count it.

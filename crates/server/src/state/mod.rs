@@ -1,39 +1,119 @@
-//! State that the services share, and their access to the pipeline: proposals, linearizable reads, requests to the leader.
+//! The state of a running member, which all services, operations and background tasks share.
 //!
-//! The documentation of each part says which thread writes it and who may wait for it. A service holds only the parts that it
-//! uses; nearly all use [`Requests`]. [`Core`] has all parts, for the code that starts a member and that creates its services.
+//! [`Server`] is etcd's `EtcdServer`. Each of its parts has one job: [`RaftNode`] for proposals and linearizable reads,
+//! [`Access`] for authentication, [`Storage`] for reading the data, [`Leases`] for the lessor.
 
-pub(crate) mod cluster_view;
 pub(crate) mod forward;
 pub(crate) mod leases;
-pub(crate) mod peers;
 pub(crate) mod proposal_timeout;
-pub(crate) mod proposals;
-pub(crate) mod raft_status;
-pub(crate) mod reads;
-pub(crate) mod request;
+mod raft_node;
+mod refusal;
 pub(crate) mod storage_version;
 pub(crate) mod v2;
+pub(crate) mod websocket_tasks;
 
 use std::sync::Arc;
 
+use machine::Version;
+use proto::etcdserverpb::ResponseHeader;
 use tokio::sync::watch;
 
-use crate::http::gateway::WebSocketTasks;
-use leases::Leases;
-use request::Requests;
+pub(crate) use raft_node::{Proposal, RaftNode};
+pub(crate) use refusal::Refusal;
 
-/// All parts of the state of a member that serves clients.
-#[derive(Debug, Clone)]
-pub(crate) struct Core {
-    pub(crate) requests: Arc<Requests>,
-    pub(crate) leases: Arc<Leases>,
+use crate::access::{Access, Credentials};
+use crate::config::{Config, GRPC_OVERHEAD_BYTES};
+use crate::observe::metrics::Metrics;
+use crate::observe::traces::Traces;
+use crate::pipeline::Pipeline;
+use crate::pipeline::cluster_view::ClusterView;
+use crate::pipeline::peers::Peers;
+use leases::Leases;
+use v2::V2State;
+use websocket_tasks::WebSocketTasks;
+
+/// The identity of this member. It does not change while the member runs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LocalMember {
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
+    /// The etcd version that this member emulates.
+    pub(crate) version: Version,
+}
+
+/// Read access to the member's data. Only the apply stage writes it.
+#[derive(Debug)]
+pub(crate) struct Storage {
+    pub(crate) store: mvcc::Reader,
     pub(crate) backend: backend::Reader,
+    /// The v2 store; `None` from 3.6 on.
+    pub(crate) v2: Option<Arc<V2State>>,
     pub(crate) quota: machine::Quota,
     /// Revision of the last compaction that has removed all its rows.
     pub(crate) compacted: watch::Sender<i64>,
     /// Number of defragmentations in progress during which the health service reports `NOT_SERVING`.
     pub(crate) defragmentations: watch::Sender<usize>,
-    /// Open WebSockets of the gateway.
+}
+
+/// The state of a running member.
+#[derive(Debug)]
+pub(crate) struct Server {
+    pub(crate) local: LocalMember,
+    pub(crate) config: Arc<Config>,
+    pub(crate) raft: RaftNode,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) storage: Storage,
+    pub(crate) leases: Leases,
+    /// Direct access to the stages, for the code that starts, stops and watches them. Requests go through `raft`.
+    pub(crate) pipeline: Pipeline,
+    pub(crate) memory: memory::Budget,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Exporter of spans for calls; `None` unless distributed tracing is on.
+    pub(crate) traces: Option<Traces>,
+    /// Promotions of learners that this member is forwarding to the leader.
+    pub(crate) forwarded_promotions: forward::Promotions,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
+}
+
+impl Server {
+    /// Returns a response header without a revision.
+    pub(crate) fn bare_header(&self) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.local.cluster_id,
+            member_id: self.local.member_id,
+            revision: 0,
+            raft_term: self.raft.status.term().0,
+        }
+    }
+
+    /// Returns a response header. Revision 0 means the current one.
+    pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
+        let revision = if revision == 0 { self.storage.store.current_revision() } else { revision };
+        ResponseHeader { revision, ..self.bare_header() }
+    }
+
+    /// Returns the maximum size of a message from a client.
+    pub(crate) fn message_bytes_max(&self) -> usize {
+        usize::try_from(self.config.max_request_bytes + GRPC_OVERHEAD_BYTES).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the credentials of a call. While authentication is off, they contain no more than the call's span.
+    pub(crate) fn credentials<T>(&self, request: &tonic::Request<T>) -> Credentials {
+        let credentials = if self.access.is_enabled() {
+            Credentials::of(request.metadata(), request.extensions())
+        } else {
+            Credentials::default()
+        };
+        match self.span(request.extensions()) {
+            None => credentials,
+            Some(span) => credentials.within(span),
+        }
+    }
+
+    /// Returns the span in which a call is recorded, if tracing is on.
+    pub(crate) fn span<'a>(&self, extensions: &'a tonic::Extensions) -> Option<&'a otlp::Parent> {
+        self.traces.as_ref().and_then(|_| extensions.get())
+    }
 }

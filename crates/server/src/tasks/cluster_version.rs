@@ -15,9 +15,9 @@ use peer::{Question, answers};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::membershippb::ClusterVersionSetRequest;
 
+use super::pre_3_5_members;
 use crate::grpc;
-use crate::member::older;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Interval at which the leader checks the members' versions.
 const EVERY: Duration = Duration::from_secs(4);
@@ -27,11 +27,11 @@ const LIMIT: Duration = Duration::from_secs(2);
 pub(crate) const UNDECIDED: Version = Version::v3(0, 0);
 
 /// Updates the cluster version whenever this member leads. Runs as long as the member.
-pub(crate) async fn watch(requests: Arc<Requests>) {
-    let mut leadership = requests.raft_status.leadership();
+pub(crate) async fn watch(server: Arc<Server>) {
+    let mut leadership = server.raft.status.leadership();
     loop {
-        if requests.raft_status.is_leader() {
-            look(&requests).await;
+        if server.raft.status.is_leader() {
+            look(&server).await;
         }
         // Check at once after a change of leader: a new cluster has no version until its first leader has checked.
         let _ = tokio::time::timeout(EVERY, leadership.changed()).await;
@@ -39,11 +39,9 @@ pub(crate) async fn watch(requests: Arc<Requests>) {
 }
 
 /// Waits until the cluster has a version, if this member is the leader that sets it. So clients find a complete cluster.
-pub(crate) async fn settled(requests: &Requests) {
-    let (mut changes, mut leadership) =
-        (requests.cluster.changes(), requests.raft_status.leadership());
-    while requests.raft_status.is_leader() && requests.cluster.get().membership.version().is_none()
-    {
+pub(crate) async fn settled(server: &Server) {
+    let (mut changes, mut leadership) = (server.cluster.changes(), server.raft.status.leadership());
+    while server.raft.status.is_leader() && server.cluster.get().membership.version().is_none() {
         let changed = tokio::select! {
             changed = changes.changed() => changed,
             changed = leadership.changed() => changed,
@@ -56,17 +54,18 @@ pub(crate) async fn settled(requests: &Requests) {
 }
 
 /// Checks the members' versions once, and proposes a new cluster version if it has changed.
-pub(crate) async fn look(requests: &Requests) {
-    let known = requests.cluster.get();
+pub(crate) async fn look(server: &Server) {
+    let known = server.cluster.get();
     if known.membership.members().len() == 0 {
         // The entries that add the founding members are not applied yet.
         return;
     }
     let current = known.membership.version();
     // In a new cluster, this waits until the members can be asked, for a limited time.
-    let has_older = older::are_there(requests).await;
-    let lowest = versions(requests).await.and_then(|versions| versions.into_iter().min());
-    let Some(next) = decide(requests.version, current, lowest, known.membership.downgrade()) else {
+    let has_older = pre_3_5_members::exist(server).await;
+    let lowest = versions(server).await.and_then(|versions| versions.into_iter().min());
+    let Some(next) = decide(server.local.version, current, lowest, known.membership.downgrade())
+    else {
         return;
     };
     let (op, api) = if has_older {
@@ -81,7 +80,7 @@ pub(crate) async fn look(requests: &Requests) {
         }
         Some(from) => tracing::info!(%from, to = %next, "updating cluster version using {api} API"),
     }
-    if let Err(error) = requests.propose(op.into()).await {
+    if let Err(error) = server.raft.propose(op.into()).await {
         // The next check tries again.
         tracing::warn!(error = %error, "failed to update cluster version");
     }
@@ -111,41 +110,41 @@ fn decide(
 }
 
 /// Ends a downgrade when all members run the target version. Acts whenever this member leads, and runs as long as the member.
-pub(crate) async fn watch_downgrade(requests: Arc<Requests>) {
-    let every = requests.config.downgrade_check_interval;
+pub(crate) async fn watch_downgrade(server: Arc<Server>) {
+    let every = server.config.downgrade_check_interval;
     if every.is_zero() {
         return;
     }
     loop {
         tokio::time::sleep(every).await;
-        if requests.raft_status.is_leader() {
-            end_downgrade(&requests).await;
+        if server.raft.status.is_leader() {
+            end_downgrade(&server).await;
         }
     }
 }
 
 /// Ends the downgrade that is enabled, if it is complete.
-pub(crate) async fn end_downgrade(requests: &Requests) {
-    let known = requests.cluster.get();
+pub(crate) async fn end_downgrade(server: &Server) {
+    let known = server.cluster.get();
     let downgrade = known.membership.downgrade();
     let Some(target) = Version::parse(&downgrade.target_version).filter(|_| downgrade.enabled)
     else {
         return;
     };
-    let versions = versions(requests).await.unwrap_or_default();
+    let versions = versions(server).await.unwrap_or_default();
     if versions.is_empty() || versions.iter().any(|version| version.of_cluster() != target) {
         return;
     }
     tracing::info!(cluster_version = %target, "the cluster has been downgraded");
-    if let Err(error) = grpc::cancel_downgrade(requests).await {
+    if let Err(error) = grpc::cancel_downgrade(server).await {
         tracing::warn!(error = error.message(), "failed to cancel downgrade");
     }
 }
 
 /// Returns the versions of all members; `None` unless all of them reported theirs.
-async fn versions(requests: &Requests) -> Option<Vec<Version>> {
-    let mut versions = vec![requests.version];
-    for (id, version) in told(requests).await {
+async fn versions(server: &Server) -> Option<Vec<Version>> {
+    let mut versions = vec![server.local.version];
+    for (id, version) in told(server).await {
         if version.is_none() {
             tracing::warn!(remote_member_id = format!("{id:x}"), "failed to get version");
         }
@@ -155,18 +154,18 @@ async fn versions(requests: &Requests) -> Option<Vec<Version>> {
 }
 
 /// Asks the other members for their versions; `None` for a member that does not answer.
-pub(crate) async fn told(requests: &Requests) -> Vec<(u64, Option<Version>)> {
-    let members: Vec<Member> = requests.cluster.get().membership.members().cloned().collect();
+pub(crate) async fn told(server: &Server) -> Vec<(u64, Option<Version>)> {
+    let members: Vec<Member> = server.cluster.get().membership.members().cloned().collect();
     let mut told = Vec::with_capacity(members.len());
-    for member in members.iter().filter(|member| member.id != requests.member_id) {
-        told.push((member.id, version_of(requests, member).await));
+    for member in members.iter().filter(|member| member.id != server.local.member_id) {
+        told.push((member.id, version_of(server, member).await));
     }
     told
 }
 
-async fn version_of(requests: &Requests, member: &Member) -> Option<Version> {
+async fn version_of(server: &Server, member: &Member) -> Option<Version> {
     for url in &member.peer_urls {
-        let answer = requests.peers.client().call(url, Question::get("/version"), LIMIT).await;
+        let answer = server.peers.client().call(url, Question::get("/version"), LIMIT).await;
         let Ok(answer) = answer.inspect_err(|error| {
             tracing::debug!(url, error = %error, "failed to get a member's version");
         }) else {

@@ -15,7 +15,7 @@ use proto::etcdserverpb::CompactionRequest;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 
 use crate::config::AutoCompaction;
-use crate::state::request::{Refusal, Requests};
+use crate::state::{Refusal, Server};
 
 /// Interval at which revision mode checks the number of revisions.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -27,45 +27,45 @@ const RECORDS_PER_PERIOD: u32 = 10;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Runs auto-compaction as long as the member runs.
-pub(crate) async fn run(requests: Arc<Requests>) {
-    match requests.config.auto_compaction {
+pub(crate) async fn run(server: Arc<Server>) {
+    match server.config.auto_compaction {
         AutoCompaction::Off => {}
-        AutoCompaction::Periodic(period) => periodic(&requests, period).await,
-        AutoCompaction::Revision(retention) => by_revision(&requests, retention).await,
+        AutoCompaction::Periodic(period) => periodic(&server, period).await,
+        AutoCompaction::Revision(retention) => by_revision(&server, retention).await,
     }
 }
 
-async fn periodic(requests: &Requests, period: Duration) {
+async fn periodic(server: &Server, period: Duration) {
     let began = tokio::time::Instant::now();
     let mut history = History::new(period);
     loop {
-        history.record(requests.store.current_revision());
+        history.record(server.storage.store.current_revision());
         tokio::time::sleep(history.record_interval).await;
         // A follower records revisions too: it may lead by the time they are a period old.
-        if requests.raft_status.is_leader()
+        if server.raft.status.is_leader()
             && let Some(revision) = history.due(began.elapsed())
-            && compact(requests, revision, Mode::Periodic(period)).await
+            && compact(server, revision, Mode::Periodic(period)).await
         {
             history.compacted(revision, began.elapsed());
         }
     }
 }
 
-async fn by_revision(requests: &Requests, retention: i64) {
+async fn by_revision(server: &Server, retention: i64) {
     let mut compacted = 0;
     loop {
         tokio::time::sleep(REVISION_INTERVAL).await;
-        compact_by_retention(requests, retention, &mut compacted).await;
+        compact_by_retention(server, retention, &mut compacted).await;
     }
 }
 
 /// Compacts if this member leads, and has more than `retention` revisions and new ones since the last time.
-async fn compact_by_retention(requests: &Requests, retention: i64, compacted: &mut i64) {
-    let revision = requests.store.current_revision().saturating_sub(retention);
+async fn compact_by_retention(server: &Server, retention: i64, compacted: &mut i64) {
+    let revision = server.storage.store.current_revision().saturating_sub(retention);
     if revision > 0
         && revision != *compacted
-        && requests.raft_status.is_leader()
-        && compact(requests, revision, Mode::Revision(retention)).await
+        && server.raft.status.is_leader()
+        && compact(server, revision, Mode::Revision(retention)).await
     {
         *compacted = revision;
     }
@@ -103,7 +103,7 @@ impl Mode {
 
 /// Compacts at a revision. Returns true if the revision is compacted now, by this or another request; false if it is to be
 /// tried again.
-async fn compact(requests: &Requests, revision: i64, mode: Mode) -> bool {
+async fn compact(server: &Server, revision: i64, mode: Mode) -> bool {
     use machine::RequestError::Store;
     use mvcc::RequestError::Compacted;
     let begun = Instant::now();
@@ -115,7 +115,8 @@ async fn compact(requests: &Requests, revision: i64, mode: Mode) -> bool {
         revision_compaction_retention,
         "starting auto {name} compaction"
     );
-    match requests
+    match server
+        .raft
         .propose(Op::Compaction(CompactionRequest { revision, physical: false }).into())
         .await
     {
@@ -203,41 +204,42 @@ mod tests {
     async fn auto_compaction_keeps_the_retained_revisions() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let requests = unconnected::requests(&member);
+        let server = unconnected::server(&member);
         let put = async |count| {
             for _ in 0..count {
                 let put = PutRequest { key: "k".into(), ..PutRequest::default() };
-                requests.propose(Op::Put(put).into()).await.unwrap();
+                server.raft.propose(Op::Put(put).into()).await.unwrap();
             }
         };
         let at = |revision| {
             let request = RangeRequest { key: "k".into(), revision, ..RangeRequest::default() };
-            requests.store.range(&request).map(drop).map_err(|error| error.to_string())
+            server.storage.store.range(&request).map(drop).map_err(|error| error.to_string())
         };
         let (lines, _told) = Lines::gather();
         let begun = || lines.with(&["INFO", "starting auto revision compaction"]);
         let mut compacted = 0;
         put(5).await;
-        assert_eq!(requests.store.current_revision(), 6);
-        compact_by_retention(requests, 10, &mut compacted).await;
-        compact_by_retention(requests, 6, &mut compacted).await;
+        assert_eq!(server.storage.store.current_revision(), 6);
+        compact_by_retention(server, 10, &mut compacted).await;
+        compact_by_retention(server, 6, &mut compacted).await;
         assert_eq!((begun(), compacted), (0, 0), "there are no more than are to stay");
         put(10).await;
-        compact_by_retention(requests, 10, &mut compacted).await;
+        compact_by_retention(server, 10, &mut compacted).await;
         assert_eq!(compacted, 6);
         let told = ["INFO", "revision=6", "revision_compaction_retention=10"];
         assert_eq!(lines.with(&[&told[..], &["completed auto revision compaction"]].concat()), 1);
         assert!(at(5).is_err());
         assert_eq!(at(6), Ok(()), "that at which it is compacted stays");
-        compact_by_retention(requests, 10, &mut compacted).await;
+        compact_by_retention(server, 10, &mut compacted).await;
         assert_eq!(begun(), 1, "nothing has changed");
         // A client has compacted at this revision: no error, and no second attempt.
         put(1).await;
-        requests
+        server
+            .raft
             .propose(Op::Compaction(CompactionRequest { revision: 7, physical: false }).into())
             .await
             .unwrap();
-        compact_by_retention(requests, 10, &mut compacted).await;
+        compact_by_retention(server, 10, &mut compacted).await;
         assert_eq!((begun(), compacted), (2, 7));
         member.stop().await;
     }
@@ -249,7 +251,7 @@ mod tests {
         let (lines, _told) = Lines::gather();
         let mut compacted = 0;
         // Its newest revision is 1.
-        compact_by_retention(unconnected::requests(&member), 0, &mut compacted).await;
+        compact_by_retention(unconnected::server(&member), 0, &mut compacted).await;
         assert_eq!((lines.with(&["auto revision compaction"]), compacted), (0, 0));
         member.stop().await;
     }

@@ -29,7 +29,7 @@ use serde_json::json;
 
 use crate::config::Config;
 use crate::member::bootstrap::StartError;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
@@ -111,16 +111,16 @@ fn differing(own: RevisionHash, peers: &[Peer]) -> usize {
 }
 
 /// Runs the check at `corrupt_check_time` intervals, whenever this member leads. Returns only if the check is off.
-pub(crate) async fn watch(requests: Arc<Requests>) {
-    let every = requests.config.corrupt_check_time;
+pub(crate) async fn watch(server: Arc<Server>) {
+    let every = server.config.corrupt_check_time;
     if every.is_zero() {
         return;
     }
     tracing::info!(interval = ?every, "enabled corruption checking");
     loop {
         tokio::time::sleep(every).await;
-        if requests.raft_status.is_leader()
-            && let Err(reason) = check(&requests).await
+        if server.raft.status.is_leader()
+            && let Err(reason) = check(&server).await
         {
             tracing::warn!(reason, "failed to check hash KV");
         }
@@ -128,13 +128,13 @@ pub(crate) async fn watch(requests: Arc<Requests>) {
 }
 
 /// Runs the check once.
-pub(crate) async fn check(requests: &Requests) -> Result<(), String> {
-    let before = hash_here(requests).await?;
-    let peers = ask(requests, before.hashed.revision).await;
-    requests.linearizable().await.map_err(|refusal| refusal.to_string())?;
-    let after = hash_here(requests).await?;
-    if let Some(id) = suspect(requests.member_id, &before, &after, &peers) {
-        raise_corrupt_alarm(requests, id).await;
+pub(crate) async fn check(server: &Server) -> Result<(), String> {
+    let before = hash_here(server).await?;
+    let peers = ask(server, before.hashed.revision).await;
+    server.raft.linearizable().await.map_err(|refusal| refusal.to_string())?;
+    let after = hash_here(server).await?;
+    if let Some(id) = suspect(server.local.member_id, &before, &after, &peers) {
+        raise_corrupt_alarm(server, id).await;
     }
     let checked = peers.iter().filter(|peer| peer.hash.is_some()).count();
     tracing::info!(number_of_peers_checked = checked, "finished peer corruption check");
@@ -195,35 +195,35 @@ fn suspect(
 }
 
 /// Runs the check of compaction hashes, whenever this member leads. Returns only if the check is off.
-pub(crate) async fn watch_compactions(requests: Arc<Requests>) {
-    let every = requests.config.compact_hash_check_time;
-    if !requests.config.compact_hash_check_enabled || every.is_zero() {
+pub(crate) async fn watch_compactions(server: Arc<Server>) {
+    let every = server.config.compact_hash_check_time;
+    if !server.config.compact_hash_check_enabled || every.is_zero() {
         return;
     }
     tracing::info!(interval = ?every, "enabled compact hash checking");
     let mut checked = 0;
     loop {
         tokio::time::sleep(every).await;
-        if requests.raft_status.is_leader() {
-            check_compactions(&requests, &mut checked).await;
+        if server.raft.status.is_leader() {
+            check_compactions(&server, &mut checked).await;
         }
     }
 }
 
 /// Compares the hashes of the compactions after revision `checked`. Sets `checked` to the newest revision on which all
 /// members agree.
-pub(crate) async fn check_compactions(requests: &Requests, checked: &mut i64) {
+pub(crate) async fn check_compactions(server: &Server, checked: &mut i64) {
     let mut count = 0_usize;
-    for own in requests.store.compaction_hashes() {
+    for own in server.storage.store.compaction_hashes() {
         if own.revision <= *checked {
             continue;
         }
-        let peers = ask(requests, own.revision).await;
+        let peers = ask(server, own.revision).await;
         if peers.is_empty() {
             continue;
         }
         count += 1;
-        match verdict(requests.member_id, own, &peers) {
+        match verdict(server.local.member_id, own, &peers) {
             Verdict::Equal => *checked = own.revision,
             Verdict::Incomplete => {
                 tracing::info!(
@@ -234,7 +234,7 @@ pub(crate) async fn check_compactions(requests: &Requests, checked: &mut i64) {
             }
             Verdict::Corrupt(members) => {
                 for id in members {
-                    raise_corrupt_alarm(requests, id).await;
+                    raise_corrupt_alarm(server, id).await;
                 }
             }
         }
@@ -294,38 +294,38 @@ fn verdict(own_id: u64, own: RevisionHash, peers: &[Peer]) -> Verdict {
     Verdict::Corrupt(members_by_hash.into_values().flatten().collect())
 }
 
-async fn hash_here(requests: &Requests) -> Result<mvcc::HashKv, String> {
-    let store = requests.store.clone();
+async fn hash_here(server: &Server) -> Result<mvcc::HashKv, String> {
+    let store = server.storage.store.clone();
     let hashed = tokio::task::spawn_blocking(move || store.hash_kv(0)).await;
     hashed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// Raises the CORRUPT alarm for a member. In 3.5 the alarm names no member, so the log has to.
-async fn raise_corrupt_alarm(requests: &Requests, member_id: u64) {
+async fn raise_corrupt_alarm(server: &Server, member_id: u64) {
     let suspect = format!("{member_id:x}");
     tracing::error!(suspect, "raising the alarm CORRUPT");
-    let member_id = if requests.version.minor >= 6 { member_id } else { 0 };
+    let member_id = if server.local.version.minor >= 6 { member_id } else { 0 };
     let alarm = AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id,
         alarm: AlarmType::Corrupt.into(),
     };
-    if let Err(error) = requests.propose(Op::Alarm(alarm).into()).await {
+    if let Err(error) = server.raft.propose(Op::Alarm(alarm).into()).await {
         // The next check finds it again.
         tracing::warn!(error = %error, "failed to raise an alarm");
     }
 }
 
 /// Asks all other members for their hashes at a revision.
-async fn ask(requests: &Requests, revision: i64) -> Vec<Peer> {
-    let known = requests.cluster.get();
+async fn ask(server: &Server, revision: i64) -> Vec<Peer> {
+    let known = server.cluster.get();
     let members: Vec<(u64, Vec<String>)> =
         known.membership.members().map(|member| (member.id, member.peer_urls.clone())).collect();
     let hash_client = HashClient {
-        client: requests.peers.client(),
-        cluster_id: requests.cluster_id,
-        member_id: requests.member_id,
-        limit: requests.config.request_timeout(),
+        client: server.peers.client(),
+        cluster_id: server.local.cluster_id,
+        member_id: server.local.member_id,
+        limit: server.config.request_timeout(),
     };
     hash_client.peers(&members, revision).await
 }

@@ -6,5 +6,6 @@ pub(crate) mod compactor;
 pub(crate) mod corruption;
 pub(crate) mod descriptors;
 pub(crate) mod old_patch_versions;
+pub(crate) mod pre_3_5_members;
 pub(crate) mod stall;
 pub(crate) mod v2_expiry;

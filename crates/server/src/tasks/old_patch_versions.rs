@@ -9,17 +9,17 @@ use std::time::Duration;
 use machine::Version;
 
 use super::cluster_version;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Interval at which the members are asked for their versions, unless the membership changes earlier.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Warns once for each member and version. Runs as long as the member.
-pub(crate) async fn watch(requests: Arc<Requests>) {
-    let mut changes = requests.cluster.changes();
+pub(crate) async fn watch(server: Arc<Server>) {
+    let mut changes = server.cluster.changes();
     let mut seen = SeenVersions::default();
     loop {
-        for (id, version, safe) in seen.update(&cluster_version::told(&requests).await) {
+        for (id, version, safe) in seen.update(&cluster_version::told(&server).await) {
             tracing::warn!(
                 remote_member_id = format!("{id:x}"),
                 remote_version = %version,

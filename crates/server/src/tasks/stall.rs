@@ -1,7 +1,7 @@
 //! Watches the stages for a stalled disk, and ends streams while there is one. [`stages::stall`] has the rules.
 //!
 //! The task runs on the executor of the clients, because the node loop of a member that is alone waits for the disk itself. It
-//! tells the node loop, which hands over leadership, and [`RaftStatus`](crate::state::raft_status::RaftStatus), where health checks
+//! tells the node loop, which hands over leadership, and [`RaftStatus`](crate::pipeline::raft_status::RaftStatus), where health checks
 //! and streams see it. The member does not exit: a process that hangs on its disk cannot, and would keep its sockets open.
 
 use std::pin::Pin;
@@ -14,27 +14,27 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
 
 use crate::driver::activity::{Activities, Sampler};
-use crate::driver::node_loop::Work;
-use crate::state::request::Requests;
+use crate::pipeline::Work;
+use crate::state::Server;
 
 /// Samples the stages once per heartbeat interval, until the member stops.
-pub(crate) async fn watch(requests: Arc<Requests>, activities: Arc<Activities>) {
+pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
     let mut sampler = Sampler::new(activities);
-    let mut detector = StallDetector::new(requests.config.election_ticks());
-    let mut interval = tokio::time::interval(requests.config.heartbeat);
+    let mut detector = StallDetector::new(server.config.election_ticks());
+    let mut interval = tokio::time::interval(server.config.heartbeat);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
         let stalled = detector.tick(sampler.sample());
-        if stalled == requests.raft_status.stalled() {
+        if stalled == server.raft.status.stalled() {
             continue;
         }
         match stalled {
             Some(stage) => tracing::warn!(stage = stage.name(), "disk is stalled"),
             None => tracing::info!("disk is no longer stalled"),
         }
-        requests.raft_status.set_stalled(stalled);
-        requests.node.send_all([Work::Node(Input::Stalled(stalled))]);
+        server.raft.status.set_stalled(stalled);
+        server.pipeline.node.send_all([Work::Node(Input::Stalled(stalled))]);
     }
 }
 
@@ -48,16 +48,16 @@ pub(crate) struct StallGuard {
 }
 
 impl StallGuard {
-    pub(crate) fn start(requests: &Arc<Requests>) -> Self {
-        let (requests, begun) = (Arc::clone(requests), Instant::now());
+    pub(crate) fn start(server: &Arc<Server>) -> Self {
+        let (server, begun) = (Arc::clone(server), Instant::now());
         let stall = async move {
-            let mut changes = requests.raft_status.stalls();
+            let mut changes = server.raft.status.stalls();
             loop {
                 // Fails only if the sender is dropped, but `requests` owns it.
                 let _ = changes.wait_for(Option::is_some).await;
-                tokio::time::sleep_until(begun + requests.config.election).await;
+                tokio::time::sleep_until(begun + server.config.election).await;
                 if changes.borrow_and_update().is_some() {
-                    if has_other_voter(&requests) {
+                    if has_other_voter(&server) {
                         return;
                     }
                     let _ = changes.changed().await;
@@ -83,9 +83,12 @@ impl std::fmt::Debug for StallGuard {
     }
 }
 
-fn has_other_voter(requests: &Requests) -> bool {
-    let known = requests.cluster.get();
-    known.membership.members().any(|member| member.id != requests.member_id && !member.is_learner)
+fn has_other_voter(server: &Server) -> bool {
+    let known = server.cluster.get();
+    known
+        .membership
+        .members()
+        .any(|member| member.id != server.local.member_id && !member.is_learner)
 }
 
 #[cfg(test)]

@@ -10,35 +10,35 @@ use std::time::Duration;
 use proto::etcdserverpb::Request;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 
-use crate::state::request::{Proposal, Requests};
 use crate::state::v2::now;
 use crate::state::v2::users::UsersOverV3;
+use crate::state::{Proposal, Server};
 
 /// Interval between two requests, as in etcd.
 const EVERY: Duration = Duration::from_millis(500);
 
 /// Does the background work of the v2 API. Runs as long as the member.
-pub(crate) async fn run(requests: Arc<Requests>) {
+pub(crate) async fn run(server: Arc<Server>) {
     let copy_users = async {
-        if let Some(users) = UsersOverV3::new(&requests) {
+        if let Some(users) = UsersOverV3::new(&server) {
             users.keep_copying().await;
         }
     };
-    tokio::join!(expire(&requests), copy_users);
+    tokio::join!(expire(&server), copy_users);
 }
 
 /// Proposes the time whenever this member leads and v2 keys have a TTL.
-async fn expire(requests: &Requests) {
-    let Some(v2) = &requests.v2 else { return };
+async fn expire(server: &Server) {
+    let Some(v2) = &server.storage.v2 else { return };
     let mut changes = v2.changes();
     loop {
         while v2.lock().store.has_expiries() {
             v2.set_clock();
-            if requests.raft_status.is_leader() {
+            if server.raft.status.is_leader() {
                 let time = i64::try_from(now().as_nanos()).unwrap_or(i64::MAX);
                 let request = Request { method: "SYNC".to_owned(), time, ..Request::default() };
                 let proposal = Proposal::of_leader(Op::V2(Box::new(request)));
-                if let Err(error) = requests.propose(proposal).await {
+                if let Err(error) = server.raft.propose(proposal).await {
                     tracing::debug!(error = %error, "failed to propose the time for v2 keys; trying again");
                 }
             }

@@ -74,7 +74,7 @@ fn jwt_is_accepted_by_members_with_the_matching_key() {
 }
 
 fn identify(tokens: &Tokens, token: &str) -> Option<Identity> {
-    let raft_status = crate::state::raft_status::RaftStatus::new(0);
+    let raft_status = crate::pipeline::raft_status::RaftStatus::new(0);
     let identifying = tokens.identify(token, &raft_status, Duration::ZERO, || 0);
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(identifying)
 }

@@ -50,11 +50,11 @@ async fn simple_tokens_end_when_users_changed_before_the_installed_snapshot() {
         let found = client.range(unconnected::by(token, get("k"))).await.unwrap().into_inner();
         assert_eq!(found.count, 0);
     }
-    let requests = unconnected::requests(&member);
-    assert!(requests.raft_status.applied().0 < index);
+    let server = unconnected::server(&member);
+    assert!(server.raft.status.applied().0 < index);
     let received = snap_dir(behind.path()).join(backend::snapshot_db_name(index));
     std::fs::copy(sent, received).unwrap();
-    let (own, leader) = (NodeId(requests.member_id), NodeId(77));
+    let (own, leader) = (NodeId(server.local.member_id), NodeId(77));
     let mut voters = vec![own, leader];
     voters.sort_unstable();
     let metadata = SnapshotMetadata {
@@ -64,8 +64,8 @@ async fn simple_tokens_end_when_users_changed_before_the_installed_snapshot() {
     };
     let body = raft::Body::Snapshot(Box::new(Snapshot { metadata, ..Snapshot::default() }));
     let message = Message { to: own, from: leader, term: Term(50), body };
-    requests.node.send_all([Input::Received(message).into()]);
-    requests.raft_status.wait_applied(LogIndex(index)).await;
+    server.pipeline.node.send_all([Input::Received(message).into()]);
+    server.raft.status.wait_applied(LogIndex(index)).await;
 
     for token in &tokens {
         let refused = client.range(unconnected::by(token, get("k"))).await.unwrap_err();
@@ -75,7 +75,7 @@ async fn simple_tokens_end_when_users_changed_before_the_installed_snapshot() {
         );
     }
     assert_eq!(
-        requests.store.range(&get("k")).unwrap().into_response().unwrap().kvs[0].version,
+        server.storage.store.range(&get("k")).unwrap().into_response().unwrap().kvs[0].version,
         20
     );
     member.stop().await;

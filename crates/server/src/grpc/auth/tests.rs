@@ -36,7 +36,7 @@ async fn plain_password_in_an_entry_of_etcd_3_4_works_and_gives_equal_rows() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config { bcrypt_cost, ..unconnected::config(dir.path()) };
         let (member, routes) = unconnected::start(config).await;
-        let requests = unconnected::requests(&member);
+        let server = unconnected::server(&member);
         let add = |name: &str| {
             let (name, password) = (name.to_owned(), "first".to_owned());
             Op::AuthUserAdd(AuthUserAddRequest { name, password, ..Default::default() })
@@ -44,7 +44,7 @@ async fn plain_password_in_an_entry_of_etcd_3_4_works_and_gives_equal_rows() {
         let (name, password) = ("changed".to_owned(), "second".to_owned());
         let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
         for op in [add("added"), add("changed"), Op::AuthUserChangePassword(change)] {
-            requests.propose(op.into()).await.unwrap();
+            server.raft.propose(op.into()).await.unwrap();
         }
         unconnected::guard(&routes, &[]).await;
         for (name, password, works) in
@@ -54,7 +54,7 @@ async fn plain_password_in_an_entry_of_etcd_3_4_works_and_gives_equal_rows() {
             let result = AuthClient::new(routes.clone()).authenticate(login).await;
             assert_eq!(result.is_ok(), works, "{name} {password}: {result:?}");
         }
-        hashes.push(requests.access.rights().login("added").unwrap().hash);
+        hashes.push(server.access.rights().login("added").unwrap().hash);
         member.stop().await;
     }
     assert_eq!(hashes[0], hashes[1]);
@@ -68,18 +68,18 @@ async fn leader_revokes_a_lease_with_keys_after_a_restart_with_authentication() 
     let grant = Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 1000 });
     let put = Op::Put(PutRequest { key: "k".into(), lease: 7, ..PutRequest::default() });
     for op in [grant, put] {
-        unconnected::requests(&member).propose(op.into()).await.unwrap();
+        unconnected::server(&member).raft.propose(op.into()).await.unwrap();
     }
     unconnected::guard(&routes, &[]).await;
     member.stop().await;
     drop(routes);
 
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     let revoke = || Op::LeaseRevoke(LeaseRevokeRequest { id: 7 });
     let anonymous = Credentials::default();
-    requests.propose(Proposal::of_client(&anonymous, revoke())).await.unwrap_err();
-    let revoked = requests.propose(Proposal::of_leader(revoke())).await.unwrap();
+    server.raft.propose(Proposal::of_client(&anonymous, revoke())).await.unwrap_err();
+    let revoked = server.raft.propose(Proposal::of_leader(revoke())).await.unwrap();
     assert_eq!(revoked.revision, 3, "the key is deleted");
     member.stop().await;
 }
@@ -90,15 +90,15 @@ async fn auth_revision_is_the_same_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     for changes in [2, 0] {
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let requests = unconnected::requests(&member);
+        let server = unconnected::server(&member);
         for _ in 0..changes {
             let add = Op::AuthRoleAdd(AuthRoleAddRequest { name: "r".to_owned() });
             let delete = Op::AuthRoleDelete(AuthRoleDeleteRequest { role: "r".to_owned() });
             for op in [add, delete] {
-                requests.propose(op.into()).await.unwrap();
+                server.raft.propose(op.into()).await.unwrap();
             }
         }
-        assert_eq!(requests.access.rights().revision(), 5);
+        assert_eq!(server.access.rights().revision(), 5);
         member.stop().await;
     }
 }

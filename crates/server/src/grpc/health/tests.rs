@@ -11,7 +11,7 @@ async fn health_reports_not_serving_during_a_defragmentation() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { stops_grpc_on_defrag: true, ..unconnected::config(dir.path()) };
     let (member, routes) = unconnected::start(config).await;
-    let core = unconnected::core(&member);
+    let server = unconnected::server(&member);
     let mut client = HealthClient::new(routes.clone());
     let mut answers = client.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     let all = HealthCheckRequest::default;
@@ -23,15 +23,18 @@ async fn health_reports_not_serving_during_a_defragmentation() {
         (-1, ServingStatus::NotServing),
         (-1, ServingStatus::Serving),
     ] {
-        let before = status_of(*core.defragmentations.borrow());
-        core.defragmentations.send_modify(|count| *count = count.saturating_add_signed(change));
+        let before = status_of(*server.storage.defragmentations.borrow());
+        server
+            .storage
+            .defragmentations
+            .send_modify(|count| *count = count.saturating_add_signed(change));
         assert_eq!(client.check(all()).await.unwrap().into_inner().status(), expected);
         if change == 0 || before != expected {
             assert_eq!(answers.message().await.unwrap().unwrap().status(), expected);
         }
     }
     MaintenanceClient::new(routes).defragment(DefragmentRequest {}).await.unwrap();
-    assert_eq!(*core.defragmentations.borrow(), 0);
+    assert_eq!(*server.storage.defragmentations.borrow(), 0);
     let unknown = HealthCheckRequest { service: "other".to_owned() };
     assert_eq!(client.check(unknown).await.unwrap_err().code(), tonic::Code::NotFound);
 }

@@ -7,7 +7,7 @@ use tower_service::Service as _;
 
 use super::*;
 use crate::config::Config;
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use crate::member::unconnected;
 
 const KEYS: usize = 20;
@@ -63,7 +63,7 @@ async fn write_txn_with_an_oversized_response_is_applied_and_says_so() {
 
     let refusal = client.txn(txn(ranges(100))).await.unwrap_err();
     assert!(refusal.message().contains("--memory-limit allows"), "{refusal}");
-    assert_eq!(unconnected::requests(&member).memory.responses.used(), 0);
+    assert_eq!(unconnected::server(&member).memory.responses.used(), 0);
     member.stop().await;
 }
 
@@ -71,9 +71,9 @@ async fn write_txn_with_an_oversized_response_is_applied_and_says_so() {
 async fn entry_without_a_waiting_client_gets_no_response() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-    let requests = unconnected::requests(&member);
-    let responses = crate::driver::response_memory::ResponseMemory::new(requests);
-    let waiting = requests.waiters.register(7, Bytes::new());
+    let server = unconnected::server(&member);
+    let responses = crate::driver::response_memory::ResponseMemory::new(server);
+    let waiting = server.pipeline.waiters.register(7, Bytes::new());
     assert!(responses.allows(7, 0) && !responses.allows(8, 0));
     drop(waiting);
     member.stop().await;
@@ -94,7 +94,7 @@ async fn unread_lists_hold_no_memory_and_delay_neither_reads_nor_compactions() {
     for _ in 0..100 {
         unread.push(call(&router, RANGE_PATH, &sorted.encode_to_vec()).await);
     }
-    assert!(unconnected::requests(&member).memory.responses.used() < 100_000);
+    assert!(unconnected::server(&member).memory.responses.used() < 100_000);
     assert_eq!(client.range(sorted).await.unwrap().into_inner(), expected);
 
     let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
@@ -135,7 +135,7 @@ async fn compressed_request_waits_for_the_memory_to_decompress_it() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _, client) = start(dir.path()).await;
     let mut client = client.send_compressed(crate::grpc::GZIP);
-    let pool = &unconnected::requests(&member).memory.requests;
+    let pool = &unconnected::server(&member).memory.requests;
     let others = pool.force(pool.capacity());
     client.put(put("small", 1)).await.unwrap();
     let mut large = std::pin::pin!(client.put(put("large", 1_000_000)));
@@ -148,14 +148,14 @@ async fn compressed_request_waits_for_the_memory_to_decompress_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn range_stream_pages_shrink_while_memory_is_short() {
     let dir = tempfile::tempdir().unwrap();
-    let emulated_version = Some(crate::member::version::parse_emulated("3.7").unwrap());
+    let emulated_version = Some(crate::version::parse_emulated("3.7").unwrap());
     let config = Config { emulated_version, ..unconnected::config(dir.path()) };
     let (member, router) = unconnected::start(config).await;
     let mut client = KvClient::new(router);
     for key in ["k1", "k2", "k3"] {
         client.put(put(key, VALUE_BYTES)).await.unwrap();
     }
-    let pool = &unconnected::requests(&member).memory.responses;
+    let pool = &unconnected::server(&member).memory.responses;
     for (others, pairs) in [(0, 3), (pool.capacity(), 1)] {
         let _others = pool.force(others);
         let mut pages = client.range_stream(all()).await.unwrap().into_inner();
@@ -183,9 +183,9 @@ async fn write_txn_whose_range_fails_never_enters_the_log() {
     };
     let write = || TxnOp::RequestPut(put("b", 1));
 
-    let requests = unconnected::requests(&member);
-    let raft_status = &requests.raft_status;
-    requests.linearizable().await.unwrap();
+    let server = unconnected::server(&member);
+    let raft_status = &server.raft.status;
+    server.raft.linearizable().await.unwrap();
     let commit = raft_status.commit();
     for (range, error) in [
         (get("a", 2), "required revision has been compacted"),
@@ -215,12 +215,12 @@ async fn write_txn_with_a_valid_range_leaves_a_missing_lease_to_apply() {
     let dir = tempfile::tempdir().unwrap();
     let (member, router) = unconnected::start(unconnected::config(dir.path())).await;
     let mut client = KvClient::new(router);
-    let service = Service::new(unconnected::core(&member), true);
+    let service = Service::new(unconnected::server(&member), true);
     for (revision, is_proposed) in [(1, true), (99, false)] {
         let leased = TxnOp::RequestPut(PutRequest { lease: 7, ..put("b", 1) });
         let request = txn([leased, get_at(revision)]);
         let checked = txn_ranges::check(
-            &service.leases,
+            &service.server,
             &service.large_reads,
             &Credentials::default(),
             &request,
@@ -238,14 +238,14 @@ async fn write_txn_with_a_range_verifies_its_token_once() {
     let dir = tempfile::tempdir().unwrap();
     let (member, router) = unconnected::start(unconnected::config(dir.path())).await;
     let [root, _] = unconnected::guard(&router, &[]).await;
-    let service = Service::new(unconnected::core(&member), true);
+    let service = Service::new(unconnected::server(&member), true);
     let request = txn([TxnOp::RequestPut(put("b", 1)), get_at(0)]);
-    let credentials = service.requests.credentials(&unconnected::by(&root, ()));
+    let credentials = service.server.credentials(&unconnected::by(&root, ()));
     let checked =
-        txn_ranges::check(&service.leases, &service.large_reads, &credentials, &request).await;
+        txn_ranges::check(&service.server, &service.large_reads, &credentials, &request).await;
     // A second verification would fail.
-    let invalid = service.requests.credentials(&unconnected::by("invalid", ()));
+    let invalid = service.server.credentials(&unconnected::by("invalid", ()));
     let proposal = Proposal::of_client(&invalid, Op::Txn(request)).identified_as(checked.unwrap());
-    assert_eq!(service.requests.propose(proposal).await.unwrap().revision, 2);
+    assert_eq!(service.server.raft.propose(proposal).await.unwrap().revision, 2);
     member.stop().await;
 }

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseLeasesRequest, MemberListRequest, PutRequest, RangeRequest,
     StatusRequest,
@@ -18,8 +18,8 @@ use tonic::{Code, Request};
 
 use super::*;
 use crate::config::Config;
-use crate::member::version::parse_emulated;
 use crate::member::{Member, unconnected};
+use crate::version::parse_emulated;
 
 /// A member that emulates this version, in a cluster without a leader.
 fn leaderless(dir: &std::path::Path, version: &str) -> (Member, CallRouter) {
@@ -89,14 +89,14 @@ async fn require_leader_refuses_requests_without_a_leader() {
 async fn require_leader_ends_streams_without_a_leader() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = leaderless(dir.path(), "3.6");
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     let silent = tokio_stream::pending::<Result<(), Status>>;
     let mut metadata = MetadataMap::new();
     let patience = Duration::from_secs(1);
-    let mut patient = end_without_leader(requests, &metadata, silent(), Error::NoLeader.into());
+    let mut patient = end_without_leader(server, &metadata, silent(), Error::NoLeader.into());
     assert!(timeout(patience, patient.next()).await.is_err(), "nobody asked for it");
     metadata.insert("hasleader", MetadataValue::<Ascii>::from_static("true"));
-    let mut stream = end_without_leader(requests, &metadata, silent(), Error::NoLeader.into());
+    let mut stream = end_without_leader(server, &metadata, silent(), Error::NoLeader.into());
     let last = stream.next().await.unwrap().unwrap_err();
     assert_eq!((last.code(), last.message()), (Code::Unavailable, "etcdserver: no leader"));
     assert!(stream.next().await.is_none());
@@ -114,7 +114,7 @@ async fn require_leader_ends_open_streams_with_the_errors_of_etcd() {
         ..unconnected::config(dir.path())
     })
     .await;
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     let mut kv = KvClient::new(routes.clone());
     for number in 0..100 {
         let (key, value) = (format!("k{number:03}").into(), "v".repeat(1000).into());
@@ -139,11 +139,11 @@ async fn require_leader_ends_open_streams_with_the_errors_of_etcd() {
     assert_eq!(pages.message().await.unwrap().unwrap().range_response.unwrap().kvs.len(), 10);
 
     // The node loop does not overwrite this status until it has something else to report.
-    requests.raft_status.update(&replica::Status {
-        term: requests.raft_status.term(),
+    server.raft.status.update(&replica::Status {
+        term: server.raft.status.term(),
         leader: raft::NodeId::NONE,
         role: raft::Role::Follower,
-        commit: requests.raft_status.commit(),
+        commit: server.raft.status.commit(),
         reads_locally: false,
         is_learner: false,
     });

@@ -13,7 +13,7 @@ use vfs::{Dir, Entry, File, OpenMode};
 use super::*;
 use crate::config::Config;
 use crate::member::unconnected;
-use crate::member::version::parse_emulated;
+use crate::version::parse_emulated;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alarm_of_unknown_type_is_raised_since_3_6() {
@@ -165,12 +165,12 @@ async fn learner_serves_snapshots_and_no_other_maintenance() {
     let election = std::time::Duration::from_secs(3600);
     let config = Config { election, ..unconnected::config(dir.path()) };
     let (member, routes) = unconnected::start_without_leader(config);
-    let requests = unconnected::requests(&member);
-    requests.raft_status.wait_applied(raft::LogIndex(2)).await;
+    let server = unconnected::server(&member);
+    server.raft.status.wait_applied(raft::LogIndex(2)).await;
     // After this the node loop has no new status to report.
-    requests.commit().await.unwrap();
-    requests.followers().await.unwrap();
-    requests.raft_status.update(&replica::Status { is_learner: true, ..Default::default() });
+    server.raft.commit().await.unwrap();
+    server.raft.followers().await.unwrap();
+    server.raft.status.update(&replica::Status { is_learner: true, ..Default::default() });
 
     let mut client = MaintenanceClient::new(routes);
     let mut chunks = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();

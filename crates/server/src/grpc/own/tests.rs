@@ -1,6 +1,6 @@
 //! Locks and elections as clients see them, on a member without sockets.
 
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use std::time::Duration;
 
 use proto::authpb::permission::Type;
@@ -332,7 +332,7 @@ async fn lock_and_campaign_calls_that_wait_outlive_their_token() {
     until_waiting(3, &root).await;
 
     // Without the tokens of before, as if all had expired.
-    unconnected::requests(&server.member).access.end_tokens_before(&auth::Snapshot::default());
+    unconnected::server(&server.member).access.end_tokens_before(&auth::Snapshot::default());
     let mut locks = LockClient::new(server.services.clone());
     assert_eq!(
         shown(locks.lock(by(&user, lock(0xff))).await),

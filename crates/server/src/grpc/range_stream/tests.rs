@@ -1,4 +1,4 @@
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{
     AuthRoleRevokePermissionRequest, CompactionRequest, DeleteRangeRequest, PutRequest,
@@ -9,7 +9,7 @@ use rpc::etcdserverpb::kv_client::KvClient;
 
 use super::*;
 use crate::member::unconnected;
-use crate::member::version::parse_emulated;
+use crate::version::parse_emulated;
 
 /// Calls `RangeStream`. Returns its messages, and the error that ended it, if there was one.
 async fn stream(
@@ -124,7 +124,7 @@ async fn range_stream_pages_have_the_revision_of_the_first() {
         let key = format!("k{number:03}").into();
         client.put(PutRequest { key, ..PutRequest::default() }).await.unwrap();
     }
-    let mut pages = Pages::new(unconnected::requests(&member), None, all()).unwrap();
+    let mut pages = Pages::new(unconnected::server(&member), None, all()).unwrap();
     pages.page().unwrap();
     let delete =
         DeleteRangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
@@ -134,7 +134,7 @@ async fn range_stream_pages_have_the_revision_of_the_first() {
     assert_eq!(last.header.unwrap().revision, 21);
 
     let past = RangeRequest { revision: 21, ..all() };
-    let mut pages = Pages::new(unconnected::requests(&member), None, past).unwrap();
+    let mut pages = Pages::new(unconnected::server(&member), None, past).unwrap();
     pages.page().unwrap();
     client.compact(CompactionRequest { revision: 22, physical: false }).await.unwrap();
     let error = pages.page().unwrap_err();
@@ -184,9 +184,9 @@ async fn range_stream_needs_permission_until_its_last_page() {
     }
     assert_eq!(keys, 20);
 
-    let requests = unconnected::requests(&member);
-    let reader = Identity { user: "u1".to_owned(), revision: requests.access.rights().revision() };
-    let mut pages = Pages::new(requests, Some(&reader), range("k", "k020")).unwrap();
+    let server = unconnected::server(&member);
+    let reader = Identity { user: "u1".to_owned(), revision: server.access.rights().revision() };
+    let mut pages = Pages::new(server, Some(&reader), range("k", "k020")).unwrap();
     pages.page().unwrap();
     let revoke = AuthRoleRevokePermissionRequest {
         role: "r1".to_owned(),

@@ -106,20 +106,20 @@ fn member_promote_counts_the_learner_as_a_started_voter() {
 async fn member_promote_waits_until_the_leader_has_applied_the_new_learner() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     // After this the node loop has no new status to report.
-    requests.followers().await.unwrap();
-    let (leader, commit) = (NodeId(requests.member_id), requests.raft_status.commit().next());
+    server.raft.followers().await.unwrap();
+    let (leader, commit) = (NodeId(server.local.member_id), server.raft.status.commit().next());
     let status = replica::Status { role: Role::Leader, leader, commit, ..Default::default() };
-    requests.raft_status.update(&status);
+    server.raft.status.update(&status);
     let add = async {
         let peer_urls = vec![format!("unix://{}", dir.path().join("learner").display())];
         let member = Member { id: 5, peer_urls, is_learner: true, ..Member::default() };
         let context = ConfChangeContext { member, is_promote: false }.encode();
         let kind = raft::ConfChangeKind::AddLearnerNode;
-        requests.propose_conf_change(kind, 5, context).await.unwrap();
+        server.raft.propose_conf_change(kind, 5, context).await.unwrap();
     };
-    let (promoted, ()) = tokio::join!(biased; crate::grpc::promote(requests, 5), add);
+    let (promoted, ()) = tokio::join!(biased; crate::grpc::promote(server, 5), add);
     assert_eq!(promoted.unwrap_err().message(), Error::LearnerNotReady.message());
     member.stop().await;
 }
@@ -152,14 +152,14 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
         Config { election: Duration::from_secs(3600), ..unconnected::config(dir.path()) };
     config.initial_cluster.push(("other".to_owned(), vec![url]));
     let (member, routes) = unconnected::start_without_leader(config);
-    let requests = unconnected::requests(&member);
-    requests.raft_status.wait_applied(LogIndex(2)).await;
-    let ids: Vec<u64> = requests.cluster.get().membership.members().map(|m| m.id).collect();
-    let to = NodeId(requests.member_id);
+    let server = unconnected::server(&member);
+    server.raft.status.wait_applied(LogIndex(2)).await;
+    let ids: Vec<u64> = server.cluster.get().membership.members().map(|m| m.id).collect();
+    let to = NodeId(server.local.member_id);
     let from = NodeId(ids.into_iter().find(|id| *id != to.0).unwrap());
     let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
     let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
-    requests.node.send_all([replica::Input::Received(heartbeat).into()]);
+    server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
 
     let refused = ClusterClient::new(routes).member_promote(MemberPromoteRequest { id: 5 }).await;
     assert_eq!(refused.unwrap_err().message(), Error::LearnerNotReady.message());

@@ -16,7 +16,7 @@ use tower_service::Service as _;
 
 use super::*;
 use crate::Member;
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use crate::member::unconnected::{self, by};
 
 /// A member on which `u1` may read `[a, c)` and `x`.
@@ -187,7 +187,7 @@ async fn watch_events_arrive_in_order_from_either_thread() {
         });
         futures_util::future::join_all(puts).await;
     }
-    let last = unconnected::requests(&member).store.current_revision();
+    let last = unconnected::server(&member).storage.store.current_revision();
     for stream in &mut streams {
         let mut seen = 1;
         while seen < last {
@@ -259,7 +259,7 @@ async fn watchers_that_do_not_read_stay_within_the_pool_and_delay_no_other() {
     let mut config = unconnected::config(dir.path());
     config.memory_limit = memory::LIMIT_MIN_BYTES;
     let (member, routes) = unconnected::start(config).await;
-    let pool = unconnected::requests(&member).memory.watch.clone();
+    let pool = unconnected::server(&member).memory.watch.clone();
     let key = |number: u8| Bytes::from(vec![b'k', number]);
     let value = |number: u8| Bytes::from([number, 1, 2, 3, 4, 5, 6].repeat(15_000));
     let all = WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };

@@ -57,7 +57,9 @@ use tonic::{Code, Status};
 use requests::{Requests, Rest};
 use responses::{Lines, Responses};
 use routes::Call;
-pub(crate) use websocket::{WebSocketTasks, is_asked_for as is_websocket_asked_for};
+pub(crate) use websocket::is_asked_for as is_websocket_asked_for;
+
+use crate::state::websocket_tasks::WebSocketTasks;
 
 use crate::config::Config;
 use crate::grpc::{CallBody, Services};

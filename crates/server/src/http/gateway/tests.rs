@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use axum::body::{Body, BodyDataStream, to_bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Method, Request, StatusCode};
@@ -28,7 +28,7 @@ use super::{Dialect, messages};
 use crate::Member;
 use crate::config::Config;
 use crate::member::unconnected;
-use crate::member::version::parse_emulated;
+use crate::version::parse_emulated;
 
 fn descriptor(message: &str) -> MessageDescriptor {
     let pool = DescriptorPool::decode(rpc::API_DESCRIPTORS).unwrap();
@@ -846,7 +846,7 @@ async fn large_watch_line_is_sent_in_parts_while_memory_is_short() {
     let server = Server::start().await;
     let value = "abcd".repeat(100_000);
     server.call("/v3/kv/put", &json!({ "key": "YQ==", "value": value })).await;
-    let pool = &unconnected::requests(&server.member).memory.responses;
+    let pool = &unconnected::server(&server.member).memory.responses;
     for (others, is_whole) in [(0, true), (pool.capacity(), false)] {
         let _others = pool.force(others);
         let watch = json!({ "create_request": { "key": "YQ==", "start_revision": 1 } });

@@ -18,7 +18,7 @@
 //! messages have a size limit (there they have none), text that is not UTF-8 is refused, and a call with a single request is
 //! answered right after it (etcd 3.6 waits until the client closes the connection, and then the response is lost).
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
@@ -37,7 +37,6 @@ use hyper_util::rt::TokioIo;
 use sha1::{Digest as _, Sha1};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
@@ -71,25 +70,6 @@ type Incoming = SplitStream<WebSocketStream<Socket>>;
 pub(crate) fn is_asked_for(headers: &HeaderMap) -> bool {
     has_token(headers, &header::CONNECTION, "upgrade")
         && has_token(headers, &header::UPGRADE, "websocket")
-}
-
-/// Tasks of open WebSockets. They outlive the requests that started them, but not the member.
-#[derive(Debug, Default)]
-pub(crate) struct WebSocketTasks(Mutex<JoinSet<()>>);
-
-impl WebSocketTasks {
-    fn spawn(&self, conversation: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Remove finished tasks.
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(conversation);
-    }
-
-    /// Aborts all tasks.
-    pub(crate) async fn shutdown(&self) {
-        let mut tasks = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        tasks.shutdown().await;
-    }
 }
 
 impl Gateway {

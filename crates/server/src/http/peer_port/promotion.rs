@@ -18,6 +18,7 @@
 //!
 //! Upstream: `server/etcdserver/api/etcdhttp/peer.go` (3.5.37). Differs: etcd refuses with 500 and without a reason.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
@@ -33,8 +34,7 @@ use tonic::{Code, Status};
 use super::{error, list, method_not_allowed, with_cluster_id};
 use crate::access::Credentials;
 use crate::grpc;
-use crate::state::Core;
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Timeout for a request to another member. Two of them fit in the request timeout of the forwarding member, which is at least 5 s.
 const ASK_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -42,7 +42,7 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(2500);
 const FORWARDED: &str = "forwarded\n";
 
 pub(super) async fn promote(
-    State(core): State<Core>,
+    State(server): State<Arc<Server>>,
     method: Method,
     Path(id): Path<String>,
     headers: HeaderMap,
@@ -50,37 +50,34 @@ pub(super) async fn promote(
     if method != Method::POST {
         let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
-        return with_cluster_id(&core.requests, response);
+        return with_cluster_id(&server, response);
     }
     let Ok(id) = id.parse::<u64>() else {
         let text = format!("member {id} not found in cluster");
-        return with_cluster_id(&core.requests, error(StatusCode::NOT_FOUND, &text));
+        return with_cluster_id(&server, error(StatusCode::NOT_FOUND, &text));
     };
-    if let Err(refusal) = authorize(&core.requests, id, &headers).await {
+    if let Err(refusal) = authorize(&server, id, &headers).await {
         tracing::warn!(member_id = format!("{id:x}"), error = %refusal, "failed to promote a member");
         let status = match refusal == auth::Error::PermissionDenied {
             true => StatusCode::FORBIDDEN,
             false => StatusCode::UNAUTHORIZED,
         };
-        return with_cluster_id(&core.requests, error(status, &grpc::text_of(&refusal.into())));
+        return with_cluster_id(&server, error(status, &grpc::text_of(&refusal.into())));
     }
-    let promoted = if core.requests.raft_status.is_leader() {
-        tokio::time::timeout(
-            core.requests.config.request_timeout(),
-            grpc::promote(&core.requests, id),
-        )
-        .await
-        .unwrap_or_else(|_| Err(Status::deadline_exceeded("etcdserver: request timed out")))
+    let promoted = if server.raft.status.is_leader() {
+        tokio::time::timeout(server.config.request_timeout(), grpc::promote(&server, id))
+            .await
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("etcdserver: request timed out")))
     } else {
         Err(Error::NotLeader.into())
     };
     let response = match promoted {
         Ok(members) => {
-            return list(&core.requests, members.into_iter().map(MemberRow::from).collect());
+            return list(&server, members.into_iter().map(MemberRow::from).collect());
         }
         Err(status) => refused(&status),
     };
-    with_cluster_id(&core.requests, response)
+    with_cluster_id(&server, response)
 }
 
 /// Converts a refused promotion to the response that the forwarding member expects.
@@ -101,20 +98,20 @@ fn refused(status: &Status) -> Response {
 }
 
 /// Checks that the promotion comes from a user with the root role, if authentication is on.
-async fn authorize(requests: &Requests, id: u64, headers: &HeaderMap) -> Result<(), auth::Error> {
+async fn authorize(server: &Server, id: u64, headers: &HeaderMap) -> Result<(), auth::Error> {
     // The name in a peer certificate is not a user.
     let metadata = MetadataMap::from_headers(headers.clone());
     let credentials = Credentials::of(&metadata, &Extensions::new());
-    let Err(refusal) = requests.require_admin(&credentials).await else { return Ok(()) };
+    let Err(refusal) = server.access.require_admin(&credentials).await else { return Ok(()) };
     // This member may have become the leader while it was forwarding the promotion.
-    if requests.peers.promotions.contains(id) {
+    if server.forwarded_promotions.contains(id) {
         return Ok(());
     }
-    let (known, has_token) = (requests.cluster.get(), credentials.token().is_some());
+    let (known, has_token) = (server.cluster.get(), credentials.token().is_some());
     let mut responses = FuturesUnordered::new();
-    for member in known.membership.members().filter(|member| member.id != requests.member_id) {
+    for member in known.membership.members().filter(|member| member.id != server.local.member_id) {
         for url in &member.peer_urls {
-            responses.push(may_have_forwarded(requests, url, id, has_token));
+            responses.push(may_have_forwarded(server, url, id, has_token));
         }
     }
     while let Some(response) = responses.next().await {
@@ -129,12 +126,12 @@ async fn authorize(requests: &Requests, id: u64, headers: &HeaderMap) -> Result<
 
 /// Asks the member at this URL. The status alone is not enough: a reverse proxy may respond for a member that is down.
 async fn may_have_forwarded(
-    requests: &Requests,
+    server: &Server,
     url: &str,
     id: u64,
     has_token: bool,
 ) -> Result<bool, CallError> {
-    let (client, path) = (requests.peers.client(), format!("/members/promote/{id}/forwarded"));
+    let (client, path) = (server.peers.client(), format!("/members/promote/{id}/forwarded"));
     let response = client.call(url, Question::get(&path), ASK_TIMEOUT).await?;
     if response.status != StatusCode::NOT_FOUND || has_token {
         return Ok(response.status == StatusCode::OK && response.body == FORWARDED);
@@ -145,14 +142,14 @@ async fn may_have_forwarded(
 
 /// Tells the leader whether this member is forwarding the promotion of a learner. Never responds with 404.
 pub(super) async fn is_forwarded(
-    State(core): State<Core>,
+    State(server): State<Arc<Server>>,
     method: Method,
     Path(id): Path<String>,
 ) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
-    if id.parse().is_ok_and(|id| core.requests.peers.promotions.contains(id)) {
+    if id.parse().is_ok_and(|id| server.forwarded_promotions.contains(id)) {
         FORWARDED.into_response()
     } else {
         error(StatusCode::FORBIDDEN, "this member is not forwarding that promotion")
@@ -267,19 +264,19 @@ mod tests {
         config.auth_token = jwt(&dir);
         let (source, routes) = unconnected::start(config).await;
         let [root, _] = unconnected::guard(&routes, &[]).await;
-        let rights = unconnected::requests(&source).access.rights();
+        let rights = unconnected::server(&source).access.rights();
         source.stop().await;
         let mut config = unconnected::config(&dir.path().join("follower"));
         config.auth_token = jwt(&dir);
         config.election = Duration::from_secs(3600);
         config.initial_cluster.push(("leader".to_owned(), vec![Url::parse(&url).unwrap()]));
         let (member, routes) = unconnected::start_without_leader(config);
-        let requests = unconnected::requests(&member);
-        let mut changes = requests.cluster.changes();
+        let server = unconnected::server(&member);
+        let mut changes = server.cluster.changes();
         let known = changes.wait_for(|known| known.membership.members().len() == 2).await;
         let ids: Vec<u64> = known.unwrap().membership.members().map(|found| found.id).collect();
-        let leader = NodeId(ids.into_iter().find(|id| *id != requests.member_id).unwrap());
-        requests.access.set_rights(&rights);
+        let leader = NodeId(ids.into_iter().find(|id| *id != server.local.member_id).unwrap());
+        server.access.set_rights(&rights);
         let confirms = async |id: u64| {
             send(&member, "GET", &format!("/members/promote/{id}/forwarded"), "").await.0
         };
@@ -287,11 +284,7 @@ mod tests {
         let elect = async {
             loop {
                 let role = Role::Follower;
-                requests.raft_status.update(&replica::Status {
-                    leader,
-                    role,
-                    ..Default::default()
-                });
+                server.raft.status.update(&replica::Status { leader, role, ..Default::default() });
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -299,7 +292,7 @@ mod tests {
             let (headers, reply) = arrived.recv().await.unwrap();
             assert_eq!(headers[header::AUTHORIZATION], root.as_str());
             assert_eq!((confirms(7).await, confirms(8).await), (200, 403));
-            assert_eq!(authorize(requests, 7, &HeaderMap::new()).await, Ok(()));
+            assert_eq!(authorize(server, 7, &HeaderMap::new()).await, Ok(()));
             reply.send((StatusCode::UNAUTHORIZED, "etcdserver: invalid auth token\n")).unwrap();
         };
         let mut client = ClusterClient::new(routes);

@@ -10,7 +10,7 @@ use tower_service::Service as _;
 
 use crate::config::Url;
 use crate::member::unconnected;
-use crate::member::version::parse_emulated;
+use crate::version::parse_emulated;
 
 async fn answered(routes: &axum::Router, bytes: &[u8]) -> Option<(u16, String)> {
     let (request, _) = fuzz::request(bytes)?;
@@ -108,7 +108,7 @@ async fn peer_port_serves_grpc_only_as_etcd_3_5_without_certificates() {
         config.listen_client_urls = Url::parse_list(client_urls).unwrap();
         config.client_tls.client_cert_auth = client_cert_auth;
         let (member, _) = unconnected::start(config).await;
-        let found = super::serves_grpc(unconnected::requests(&member), has_tls);
+        let found = super::serves_grpc(unconnected::server(&member), has_tls);
         assert_eq!(found, serves, "{version} {has_tls} {client_urls} {client_cert_auth}");
         member.stop().await;
     }

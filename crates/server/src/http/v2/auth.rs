@@ -153,7 +153,7 @@ impl Asker {
     async fn user(&self, api: Api<'_>) -> Option<User> {
         if self.authorization.is_empty() {
             let name = self.common_name.as_ref()?;
-            return if api.requests.config.client_tls.client_cert_auth {
+            return if api.server.config.client_tls.client_cert_auth {
                 user(api, name, false).await.ok()
             } else {
                 None
@@ -165,7 +165,7 @@ impl Asker {
         };
         let user = user(api, &name, false).await.ok()?;
         let login = Login { hash: user.password.clone().into(), revision: 0 };
-        if api.requests.access.passwords.verify(password, &login).await {
+        if api.server.access.passwords.verify(password, &login).await {
             return Some(user);
         }
         tracing::warn!(user_name = name, "incorrect password");
@@ -310,7 +310,7 @@ pub(super) async fn role(api: Api<'_>, name: &str, is_quorum: bool) -> Result<Ro
 }
 
 async fn hashed(api: Api<'_>, password: &str) -> Result<String, Failure> {
-    let hash = api.requests.access.passwords.hash(password.to_owned()).await;
+    let hash = api.server.access.passwords.hash(password.to_owned()).await;
     let hash = hash.map_err(|error| Failure::Raft(error.to_string()))?;
     let bytes = BASE64_STANDARD.decode(hash).map_err(|error| Failure::Raft(error.to_string()))?;
     String::from_utf8(bytes).map_err(|error| Failure::Raft(error.to_string()))

@@ -42,7 +42,7 @@ pub(super) fn machines(api: Api<'_>, method: &Method) -> Response {
     if let Some(refused) = refuse_method(method, "GET,HEAD") {
         return refused;
     }
-    let known = api.requests.cluster.get();
+    let known = api.server.cluster.get();
     let urls = known.membership.members().flat_map(|member| &member.client_urls);
     let mut urls: Vec<&str> = urls.map(String::as_str).collect();
     urls.sort_unstable();
@@ -76,14 +76,14 @@ fn list(api: Api<'_>, name: &str) -> Result<Response, Failure> {
     struct Members {
         members: Vec<Member>,
     }
-    let members = api.requests.cluster.get().membership.to_messages();
+    let members = api.server.cluster.get().membership.to_messages();
     match name {
         "" => {
             let members = members.into_iter().map(Member::from).collect();
             Ok(json_line(StatusCode::OK, &Members { members }))
         }
         "leader" => {
-            let id = api.requests.raft_status.leader().0;
+            let id = api.server.raft.status.leader().0;
             let leader = members.into_iter().find(|member| member.id == id);
             let unknown =
                 || Failure::Message(StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned());
@@ -141,7 +141,7 @@ async fn change(api: Api<'_>, name: &str, request: Request) -> Result<Response, 
 }
 
 fn service(api: Api<'_>) -> ClusterService {
-    ClusterService::new(&Arc::clone(&api.core.requests))
+    ClusterService::new(&Arc::clone(&api.server))
 }
 
 fn no_such_member(id: &str) -> Failure {
@@ -156,7 +156,7 @@ fn failure(api: Api<'_>, status: &Status, id: u64) -> Failure {
     if status.code() != Code::NotFound {
         return Failure::Raft(status.message().to_owned());
     }
-    if api.requests.cluster.get().membership.is_removed(id) {
+    if api.server.cluster.get().membership.is_removed(id) {
         return Failure::Message(StatusCode::GONE, format!("Member permanently removed: {id:x}"));
     }
     no_such_member(&format!("{id:x}"))

@@ -40,8 +40,7 @@ use v2store::{Code, Error, Event};
 
 use super::{error, not_found};
 use crate::grpc;
-use crate::state::Core;
-use crate::state::request::Requests;
+use crate::state::Server;
 use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
 use body::BodyError;
@@ -97,8 +96,7 @@ impl Failure {
 /// The parts of a member that the handlers use.
 #[derive(Debug, Clone, Copy)]
 struct Api<'a> {
-    core: &'a Core,
-    requests: &'a Requests,
+    server: &'a Arc<Server>,
     v2: &'a Arc<V2State>,
     /// Serves the keys, if they are in the v3 store.
     over_v3: Option<&'a OverV3>,
@@ -106,13 +104,13 @@ struct Api<'a> {
 
 /// Answers a request whose path begins with `/v2/`.
 pub(super) async fn answer(
-    core: &Core,
+    server: &Arc<Server>,
     v2: &Arc<V2State>,
     over_v3: Option<&OverV3>,
     path: &str,
     request: Request,
 ) -> Response {
-    let api = Api { core, requests: &core.requests, v2, over_v3 };
+    let api = Api { server, v2, over_v3 };
     let under = |prefix: &str| {
         path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     };
@@ -138,7 +136,7 @@ impl Api<'_> {
             let mut v2 = self.v2.lock();
             return Ok(Arc::new(v2.store.get(&request.path, request.recursive, now())?));
         }
-        let proposed = self.requests.propose(Op::V2(Box::new(request)).into()).await;
+        let proposed = self.server.raft.propose(Op::V2(Box::new(request)).into()).await;
         let answer = proposed.map_err(|refusal| Failure::Raft(grpc::text_of(&refusal)))?;
         let machine::Response::V2(outcome) = answer.response else {
             return Err(Failure::Raft("received response with no Event/Watcher".to_owned()));
@@ -148,19 +146,18 @@ impl Api<'_> {
 
     /// Reads the body of a request. Keep the result while values that were parsed from it are in use.
     async fn read_body(self, request: Request) -> Result<Bytes, BodyError> {
-        let Requests { memory, .. } = self.requests;
-        body::read(request.into_body(), &memory.requests).await
+        body::read(request.into_body(), &self.server.memory.requests).await
     }
 
     fn with_cluster_id(self, mut response: Response) -> Response {
-        let id = format!("{:x}", self.requests.cluster_id);
+        let id = format!("{:x}", self.server.local.cluster_id);
         response.headers_mut().extend(HeaderValue::try_from(id).map(|id| (CLUSTER_ID, id)));
         response
     }
 
     /// Adds the index of the store, and the index and the term of raft.
     fn with_indexes(self, mut response: Response, store_index: u64) -> Response {
-        let raft = &self.requests.raft_status;
+        let raft = &self.server.raft.status;
         response.headers_mut().extend([
             (INDEX, store_index.into()),
             (RAFT_INDEX, raft.commit().0.into()),

@@ -20,7 +20,7 @@ pub(super) fn answer(api: Api<'_>, name: &str, method: &Method) -> Response {
     let text = match name {
         "/store" => to_go_json(&api.v2.lock().store.stats()),
         "/self" => own(api),
-        _ if api.requests.raft_status.is_leader() => followers(api),
+        _ if api.server.raft.status.is_leader() => followers(api),
         _ => {
             let why = "not current leader".to_owned();
             return Failure::Message(StatusCode::FORBIDDEN, why).into_response();
@@ -49,14 +49,14 @@ fn own(api: Api<'_>) -> String {
         uptime: String,
         start_time: String,
     }
-    let raft = &api.requests.raft_status;
+    let raft = &api.server.raft.status;
     let started = api.v2.started();
     let is_leader = raft.is_leader();
     let elected = raft.elected().filter(|_| is_leader).map(|at| at.elapsed());
     let led_for = elected.unwrap_or_else(|| now().saturating_sub(started));
     let own = Own {
-        name: &api.requests.config.name,
-        id: format!("{:x}", api.requests.member_id),
+        name: &api.server.config.name,
+        id: format!("{:x}", api.server.local.member_id),
         state: if is_leader { "StateLeader" } else { "StateFollower" },
         start_time: gotext::format_time(started),
         leader_info: LeaderInfo {
@@ -100,8 +100,8 @@ fn followers(api: Api<'_>) -> String {
         fail: u64,
         success: u64,
     }
-    let own = api.requests.member_id;
-    let known = api.requests.cluster.get();
+    let own = api.server.local.member_id;
+    let known = api.server.cluster.get();
     let others = known.membership.members().filter(|member| member.id != own);
     let followers = others.map(|member| (format!("{:x}", member.id), Follower::default()));
     to_go_json(&Leader { leader: format!("{own:x}"), followers: followers.collect() })

@@ -14,7 +14,7 @@ use http_body_util::BodyExt as _;
 use tower_service::Service as _;
 
 use crate::config::V2Api;
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use crate::member::{Member, unconnected};
 
 async fn start(dir: &tempfile::TempDir) -> (Member, CallRouter) {
@@ -347,7 +347,7 @@ async fn v2_keys_over_v3_are_kept_below_the_prefix() {
     }
     let (_, event) = tokio::time::timeout(Duration::from_secs(20), poll).await.unwrap().unwrap();
     assert!(event.contains(r#""node":{"key":"/d"#), "{event}");
-    let store = &unconnected::requests(&member).store;
+    let store = &unconnected::server(&member).storage.store;
     let all = proto::etcdserverpb::RangeRequest {
         key: "/p".into(),
         range_end: "/q".into(),
@@ -426,7 +426,7 @@ async fn write_v2_store(member: &Member, path: &str, value: Option<&str>) {
         ..Default::default()
     };
     let proposal = super::Op::V2(Box::new(request)).into();
-    let answer = unconnected::requests(member).propose(proposal).await.unwrap();
+    let answer = unconnected::server(member).raft.propose(proposal).await.unwrap();
     assert!(matches!(answer.response, machine::Response::V2(Ok(_))), "{path}");
 }
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 pub(crate) use trace::{TRACE_AFTER, Trace};
 
 use crate::config::{AutoCompaction, ClusterState, Config, Feature};
-use crate::member::version::{OWN, Version};
+use crate::version::{OWN, Version};
 
 /// Logs a slow request.
 pub(crate) fn slow(
@@ -115,7 +115,7 @@ pub(crate) fn start(config: &Config, version: Version, has_begun: bool) {
         ("git-sha", format!("retcd-{OWN}").into()),
         ("go-version", "none".into()),
         ("go-os", std::env::consts::OS.into()),
-        ("go-arch", crate::member::version::go_arch().into()),
+        ("go-arch", crate::version::go_arch().into()),
         ("max-cpu-set", processors.into()),
         ("max-cpu-available", processors.into()),
         ("retcd-version", OWN.into()),

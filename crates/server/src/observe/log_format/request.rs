@@ -15,7 +15,7 @@ use proto::etcdserverpb::{
     RequestOp, TxnRequest,
 };
 
-use crate::member::version::Version;
+use crate::version::Version;
 
 /// Operations of a transaction that are shown. The rest is only counted.
 const TXN_OPS_SHOWN: usize = 16;

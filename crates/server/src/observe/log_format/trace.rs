@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use gotext::{format_duration, format_time_micros};
 use serde_json::{Value, json};
 
-use crate::member::version::Version;
+use crate::version::Version;
 
 /// Requests that take longer are logged, as in etcd.
 pub(crate) const TRACE_AFTER: Duration = Duration::from_millis(100);

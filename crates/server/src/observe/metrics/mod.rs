@@ -20,10 +20,9 @@
 //!
 //! Upstream: the `metrics.go` of each package (3.5.30).
 
-mod calls;
-mod page;
-mod process;
-mod text;
+pub(crate) mod calls;
+pub(crate) mod process;
+pub(crate) mod text;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,7 +32,6 @@ use machine::Version;
 use peer::metrics::{Buckets, Counter, Gauge, Histogram, MILLISECOND, PeerTable};
 use proto::etcdserverpb::{ResponseOp, response_op};
 
-pub(crate) use page::page;
 pub(crate) use process::{descriptor_limit, open_descriptors};
 pub(crate) use text::CONTENT_TYPE;
 
@@ -172,7 +170,7 @@ impl Requests {
         self.read_only_txns.observe(is_success, took);
     }
 
-    fn times(&self) -> impl Iterator<Item = (&'static str, bool, &Histogram)> {
+    pub(crate) fn times(&self) -> impl Iterator<Item = (&'static str, bool, &Histogram)> {
         let read_only = std::slice::from_ref(&self.read_only_txns);
         OpTimes::used(&OPS, &self.ops).chain(OpTimes::used(&["ReadonlyTxn"], read_only))
     }
@@ -346,7 +344,7 @@ impl Applying {
     }
 
     /// Returns the durations of applied entries, by name and success, if there are any.
-    fn times(&self) -> impl Iterator<Item = (&'static str, bool, &Histogram)> {
+    pub(crate) fn times(&self) -> impl Iterator<Item = (&'static str, bool, &Histogram)> {
         OpTimes::used(&OPS, &self.ops)
     }
 
@@ -519,7 +517,10 @@ impl Checks {
     }
 
     /// Passes all results to `show`, sorted by check and endpoint.
-    fn with_named(&self, show: impl FnOnce(&BTreeMap<(&'static str, &'static str), CheckFigures>)) {
+    pub(crate) fn with_named(
+        &self,
+        show: impl FnOnce(&BTreeMap<(&'static str, &'static str), CheckFigures>),
+    ) {
         show(&self.named.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }

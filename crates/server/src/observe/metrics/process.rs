@@ -7,7 +7,7 @@ use std::{fs, io};
 use super::text::{Kind, Page};
 
 /// Adds all metrics of the process.
-pub(super) fn add(page: &mut Page) {
+pub(crate) fn add(page: &mut Page) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The process name in parentheses may contain any character, so split behind it. The first field after it is number 3.
     let fields: Vec<&str> =

@@ -65,14 +65,14 @@ async fn corrupt_check_passes_on_a_single_member_and_corrupt_alarm_stops_writes(
 
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     let put = || Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
-    requests.propose(put().into()).await.unwrap();
-    check(requests).await.unwrap();
-    check_compactions(requests, &mut 0).await;
-    requests.propose(put().into()).await.unwrap();
-    raise_corrupt_alarm(requests, 0).await;
-    let refused = requests.propose(put().into()).await.map(drop).unwrap_err();
+    server.raft.propose(put().into()).await.unwrap();
+    check(server).await.unwrap();
+    check_compactions(server, &mut 0).await;
+    server.raft.propose(put().into()).await.unwrap();
+    raise_corrupt_alarm(server, 0).await;
+    let refused = server.raft.propose(put().into()).await.map(drop).unwrap_err();
     assert_eq!(refused.to_string(), "corrupt cluster");
     member.stop().await;
 }
@@ -82,7 +82,7 @@ async fn corrupt_check_passes_on_a_single_member_and_corrupt_alarm_stops_writes(
 async fn corrupt_check_gets_no_hash_from_a_member_of_another_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-    let own = unconnected::requests(&member).cluster_id;
+    let own = unconnected::server(&member).local.cluster_id;
     for (cluster_id, expected) in
         [(own, StatusCode::OK), (own ^ 1, StatusCode::PRECONDITION_FAILED)]
     {
@@ -136,15 +136,15 @@ async fn corrupt_check_gets_hashes_from_peers_that_require_certificates() {
         ..unconnected::config(&dir.path().join("data"))
     };
     let member = crate::Member::start(config).await.unwrap();
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     // The member takes its own peer port for that of another member.
     let hash_client = HashClient {
-        client: requests.peers.client(),
-        cluster_id: requests.cluster_id,
+        client: server.peers.client(),
+        cluster_id: server.local.cluster_id,
         member_id: 0,
-        limit: requests.config.request_timeout(),
+        limit: server.config.request_timeout(),
     };
     let found = hash_client.hash_of(&url, 1).await.map(|found| found.hash);
-    assert_eq!(found, Some(hash_here(requests).await.unwrap().hashed.hash));
+    assert_eq!(found, Some(hash_here(server).await.unwrap().hashed.hash));
     member.stop().await;
 }

@@ -11,7 +11,7 @@ use stages::stall::Stage;
 use tower_service::Service as _;
 
 use crate::config::Config;
-use crate::listen::call_router::CallRouter;
+use crate::http::call_router::CallRouter;
 use crate::member::faulty::{FaultyDisk, Step};
 use crate::member::unconnected;
 
@@ -46,8 +46,8 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
     for (suffix, stage) in [(".wal", Stage::Wal), ("db", Stage::Commit)] {
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
         let (member, routes) = unconnected::start_on_disk(config(dir.path()), &disk).await;
-        let requests = unconnected::requests(&member);
-        let mut stalls = requests.raft_status.stalls();
+        let server = unconnected::server(&member);
+        let mut stalls = server.raft.status.stalls();
         let hung = hang(&disk, suffix);
         let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         let observe = async {
@@ -63,7 +63,7 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
             stalls.wait_for(Option::is_none).await.unwrap();
         };
         // The put times out if the machine is very slow.
-        let (_, ()) = tokio::join!(requests.propose(put.into()), observe);
+        let (_, ()) = tokio::join!(server.raft.propose(put.into()), observe);
         member.stop().await;
     }
 }
@@ -72,8 +72,8 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
 async fn watch_and_keep_alive_streams_end_while_the_disk_is_stalled() {
     let dir = tempfile::tempdir().unwrap();
     let (member, routes) = unconnected::start_without_leader(config(dir.path()));
-    let requests = unconnected::requests(&member);
-    requests.raft_status.wait_applied(raft::LogIndex(2)).await;
+    let server = unconnected::server(&member);
+    server.raft.status.wait_applied(raft::LogIndex(2)).await;
     let watches = tokio_stream::pending::<WatchRequest>();
     let mut watch = WatchClient::new(routes.clone()).watch(watches).await.unwrap().into_inner();
     let renewals = tokio_stream::pending::<LeaseKeepAliveRequest>();
@@ -82,7 +82,7 @@ async fn watch_and_keep_alive_streams_end_while_the_disk_is_stalled() {
     // Repeated, because the task reports what it finds itself.
     let stall = async {
         loop {
-            requests.raft_status.set_stalled(Some(Stage::Commit));
+            server.raft.status.set_stalled(Some(Stage::Commit));
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -108,21 +108,21 @@ async fn apply_pauses_while_the_commit_backlog_is_full() {
         ..config(dir.path())
     };
     let (member, _) = unconnected::start_on_disk(config, &disk).await;
-    let requests = unconnected::requests(&member);
+    let server = unconnected::server(&member);
     let hung = hang(&disk, "db");
     let put =
         PutRequest { key: "k".into(), value: vec![0; 16 << 20].into(), ..PutRequest::default() };
-    requests.propose(Op::Put(put).into()).await.unwrap();
-    let applied = requests.raft_status.applied();
-    let grant = requests.propose(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 }).into());
+    server.raft.propose(Op::Put(put).into()).await.unwrap();
+    let applied = server.raft.status.applied();
+    let grant = server.raft.propose(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 }).into());
     let observe = async {
-        while requests.raft_status.commit() == applied {
-            requests.followers().await.unwrap();
+        while server.raft.status.commit() == applied {
+            server.raft.followers().await.unwrap();
         }
-        requests.followers().await.unwrap();
-        assert_eq!(requests.raft_status.applied(), applied);
+        server.raft.followers().await.unwrap();
+        assert_eq!(server.raft.status.applied(), applied);
         drop(hung);
-        requests.raft_status.wait_applied(applied.next()).await;
+        server.raft.status.wait_applied(applied.next()).await;
     };
     // The grant times out if the machine is very slow.
     let (_, ()) = tokio::join!(grant, observe);

@@ -6,7 +6,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
 use super::*;
 use crate::listen::served::Served;
-use crate::member::version::parse_emulated;
+use crate::version::parse_emulated;
 
 /// The key from RFC 6455, section 1.3, and the response to it.
 const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";

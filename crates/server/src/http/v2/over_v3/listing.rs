@@ -17,7 +17,7 @@ use proto::mvccpb::KeyValue;
 use v2store::{KEYS, NodeView};
 
 use super::{Failure, OverV3, below, revision_of};
-use crate::state::request::Requests;
+use crate::state::Server;
 
 /// Most rows in a page.
 const PAGE_ROWS_MAX: i64 = 256;
@@ -29,7 +29,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// A listing in progress.
 pub(super) struct Listing {
     over: OverV3,
-    requests: Arc<Requests>,
+    server: Arc<Server>,
     revision: i64,
     is_recursive: bool,
     /// The directories whose JSON has begun and not ended, the outermost first.
@@ -53,14 +53,14 @@ struct Directory {
 impl Listing {
     pub(super) fn new(
         over: &OverV3,
-        requests: &Arc<Requests>,
+        server: &Arc<Server>,
         directory: NodeView,
         is_recursive: bool,
         index: u64,
     ) -> Self {
         let mut listing = Self {
             over: over.clone(),
-            requests: Arc::clone(requests),
+            server: Arc::clone(server),
             revision: revision_of(index),
             is_recursive,
             open: Vec::new(),
@@ -98,7 +98,7 @@ impl Listing {
         while bytes < CHUNK_BYTES
             && let Some(directory) = self.open.last_mut()
         {
-            match directory.next_row(&self.requests).map_err(io::Error::other)? {
+            match directory.next_row(&self.server).map_err(io::Error::other)? {
                 Some(row) => {
                     bytes += row.key.len() + row.value.len();
                     self.add(&row);
@@ -107,9 +107,9 @@ impl Listing {
             }
         }
         // The listing has no user, so it ends when v3 authentication is turned on.
-        self.requests.access.recheck(None).map_err(io::Error::other)?;
+        self.server.access.recheck(None).map_err(io::Error::other)?;
         let text = std::mem::take(&mut self.text);
-        Ok(self.requests.memory.responses.force(text.len()).attach(text.into()))
+        Ok(self.server.memory.responses.force(text.len()).attach(text.into()))
     }
 
     /// Writes a child of the innermost directory, unless it is hidden.
@@ -163,12 +163,12 @@ impl Listing {
 }
 
 impl Directory {
-    fn next_row(&mut self, requests: &Requests) -> Result<Option<KeyValue>, mvcc::Error> {
+    fn next_row(&mut self, server: &Server) -> Result<Option<KeyValue>, mvcc::Error> {
         while self.rows.as_slice().is_empty()
             && let Some(rest) = self.rest.take()
         {
             let meter = |bytes| rest.limit == 1 || bytes <= PAGE_BYTES_MAX;
-            let Some(page) = requests.store.range_page_metered(&rest, &meter)? else {
+            let Some(page) = server.storage.store.range_page_metered(&rest, &meter)? else {
                 self.rest = Some(RangeRequest { limit: (rest.limit / 4).max(1), ..rest });
                 continue;
             };

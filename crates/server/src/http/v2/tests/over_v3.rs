@@ -28,10 +28,10 @@ async fn write_v3_store(routes: &CallRouter, key: &str, value: Option<&str>) {
 
 /// Returns the values of a path in the v2 store and below `/p` in the v3 store.
 fn stored(member: &Member, path: &str) -> [Option<String>; 2] {
-    let requests = unconnected::requests(member);
-    let event = requests.v2.as_ref().unwrap().lock().store.get(path, false, Duration::ZERO);
+    let server = unconnected::server(member);
+    let event = server.storage.v2.as_ref().unwrap().lock().store.get(path, false, Duration::ZERO);
     let key = format!("/p/{:03}/k/{path}", path.matches('/').count()).into();
-    let range = requests.store.range(&RangeRequest { key, ..Default::default() }).unwrap();
+    let range = server.storage.store.range(&RangeRequest { key, ..Default::default() }).unwrap();
     let row = range.into_response().unwrap().kvs.pop();
     let in_v3 = row.map(|row| String::from_utf8(row.value.to_vec()).unwrap());
     [event.ok().and_then(|event| event.node?.value), in_v3]
@@ -127,7 +127,7 @@ async fn v2v3_users_of_earlier_releases_stay_in_force_and_are_copied_both_ways()
         ("DELETE", "/auth/roles/guest", "", "", 200),
     ];
     check(&routes, &requests).await;
-    let v2 = unconnected::requests(&member).v2.as_ref().unwrap();
+    let v2 = unconnected::server(&member).storage.v2.as_ref().unwrap();
     let document = backend::schema::to_go_json(&v2.lock().store);
     assert!(!machine::membership::document::has_v2_content(document.as_bytes()).unwrap());
     member.stop().await;
@@ -164,7 +164,7 @@ async fn v2v3_large_directory_is_listed_in_chunks_at_one_revision() {
     assert_eq!(found, [("/d/a", 0), ("/d/e", 45), ("/d/empty", 0), ("/d/z", 0)]);
     assert!(children[1].nodes.iter().all(|node| node.value.as_deref() == form.get(6..)));
 
-    let revision = unconnected::requests(&member).store.current_revision();
+    let revision = unconnected::server(&member).storage.store.current_revision();
     let compaction = CompactionRequest { revision, physical: true };
     KvClient::new(routes.clone()).compact(compaction).await.unwrap();
     assert!(overtaken.collect().await.is_err(), "a part must not look like the whole");

@@ -6,11 +6,11 @@ use machine::Version;
 use peer::metrics::{Counter, Gauge, Histogram, PeerFigures, Snapshots};
 use proto::etcdserverpb::AlarmType;
 
-use super::calls::{CODES, Calls, Method};
-use super::text::{Family, Kind, Page};
-use super::{Checks, Metrics, process};
 use crate::driver::watching::Watching;
-use crate::state::Core;
+use crate::observe::metrics::calls::{CODES, Calls, Method};
+use crate::observe::metrics::text::{Family, Kind, Page};
+use crate::observe::metrics::{Checks, Metrics, process};
+use crate::state::Server;
 
 /// Selects a metric from a group.
 type Pick<From, To> = fn(&From) -> &To;
@@ -27,16 +27,16 @@ const FEATURES_OF_3_7: [&str; 2] = ["FastLeaseKeepAlive", "PriorityRequest"];
 const INFO_VALUE: f64 = 1.0;
 
 /// Writes the current page.
-pub(crate) fn page(core: &Core, watching: &Watching) -> String {
-    let metrics = &core.requests.metrics;
+pub(crate) fn page(server: &Server, watching: &Watching) -> String {
+    let metrics = &server.metrics;
     metrics.scrapes.count();
     let mut page = Page::default();
-    add_member(&mut page, core);
-    add_store(&mut page, core, watching);
+    add_member(&mut page, server);
+    add_store(&mut page, server, watching);
     add_stages(&mut page, metrics);
     add_requests(&mut page, metrics);
     add_checks(&mut page, &metrics.checks);
-    add_peers(&mut page, core);
+    add_peers(&mut page, server);
     add_calls(&mut page, &metrics.calls);
     process::add(&mut page);
     page.gauge(
@@ -56,14 +56,14 @@ fn flag(is_set: bool) -> f64 {
 }
 
 /// Adds the state of the member and its cluster.
-fn add_member(page: &mut Page, core: &Core) {
+fn add_member(page: &mut Page, server: &Server) {
     let (raft_status, cluster, metrics) =
-        (&core.requests.raft_status, core.requests.cluster.get(), &core.requests.metrics);
-    let id = format!("{:x}", core.requests.member_id);
+        (&server.raft.status, server.cluster.get(), &server.metrics);
+    let id = format!("{:x}", server.local.member_id);
     page.family(Kind::Gauge, "etcd_server_id", "This member's id, as a label.")
         .value(&[("server_id", &id)], INFO_VALUE);
     page.family(Kind::Gauge, "etcd_server_version", "The etcd version stood for, as a label.")
-        .value(&[("server_version", &core.requests.version.to_string())], INFO_VALUE);
+        .value(&[("server_version", &server.local.version.to_string())], INFO_VALUE);
     page.family(
         Kind::Gauge,
         "etcd_server_go_version",
@@ -102,14 +102,15 @@ fn add_member(page: &mut Page, core: &Core) {
     gauge(
         "etcd_server_proposals_pending",
         "Proposals whose outcome is awaited.",
-        core.requests.waiters.len() as f64,
+        server.pipeline.waiters.len() as f64,
     );
     gauge(
         "etcd_server_quota_backend_bytes",
         "Size of the database at which writes stop; 0 is never.",
-        core.requests.config.quota_bytes().unwrap_or(0) as f64,
+        server.config.quota_bytes().unwrap_or(0) as f64,
     );
-    let auth_revision = backend::schema::auth::revision(&core.backend.view()).unwrap_or(0);
+    let auth_revision =
+        backend::schema::auth::revision(&server.storage.backend.view()).unwrap_or(0);
     gauge(
         "etcd_debugging_auth_revision",
         "Revision of users, roles and permissions.",
@@ -132,7 +133,7 @@ fn add_member(page: &mut Page, core: &Core) {
             family.value(&[("Reason", &reason)], count as f64);
         }
     }
-    if core.requests.version >= Version::v3(6, 0) {
+    if server.local.version >= Version::v3(6, 0) {
         let mut family = page.family(
             Kind::Gauge,
             "etcd_debugging_server_alarms",
@@ -149,9 +150,8 @@ fn add_member(page: &mut Page, core: &Core) {
             "etcd_server_feature_enabled",
             "Whether each feature that can be switched is on.",
         );
-        for feature in &core.requests.config.features {
-            if core.requests.version >= Version::v3(7, 0)
-                || !FEATURES_OF_3_7.contains(&feature.name)
+        for feature in &server.config.features {
+            if server.local.version >= Version::v3(7, 0) || !FEATURES_OF_3_7.contains(&feature.name)
             {
                 family.value(
                     &[("name", feature.name), ("stage", feature.stage)],
@@ -163,8 +163,8 @@ fn add_member(page: &mut Page, core: &Core) {
 }
 
 /// Adds the current figures of the store and the watchers.
-fn add_store(page: &mut Page, core: &Core, watching: &Watching) {
-    let size = core.backend.size();
+fn add_store(page: &mut Page, server: &Server, watching: &Watching) {
+    let size = server.storage.backend.size();
     let (watch, pending) = watching.stats();
     for (name, help, value) in [
         (
@@ -185,17 +185,17 @@ fn add_store(page: &mut Page, core: &Core, watching: &Watching) {
         (
             "etcd_debugging_mvcc_keys_total",
             "Keys that exist.",
-            core.requests.store.key_count() as f64,
+            server.storage.store.key_count() as f64,
         ),
         (
             "etcd_debugging_mvcc_current_revision",
             "The store's revision.",
-            core.requests.store.current_revision() as f64,
+            server.storage.store.current_revision() as f64,
         ),
         (
             "etcd_debugging_mvcc_compact_revision",
             "The revision of the last compaction; -1 before the first.",
-            core.requests.store.compact_revision() as f64,
+            server.storage.store.compact_revision() as f64,
         ),
         ("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", watch.streams as f64),
         ("etcd_debugging_mvcc_watcher_total", "Watchers.", watch.watchers as f64),
@@ -529,19 +529,17 @@ fn add_checks(page: &mut Page, checks: &Checks) {
 }
 
 /// Adds the metrics of each other member.
-fn add_peers(page: &mut Page, core: &Core) {
-    let local = format!("{:x}", core.requests.member_id);
-    let peers: Vec<_> = core
-        .requests
+fn add_peers(page: &mut Page, server: &Server) {
+    let local = format!("{:x}", server.local.member_id);
+    let peers: Vec<_> = server
         .metrics
         .peers
         .all()
         .into_iter()
         .map(|(id, figures)| (format!("{id:x}"), figures))
         .collect();
-    if core.requests.version >= Version::v3(6, 0) {
-        let mut known: Vec<(String, bool)> = core
-            .requests
+    if server.local.version >= Version::v3(6, 0) {
+        let mut known: Vec<(String, bool)> = server
             .cluster
             .get()
             .membership

@@ -14,7 +14,7 @@ use machine::Version;
 use raft::NodeId;
 use tokio::time::{Instant, timeout};
 
-use crate::state::request::Requests;
+use crate::state::Server;
 use crate::tasks::cluster_version::{self, UNDECIDED};
 
 /// The first version whose members know the newer requests.
@@ -26,24 +26,24 @@ const RETRY: Duration = Duration::from_millis(50);
 
 /// Returns whether the cluster has members older than 3.5. If necessary, waits for the members' answers, but at most
 /// [`WAIT_MAX`] once there is a leader. After that, members without an answer count as new.
-pub(crate) async fn are_there(requests: &Requests) -> bool {
+pub(crate) async fn exist(server: &Server) -> bool {
     let mut deadline = None;
-    let mut changes = requests.cluster.changes();
+    let mut changes = server.cluster.changes();
     loop {
-        let known = requests.cluster.get();
-        if let Some(answer) = answer_by_versions(requests.version, known.membership.version()) {
+        let known = server.cluster.get();
+        if let Some(answer) = answer_by_versions(server.local.version, known.membership.version()) {
             return answer;
         }
         // Before the first entries are applied, the members are unknown.
         let is_founded = known.membership.members().len() > 0;
-        let told = cluster_version::told(requests).await;
+        let told = cluster_version::told(server).await;
         if told.iter().any(|(_, version)| version.is_some_and(|version| version < FIRST_NEWER)) {
             return true;
         }
         if is_founded && told.iter().all(|(_, version)| version.is_some()) {
             return false;
         }
-        if requests.raft_status.leader() != NodeId::NONE {
+        if server.raft.status.leader() != NodeId::NONE {
             let end = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
             if Instant::now() >= end {
                 return false;

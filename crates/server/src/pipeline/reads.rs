@@ -14,9 +14,9 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::raft_status::RaftStatus;
-use crate::driver::mailbox::Sender;
-use crate::driver::node_loop::Work;
-use crate::driver::waking;
+use crate::pipeline::Work;
+use crate::pipeline::mailbox::Sender;
+use crate::pipeline::waking;
 
 /// Why a read cannot be confirmed. The client may try again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -170,8 +170,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::driver::mailbox::{Receiver, mailbox};
     use crate::observe::log_format::lines::Lines;
+    use crate::pipeline::mailbox::{Receiver, mailbox};
 
     fn asked(inbox: &Receiver<Work>) -> Vec<Bytes> {
         let mut batch = VecDeque::new();

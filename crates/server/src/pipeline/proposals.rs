@@ -15,6 +15,15 @@ use bytes::Bytes;
 use stages::LARGE_BYTES;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
+/// Result of a proposal.
+#[derive(Debug, Clone)]
+pub(crate) enum Outcome {
+    /// It was applied, with this result.
+    Applied(machine::Outcome),
+    /// It never got into the log, or can never be committed.
+    Dropped,
+}
+
 /// Generates request ids that this member does not repeat after a restart.
 ///
 /// The layout is etcd's (pkg/idutil): two bytes of the member's id, forty bits of the start time in milliseconds, and a

@@ -1,34 +1,28 @@
-//! The steps that all services need for a request: check permissions, propose a change and wait for its outcome, or wait
-//! until a linearizable read is safe.
-//!
-//! All services share one [`Requests`]. It owns no important state itself, but gives access to that of the stages.
+//! Proposes requests and waits for their outcome, confirms linearizable reads, and transfers leadership.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use auth::Caller;
 use bytes::Bytes;
-use machine::{Answer, Outcome as ApplyOutcome, RequestError, Version};
+use machine::Answer;
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
-use proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader};
+use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use replica::Input;
 use stages::apply::Request;
 use tokio::sync::SemaphorePermit;
 
-use super::cluster_view::ClusterView;
-use super::peers::Peers;
-use super::proposal_timeout::{LeaderView, ProposalTimeout};
-use super::proposals::{Backlog, RequestIds, Waiters};
-use super::raft_status::RaftStatus;
-use super::reads::{ReadError, Reads};
-use super::v2::V2State;
+use super::proposal_timeout::LeaderView;
+use super::{LocalMember, Refusal};
 use crate::access::{Access, Credentials, Identity};
-use crate::config::{Config, GRPC_OVERHEAD_BYTES};
-use crate::driver::mailbox::{SendError, Sender};
-use crate::driver::node_loop::Work;
+use crate::config::Config;
 use crate::observe::metrics::Metrics;
-use crate::observe::traces::{self, Traces};
+use crate::observe::traces;
+use crate::pipeline::mailbox::SendError;
+use crate::pipeline::proposals::Outcome;
+use crate::pipeline::raft_status::RaftStatus;
+use crate::pipeline::reads::ReadError;
+use crate::pipeline::{Pipeline, Work};
 
 /// Maximum number of committed entries that are not applied yet. Above it, the member refuses proposals. etcd:
 /// `maxGapBetweenApplyAndCommitIndex`.
@@ -36,54 +30,7 @@ const APPLY_GAP_MAX: u64 = 5000;
 /// The same limit for lease revocations, if they have priority.
 const PRIORITY_GAP_MAX: u64 = 2 * APPLY_GAP_MAX;
 
-/// Result of a proposal.
-#[derive(Debug, Clone)]
-pub(crate) enum Outcome {
-    /// It was applied, with this result.
-    Applied(ApplyOutcome),
-    /// It never got into the log, or can never be committed.
-    Dropped,
-}
-
-/// Why a request failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
-    /// The state machine refused it, on all members alike.
-    #[error(transparent)]
-    Request(#[from] RequestError),
-    /// It is malformed. This is noticed before it is proposed.
-    #[error(transparent)]
-    Malformed(#[from] mvcc::check::CheckError),
-    /// Too many requests wait to be proposed or applied, or too many bytes wait for a commit.
-    #[error("too many requests")]
-    TooManyRequests,
-    /// Larger than the limit on requests.
-    #[error("request is too large")]
-    TooLarge,
-    /// No leader took the proposal in time.
-    #[error("no leader took the proposal in time")]
-    NoLeaderInTime,
-    /// Raft dropped the proposal, for example during a leadership transfer.
-    #[error("raft proposal dropped")]
-    Dropped,
-    /// It was proposed, but its outcome was not known in time.
-    #[error(transparent)]
-    Timeout(#[from] ProposalTimeout),
-    /// A linearizable read could not be confirmed.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    /// The caller is not authenticated, or lacks a permission.
-    #[error(transparent)]
-    Auth(#[from] auth::Error),
-    /// The leadership transfer did not complete in time.
-    #[error("leader transfer timed out")]
-    TransferTimeout,
-    /// The member stops.
-    #[error("stopped")]
-    Stopped,
-}
-
-/// A request to be brought through the log with [`Requests::propose`].
+/// A request to be brought through the log with [`RaftNode::propose`].
 #[derive(Debug)]
 pub(crate) struct Proposal<'a> {
     op: Op,
@@ -121,7 +68,7 @@ impl<'a> Proposal<'a> {
         Self { proposed: Some(proposed), ..self }
     }
 
-    /// Uses the result of an earlier [`Requests::identify`], if there is one. Verifying a signed token is slow.
+    /// Uses the result of an earlier [`Access::identify`], if there is one. Verifying a signed token is slow.
     pub(crate) fn identified_as(self, identity: Option<Identity>) -> Self {
         Self { identity, ..self }
     }
@@ -141,58 +88,33 @@ impl From<Op> for Proposal<'_> {
     }
 }
 
-/// State that requests of all kinds need. Services with other needs hold those parts themselves.
+/// The services' handle on raft: it proposes requests, confirms linearizable reads and transfers leadership.
 #[derive(Debug)]
-pub(crate) struct Requests {
-    pub(crate) cluster_id: u64,
-    pub(crate) member_id: u64,
-    /// The etcd version that this member emulates.
-    pub(crate) version: Version,
-    pub(crate) config: Arc<Config>,
-    pub(crate) memory: memory::Budget,
-    pub(crate) raft_status: Arc<RaftStatus>,
-    pub(crate) cluster: Arc<ClusterView>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) reads: Arc<Reads>,
-    pub(crate) waiters: Arc<Waiters<Outcome>>,
-    pub(crate) backlog: Arc<Backlog>,
-    pub(crate) ids: Arc<RequestIds>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) node: Sender<Work>,
-    pub(crate) store: mvcc::Reader,
-    /// The v2 store; `None` from 3.6 on.
-    pub(crate) v2: Option<Arc<V2State>>,
-    pub(crate) metrics: Arc<Metrics>,
-    /// Exporter of spans for calls; `None` unless distributed tracing is on.
-    pub(crate) traces: Option<Traces>,
+pub(crate) struct RaftNode {
+    /// Leader, term and indexes, as the node loop last published them.
+    pub(crate) status: Arc<RaftStatus>,
+    local: LocalMember,
+    config: Arc<Config>,
+    metrics: Arc<Metrics>,
+    access: Arc<Access>,
+    pipeline: Pipeline,
 }
 
-impl Requests {
-    /// Returns a response header without a revision.
-    pub(crate) fn bare_header(&self) -> ResponseHeader {
-        ResponseHeader {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
-            revision: 0,
-            raft_term: self.raft_status.term().0,
-        }
-    }
-
-    /// Returns a response header. Revision 0 means the current one.
-    pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
-        let revision = if revision == 0 { self.store.current_revision() } else { revision };
-        ResponseHeader { revision, ..self.bare_header() }
-    }
-
-    /// Returns the maximum size of a message from a client.
-    pub(crate) fn message_bytes_max(&self) -> usize {
-        usize::try_from(self.config.max_request_bytes + GRPC_OVERHEAD_BYTES).unwrap_or(usize::MAX)
+impl RaftNode {
+    pub(crate) fn new(
+        local: LocalMember,
+        config: Arc<Config>,
+        metrics: Arc<Metrics>,
+        access: Arc<Access>,
+        pipeline: Pipeline,
+    ) -> Self {
+        Self { status: Arc::clone(&pipeline.status), local, config, metrics, access, pipeline }
     }
 
     /// Waits until this member's applied state is new enough for a linearizable read.
     pub(crate) async fn linearizable(&self) -> Result<(), Refusal> {
         let confirmed =
-            self.reads.linearizable(&self.raft_status, self.config.request_timeout()).await;
+            self.pipeline.reads.linearizable(&self.status, self.config.request_timeout()).await;
         match confirmed {
             Ok(()) => {}
             Err(ReadError::Timeout) => self.metrics.consensus.slow_reads.count(),
@@ -201,76 +123,6 @@ impl Requests {
             }
         }
         Ok(confirmed?)
-    }
-
-    /// Returns the credentials of a call. While authentication is off, they contain no more than the call's span.
-    pub(crate) fn credentials<T>(&self, request: &tonic::Request<T>) -> Credentials {
-        let credentials = if self.access.is_enabled() {
-            Credentials::of(request.metadata(), request.extensions())
-        } else {
-            Credentials::default()
-        };
-        match self.span(request.extensions()) {
-            None => credentials,
-            Some(span) => credentials.within(span),
-        }
-    }
-
-    /// Returns the span in which a call is recorded, if tracing is on.
-    pub(crate) fn span<'a>(&self, extensions: &'a tonic::Extensions) -> Option<&'a otlp::Parent> {
-        self.traces.as_ref().and_then(|_| extensions.get())
-    }
-
-    /// Returns the user who makes a call; `None` if the call has no credentials, or authentication is off.
-    pub(crate) async fn identify(
-        &self,
-        credentials: &Credentials,
-    ) -> Result<Option<Identity>, auth::Error> {
-        self.access.identify(credentials, &self.raft_status, self.config.request_timeout()).await
-    }
-
-    /// Refuses calls without credentials, if authentication is on.
-    pub(crate) async fn require_identity(
-        &self,
-        credentials: &Credentials,
-    ) -> Result<(), auth::Error> {
-        if !self.access.is_enabled() {
-            return Ok(());
-        }
-        self.identify(credentials).await?.map(drop).ok_or(auth::Error::UserEmpty)
-    }
-
-    /// Refuses calls of users without the root role, if authentication is on.
-    pub(crate) async fn require_admin(&self, credentials: &Credentials) -> Result<(), auth::Error> {
-        if !self.access.is_enabled() {
-            return Ok(());
-        }
-        let identity = self.identify(credentials).await?;
-        self.access.rights().check_admin(Identity::caller(identity.as_ref()))
-    }
-
-    /// Runs `read` after a permission check, and fails if users or roles have changed since then. So the caller gets nothing
-    /// that it may no longer read. A token from before the last change of users or roles is refused too.
-    pub(crate) async fn read<T>(
-        &self,
-        credentials: &Credentials,
-        check: impl FnOnce(&auth::Snapshot, Caller<'_>) -> Result<(), auth::Error>,
-        read: impl Future<Output = T>,
-    ) -> Result<T, auth::Error> {
-        if !self.access.is_enabled() {
-            let found = read.await;
-            return self.access.recheck(None).map(|()| found);
-        }
-        let identity = self.identify(credentials).await?;
-        let rights = self.access.rights();
-        check(&rights, Identity::caller(identity.as_ref()))?;
-        let found = read.await;
-        if let Some(identity) = identity
-            && identity.revision != 0
-        {
-            self.access.recheck(Some(identity.revision))?;
-        }
-        Ok(found)
     }
 
     /// Brings a request through the log and returns the state machine's answer.
@@ -283,11 +135,11 @@ impl Requests {
             self.check_gap(&proposal.op)?;
             let identity = match proposal.proposer {
                 Proposer::Client(_) if proposal.identity.is_some() => proposal.identity.take(),
-                Proposer::Client(credentials) => self.identify(credentials).await?,
+                Proposer::Client(credentials) => self.access.identify(credentials).await?,
                 Proposer::Member => None,
                 Proposer::Leader => self.access.own_identity(),
             };
-            let Some(requests) = &self.metrics.requests else {
+            let Some(durations) = &self.metrics.requests else {
                 return self.pass_through_log(identity, proposal).await;
             };
             let (name, begun) = (machine::op_name(&proposal.op), Instant::now());
@@ -298,7 +150,7 @@ impl Requests {
                 answer,
                 Err(Refusal::TooManyRequests | Refusal::NoLeaderInTime | Refusal::Dropped)
             );
-            requests.answered(name, was_proposed, begun.elapsed());
+            durations.answered(name, was_proposed, begun.elapsed());
             answer
         }
         .await;
@@ -308,7 +160,7 @@ impl Requests {
 
     /// Refuses a request if too many committed entries are not applied yet.
     fn check_gap(&self, op: &Op) -> Result<(), Refusal> {
-        let gap = self.raft_status.commit().0.saturating_sub(self.raft_status.applied().0);
+        let gap = self.status.commit().0.saturating_sub(self.status.applied().0);
         if self.admits(op, gap) { Ok(()) } else { Err(Refusal::TooManyRequests) }
     }
 
@@ -329,10 +181,10 @@ impl Requests {
         } else {
             return Ok(None);
         };
-        if self.backlog.admits_at_once(bytes) {
+        if self.pipeline.backlog.admits_at_once(bytes) {
             return Ok(None);
         }
-        let admitted = tokio::time::timeout(limit, self.backlog.admit(bytes)).await;
+        let admitted = tokio::time::timeout(limit, self.pipeline.backlog.admit(bytes)).await;
         admitted.map_err(|_| Refusal::TooManyRequests)
     }
 
@@ -341,7 +193,7 @@ impl Requests {
         // Revoking leases deletes keys, which frees space.
         let has_priority = matches!(op, Op::LeaseRevoke(_))
             && self.config.prioritizes_revocations
-            && self.version.has_priorities();
+            && self.local.version.has_priorities();
         gap <= if has_priority { PRIORITY_GAP_MAX } else { APPLY_GAP_MAX }
     }
 
@@ -354,7 +206,7 @@ impl Requests {
         let is_for_leader = matches!(proposal.proposer, Proposer::Leader);
         let Proposal { op, proposed, .. } = proposal;
         let _permit = self.hold_back(&op, self.config.request_timeout()).await?;
-        let request_id = self.ids.next();
+        let request_id = self.pipeline.ids.next();
         let (request, data) = self.encode(request_id, identity, op)?;
         if let Some(proposed) = proposed {
             *proposed = Some(Arc::clone(&request));
@@ -365,12 +217,12 @@ impl Requests {
         let begun = tokio::time::Instant::now();
         let deadline = begun + self.config.request_timeout();
         let refusal = loop {
-            if self.raft_status.leader() == raft::NodeId::NONE
+            if self.status.leader() == raft::NodeId::NONE
                 && let Err(refusal) = self.wait_for_leader(deadline).await
             {
                 break refusal;
             }
-            let mut waiting = self.waiters.register(request_id, data.clone());
+            let mut waiting = self.pipeline.waiters.register(request_id, data.clone());
             let (data, request) = (data.clone(), Arc::clone(&request));
             let proposal = replica::Proposal { request_id, data, request };
             let input = if is_for_leader {
@@ -406,14 +258,14 @@ impl Requests {
     }
 
     fn leader_view(&self) -> LeaderView {
-        let transport = self.peers.transport();
+        let transport = self.pipeline.peers.transport();
         let since = |id: u64| transport.and_then(|transport| transport.active_since(id));
-        let known = self.cluster.get();
+        let known = self.pipeline.cluster.get();
         let members = known.membership.members();
         LeaderView {
-            own: raft::NodeId(self.member_id),
-            leader: self.raft_status.leader(),
-            elected: self.raft_status.elected(),
+            own: raft::NodeId(self.local.member_id),
+            leader: self.status.leader(),
+            elected: self.status.elected(),
             election_timeout: self.config.heartbeat * self.config.election_ticks(),
             connected_since: members.map(|m| (raft::NodeId(m.id), since(m.id))).collect(),
         }
@@ -427,7 +279,7 @@ impl Requests {
         member_id: u64,
         context: Vec<u8>,
     ) -> Result<Vec<proto::etcdserverpb::Member>, Refusal> {
-        let request_id = self.ids.next();
+        let request_id = self.pipeline.ids.next();
         let change = raft::ConfChange {
             id: request_id,
             kind,
@@ -436,8 +288,8 @@ impl Requests {
         };
         loop {
             // Register before waiting for a leader: registered waiters are told when the member stops.
-            let mut waiting = self.waiters.register(request_id, Bytes::new());
-            if self.raft_status.leader() == raft::NodeId::NONE {
+            let mut waiting = self.pipeline.waiters.register(request_id, Bytes::new());
+            if self.status.leader() == raft::NodeId::NONE {
                 tokio::select! {
                     led = self.leader_known() => led?,
                     _ = waiting.outcome() => return Err(Refusal::Stopped),
@@ -451,7 +303,7 @@ impl Requests {
                         return Err(Refusal::Dropped);
                     };
                     tracing::info!(
-                        local_member_id = format!("{:x}", self.member_id),
+                        local_member_id = format!("{:x}", self.local.member_id),
                         raft_conf_change = conf_change_name(kind),
                         raft_conf_change_node_id = format!("{member_id:x}"),
                         "applied a configuration change through raft"
@@ -469,16 +321,16 @@ impl Requests {
     /// Returns the replication progress of all members. Empty unless this member leads.
     pub(crate) async fn followers(&self) -> Result<Vec<replica::Follower>, Refusal> {
         let (reply, answer) = tokio::sync::oneshot::channel();
-        self.node.send_all([Work::Followers(reply)]);
+        self.pipeline.node.send_all([Work::Followers(reply)]);
         answer.await.map_err(|_| Refusal::Stopped)
     }
 
     /// Transfers leadership to a member, and waits until it leads.
     pub(crate) async fn move_leader(&self, to: raft::NodeId) -> Result<(), Refusal> {
-        let mut leadership = self.raft_status.leadership();
+        let mut leadership = self.status.leadership();
         self.send(Input::TransferLeader(to))?;
         let moved = async {
-            while self.raft_status.leader() != to {
+            while self.status.leader() != to {
                 leadership.changed().await.map_err(|_| Refusal::Stopped)?;
             }
             Ok(())
@@ -518,7 +370,7 @@ impl Requests {
     }
 
     fn send(&self, input: Input) -> Result<(), Refusal> {
-        match self.node.send(input.into()) {
+        match self.pipeline.node.send(input.into()) {
             Ok(()) => Ok(()),
             Err(SendError::Full(_)) => Err(Refusal::TooManyRequests),
             Err(SendError::Closed(_)) => Err(Refusal::Stopped),
@@ -533,8 +385,8 @@ impl Requests {
 
     /// Waits until a leader is known.
     async fn leader_known(&self) -> Result<(), Refusal> {
-        let mut leadership = self.raft_status.leadership();
-        while self.raft_status.leader() == raft::NodeId::NONE {
+        let mut leadership = self.status.leadership();
+        while self.status.leader() == raft::NodeId::NONE {
             leadership.changed().await.map_err(|_| Refusal::Stopped)?;
         }
         Ok(())
@@ -543,7 +395,7 @@ impl Requests {
     /// Waits for a commit of everything that is applied by now.
     pub(crate) async fn commit(&self) -> Result<(), Refusal> {
         let (reply, done) = tokio::sync::oneshot::channel();
-        self.node.send_all([Request::Commit(reply).into()]);
+        self.pipeline.node.send_all([Request::Commit(reply).into()]);
         // A commit that fails ends the member.
         done.await.map(drop).map_err(|_| Refusal::Stopped)
     }
@@ -585,6 +437,7 @@ mod tests {
 
     use super::*;
     use crate::member::unconnected;
+    use crate::state::proposal_timeout::ProposalTimeout;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn lease_revoke_with_priority_is_proposed_at_a_larger_apply_gap() {
@@ -595,17 +448,17 @@ mod tests {
         {
             let dir = tempfile::tempdir().unwrap();
             let (member, _) = unconnected::start_without_leader(Config {
-                emulated_version: Some(crate::member::version::parse_emulated(version).unwrap()),
+                emulated_version: Some(crate::version::parse_emulated(version).unwrap()),
                 prioritizes_revocations: is_on,
                 ..unconnected::config(dir.path())
             });
-            let requests = unconnected::requests(&member);
+            let server = unconnected::server(&member);
             assert!(
-                requests.admits(&revoke, max) && !requests.admits(&revoke, max + 1),
+                server.raft.admits(&revoke, max) && !server.raft.admits(&revoke, max + 1),
                 "{version} {is_on}"
             );
             assert!(
-                requests.admits(&put, 5_000) && !requests.admits(&put, 5_001),
+                server.raft.admits(&put, 5_000) && !server.raft.admits(&put, 5_001),
                 "{version} {is_on}"
             );
         }
@@ -618,34 +471,38 @@ mod tests {
         let election = Duration::from_secs(3600);
         let config = Config { election, ..unconnected::config(dir.path()) };
         let (member, _) = unconnected::start_without_leader(config);
-        let requests = unconnected::requests(&member);
-        let mut changes = requests.cluster.changes();
+        let server = unconnected::server(&member);
+        let mut changes = server.cluster.changes();
         let founded = changes.wait_for(|known| known.membership.members().len() == 2).await;
         let ids: Vec<u64> = founded.unwrap().membership.members().map(|found| found.id).collect();
-        let other = ids.into_iter().find(|id| *id != requests.member_id).unwrap();
+        let other = ids.into_iter().find(|id| *id != server.local.member_id).unwrap();
         let receive = |term, body| {
-            let (to, from) = (raft::NodeId(requests.member_id), raft::NodeId(other));
+            let (to, from) = (raft::NodeId(server.local.member_id), raft::NodeId(other));
             let message = raft::Message { to, from, term: raft::Term(term), body };
-            requests.node.send_all([Input::Received(message).into()]);
+            server.pipeline.node.send_all([Input::Received(message).into()]);
         };
         let heartbeat =
             raft::Body::Heartbeat { commit: raft::LogIndex::ZERO, context: Bytes::new() };
         receive(9, heartbeat);
-        requests.leader_known().await.unwrap();
+        server.raft.leader_known().await.unwrap();
         let proposed = Instant::now();
         assert_eq!(
-            requests.leader_view().explain_timeout(proposed),
+            server.raft.leader_view().explain_timeout(proposed),
             ProposalTimeout::ConnectionLoss
         );
         // The leader asks this member to replace it, and votes for it.
         // Raft ignores that until it knows that the first membership changes are applied.
-        while requests.raft_status.elected().is_none() {
+        while server.raft.status.elected().is_none() {
             assert!(proposed.elapsed() < Duration::from_secs(60), "not elected");
-            receive(9, raft::Body::TimeoutNow);
-            receive(10, raft::Body::VoteResponse { reject: false });
+            // A vote before the campaign would raise the term, and the leader's request would be out of date for ever.
+            if server.raft.status.term() == raft::Term(10) {
+                receive(10, raft::Body::VoteResponse { reject: false });
+            } else {
+                receive(9, raft::Body::TimeoutNow);
+            }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let refusal = Refusal::from(requests.leader_view().explain_timeout(proposed));
+        let refusal = Refusal::from(server.raft.leader_view().explain_timeout(proposed));
         assert_eq!(
             crate::grpc::text_of(&refusal),
             "etcdserver: request timed out, possibly due to previous leader failure"
@@ -658,29 +515,29 @@ mod tests {
         let config =
             Config { election: Duration::from_secs(3600), ..unconnected::config(dir.path()) };
         let (member, _) = unconnected::start_without_leader(config);
-        let requests = unconnected::requests(&member);
-        let mut changes = requests.cluster.changes();
+        let server = unconnected::server(&member);
+        let mut changes = server.cluster.changes();
         let known = changes.wait_for(|known| known.membership.members().len() == 2).await;
         let ids: Vec<u64> = known.unwrap().membership.members().map(|found| found.id).collect();
-        let other = ids.into_iter().find(|id| *id != requests.member_id).unwrap();
+        let other = ids.into_iter().find(|id| *id != server.local.member_id).unwrap();
         let receive = async |term, body| {
-            let (to, from) = (raft::NodeId(requests.member_id), raft::NodeId(other));
+            let (to, from) = (raft::NodeId(server.local.member_id), raft::NodeId(other));
             let message = raft::Message { to, from, term: raft::Term(term), body };
-            requests.node.send_all([Input::Received(message).into()]);
-            while requests.raft_status.term() != raft::Term(term) {
+            server.pipeline.node.send_all([Input::Received(message).into()]);
+            while server.raft.status.term() != raft::Term(term) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             // The node loop has finished that turn when it responds to this.
-            requests.followers().await.unwrap();
+            server.raft.followers().await.unwrap();
         };
         let heartbeat =
             || raft::Body::Heartbeat { commit: raft::LogIndex::ZERO, context: Bytes::new() };
         receive(9, heartbeat()).await;
-        let mut read = std::pin::pin!(requests.linearizable());
+        let mut read = std::pin::pin!(server.raft.linearizable());
         let wait = Duration::from_millis(20);
         assert!(tokio::time::timeout(wait, &mut read).await.is_err());
         receive(10, raft::Body::VoteResponse { reject: true }).await;
-        assert_eq!(requests.raft_status.leader(), raft::NodeId::NONE);
+        assert_eq!(server.raft.status.leader(), raft::NodeId::NONE);
         assert!(tokio::time::timeout(wait, &mut read).await.is_err());
         receive(11, heartbeat()).await;
         assert_eq!(read.await, Err(Refusal::Read(ReadError::LeaderChanged)));
@@ -692,8 +549,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = unconnected::config(dir.path());
         let (member, _) = unconnected::start_without_leader(config);
-        let requests = unconnected::requests(&member);
-        let change = requests.propose_conf_change(raft::ConfChangeKind::RemoveNode, 5, Vec::new());
+        let server = unconnected::server(&member);
+        let change =
+            server.raft.propose_conf_change(raft::ConfChangeKind::RemoveNode, 5, Vec::new());
         let answer = tokio::time::timeout(Duration::from_millis(300), change).await;
         assert!(answer.is_err(), "{answer:?}");
     }

@@ -11,9 +11,8 @@ use replica::Input;
 use tokio::sync::watch;
 
 use super::cluster_view::ClusterView;
-use super::forward::Promotions;
-use crate::driver::mailbox::{SendError, Sender};
-use crate::driver::node_loop::Work;
+use crate::pipeline::Work;
+use crate::pipeline::mailbox::{SendError, Sender};
 
 /// The other members, as seen by the stages.
 #[derive(Debug)]
@@ -22,8 +21,6 @@ pub(crate) struct Peers {
     node: Sender<Work>,
     transport: OnceLock<Arc<Transport>>,
     client: PeerClient,
-    /// Promotions that this member is forwarding to the leader.
-    pub(crate) promotions: Promotions,
     /// Set when this member no longer belongs to the cluster.
     removed: watch::Sender<bool>,
 }
@@ -36,7 +33,6 @@ impl Peers {
             node,
             transport: OnceLock::new(),
             client: PeerClient::new(dialler),
-            promotions: Promotions::default(),
             removed: watch::channel(false).0,
         }
     }
