@@ -1,7 +1,5 @@
 //! The steps around each decoded call: memory for a compressed request, and grpc-go's errors for a request that cannot be received.
 
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::Next;
@@ -9,7 +7,7 @@ use axum::response::Response;
 use http_body_util::BodyExt as _;
 use memory::{Pool, Reservation};
 use rpc::wording::reworded;
-use serving::connection::NoRequestMemory;
+use serving::connection::{MEMORY_WAIT_LIMIT, NoRequestMemory};
 use serving::is_endless_call;
 use tonic::Status;
 
@@ -21,8 +19,6 @@ const PREFIX_BYTES: usize = 5;
 const GZIP_RATIO_MAX: usize = 1032;
 /// Requests that cannot grow beyond this size need no reservation.
 const FREE_BYTES: usize = 128 * 1024;
-/// Longest wait for memory. Same as a member's.
-const WAIT_LIMIT: Duration = Duration::from_secs(6);
 
 /// Runs a call. `pool` is the pool of requests.
 pub(super) async fn call(pool: &Pool, mut request: Request, next: Next) -> Response {
@@ -57,7 +53,7 @@ async fn reserve_for_gzip(pool: &Pool, body: &mut Body) -> Result<Option<Reserva
     if bytes <= FREE_BYTES {
         return Ok(None);
     }
-    match tokio::time::timeout(WAIT_LIMIT, pool.reserve(bytes)).await {
+    match tokio::time::timeout(MEMORY_WAIT_LIMIT, pool.reserve(bytes)).await {
         Ok(Ok(reservation)) => Ok(Some(reservation)),
         Ok(Err(_)) | Err(_) => Err(Status::unavailable(NoRequestMemory.to_string())),
     }

@@ -12,12 +12,11 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use memory::{Pool, Reservation};
 use tokio::time::Instant;
 
-use super::{CHECK_INTERVAL, STALL_LIMIT};
+use super::{CHECK_INTERVAL, MEMORY_WAIT_LIMIT, OVERDRAFT_FACTOR, STALL_LIMIT};
 
 /// Bytes that need no reservation. Ordinary requests are much smaller, so they never wait behind large ones.
 pub(super) const FREE_BYTES: usize = 128 * 1024;
@@ -25,10 +24,6 @@ pub(super) const FREE_BYTES: usize = 128 * 1024;
 const STEP_BYTES: usize = 2 * 1024 * 1024;
 /// A client that sends less within [`STALL_LIMIT`] is stalled.
 const PROGRESS_BYTES: usize = 16 * 1024;
-/// An overdraft takes the pool to at most this multiple of its capacity, which is a quarter of the memory limit.
-const OVERDRAFT_FACTOR: usize = 4;
-/// Longest wait for memory. Longer than it takes to drop stalled clients.
-const WAIT_LIMIT: Duration = Duration::from_secs(6);
 
 /// The reservation for the incomplete requests of a connection.
 pub(super) struct Arrival {
@@ -156,7 +151,7 @@ impl Arrival {
                 return Verdict::Continue;
             }
             return match waited {
-                _ if waited >= WAIT_LIMIT => Verdict::NoMemory,
+                _ if waited >= MEMORY_WAIT_LIMIT => Verdict::NoMemory,
                 _ if held > 0 && waited >= CHECK_INTERVAL => Verdict::TooMany,
                 _ => Verdict::Continue,
             };

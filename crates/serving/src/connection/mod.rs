@@ -76,6 +76,11 @@ const ARRIVING_BYTES_MAX: u32 = CONNECTION_WINDOW_BYTES / 4;
 /// Time without progress after which a client counts as stalled. Short enough that requests which wait for its memory get it before
 /// they time out.
 const STALL_LIMIT: Duration = Duration::from_secs(3);
+/// Longest time that a request waits for memory. Longer than it takes to drop stalled clients.
+pub const MEMORY_WAIT_LIMIT: Duration = Duration::from_secs(6);
+/// Connections overdraw a pool to at most this multiple of its capacity: a quarter of the memory limit for incomplete requests, and
+/// half of it for unread responses.
+const OVERDRAFT_FACTOR: usize = 4;
 /// Interval at which a connection that holds memory for its client checks for a stall.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest keep-alive interval. Same as grpc-go.

@@ -24,14 +24,14 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::{Call, Http2Task, State};
 use crate::connection::arrival::{self, Arrival, NoRequestMemory, Verdict};
 use crate::connection::head::grpc_timeout;
-use crate::connection::{CHECK_INTERVAL, RequestHandler, STALL_LIMIT, warn_stalled};
+use crate::connection::{
+    CHECK_INTERVAL, OVERDRAFT_FACTOR, RequestHandler, STALL_LIMIT, warn_stalled,
+};
 
 /// Backlog above which new calls wait, however much memory is free.
 const BACKLOG_MAX: usize = 128 * 1024 * 1024;
 /// The same for complete responses while memory is short. It leaves room for a few large responses, which must not delay small calls.
 const SHORT_BACKLOG_MAX: usize = 4 * COUNTED_BYTES_MAX + 64 * 1024;
-/// Unread responses take the pool to at most this multiple of its capacity, which is half of the memory limit.
-const OVERDRAFT_FACTOR: usize = 4;
 /// A response up to this size is always sent. It takes hardly more memory than a refusal.
 const SMALL_BYTES: usize = 1024;
 /// The backlog is counted in these units, so that a few small responses do not touch the shared pool.
