@@ -103,12 +103,7 @@ impl Reader {
     /// # Errors
     /// Those of [`Reader::range`].
     pub fn range_page(&self, request: &RangeRequest) -> Result<EncodedRange, Error> {
-        let plan = self.plan(request)?;
-        let range = KeyRange::new(&request.key, &request.range_end);
-        retry_if_replaced(|| {
-            let source = self.shared.source(request.revision)?.without_count();
-            plan.answer(&source, range, source.at)
-        })
+        unlimited(|meter| self.range_page_metered(request, meter))
     }
 
     /// Like [`Reader::range_page`], but returns `None` if `meter` stops it.
@@ -147,7 +142,7 @@ impl Reader {
     /// # Errors
     /// If a range in the selected branches requests a revision that is compacted or in the future, or if an operation writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        retry_if_replaced(|| txn::read(&self.shared.source_with_history(), request))
+        unlimited(|meter| self.txn_metered(request, meter))
     }
 
     /// Like [`Reader::txn`], but returns `None` if the request would take more than a moment; see [`Reader::range_if_quick`].
@@ -221,6 +216,11 @@ fn within<'m, T>(
         // An error may be the result of giving up.
         if allowance.is_exceeded() { Ok(None) } else { result.map(Some) }
     })
+}
+
+/// Runs a metered read with a meter that allows everything.
+fn unlimited<T>(read: impl FnOnce(Meter<'_>) -> Result<Option<T>, Error>) -> Result<T, Error> {
+    Ok(read(&|_| true)?.expect("a read stops only if its meter refuses"))
 }
 
 /// Repeats a read if the content was replaced while it ran.
