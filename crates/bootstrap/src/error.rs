@@ -156,7 +156,8 @@ pub enum Error {
     },
     /// The cluster has a version that this program cannot emulate.
     #[error(
-        "the cluster has version {cluster}, which this program does not know: it knows 3.5, 3.6 and 3.7"
+        "the cluster has version {cluster}, which this program does not know: it knows {}",
+        Version::list_emulated("and")
     )]
     UnknownVersion {
         /// The cluster's version.

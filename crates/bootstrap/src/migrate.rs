@@ -88,17 +88,16 @@ fn plan(found: Version, target: Version, needed: Version) -> Result<Vec<Version>
     if found.major != target.major {
         return Err(MigrateError::Major);
     }
-    let newest = Version::EMULATED[Version::EMULATED.len() - 1].minor;
     let mut steps = Vec::new();
     let mut version = found;
     while version != target {
         // A step changes the rows that the higher one of its two versions has introduced.
-        let is_upgrade = version < target;
-        let higher = if is_upgrade { version.minor + 1 } else { version.minor };
-        if higher <= OLDEST_STORAGE.minor || higher > newest {
-            return Err(MigrateError::Unsupported(Version::v3(higher, 0)));
+        let next = if version < target { version.one_above() } else { version.one_below() };
+        let higher = next.max(version);
+        if higher <= OLDEST_STORAGE || higher > Version::NEWEST {
+            return Err(MigrateError::Unsupported(higher));
         }
-        version.minor = if is_upgrade { higher } else { higher - 1 };
+        version = next;
         steps.push(version);
     }
     if target < found && target < needed {

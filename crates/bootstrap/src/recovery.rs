@@ -114,8 +114,7 @@ pub(crate) fn fit_backup(
 /// Whether the database's term is that of its last applied entry. etcd stores it from 3.5 on; older versions leave the row as it is.
 pub(crate) fn has_current_term(writer: &Writer) -> Result<bool, Error> {
     let version = cluster::version(&writer.view())?.as_deref().and_then(Version::parse);
-    // 3.0 is the version of any new cluster until the leader knows those of all members.
-    let is_old = version.is_some_and(|version| (1..5).contains(&version.minor));
+    let is_old = version.is_some_and(|version| version.is_decided() && !version.stores_term());
     Ok(writer.consistent().term != 0 && !is_old)
 }
 

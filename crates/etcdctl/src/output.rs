@@ -215,11 +215,6 @@ pub fn render(answer: Answer<'_>, style: Style) -> Result<Rendered, Failure> {
     })
 }
 
-/// Whether to show the fields that etcdctl 3.6 added. Only formats with named fields have them: scripts count the columns of the others.
-fn shows_fields_of_3_6() -> bool {
-    etcdutl::version::emulated().minor >= 6
-}
-
 /// The name of an event's type. Unknown types are shown as numbers.
 pub(crate) fn event_type(event: &proto::mvccpb::Event) -> String {
     match proto::mvccpb::event::EventType::try_from(event.r#type) {

@@ -117,7 +117,8 @@ pub(crate) fn data(invocation: &Invocation<'_>) -> Outcome {
 
 fn parse_version(text: &str) -> Result<Version, Failure> {
     version::of_minor(text).ok_or_else(|| {
-        Failure::arguments(format!("--emulated-version: {text:?} is not 3.5, 3.6 or 3.7"))
+        let known = Version::list_emulated("or");
+        Failure::arguments(format!("--emulated-version: {text:?} is not {known}"))
     })
 }
 

@@ -53,7 +53,7 @@ impl Action {
         } else if self == Self::Migrate {
             &["data-dir", "target-version"]
         } else if matches!(self, Self::Defrag | Self::CheckV2Store | Self::MigrateV2)
-            || (self == Self::SnapshotRestore && version::emulated().minor < 6)
+            || (self == Self::SnapshotRestore && version::emulated().restore_requires_data_dir())
         {
             &["data-dir"]
         } else {

@@ -40,7 +40,7 @@ pub fn status<A>(invocation: &Invocation<'_, A>) -> Outcome {
         )));
     }
     let mut summary = view.summary().map_err(Failure::error)?;
-    if version::emulated().minor >= 6 {
+    if version::emulated().snapshot_status_counts_keys() {
         summary.rows = count_live_keys(&view)?;
     }
     let version = meta::storage_version(&view).map_err(Failure::error)?;

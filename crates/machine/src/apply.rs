@@ -138,7 +138,7 @@ impl Machine {
     pub(super) fn rules(&self) -> Version {
         let own = self.options.version;
         match self.membership.version() {
-            Some(cluster) if cluster >= Version::v3(5, 0) && cluster != own.of_cluster() => {
+            Some(cluster) if !cluster.is_older_than_emulated() && cluster != own.of_cluster() => {
                 Version::emulated_for(cluster).unwrap_or(own)
             }
             Some(_) | None => own,

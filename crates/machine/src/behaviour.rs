@@ -1,140 +1,254 @@
-//! The etcd version that this member emulates, and how the versions differ when they apply an entry.
+//! The etcd releases that a member can emulate, and the table of their differences.
 //!
-//! All members of a cluster, including Go members, must get the same result from an entry. So where etcd versions
-//! differ, this member behaves like the version that it reports. Each difference has a method here.
+//! All members of a cluster, including Go members, must get the same result from an entry, and clients, scripts and dashboards
+//! rely on the responses, logs and metrics of the version that a member reports. So where etcd versions differ, this member behaves
+//! like the version that it emulates.
+//!
+//! Each difference is a row of the table, and becomes a `const` method of [`Version`]. Other code calls these methods and never
+//! compares version numbers, which `cargo xtask tidy` checks. A row's range stays open unless etcd has ended the behaviour, so a
+//! new release behaves like the one before it until a row says otherwise. Crates below this one get plain booleans, such as
+//! [`mvcc::Rules`]. The versions of each flag are in the flag table of the crate `etcd`.
 //!
 //! Upstream: the change logs of 3.5, 3.6 and 3.7.
 
-use std::fmt;
+use crate::Version;
 
-/// An etcd version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Version {
-    /// 3.
-    pub major: u32,
-    /// 5, 6 or 7.
-    pub minor: u32,
-    /// Patch level; 0 in a cluster version.
-    pub patch: u32,
+/// A minor version of etcd that a member can emulate.
+pub(crate) struct Release {
+    /// The release that the member reports.
+    pub(crate) emulated: Version,
+    /// The oldest release that applies entries as this member does. `docs/migration.md` lists what older ones do differently.
+    pub(crate) lowest_safe: Version,
+}
+
+/// Oldest first. New clusters emulate the first one by default, and the release packages are named after it.
+pub(crate) const RELEASES: &[Release] = &[
+    Release { emulated: Version::v3(5, 37), lowest_safe: Version::v3(5, 36) },
+    Release { emulated: Version::v3(6, 18), lowest_safe: Version::v3(6, 14) },
+    Release { emulated: Version::v3(7, 5), lowest_safe: Version::v3(7, 1) },
+];
+
+/// Turns each row, a name and a range of minor versions of etcd 3, into a method of [`Version`].
+macro_rules! behaviours {
+    ($($(#[$doc:meta])+ $name:ident: $minors:pat,)+) => {
+        impl Version {
+            $(
+                $(#[$doc])+
+                #[doc = concat!("\n\nMinor versions: `", stringify!($minors), "`.")]
+                #[inline]
+                #[must_use]
+                pub const fn $name(self) -> bool {
+                    matches!(self.minor_of_v3(), $minors)
+                }
+            )+
+
+            /// Returns the names of all behaviours that this version has.
+            #[cfg(test)]
+            fn behaviours(self) -> Vec<&'static str> {
+                let rows = [$((stringify!($name), self.$name()),)+];
+                rows.into_iter().filter_map(|(name, has)| has.then_some(name)).collect()
+            }
+        }
+    };
+}
+
+behaviours! {
+    // Storage and the raft log.
+
+    /// The database contains the term of the last applied entry.
+    stores_term: 5..,
+    /// The database contains its storage version, and a member refuses a newer one.
+    has_storage_version: 6..,
+    /// Member attributes and the cluster version are proposed as v3 requests.
+    has_v3_cluster_requests: 5..,
+    /// The ConfChanges that add the members of a new cluster are encoded without their ID of zero.
+    omits_bootstrap_ids: 7..,
+    /// `--snapshot-count` defaults to 10,000 instead of 100,000.
+    has_low_snapshot_count: 6..,
+
+    // The v2 API.
+
+    /// Members have a v2 store with the keys of the v2 API, and can run as its proxy.
+    has_v2: 0..=5,
+    /// Members can find each other by v2 discovery.
+    has_v2_discovery: 0..=6,
+
+    // Keys.
+
+    /// A range with an unknown sort order is refused, instead of being answered unsorted.
+    refuses_unknown_sort_order: 6..,
+    /// The first invalid operation of a txn determines the error, instead of puts being checked before ranges.
+    checks_txn_in_order: 6..,
+    /// A put in a txn checks that its lease exists before it checks the key.
+    checks_leases_first: 7..,
+    /// Ranges with `keys_only` are answered from the index, so their leases are 0.
+    answers_keys_from_index: 7..,
+    /// Members on which no client waits apply a txn without its top-level ranges.
+    strips_txn_ranges: 0..=6,
+    /// The KV service has the method `RangeStream`.
+    has_range_stream: 7..,
+
+    // Leases.
+
+    /// A cluster of this version stores lease checkpoints without a flag.
+    persists_checkpoints: 6..,
+    /// The renewal of a known lease does not wait for committed entries to be applied (`FastLeaseKeepAlive`).
+    has_fast_lease_keep_alive: 7..,
+    /// Lease revocations can have priority (`PriorityRequest`).
+    has_priorities: 7..,
+
+    // Authentication.
+
+    /// The role root is returned with its effective permissions, not with those of its row.
+    shows_root_permissions: 6..,
+    /// All users may call `AuthStatus`.
+    has_public_auth_status: 7..,
+    /// JWT tokens can be signed with EdDSA.
+    has_eddsa_tokens: 6..,
+    /// Maintenance calls report authentication errors with their usual gRPC codes, instead of `Unknown`.
+    converts_maintenance_auth_errors: 6..,
+
+    // Membership and downgrades.
+
+    /// `--max-learners` sets the maximum number of learners, instead of a limit of one.
+    has_learners_max: 6..,
+    /// Members can find each other by v3 discovery.
+    has_v3_discovery: 6..,
+    /// Enabling a downgrade lowers the cluster version, and members of the higher version may still restart.
+    lowers_cluster_version_first: 6..,
+    /// `Downgrade` checks that the cluster has a version before its linearizable read.
+    downgrade_checks_version_first: 6..,
+    /// `Downgrade` only logs the error of a cancellation, instead of returning it.
+    downgrade_ignores_cancel_errors: 6..,
+    /// `Downgrade` responds with `3.6` instead of `3.6.0`.
+    downgrade_omits_patch: 6..,
+
+    // Maintenance.
+
+    /// `Status` reports the storage version, the quota and the downgrade.
+    has_extended_status: 6..,
+    /// `HashKV` reports the revision that was hashed.
+    has_hash_revision: 6..,
+    /// An alarm of an unknown type can be raised.
+    accepts_unknown_alarms: 6..,
+    /// A CORRUPT alarm names the member whose hash differs.
+    names_corrupt_member: 6..,
+
+    // gRPC and HTTP.
+
+    /// A `client-api-version` that is not text is refused.
+    checks_client_version: 6..,
+    /// Three errors, such as "rpc not supported for learner", have the code `FailedPrecondition` instead of `Unavailable`.
+    has_precondition_codes: 6..,
+    /// A peer port without TLS also serves gRPC.
+    serves_grpc_on_peer_port: 0..=5,
+    /// The JSON gateway follows grpc-gateway v2 instead of v1.
+    has_grpc_gateway_v2: 6..,
+
+    // Configuration.
+
+    /// Members have `--feature-gates`, and the `--experimental-` flags are deprecated.
+    has_feature_gates: 6..,
+    /// `--auto-compaction-mode` must not be empty, even without a retention.
+    requires_compaction_mode: 6..,
+    /// Unix sockets can be advertised.
+    advertises_unix_sockets: 7..,
+    /// The error for an argument that is no flag has it in double quotes instead of single ones.
+    double_quotes_stray_argument: 6..,
+
+    // Logs.
+
+    /// Log files can be read only by their owner.
+    has_private_log_files: 6..,
+    /// "failed to start etcd" is logged before the details of a failed discovery.
+    logs_failed_start_in_discovery: 0..=5,
+    /// "triggering snapshot" has the field `snapshot-forced`.
+    logs_forced_snapshots: 6..,
+    /// A snapshot is logged as "saved snapshot to disk", and the compaction of the raft log only at debug level.
+    logs_snapshot_to_disk: 6..,
+    /// "updated member" says whether the member is a learner.
+    logs_learner_on_update: 6..,
+    /// A granted permission is logged with its key range.
+    logs_permission_range: 6..,
+    /// "finished scheduled compaction" has the number of compacted keys.
+    logs_compacted_keys: 7..,
+    /// The trace of a slow request has its ID and operation in fields, instead of in the message.
+    logs_trace_fields: 7..,
+    /// Messages are printed as by Go's protobuf v2: nested ones in braces, and without a trailing space.
+    has_protobuf_v2_text: 7..,
+
+    // Metrics.
+
+    /// Metrics include the active alarms.
+    has_alarm_metrics: 6..,
+    /// Metrics include the known peers.
+    has_known_peers_metric: 6..,
+    /// Metrics include `etcd_debugging_mvcc_range_total`.
+    has_debugging_range_total: 0..=5,
+    /// Metrics include the duration of ranges.
+    times_ranges: 6..,
+    /// Metrics include the duration of each kind of request, and of sending watch responses.
+    times_requests: 7..,
+    /// A `LeaseKeepAlive` stream that its client leaves counts as `Canceled` instead of `Unavailable`.
+    counts_keep_alive_as_canceled: 7..,
+
+    // Tracing.
+
+    /// Spans get the client's address when the response headers are sent.
+    traces_peer_with_headers: 6..=6,
+    /// Spans have the attributes of otelgrpc 0.68, such as `rpc.system.name`, and child spans for the steps of a request.
+    traces_request_steps: 7..,
+
+    // etcdctl and etcdutl.
+
+    /// `member add --learner` prints "added as learner".
+    prints_added_as_learner: 6..,
+    /// `snapshot status` counts live keys instead of rows.
+    snapshot_status_counts_keys: 6..,
+    /// `snapshot restore` requires `--data-dir`.
+    restore_requires_data_dir: 0..=5,
 }
 
 impl Version {
-    /// Returns a version of etcd 3.
+    /// Returns true if this version has the feature gate, which must be a gate of the newest version.
     #[must_use]
-    pub const fn v3(minor: u32, patch: u32) -> Self {
-        Self { major: 3, minor, patch }
+    pub fn has_feature_gate(self, name: &str) -> bool {
+        match name {
+            "FastLeaseKeepAlive" => self.has_fast_lease_keep_alive(),
+            "PriorityRequest" => self.has_priorities(),
+            _ => self.has_feature_gates(),
+        }
     }
 
-    /// Parses `major.minor.patch`, each without sign or leading zeros. A suffix such as `-rc.0` is refused: no released
-    /// version has one.
+    /// Returns the behaviours of the key-value store.
+    #[inline]
     #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.split('.').map(parse_number);
-        let version = Self { major: parts.next()??, minor: parts.next()??, patch: parts.next()?? };
-        parts.next().is_none().then_some(version)
+    pub const fn mvcc_rules(self) -> mvcc::Rules {
+        mvcc::Rules {
+            refuses_unknown_order: self.refuses_unknown_sort_order(),
+            checks_in_order: self.checks_txn_in_order(),
+            checks_leases_first: self.checks_leases_first(),
+            answers_keys_from_index: self.answers_keys_from_index(),
+        }
     }
 
-    /// The releases that this member can emulate, oldest first: one for each minor version.
-    pub const EMULATED: [Self; 3] = [Self::v3(5, 37), Self::v3(6, 18), Self::v3(7, 5)];
-
-    /// The oldest release of each minor version that applies entries as this member does. `docs/migration.md` lists what older
-    /// releases do differently.
-    const LOWEST_SAFE: [Self; 3] = [Self::v3(5, 36), Self::v3(6, 14), Self::v3(7, 1)];
-
-    /// Returns the lowest release that is safe in a cluster with this member, if this release is older.
-    #[must_use]
-    pub fn safe_upgrade(self) -> Option<Self> {
-        let safe = Self::LOWEST_SAFE.into_iter().find(|safe| self.of_cluster() <= *safe)?;
-        (self < safe).then_some(safe)
-    }
-
-    /// Returns the release to emulate in a cluster of this version; `None` if it is newer than all known releases. For a
-    /// cluster version below 3.5, this is the oldest one (3.0 is the version until the leader knows those of all members).
-    #[must_use]
-    pub fn emulated_for(cluster: Self) -> Option<Self> {
-        Self::EMULATED.into_iter().find(|release| cluster.of_cluster() <= release.of_cluster())
-    }
-
-    /// Returns the version to which a cluster of this version can be downgraded.
-    #[must_use]
-    pub const fn one_below(self) -> Self {
-        Self { minor: self.minor.saturating_sub(1), patch: 0, ..self }
-    }
-
-    /// Returns the cluster version for members of at least this version: the same without the patch level.
-    #[must_use]
-    pub const fn of_cluster(self) -> Self {
-        Self { patch: 0, ..self }
-    }
-
-    /// The database contains its storage version, from 3.6 on.
-    #[must_use]
-    pub const fn has_storage_version(self) -> bool {
-        self.major > 3 || self.major == 3 && self.minor >= 6
-    }
-
-    /// Members have a v2 store with the keys of the v2 API, up to 3.5.
-    #[must_use]
-    pub const fn has_v2(self) -> bool {
-        self.major == 3 && self.minor <= 5
-    }
-
-    /// The operator can set the maximum number of learners. Older versions allow one.
-    #[must_use]
-    pub const fn has_learners_max(self) -> bool {
-        self.minor >= 6
-    }
-
-    /// Rules for showing users and roles.
+    /// Returns the behaviours of the auth store.
     pub(crate) const fn auth_rules(self) -> auth::Rules {
-        auth::Rules { shows_root_rights: self.minor >= 6, status_is_public: self.minor >= 7 }
+        auth::Rules {
+            shows_root_rights: self.shows_root_permissions(),
+            status_is_public: self.has_public_auth_status(),
+        }
     }
 
-    /// A `client-api-version` that is not text is refused.
-    #[must_use]
-    pub const fn checks_client_version(self) -> bool {
-        self.minor >= 6
+    /// Returns the number that the table's ranges are matched with. Other major versions are before or after all of them.
+    #[inline]
+    const fn minor_of_v3(self) -> u32 {
+        match self.major {
+            ..3 => 0,
+            3 => self.minor,
+            4.. => u32::MAX,
+        }
     }
-
-    /// Members on which no client waits apply a txn without its top-level ranges, up to 3.6.
-    #[must_use]
-    pub const fn strips_txn_ranges(self) -> bool {
-        self.minor <= 6
-    }
-
-    /// The ConfChanges that add the members of a new cluster are encoded without their id of zero, from 3.7 on.
-    #[must_use]
-    pub const fn omits_bootstrap_ids(self) -> bool {
-        self.minor >= 7
-    }
-
-    /// Lease revocations can have priority.
-    #[must_use]
-    pub const fn has_priorities(self) -> bool {
-        self.minor >= 7
-    }
-
-    /// Metrics include the duration of each kind of request, and of sending watch responses.
-    #[must_use]
-    pub const fn times_requests(self) -> bool {
-        self.minor >= 7
-    }
-
-    /// A cluster of this version stores lease checkpoints without a flag.
-    pub(crate) const fn persists_checkpoints(self) -> bool {
-        self.minor >= 6
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
-    }
-}
-
-fn parse_number(text: &str) -> Option<u32> {
-    let is_canonical = text == "0" || !text.starts_with('0');
-    (is_canonical && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
 }
 
 #[cfg(test)]
@@ -142,55 +256,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_parse_accepts_only_major_minor_patch() {
-        assert_eq!(Version::parse("3.5.0"), Some(Version::v3(5, 0)));
-        assert_eq!(Version::parse("3.5.36").unwrap().to_string(), "3.5.36");
-        for bad in [
-            "",
-            "3",
-            "3.5",
-            "3.5.",
-            "3.5.0.0",
-            "v3.5.0",
-            "3.05.0",
-            "3.+5.0",
-            "3.5.99999999999",
-            "3.5.0-rc.0",
-        ] {
-            assert_eq!(Version::parse(bad), None, "{bad}");
+    fn next_release_inherits_the_behaviours_of_the_newest() {
+        for next in [Version::NEWEST.one_above(), Version { major: 4, minor: 0, patch: 0 }] {
+            assert_eq!(next.behaviours(), Version::NEWEST.behaviours(), "{next}");
+            assert!(next.has_feature_gate("PriorityRequest"), "{next}");
         }
     }
 
     #[test]
-    fn releases_that_apply_entries_differently_have_a_safe_upgrade() {
-        for (release, upgrade) in [
-            ("3.4.45", Some("3.5.36")),
-            ("3.5.35", Some("3.5.36")),
-            ("3.5.36", None),
-            ("3.6.0", Some("3.6.14")),
-            ("3.6.14", None),
-            ("3.7.0", Some("3.7.1")),
-            ("3.7.1", None),
-            ("3.8.0", None),
-        ] {
-            let found = Version::parse(release).unwrap().safe_upgrade();
-            assert_eq!(found, upgrade.and_then(Version::parse), "{release}");
-        }
-        assert_eq!(Version::EMULATED.map(Version::safe_upgrade), [None; 3]);
+    fn ranges_include_their_first_and_last_version() {
+        let by_minor = |has: fn(Version) -> bool| [5, 6, 7].map(|minor| has(Version::v3(minor, 9)));
+        assert_eq!(by_minor(Version::has_storage_version), [false, true, true]);
+        assert_eq!(by_minor(Version::has_v2_discovery), [true, true, false]);
+        assert_eq!(by_minor(Version::traces_peer_with_headers), [false, true, false]);
     }
 
     #[test]
-    fn cluster_version_selects_the_emulated_release() {
-        for (cluster, release) in [
-            (Version::v3(0, 0), Some("3.5.37")),
-            (Version::v3(5, 0), Some("3.5.37")),
-            (Version::v3(6, 0), Some("3.6.18")),
-            (Version::v3(7, 0), Some("3.7.5")),
-            (Version::v3(8, 0), None),
-            (Version { major: 4, minor: 0, patch: 0 }, None),
-        ] {
-            let found = Version::emulated_for(cluster).map(|version| version.to_string());
-            assert_eq!(found.as_deref(), release, "{cluster}");
+    fn releases_are_consecutive_minor_versions() {
+        for pair in Version::EMULATED.windows(2) {
+            assert_eq!(pair[0].one_above(), pair[1].of_cluster());
+        }
+        for release in RELEASES {
+            assert_eq!(release.lowest_safe.of_cluster(), release.emulated.of_cluster());
+        }
+    }
+
+    #[test]
+    fn mvcc_rules_of_a_minor_version_agree_with_the_table() {
+        for version in Version::EMULATED {
+            assert_eq!(mvcc::Rules::of_minor(version.minor), version.mvcc_rules(), "{version}");
         }
     }
 }

@@ -51,10 +51,10 @@ mod outcome;
 pub mod quota;
 mod storage;
 pub mod v2;
+mod version;
 
 pub use alarms::{Alarms, Restriction, alarm_name};
 pub use apply::{PasswordHasher, ResponseMeter, StorageMigration};
-pub use behaviour::Version;
 pub use committed::{Committed, DecodedRequest, Payload, decode_request, is_key_change};
 pub use fatal::{Fatal, OpenError};
 pub use inspect::{EntrySubject, entry_subject, oldest_version, v2_request};
@@ -65,6 +65,7 @@ pub use outcome::{Answer, Applied, Effect, Outcome, RequestError, Response};
 pub use quota::Quota;
 pub use storage::{OLDEST_STORAGE, put_storage_version, storage_version};
 pub use v2::{SharedV2, V2Outcome};
+pub use version::Version;
 
 /// Parses a stored cluster version.
 pub(crate) fn parse_cluster_version(text: &str) -> Result<Version, OpenError> {

@@ -21,7 +21,7 @@ use backend::schema::{self as rows, meta};
 use backend::{View, Writer};
 use bytes::Bytes;
 use lease::{LeaseId, Lessor};
-use mvcc::{Rules, Store};
+use mvcc::Store;
 use proto::raftpb;
 
 use crate::alarms::Alarms;
@@ -116,7 +116,7 @@ impl Machine {
     ) -> Result<(Self, Option<mvcc::Compaction>), OpenError> {
         let backend = writer.reader();
         let content = Content::load(&options, &mut writer, snapshot)?;
-        let restored = Store::open(backend.clone(), Rules::of_minor(options.version.minor))?;
+        let restored = Store::open(backend.clone(), options.version.mvcc_rules())?;
         let mut lessor = Lessor::open(options.lease.clone(), &writer.view())?;
         attach(&mut lessor, &restored.attachments);
         let Content { auth, alarms, mut membership, membership_index, v2 } = content;
@@ -432,7 +432,11 @@ fn attach(lessor: &mut Lessor, attachments: &[(i64, Bytes)]) {
 fn check_storage_version(view: &View, own: Version) -> Result<(), OpenError> {
     let Some(found) = meta::storage_version(view)? else { return Ok(()) };
     let is_newer = Version::parse(&found).is_none_or(|version| version > own.of_cluster());
-    if own.minor > 5 && is_newer { Err(OpenError::StorageVersion { found, own }) } else { Ok(()) }
+    if own.has_storage_version() && is_newer {
+        Err(OpenError::StorageVersion { found, own })
+    } else {
+        Ok(())
+    }
 }
 
 /// Refuses a cluster that is newer than this member and, in 3.5, one that is being downgraded to another version.
@@ -441,7 +445,7 @@ fn check_version(membership: &Membership, own: Version) -> Result<(), OpenError>
     if Version::parse(target_version).is_some_and(|target| *enabled && target == own.of_cluster()) {
         return Ok(());
     }
-    if *enabled && own.minor <= 5 {
+    if *enabled && !own.lowers_cluster_version_first() {
         return Err(OpenError::Downgrade { target: target_version.clone(), own });
     }
     if let Some(cluster) = membership.version()

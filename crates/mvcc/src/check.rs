@@ -51,7 +51,7 @@ pub fn range(request: &RangeRequest, rules: Rules) -> Result<(), CheckError> {
     if request.key.is_empty() {
         return Err(CheckError::EmptyKey);
     }
-    if rules.refuses_unknown_order() && SortOrder::try_from(request.sort_order).is_err() {
+    if rules.refuses_unknown_order && SortOrder::try_from(request.sort_order).is_err() {
         return Err(CheckError::InvalidSortOption);
     }
     SortTarget::try_from(request.sort_target).map_err(|_| CheckError::InvalidSortOption)?;

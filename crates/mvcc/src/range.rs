@@ -273,7 +273,7 @@ impl RangePlan {
             limit,
             keys_only: request.keys_only,
             from_index: request.keys_only
-                && rules.answers_keys_from_index()
+                && rules.answers_keys_from_index
                 && target != SortTarget::Value,
             count_only: request.count_only,
             min_mod: request.min_mod_revision,

@@ -128,7 +128,7 @@ fn select_and_check<'r>(
 ) -> Result<SelectedBranches<'r>, Error> {
     let selected = SelectedBranches::choose(source, request)?;
     let mut deleted = Vec::new();
-    if source.rules().checks_in_order() {
+    if source.rules().checks_in_order {
         selected.check(&mut |op| {
             check_put(source, op, lease_exists, &mut deleted)?;
             check_range(source, op)
@@ -256,7 +256,7 @@ fn check_put<'r>(
         Request::RequestPut(request) => {
             let lacks_lease = request.lease != 0 && !lease_exists(request.lease);
             let no_lease = || RequestError::LeaseNotFound { lease: request.lease };
-            if lacks_lease && source.rules().checks_leases_first() {
+            if lacks_lease && source.rules().checks_leases_first {
                 return Err(no_lease().into());
             }
             if request.ignore_value || request.ignore_lease {

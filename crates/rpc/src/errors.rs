@@ -6,7 +6,7 @@
 //!
 //! The codes are those that clients receive. For two errors they are not the declared ones, because the errors pass
 //! through a type without a gRPC status: [`Error::MemberNotEnoughStarted`] and [`Error::RequestTooManyRequests`]
-//! arrive as `Unknown`. Where versions differ, [`Error::code`] takes the minor version that is emulated.
+//! arrive as `Unknown`. Where versions differ, [`Error::status_with`] takes the behaviour of the emulated one.
 
 use std::fmt;
 
@@ -41,14 +41,13 @@ macro_rules! catalogue {
                 }
             }
 
-            /// Returns the code that etcd 3.`minor` sends.
-            pub const fn code(self, minor: u32) -> Code {
+            /// Returns the code, from 3.6 on if `has_precondition_codes`.
+            const fn code_with(self, has_precondition_codes: bool) -> Code {
                 match self {
                     $(Self::$name => {
-                        $(if minor < 6 {
+                        $(if !has_precondition_codes {
                             return Code::$old;
                         })?
-                        let _ = minor;
                         Code::$code
                     })+
                 }
@@ -231,6 +230,17 @@ impl Error {
         Self::ALL.iter().copied().find(|error| error.message() == text)
     }
 
+    /// Returns the status of the emulated version. The argument is its behaviour of that name: since 3.6, some errors have the code
+    /// `FailedPrecondition` instead of `Unavailable`.
+    pub fn status_with(self, has_precondition_codes: bool) -> Status {
+        Status::new(self.code_with(has_precondition_codes), self.message())
+    }
+
+    /// Returns the code that etcd 3.`minor` sends, for clients and tests, which do not have the member's table of behaviours.
+    pub const fn code(self, minor: u32) -> Code {
+        self.code_with(minor >= 6)
+    }
+
     /// Returns the status that etcd 3.`minor` answers with.
     pub fn status(self, minor: u32) -> Status {
         Status::new(self.code(minor), self.message())
@@ -245,7 +255,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Uses the codes of [`DEFAULT_MINOR`]. A server that may emulate another version uses [`Error::status`].
+/// Uses the codes of [`DEFAULT_MINOR`]. A server that may emulate another version uses [`Error::status_with`].
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         error.status(DEFAULT_MINOR)

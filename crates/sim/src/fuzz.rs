@@ -58,7 +58,7 @@ pub fn push_request(list: &mut Vec<u8>, kind: u8, message: &[u8]) {
 }
 
 /// The versions that the first byte of the input selects, modulo their number.
-pub const VERSIONS: [Version; 3] = Version::EMULATED;
+pub const VERSIONS: [Version; Version::EMULATED.len()] = Version::EMULATED;
 
 /// Executes the requests in the input on a new member. Returns its last revision.
 ///
@@ -108,7 +108,7 @@ impl Member {
     }
 
     fn rules(&self) -> mvcc::Rules {
-        mvcc::Rules::of_minor(self.version.minor)
+        self.version.mvcc_rules()
     }
 
     /// Executes a request. Returns an error if it would stop a real member.

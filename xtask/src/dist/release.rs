@@ -12,7 +12,7 @@ use super::tools;
 
 /// The file with etcd's numbers, and the text before the first of them.
 const ETCD_VERSION_FILE: &str = "crates/machine/src/behaviour.rs";
-const ETCD_VERSION_START: &str = "EMULATED: [Self; 3] = [Self::v3(";
+const ETCD_VERSION_START: &str = "emulated: Version::v3(";
 
 /// A release for one architecture.
 pub(super) struct Release {
@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn release_names_begin_with_the_version_of_etcd() {
         let release = Release {
-            etcd: etcd_version("EMULATED: [Self; 3] = [Self::v3(5, 36), Self::v3(6, 17)]").unwrap(),
+            etcd: etcd_version("emulated: Version::v3(5, 36), emulated: Version::v3(6, 17)")
+                .unwrap(),
             own: own_version("0.1.0"),
             architecture: &ARCHITECTURES[0],
             time: String::new(),

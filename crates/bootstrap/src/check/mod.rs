@@ -352,8 +352,7 @@ fn check_state(machine: &Machine, facts: &Facts, options: &CheckOptions, report:
     }
     let own = machine.version().of_cluster();
     let Some(cluster) = machine.membership().version() else { return };
-    // 3.0 is the version until the leader knows those of all members.
-    if (1..4).contains(&cluster.minor) || (cluster.minor >= 4 && own.minor > cluster.minor + 1) {
+    if cluster.is_decided() && cluster.of_cluster() < own.one_below() {
         report.add(
             Kind::Version,
             false,

@@ -265,8 +265,9 @@ pub fn explain(error: &Error, discovery: &Discovery, config: &Config) -> bool {
     };
     let whole = format!("failed to join discovery cluster ({error})");
     let is_full = matches!(error, Error::Full(_));
-    // etcd 3.6 and later do not have this line.
-    if !is_full && config.emulated_version.is_none_or(|version| version.minor < 6) {
+    if !is_full
+        && config.emulated_version.is_none_or(|version| version.logs_failed_start_in_discovery())
+    {
         tracing::warn!(error = whole, "failed to start etcd");
     }
     if matches!(error, Error::DuplicateId) {

@@ -12,7 +12,7 @@ use server::version::Version;
 use super::gates::Gates;
 use super::parse::{Source, Values};
 use super::security::IsSecure;
-use super::table::{Support, find};
+use super::table::{Support, V2_API, find};
 use super::{Notice, advertised_host, discovery, go, paths, security, suggest};
 use crate::discovery::{Discovery, V2Discovery};
 
@@ -218,7 +218,7 @@ pub(super) fn build(
     match mode.as_str() {
         "periodic" | "revision" => {}
         // 3.5 needs a mode only if there is a retention, which `auto_compaction` checks.
-        "" if emulated_version.is_none_or(|version| version.minor < 6) => {}
+        "" if !emulated_version.is_some_and(Version::requires_compaction_mode) => {}
         "" => return Err("undefined auto-compaction-mode".to_owned()),
         other => return Err(format!("unknown auto-compaction-mode {other:?}")),
     }
@@ -421,9 +421,9 @@ fn initial_cluster(
 
 /// Checks that the URLs can be advertised. Unix sockets are allowed for 3.7, and if no version is given.
 fn check_hosts(name: &str, urls: &[Url], version: Option<Version>) -> Result<(), String> {
-    let tells_sockets = version.is_none_or(|version| version.minor >= 7);
+    let allows_sockets = version.is_none_or(Version::advertises_unix_sockets);
     let wrong = urls.iter().find_map(|url| match url.socket_path() {
-        Some(_) if tells_sockets => None,
+        Some(_) if allows_sockets => None,
         Some(path) => {
             let place = path.display().to_string();
             let place = place.split('/').next().unwrap_or_default();
@@ -438,7 +438,7 @@ fn check_hosts(name: &str, urls: &[Url], version: Option<Version>) -> Result<(),
     });
     let Some(why) = wrong else { return Ok(()) };
     let form = match name {
-        "advertise-client-urls" if version.is_some_and(|version| version.minor >= 7) => {
+        "advertise-client-urls" if version.is_some_and(Version::advertises_unix_sockets) => {
             "in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\""
         }
         _ => "\"host:port\"",
@@ -474,16 +474,16 @@ fn warn_about_deprecated_flags(
     notices: &mut Vec<Notice>,
 ) {
     // 3.5 still has the flags of the v2 API and its proxy.
-    let has_v2 = version.is_none_or(|version| version.minor < 6);
+    let has_v2 = version.is_none_or(Version::has_v2);
     for (name, given) in values {
         let old = &given.as_name;
-        if has_v2 && find(name).is_some_and(|flag| flag.until == 5) {
+        if has_v2 && find(name).is_some_and(|flag| flag.versions == V2_API) {
             notices.push(Notice::Warning(format!(
                 "--{old} is deprecated in 3.5 and will be decommissioned in 3.6."
             )));
         }
         // 3.5 has only the old name.
-        let has_new_name = version.is_none_or(|version| version.minor >= 6);
+        let has_new_name = version.is_none_or(Version::has_feature_gates);
         if let Some(gate) = super::gates::of_flag(name).filter(|_| has_new_name) {
             notices.push(Notice::Warning(format!(
                 "--{old} is deprecated in v3.6 and will be decommissioned in v3.7. Use '--feature-gates={gate}=true' instead."

@@ -22,11 +22,13 @@ const V3_FLAGS: &[&str] = &[
 ];
 
 /// etcd's error for more than one way to find the members. The text depends on the version.
-fn conflict(minor: u32) -> String {
-    let ways = match minor {
-        ..=5 => "\"initial-cluster\", \"discovery\" or \"discovery-srv\"",
-        6 => "\"initial-cluster\", \"discovery\", \"discovery-endpoints\" or \"discovery-srv\"",
-        7.. => "\"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"",
+fn conflict(version: Version) -> String {
+    let ways = match (version.has_v2_discovery(), version.has_v3_discovery()) {
+        (_, false) => "\"initial-cluster\", \"discovery\" or \"discovery-srv\"",
+        (true, true) => {
+            "\"initial-cluster\", \"discovery\", \"discovery-endpoints\" or \"discovery-srv\""
+        }
+        (false, true) => "\"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"",
     };
     format!("multiple discovery or bootstrap flags are set. Choose one of {ways}")
 }
@@ -39,11 +41,11 @@ pub(super) fn build(
     get: &Lookup<'_>,
     version: Option<Version>,
 ) -> Result<Option<Discovery>, String> {
-    let minor = version.unwrap_or(server::version::NEW_CLUSTER).minor;
+    let version = version.unwrap_or(server::version::NEW_CLUSTER);
     let url = get.text("discovery");
     let proxy = get.text("discovery-proxy");
     let falls_back_to_proxy = get.text("discovery-fallback") == "proxy";
-    if falls_back_to_proxy && get.is_given("discovery-fallback") && minor >= 6 {
+    if falls_back_to_proxy && get.is_given("discovery-fallback") && !version.has_v2() {
         return Err(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\""
                 .to_owned(),
@@ -59,7 +61,7 @@ pub(super) fn build(
     let is_static = get.is_given("initial-cluster") && !get.text("initial-cluster").is_empty();
     let ways = [is_static, !url.is_empty(), !domain.is_empty(), !endpoints.is_empty()];
     if ways.iter().filter(|is_set| **is_set).count() > 1 {
-        return Err(conflict(minor));
+        return Err(conflict(version));
     }
     if !proxy.is_empty() && V3_FLAGS.iter().any(|name| !get.text(name).is_empty()) {
         return Err(MIXED_VERSIONS.to_owned());
@@ -71,7 +73,7 @@ pub(super) fn build(
         return Err("--discovery-endpoints must not contain empty endpoints".to_owned());
     }
     if !url.is_empty() {
-        let is_deprecated = minor >= 6;
+        let is_deprecated = !version.has_v2();
         let falls_back_to_proxy = falls_back_to_proxy && !is_deprecated;
         let service = V2Discovery { url, proxy, falls_back_to_proxy, is_deprecated };
         return Ok(Some(Discovery::Keys(service)));

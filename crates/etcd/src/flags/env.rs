@@ -111,14 +111,11 @@ pub(super) fn without_other_versions(
 }
 
 /// Whether this version of etcd has a flag of this name, which may be an old one.
-fn has_flag(version: Version, name: &str) -> bool {
-    let versions = match ALIASES.iter().find(|alias| alias.old == name) {
-        Some(alias) => Some((alias.since, 6)),
-        None => find(name).map(|flag| (flag.since, flag.until)),
-    };
-    versions.is_some_and(|(since, until)| {
-        (u32::from(since)..=u32::from(until)).contains(&version.minor)
-    })
+pub(super) fn has_flag(version: Version, name: &str) -> bool {
+    match ALIASES.iter().find(|alias| alias.old == name) {
+        Some(alias) => alias.versions.contains(version),
+        None => find(name).is_some_and(|flag| flag.versions.contains(version)),
+    }
 }
 
 /// Variables with etcd's prefix that set nothing: most likely a misspelling.

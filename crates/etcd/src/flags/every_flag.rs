@@ -101,6 +101,25 @@ fn flag_means_the_same_in_arguments_environment_and_config_file() {
     assert!(in_files * 10 > names().count() * 9, "{in_files} of {}", names().count());
 }
 
+#[test]
+fn next_release_inherits_the_flags_and_file_keys_of_the_newest() {
+    let (newest, next) = (Version::NEWEST, Version::NEWEST.one_above());
+    assert!(env::has_flag(next, "data-dir") && !env::has_flag(next, "enable-v2"));
+    for name in names() {
+        assert_eq!(env::has_flag(next, name), env::has_flag(newest, name), "--{name}");
+        let flag = find(name).unwrap();
+        let Some(key) = flag.key else { continue };
+        let key = if name == flag.name { key } else { name };
+        // An invalid value shows whether the version knows the key: it is an error only then.
+        for value in [example(flag).1.as_str(), "{a: b}"] {
+            let text = document(key, value);
+            let read = |version| format!("{:?}", file::read(text.as_bytes(), Some(version)));
+            assert_eq!(read(next), read(newest), "{text}");
+        }
+    }
+    assert!(file::read(b"data-dir: {a: b}", Some(next)).is_err());
+}
+
 /// The ways in which editors save a document, and in which people write it.
 fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let utf16 = |unit: fn(u16) -> [u8; 2]| {

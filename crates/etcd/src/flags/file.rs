@@ -11,7 +11,7 @@ use server::version::Version;
 
 use super::go_fields::Field;
 use super::parse::{Given, Source, Values};
-use super::table::{ALIASES, FLAGS, Flag, KEY_ALIASES, Kind, Support, find};
+use super::table::{ALIASES, FLAGS, Flag, KEY_ALIASES, Kind, OLD_NAMES, Support, find};
 use super::yaml::{self, Node, Scalar};
 use super::{Notice, go, suggest};
 
@@ -172,7 +172,7 @@ impl Reader {
         // From 3.6 on, etcd ignores the stage of a file.
         let is_ignored = flag.support == Support::Ignored
             || flag.name == "v2-deprecation"
-                && self.version.is_some_and(|version| version.minor > 5);
+                && self.version.is_some_and(|version| !version.has_v2());
         super::parse::check(flag, &value)
             .or_else(|why| if is_ignored { Ok(()) } else { Err(why) })
             .map_err(|why| match (flag.name, flag.kind) {
@@ -199,17 +199,15 @@ impl Reader {
     /// Whether the emulated version does not have the flag, or not under that name.
     fn is_unknown(&self, flag: &Flag, as_name: &str) -> bool {
         let is_alias = as_name != flag.name;
-        self.version.is_some_and(|version| {
-            version.minor > if is_alias { 6 } else { flag.until.min(flag.key_until).into() }
-                || !is_alias && version.minor < flag.since.into()
-        })
+        let versions = if is_alias { OLD_NAMES } else { flag.key_versions() };
+        self.version.is_some_and(|version| !versions.contains(version))
     }
 
     /// Whether a flag that the emulated version does not have must be ignored: it would be refused, or it
     /// may contradict another flag. Otherwise it takes effect.
     fn must_be_ignored(&self, flag: &Flag, as_name: &str) -> bool {
         matches!(flag.name, "enable-v2" | "proxy")
-            || flag.key_until < flag.until
+            || flag.key_versions() != flag.versions
             || flag.key.is_some_and(|key| key.starts_with("discovery-config."))
             || self.values.get(flag.name).is_some_and(|before| before.as_name != as_name)
             || super::gates::of_flag(flag.name)
@@ -219,7 +217,7 @@ impl Reader {
 
 /// From 3.7 on, drops the old flags of feature gates if `feature-gates` is given too. 3.7 does not know the old ones.
 fn drop_old_gates(reader: &mut Reader) {
-    if reader.version.is_none_or(|version| version.minor < 7)
+    if reader.version.is_none_or(|version| OLD_NAMES.contains(version))
         || !reader.values.contains_key("feature-gates")
     {
         return;

@@ -71,10 +71,6 @@ pub(super) const GATES: &[Gate] = &[
     ),
 ];
 
-/// Gates that 3.7 added. An emulated 3.5 is not checked: it has no gates, but `--feature-gates` is accepted there too, like
-/// most flags of later versions.
-const SINCE_7: &[&str] = &["FastLeaseKeepAlive", "PriorityRequest"];
-
 /// The gates' values.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Gates(Vec<Feature>);
@@ -148,10 +144,11 @@ impl Gates {
     }
 }
 
-/// Returns the first gate in `text` that this version of etcd does not know yet.
+/// Returns the first gate in `text` that this version of etcd does not know yet. An emulated 3.5 is not checked: it has no gates,
+/// but `--feature-gates` is accepted there too, like most flags of later versions.
 pub(super) fn unknown_to(version: Version, text: &str) -> Option<String> {
     let given = parse(text).ok()?;
-    let is_later = |name: &String| version.minor == 6 && SINCE_7.contains(&name.as_str());
+    let is_later = |name: &String| version.has_feature_gates() && !version.has_feature_gate(name);
     given.into_iter().map(|(name, _)| name).find(is_later)
 }
 

@@ -31,6 +31,7 @@ mod security;
 mod suggest;
 mod table;
 mod usage;
+mod versions;
 mod yaml;
 
 use std::time::Duration;
@@ -249,7 +250,7 @@ fn refuse_by_version(values: &Values) -> Result<(), Stop> {
         return Ok(());
     };
     // The first stage of the v2 API's removal ended with 3.5.
-    if version.minor >= 6
+    if !version.has_v2()
         && values.get("v2-deprecation").is_some_and(|given| given.value == "not-yet")
     {
         return Err(Stop::Usage(
@@ -270,7 +271,7 @@ fn refuse_by_version(values: &Values) -> Result<(), Stop> {
 /// as unknown. 3.6 was the last version with v2 discovery.
 fn refuse_v2_discovery(values: &mut Values, notices: &mut Vec<Notice>) -> Result<(), Stop> {
     let version = Lookup { values }.text("emulated-version");
-    if !server::version::parse_emulated(&version).is_ok_and(|found| found.minor >= 7) {
+    if server::version::parse_emulated(&version).ok().is_none_or(Version::has_v2_discovery) {
         return Ok(());
     }
     for flag_name in ["discovery", "discovery-proxy"] {
@@ -312,8 +313,8 @@ fn v2_proxy(get: &Lookup<'_>) -> Result<Option<V2ProxyOptions>, String> {
     }
     if let Some(version) = version.filter(|version| !version.has_v2()) {
         return Err(format!(
-            "--proxy={mode}: etcd {}.{} has no proxy of the v2 API; use 'etcd gateway' or 'etcd grpc-proxy'",
-            version.major, version.minor
+            "--proxy={mode}: etcd {} has no proxy of the v2 API; use 'etcd gateway' or 'etcd grpc-proxy'",
+            version.major_minor()
         ));
     }
     if !get.text("discovery-token").is_empty() {

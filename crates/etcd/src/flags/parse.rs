@@ -113,7 +113,7 @@ pub(super) fn arguments(args: &[String], version: Option<Version>) -> Result<Val
 fn positional(argument: &str, wants_version: bool, version: Option<Version>) -> Stop {
     if wants_version {
         Stop::Version
-    } else if version.is_some_and(|version| version.minor >= 6) {
+    } else if version.is_some_and(Version::double_quotes_stray_argument) {
         Stop::refused(format!("{argument:?} is not a valid flag"))
     } else {
         Stop::refused(format!("'{argument}' is not a valid flag"))

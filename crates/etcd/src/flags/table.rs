@@ -4,6 +4,14 @@
 //! Only this table lists all flags: the readers of the command line, the environment and the configuration file use it, and so
 //! does `--help`. The meaning of each flag is in `config`.
 
+use super::versions::Versions;
+
+/// The versions that have the flags of the v2 API and its proxy.
+pub(super) const V2_API: Versions = Versions::ALL.until(5);
+
+/// The versions that have the old names of flags and feature gates, which begin with `experimental-`.
+pub(super) const OLD_NAMES: Versions = Versions::ALL.until(6);
+
 /// The type of a flag's value. It determines how the value is parsed, and the error for an invalid one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -42,12 +50,11 @@ pub(super) struct Flag {
     pub(super) help: &'static str,
     /// Its key in the configuration file, with a dot between a mapping and a key in it. `None` if the file cannot set it.
     pub(super) key: Option<&'static str>,
-    /// The first and the last version (3.x, from 3.5 to 3.7) that has the flag. The command line accepts nearly all flags
-    /// whatever version is emulated, since the cluster decides on the version.
-    pub(super) since: u8,
-    pub(super) until: u8,
-    /// The last version that reads the key, if the flag itself lived longer.
-    pub(super) key_until: u8,
+    /// The versions that have the flag. The command line accepts nearly all flags whatever version is emulated, since the
+    /// cluster decides on the version.
+    pub(super) versions: Versions,
+    /// The last minor version that reads the key, if the flag itself lived longer.
+    key_until: Option<u32>,
 }
 
 impl Flag {
@@ -61,19 +68,24 @@ impl Flag {
         self
     }
 
-    const fn since(mut self, minor: u8) -> Self {
-        self.since = minor;
+    const fn since(mut self, minor: u32) -> Self {
+        self.versions = self.versions.since(minor);
         self
     }
 
-    const fn until(mut self, minor: u8) -> Self {
-        self.until = minor;
+    const fn until(mut self, minor: u32) -> Self {
+        self.versions = self.versions.until(minor);
         self
     }
 
-    const fn key_until(mut self, minor: u8) -> Self {
-        self.key_until = minor;
+    const fn key_until(mut self, minor: u32) -> Self {
+        self.key_until = Some(minor);
         self
+    }
+
+    /// Returns the versions that read the flag's key in the configuration file.
+    pub(super) fn key_versions(&self) -> Versions {
+        self.key_until.map_or(self.versions, |minor| self.versions.until(minor))
     }
 
     /// The Go type of the flag's field in etcd, for error texts.
@@ -99,7 +111,16 @@ const fn flag(
     support: Support,
     help: &'static str,
 ) -> Flag {
-    Flag { name, kind, default, support, help, key: Some(name), since: 5, until: 7, key_until: 7 }
+    Flag {
+        name,
+        kind,
+        default,
+        support,
+        help,
+        key: Some(name),
+        versions: Versions::ALL,
+        key_until: None,
+    }
 }
 
 /// An old name of a flag.
@@ -107,12 +128,12 @@ const fn flag(
 pub(super) struct Alias {
     pub(super) old: &'static str,
     pub(super) new: &'static str,
-    /// The first 3.x of 3.5 to 3.7 that has the old name; 3.6 is the last.
-    pub(super) since: u8,
+    /// The versions that have the old name.
+    pub(super) versions: Versions,
 }
 
-const fn alias(old: &'static str, new: &'static str, since: u8) -> Alias {
-    Alias { old, new, since }
+const fn alias(old: &'static str, new: &'static str, since: u32) -> Alias {
+    Alias { old, new, versions: OLD_NAMES.since(since) }
 }
 
 use Kind::{Bool, Duration, List, OneOf, Signed, Text, Unsigned, Urls};

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use super::gates::{GATES, Stage};
 use super::table::{ALIASES, FLAGS, Support};
+use super::versions::Versions;
 
 /// Printed to stderr with an error of usage, and with `--help`.
 pub const USAGE: &str = "Usage:
@@ -39,10 +40,9 @@ pub fn long_help() -> String {
     let mut list = |title: &str, support: Support| {
         let _ = writeln!(text, "\n{title}:\n");
         for flag in FLAGS.iter().filter(|flag| flag.support == support) {
-            let versions = match (flag.since, flag.until) {
-                (5, 7) => String::new(),
-                (since, until) if since == until => format!(" (3.{since})"),
-                (since, until) => format!(" (3.{since} to 3.{until})"),
+            let versions = match flag.versions {
+                Versions::ALL => String::new(),
+                some => format!(" ({some})"),
             };
             let (name, default, help) = (flag.name, flag.default, flag.help);
             let _ = writeln!(text, "  --{name} '{default}'{versions}\n    {help}");
@@ -60,7 +60,7 @@ pub fn long_help() -> String {
     }
     let _ = writeln!(text, "\nOld names of flags above:\n");
     for alias in ALIASES {
-        let _ = writeln!(text, "  --{} (3.{} to 3.6): --{}", alias.old, alias.since, alias.new);
+        let _ = writeln!(text, "  --{} ({}): --{}", alias.old, alias.versions.span(), alias.new);
     }
     text
 }

@@ -69,7 +69,7 @@ impl Rotation {
     /// Whether a member of this version makes private log files. With etcd 3.5, log collectors of other users read them.
     #[must_use]
     pub fn is_private_in(version: Version) -> bool {
-        version.minor >= 6
+        version.has_private_log_files()
     }
 }
 

@@ -7,7 +7,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::KeyValue;
 
-use super::{Answer, event_type, header, shows_fields_of_3_6};
+use super::{Answer, event_type, header};
 
 /// Renders an answer. Returns `None` if etcd does not support the format for it.
 pub fn render(answer: Answer<'_>) -> Option<String> {
@@ -187,15 +187,16 @@ impl Page {
     }
 
     fn status(&mut self, list: &[(String, pb::StatusResponse)]) {
-        let is_3_6 = shows_fields_of_3_6();
+        // Only formats with named fields have the additions: scripts count the columns of the others.
+        let is_extended = etcdutl::version::emulated().has_extended_status();
         for (endpoint, status) in list {
             self.header(status.header.as_ref());
             self.quoted("Version", status.version.as_bytes());
-            if is_3_6 {
+            if is_extended {
                 self.quoted("StorageVersion", status.storage_version.as_bytes());
             }
             self.field("DBSize", status.db_size);
-            if is_3_6 {
+            if is_extended {
                 self.field("DBSizeInUse", status.db_size_in_use);
                 self.field("DBSizeQuota", status.db_size_quota);
             }
@@ -205,7 +206,7 @@ impl Page {
             self.field("RaftAppliedIndex", status.raft_applied_index);
             self.field("Errors", format!("[{}]", status.errors.join(" ")));
             self.quoted("Endpoint", endpoint.as_bytes());
-            if is_3_6 {
+            if is_extended {
                 let downgrade = status.downgrade_info.clone().unwrap_or_default();
                 self.quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes());
                 self.field("DowngradeEnabled", downgrade.enabled);
@@ -219,7 +220,7 @@ impl Page {
             self.header(response.header.as_ref());
             self.quoted("Endpoint", endpoint.as_bytes());
             self.field("Hash", response.hash);
-            if shows_fields_of_3_6() {
+            if etcdutl::version::emulated().has_hash_revision() {
                 self.field("HashRevision", response.hash_revision);
             }
             self.blank();

@@ -6,13 +6,14 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use etcdutl::version::emulated;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb;
 use serde::{Serialize, Serializer};
 use serde_json::ser::{CharEscape, Formatter};
 
-use super::{Answer, Health, header, shows_fields_of_3_6};
+use super::{Answer, Health, header};
 
 /// Renders any answer.
 pub fn render(answer: Answer<'_>, hex: bool) -> String {
@@ -609,7 +610,7 @@ impl<'a> From<&'a (String, pb::StatusResponse)> for EndpointStatus<'a> {
             errors: &status.errors,
             db_size_in_use: status.db_size_in_use,
             is_learner: status.is_learner,
-            since_3_6: shows_fields_of_3_6().then(|| StatusSince36 {
+            since_3_6: emulated().has_extended_status().then(|| StatusSince36 {
                 storage_version: &status.storage_version,
                 db_size_quota: status.db_size_quota,
                 downgrade_info: status.downgrade_info.as_ref().map(|info| DowngradeInfo {
@@ -648,7 +649,7 @@ impl<'a> From<&'a (String, pb::HashKvResponse)> for EndpointHash<'a> {
             header: response.header.as_ref().map(Header::from),
             hash: response.hash,
             compact_revision: response.compact_revision,
-            hash_revision: if shows_fields_of_3_6() { response.hash_revision } else { 0 },
+            hash_revision: if emulated().has_hash_revision() { response.hash_revision } else { 0 },
         };
         Self { endpoint, hash_kv }
     }

@@ -28,7 +28,7 @@ pub fn render(answer: Answer<'_>, hex: bool, value_only: bool) -> Rendered {
         Answer::MemberList(response) => page.rows(&table::member_rows(response)),
         Answer::MemberAdd(response) => {
             let member = response.member.clone().unwrap_or_default();
-            let names_learners = etcdutl::version::emulated().minor >= 6;
+            let names_learners = etcdutl::version::emulated().prints_added_as_learner();
             let verb = match member.is_learner && names_learners {
                 true => "added as learner to",
                 false => "added to",

@@ -263,7 +263,7 @@ impl Machine {
     pub fn migrate_storage(&mut self, may_lower: bool) -> Result<StorageMigration, Fatal> {
         let Some(cluster) = self.membership.version() else { return Ok(StorageMigration::Settled) };
         // A cluster version below 3.5 means that the leader does not know the versions of all members yet.
-        if !self.options.version.has_storage_version() || cluster < Version::v3(5, 0) {
+        if !self.options.version.has_storage_version() || cluster.is_older_than_emulated() {
             return Ok(StorageMigration::Settled);
         }
         let term = self.writer.consistent().term;
