@@ -64,6 +64,17 @@ real_etcd_directory() {
     echo "$directory"
 }
 
+# integration_tests FILTER...: runs the matching integration tests of all crates, and shows their output. Unlike cargo, it fails if a
+# filter matches no test. `-p` instead of `--workspace` would rebuild the dependencies with fewer features.
+integration_tests() {
+    local command=(cargo test --locked --workspace --test integration --) filter names
+    names=$("${command[@]}" --list)
+    for filter in "$@"; do
+        grep -q -- "$filter.*: test$" <<<"$names" || fail "no integration test matches '$filter'"
+    done
+    "${command[@]}" --nocapture "$@"
+}
+
 step_tools() {
     require cargo python3 micromamba
     cargo --version

@@ -195,7 +195,7 @@ step_cuts() {
     local reopenings=$((200000 / scale))
     SIM_CRASH_REOPENINGS=$reopenings WAL_CRASH_REOPENINGS=$((30000 / scale)) \
         BOLT_CRASH_IMAGES="${BOLT_CRASH_IMAGES:-16}" BACKEND_CRASH_IMAGES="${BACKEND_CRASH_IMAGES:-16}" \
-        cargo test --locked --workspace --test crash -- --nocapture | tee "$scratch/cuts.log"
+        integration_tests crash:: | tee "$scratch/cuts.log"
     require_count $reopenings 'reopenings|images reopened' "$scratch/cuts.log"
 }
 
@@ -204,10 +204,9 @@ step_simulation() {
     lower_priority
     local raft_seeds=$((10000 / scale)) server_seeds=$((550 / scale)) commit
     commit=$(git rev-parse --short=8 HEAD 2>/dev/null || echo 1)
-    # `-p sim` instead of `--workspace` would rebuild the dependencies with fewer features.
-    RETCD_BIN_DIR="$bin" RETCD_CLUSTERS=apart SIM_RAFT_SEEDS=$raft_seeds SIM_SERVER_SEEDS=$server_seeds \
-        SIM_SEED_BASE=$((16#$commit)) \
-        cargo test --locked --workspace --test cluster --test server -- --nocapture | tee "$scratch/simulation.log"
+    SIM_RAFT_SEEDS=$raft_seeds SIM_SERVER_SEEDS=$server_seeds SIM_SEED_BASE=$((16#$commit)) \
+        integration_tests raft_groups_keep_invariants_under_faults cluster_members_keep_invariants_under_faults |
+        tee "$scratch/simulation.log"
     require_count $raft_seeds 'raft seeds run' "$scratch/simulation.log"
     require_count $server_seeds 'server seeds run' "$scratch/simulation.log"
 }

@@ -29,7 +29,7 @@ pub enum CompatMode {
     /// - a group with one voter answers a read only when an entry of the current term is committed, since after a crash
     ///   the commit index it finds may lag behind what it acknowledged (etcd-io/raft #105);
     /// - a leader that was removed from a group with one remaining voter does not mistake itself for that voter,
-    ///   and does not answer reads (found by `tests/cluster`);
+    ///   and does not answer reads (found by `tests/integration/cluster`);
     /// - if two members ask for pre-votes at the same moment, the one with the lower id steps back when it grants
     ///   the other's request, so that they do not split the votes;
     /// - a member that learns from a heartbeat that its log lost data refuses all messages from then on instead of crashing;

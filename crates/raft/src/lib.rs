@@ -5,7 +5,7 @@
 //! file and draws no chance of its own, so the same inputs give the same outputs, in production and in a simulator.
 //!
 //! The behaviour is that of etcd-io/raft v3.7, message by message: members of both kinds form one group, and the core
-//! passes that project's own 743 scripted cases (`tests/scripts`). What the core does better on purpose is listed at
+//! passes that project's own 743 scripted cases (`tests/integration/scripts`). What the core does better on purpose is listed at
 //! [`CompatMode`]. Where etcd-io/raft trusts its peers, this crate checks: no bytes from a peer can panic it.
 //! What only this member's own storage or driver can break, does panic.
 //!

@@ -1,0 +1,6 @@
+//! The integration tests of `client`. They share one binary, because each binary takes time to link and space on disk.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod behaviour;
+mod tls;

@@ -1,0 +1,10 @@
+//! The integration tests of `machine`. They share one binary, because each binary takes time to link and space on disk.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod common;
+mod determinism;
+mod golden;
+mod install;
+mod restart;
+mod rules;

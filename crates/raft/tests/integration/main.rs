@@ -1,0 +1,11 @@
+//! The integration tests of `raft`. They share one binary, because each binary takes time to link and space on disk.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod candidate;
+mod cluster;
+mod exploration;
+mod hostile;
+mod properties;
+mod removed_leader;
+mod scripts;

@@ -1,0 +1,9 @@
+//! The integration tests of `sim`. They share one binary, because each binary takes time to link and space on disk.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod behind;
+mod cluster;
+mod crash;
+mod requests;
+mod server;

@@ -1,0 +1,210 @@
+//! Level L2 of the simulator: clusters of whole members, one cluster per seed.
+//!
+//! `SIM_SERVER_SEEDS` sets the number of seeds, and `SIM_SEED_BASE` the first seed of the second half (the first half is
+//! always the same). A failure prints the seed and the command that replays it.
+#![allow(clippy::disallowed_methods, reason = "the tests report their duration")]
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use sim::server::{self, Mark, Marks, Options, PlantedBug, Run};
+
+/// Default number of seeds: few enough for every run of the tests.
+const SEEDS: u64 = 40;
+
+/// Default for `SIM_SEED_BASE`.
+const SEED_BASE: u64 = 1_000_000;
+
+/// From this number of seeds on, the runs must have reached all coverage marks.
+const SEEDS_FOR_ALL_MARKS: u64 = 400;
+
+fn from_environment(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap())
+}
+
+fn complaint(run: &Run) -> String {
+    format!(
+        "{run}\nreplay: cargo run --profile test -p sim --example simulate -- --level 2 --replay {}\ndrawn: {}",
+        run.seed, run.drawn
+    )
+}
+
+#[test]
+fn cluster_members_keep_invariants_under_faults() {
+    let wanted = from_environment("SIM_SERVER_SEEDS").unwrap_or(SEEDS);
+    let base = from_environment("SIM_SEED_BASE").unwrap_or(SEED_BASE);
+    let fixed = wanted - wanted / 2;
+    let regress: Vec<u64> = include_str!("../regress-server-seeds.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#') && !line.trim().is_empty())
+        .map(|line| line.trim().parse().unwrap())
+        .collect();
+    let (next, ops, virtual_us, faults) =
+        (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let total = wanted + regress.len() as u64;
+    let marks = Mutex::new(Marks::default());
+    let failures = Mutex::new(Vec::new());
+    let began = Instant::now();
+    std::thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| {
+                loop {
+                    let number = next.fetch_add(1, Ordering::Relaxed);
+                    let seed = if number < fixed {
+                        1 + number
+                    } else if number < wanted {
+                        base + number - fixed
+                    } else if number < total {
+                        regress[usize::try_from(number - wanted).unwrap()]
+                    } else {
+                        return;
+                    };
+                    let run = server::run(seed, Options::default());
+                    ops.fetch_add(run.ops, Ordering::Relaxed);
+                    virtual_us.fetch_add(run.virtual_us, Ordering::Relaxed);
+                    faults.fetch_add(run.faults, Ordering::Relaxed);
+                    marks.lock().unwrap().add(&run.marks);
+                    if run.violation.is_some() {
+                        failures.lock().unwrap().push(complaint(&run));
+                        // One failure is enough, so skip the remaining seeds.
+                        next.store(total, Ordering::Relaxed);
+                    }
+                }
+            });
+        }
+    });
+    let failures = failures.into_inner().unwrap();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    let marks = marks.into_inner().unwrap();
+    println!(
+        "{total} server seeds run: {} virtual minutes, {} operations, {} faults, in {:.1} s",
+        virtual_us.into_inner() / 60_000_000,
+        ops.into_inner(),
+        faults.into_inner(),
+        began.elapsed().as_secs_f64()
+    );
+    for &mark in Mark::ALL {
+        println!("{:>10}  {}", marks.count(mark), mark.text());
+    }
+    if wanted >= SEEDS_FOR_ALL_MARKS {
+        let missed: Vec<&str> = marks.missed().into_iter().map(Mark::text).collect();
+        assert!(missed.is_empty(), "never happened: {missed:?}");
+    }
+}
+
+#[test]
+fn cluster_simulation_is_reproducible_from_seed() {
+    for seed in 1..=20 {
+        let hash = || {
+            let run = server::run(seed, Options::default());
+            (run.trace_hash, run.events, run.virtual_us)
+        };
+        assert_eq!(hash(), hash(), "seed {seed}");
+    }
+    let other = |seed| server::run(seed, Options::default()).trace_hash;
+    assert_ne!(other(1), other(2));
+}
+
+/// When a paused leader goes on, all leases have run out on its clock, although clients have renewed them through its successor.
+/// Until etcd 3.7.4 it revoked them (etcd 22714).
+#[test]
+fn etcd_22714_lease_outlives_the_pause_of_a_leader() {
+    let run = |plant, seed| {
+        server::run(seed, Options { plant, only_pauses_leaders: true, ..Options::default() })
+    };
+    for seed in 1..=8 {
+        let run = run(PlantedBug::None, seed);
+        assert!(run.violation.is_none(), "{run}\ndrawn: {}", run.drawn);
+        for mark in [Mark::LeaseRenewed, Mark::LeaderChangedWithLeases] {
+            assert!(run.marks.count(mark) > 0, "seed {seed}: never happened: {}", mark.text());
+        }
+    }
+    let revokes = |seed| run(PlantedBug::DeposedLeaderRevokes, seed).violation;
+    let found = (1..=8).find_map(revokes).expect("the runs would show such a revocation");
+    assert_eq!(found.check, "leases last their time", "{found:?}");
+}
+
+/// Each of these degraded runs fails without its fix.
+#[test]
+fn cluster_makes_progress_while_disks_are_slow_or_hang() {
+    for (seed, without_fix) in [
+        (55, "the election timer runs during the sync of a vote, so no leader is elected"),
+        (37, "a leader yields to followers whose disks are as slow as its own"),
+        (34, "each heartbeat response repeats the entries for a member whose WAL hangs"),
+        (97, "slow followers never catch up during the handover of a stalled leader"),
+        (275, "small entries fill the memory of a leader whose WAL hangs"),
+    ] {
+        let run = server::run(seed, Options { only_degrades: true, ..Options::default() });
+        assert!(run.violation.is_none(), "{without_fix}? {run}\ndrawn: {}", run.drawn);
+        assert_eq!(run.marks.count(Mark::Degraded), 1, "seed {seed}");
+    }
+}
+
+/// Returns the checks that may find a planted bug.
+fn expected(plant: PlantedBug) -> &'static [&'static str] {
+    match plant {
+        PlantedBug::None => &[],
+        PlantedBug::AckBeforeFsync => &["durable before sent", "state machine safety"],
+        PlantedBug::IndexAheadOfData => &[
+            "all answer what the model answers",
+            "no index ahead of the data",
+            "the index stands for the data",
+            // The member refuses to start.
+            "no stage fails",
+        ],
+        PlantedBug::WatchOverInstall | PlantedBug::WatchResumesLate => {
+            &["watch: every event, once and in order", "watch: honest progress"]
+        }
+        PlantedBug::DeposedLeaderRevokes | PlantedBug::ApplyClockLate => {
+            &["leases last their time"]
+        }
+        PlantedBug::AppliedTwice => {
+            &["the index stands for the data", "equal leases", "equal hashes"]
+        }
+        PlantedBug::CompactionTakesLive => {
+            &["everything can be read", "no stage fails", "equal hashes", "reads equal the model"]
+        }
+        PlantedBug::ReadWithoutRound => &["linearizable reads"],
+        PlantedBug::SnapshotDataStale => &["received databases pass their check", "no stage fails"],
+        // Members refuse to start or to go on if their database does not fit their log.
+        PlantedBug::SnapshotBeforeCommit | PlantedBug::ReceivedGoesEarly => &["no stage fails"],
+        PlantedBug::LeasesKeptAtInstall => &["equal leases"],
+        PlantedBug::DivergentApply => {
+            &["events are the model's", "all answer what the model answers", "equal hashes"]
+        }
+        PlantedBug::AckOnPropose => &["acknowledged writes are there"],
+        PlantedBug::StallNotReported => &["a stalled leader hands over"],
+        PlantedBug::QueueingCountsAsStall => &["slow is not stalled", "elections are bounded"],
+    }
+}
+
+/// Each planted bug is found within 60 seeds, by one of the expected checks.
+#[test]
+fn cluster_simulation_finds_planted_bugs() {
+    const SEEDS: u64 = 60;
+    let mut missed = Vec::new();
+    for &plant in PlantedBug::ALL {
+        let options = Options { plant, ..Options::default() };
+        let began = Instant::now();
+        let found = (1..=SEEDS).find_map(|seed| {
+            let run = server::run(seed, options);
+            run.violation.map(|violation| (seed, violation))
+        });
+        let name = format!("{plant:?}");
+        let Some((seed, violation)) = found else {
+            missed.push(format!("{name} is not found in {SEEDS} seeds"));
+            continue;
+        };
+        println!(
+            "{name:<24} seed {seed:>4} of {SEEDS:>4}, {:>5.1} s  {}: {:.120}",
+            began.elapsed().as_secs_f64(),
+            violation.check,
+            violation.detail
+        );
+        if !expected(plant).contains(&violation.check) {
+            missed.push(format!("{name}, seed {seed}: {violation:?}"));
+        }
+    }
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
+}

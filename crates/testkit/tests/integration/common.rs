@@ -1,0 +1,35 @@
+//! Settings that the environment can change. The defaults make short runs, for an ordinary `cargo test`.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Reads a number from the environment.
+pub(crate) fn number(name: &str, default: u64) -> u64 {
+    std::env::var(name).ok().map_or(default, |text| text.parse().unwrap())
+}
+
+/// The seed: from the environment, or a fixed one, so that an ordinary run never fails by chance.
+pub(crate) fn seed() -> u64 {
+    let seed = number("RETCD_SEED", 1);
+    eprintln!("seed {seed} (RETCD_SEED sets another)");
+    seed
+}
+
+/// Returns true if tests with clusters are to be skipped, because `testkit cluster` runs separately (`RETCD_CLUSTERS=apart`).
+pub(crate) fn skips_clusters() -> bool {
+    let is_apart = std::env::var("RETCD_CLUSTERS").as_deref() == Ok("apart");
+    if is_apart {
+        eprintln!("RETCD_CLUSTERS=apart: left to `testkit cluster`");
+    }
+    is_apart
+}
+
+/// A runtime with a single thread, because the servers need the cores.
+pub(crate) fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// Lets only one cluster run at a time: three members and their clients use all cores, and elections depend on timing.
+pub(crate) fn cluster_lock() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}

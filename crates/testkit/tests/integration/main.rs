@@ -1,0 +1,18 @@
+//! The integration tests of `testkit`. They share one binary, because each binary takes time to link and space on disk.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod auth;
+mod cli;
+mod cluster;
+mod commands;
+mod common;
+mod differential;
+mod discovery;
+mod etcdctl;
+mod etcdutl;
+mod faulty;
+mod hostile;
+mod kill;
+mod metrics;
+mod tracing;
