@@ -61,18 +61,15 @@ step_start() {
     [ $code = 0 ] || [ $code = 130 ] || fail "exit code $code after SIGINT"
 }
 
-# With CI=true, a test fails instead of skipping when a prerequisite is missing. The cluster tests have their own steps.
+# With CI=true, a test fails instead of skipping when a prerequisite is missing. RETCD_OPTIONAL lists the exceptions: the cluster tests
+# have their own steps, and a clone has no external test data.
 step_tests() {
-    # The completion tests would skip a missing shell even with CI=true.
-    require zsh fish
-    local real_etcd filter=()
-    real_etcd=$(real_etcd_directory)
-    has_shared raft-testdata upstream_scripts || filter+=(--skip upstream_scripts)
-    has_shared formats/fixtures check_data_reports_no_problem_for_shared_fixtures ||
-        filter+=(--skip check_data_reports_no_problem_for_shared_fixtures)
-    CI=true RETCD_CLUSTERS=apart RETCD_BIN_DIR="$bin" RETCD_REAL_ETCD="$real_etcd" \
-        RETCD_SHARED="$shared" RETCD_RAFT_TESTDATA="$shared/raft-testdata" \
-        cargo test --locked --workspace ${filter[0]:+--} "${filter[@]}"
+    local optional=clusters
+    conda_install pwsh powershell
+    has_shared raft-testdata upstream_scripts || optional+=" shared"
+    has_shared formats/fixtures check_data_reports_no_problem_for_shared_fixtures || optional+=" shared"
+    CI=true RETCD_OPTIONAL=$optional RETCD_CLUSTERS=apart RETCD_BIN_DIR="$bin" RETCD_SHARED="$shared" \
+        cargo test --locked --workspace
 }
 
 # Releases, packages and the manual
@@ -215,7 +212,7 @@ step_simulation() {
 
 # With CI=true, a fault that cannot be injected on this machine is a failure.
 cluster() {
-    CI=true "$bin/testkit" cluster --seed "$seed" "$@"
+    CI=true RETCD_OPTIONAL='' "$bin/testkit" cluster --seed "$seed" "$@"
 }
 
 # Mixed clusters with Debian's etcd.

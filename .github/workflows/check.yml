@@ -31,6 +31,8 @@ jobs:
           rustup default 1.95
           sudo apt-get -q update
           sudo apt-get -q install -y --no-install-recommends fish zsh
-      # GitHub sets CI=true, which would fail the tests that need real etcd, root or external test data. Only .ci/run provides those.
+      # GitHub sets CI=true, so a missing prerequisite fails its test unless it is listed here. Only .ci/run provides these.
       - name: cargo xtask check
-        run: env -u CI cargo xtask check
+        env:
+          RETCD_OPTIONAL: etcd root shared
+        run: cargo xtask check

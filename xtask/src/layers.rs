@@ -183,7 +183,8 @@ const LAYERS: &[Layer] = &[
     Layer { name: "bench", uses: &["proto", "testkit", "tls"], kind: Kind::Shell },
     // Runs programs and uses them from outside, so it depends on no part of the server. It uses `otlp` for the
     // messages of a collector.
-    Layer { name: "testkit", uses: &["rpc", "proto", "otlp"], kind: Kind::Shell },
+    Layer { name: "testenv", uses: &[], kind: Kind::Shell },
+    Layer { name: "testkit", uses: &["rpc", "proto", "otlp", "testenv"], kind: Kind::Shell },
     Layer { name: "xtask", uses: &[], kind: Kind::Shell },
 ];
 

@@ -376,7 +376,8 @@ pub struct WatchStream {
 impl WatchStream {
     /// Waits for the next message; `None` at the end of the stream.
     pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Refusal> {
-        Ok(self.answers.message().await?)
+        let message = tokio::time::timeout(testenv::TIMEOUT, self.answers.message()).await;
+        Ok(message.map_err(channel::expired)??)
     }
     /// Sends a progress request. Does nothing if the previous one has not left yet.
     pub fn request_progress(&self) {

@@ -253,7 +253,7 @@ async fn run_faults(
         Some(list) => list.split(',').map(faults::Fault::parse).collect::<Result<_>>()?,
         None => faults::Fault::ALL.to_vec(),
     };
-    let faults = faults::possible_or_skip(&wanted).await?;
+    let faults = faults::possible_or_skip(&wanted).await;
     let config = faults::Config { cycles, kinds, faults, is_verbose: true };
     let report = faults::run(setup, &config).await?;
     let seed = setup.seed;

@@ -25,6 +25,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
+use testenv::CommandExt as _;
 
 use crate::api::{Api, Refusal, Request, Response};
 use crate::member::{Member, Options};
@@ -233,8 +234,8 @@ async fn compare_on_copy(
 }
 
 fn copy_folder(from: &Path, to: &Path) -> Result<()> {
-    let status = Command::new("cp").arg("-a").arg(from).arg(to).status().context("run cp")?;
-    ensure!(status.success(), "cp failed");
+    let copy = Command::new("cp").arg("-a").arg(from).arg(to).timed_output().context("run cp")?;
+    ensure!(copy.status.success(), "cp: {}", String::from_utf8_lossy(&copy.stderr));
     Ok(())
 }
 

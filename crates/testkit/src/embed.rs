@@ -44,20 +44,15 @@ pub fn find(version: &str) -> Option<PathBuf> {
     program.is_file().then_some(program)
 }
 
-/// Returns etcdctl and etcdutl of each version above 3.5, with the version's label. If one is absent, the test named `test` must return
-/// at once.
-///
-/// Panics if `CI` is `true`, because there a missing program is a failure.
-pub fn tools_or_skip(test: &str) -> Option<Vec<(String, PathBuf)>> {
+/// Returns etcdctl and etcdutl of each version above 3.5, with the version's label. Calls [`testenv::skip`] if one is missing.
+pub fn tools_or_skip() -> Option<Vec<(String, PathBuf)>> {
     let mut found = Vec::new();
     for (version, name) in
         NEWER.iter().flat_map(|version| TOOLS.iter().map(move |name| (version, name)))
     {
         let tool = folder().ok().map(|folder| folder.join(version).join(name));
         let Some(tool) = tool.filter(|tool| tool.is_file()) else {
-            let why = format!("{name}: {}", absent(version));
-            assert!(std::env::var("CI").as_deref() != Ok("true"), "{test}: {why}");
-            eprintln!("{test}: skipped: {why}");
+            testenv::skip("etcd", &format!("{name}: {}", absent(version)));
             return None;
         };
         found.push((label(version), tool));
@@ -72,17 +67,12 @@ fn folder() -> Result<PathBuf> {
     }
 }
 
-/// Returns true if the programs of all versions exist. If not, the test named `test` must return at once.
-///
-/// Panics if `CI` is `true`, because there a missing program is a failure.
-pub fn are_there_or_skip(test: &str) -> bool {
+/// Returns true if the programs of all versions exist, and calls [`testenv::skip`] otherwise.
+pub fn are_there_or_skip() -> bool {
     let Some(version) = VERSIONS.iter().find(|version| find(version).is_none()) else {
         return true;
     };
-    let what = if go().is_none() { "Go absent, and with it " } else { "" };
-    let what = format!("{what}{}", absent(version));
-    assert!(std::env::var("CI").as_deref() != Ok("true"), "{test}: {what}");
-    eprintln!("{test}: skipped: {what}");
+    testenv::skip("etcd", &absent(version));
     false
 }
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use rpc::etcdserverpb::auth_client::AuthClient;
 use serde::Deserialize;
+use testenv::ChildExt as _;
 
 use crate::api::{Api, Channel};
 use crate::member::{Member, Options};
@@ -93,9 +94,10 @@ fn unpack(folder: &Path, name: &str, to: &Path) -> Result<PathBuf> {
         .arg(to)
         .args(["-xSf", "-"])
         .stdin(input)
-        .status()
+        .spawn()
+        .and_then(|mut tar| tar.timed_wait())
         .context("run tar")?;
-    ensure!(tar.success() && zstd.wait()?.success(), "cannot unpack {name}");
+    ensure!(tar.success() && zstd.timed_wait()?.success(), "cannot unpack {name}");
     Ok(to.join(name))
 }
 

@@ -8,12 +8,13 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use testenv::{ChildExt as _, CommandExt as _};
 
 /// Part of the line that etcd logs when it is ready to serve clients; etcd's own test suite waits for it as well.
 const READY: &str = "ready to serve client requests";
@@ -37,11 +38,16 @@ pub(crate) fn bound_command(program: &Path) -> Command {
     command
 }
 
+/// Runs a command with a deadline, while other tasks continue.
+pub(crate) async fn timed_output(command: &mut Command) -> Result<Output> {
+    let mut command = std::mem::replace(command, Command::new(""));
+    Ok(tokio::task::spawn_blocking(move || command.timed_output()).await??)
+}
+
 /// Runs a command that must succeed, and returns its output.
 pub(crate) async fn output(command: &mut Command) -> Result<String> {
     let what = format!("{command:?}");
-    let mut command = tokio::process::Command::from(std::mem::replace(command, Command::new("")));
-    let output = command.output().await.with_context(|| what.clone())?;
+    let output = timed_output(command).await.with_context(|| what.clone())?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{what}: {}: {errors}", output.status);
     String::from_utf8(output.stdout).context(what)
@@ -70,6 +76,7 @@ impl Process {
     ) -> Result<Self> {
         let (reader, writer) = std::io::pipe().context("make a pipe for the log")?;
         command
+            .default_signals()
             .stdin(Stdio::null())
             .stdout(writer.try_clone().context("share the log pipe")?)
             .stderr(writer);
@@ -168,7 +175,7 @@ impl Process {
     /// Kills the process (SIGKILL) and waits for its exit.
     pub(crate) fn kill(mut self) -> Result<ExitStatus> {
         self.child.kill().context("send SIGKILL")?;
-        self.child.wait().with_context(|| format!("wait for {}", self.what))
+        self.child.timed_wait().with_context(|| format!("wait for {}", self.what))
     }
 }
 
@@ -176,7 +183,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         // An error means that the process has already exited.
         let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.child.timed_wait();
     }
 }
 

@@ -4,14 +4,14 @@
 //! first, so that `cargo test -p testkit` never uses an outdated server.
 //!
 //! Real etcd is in the folder `RETCD_REAL_ETCD`, or else in the folder of the newest version below `target/real-etcd/`,
-//! where [`fetch`] puts it. If it is missing, tests that need it are skipped with a message, or fail when `CI` is
-//! `true`.
+//! where [`fetch`] puts it. If it is missing, tests that need it call [`testenv::skip`].
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use testenv::CommandExt as _;
 
 /// Debian suites to try, in this order. Newest first: sid follows the 3.5 patch releases.
 const SUITES: &[&str] = &["sid", "trixie"];
@@ -110,15 +110,12 @@ pub fn real() -> Option<Programs> {
     versions.iter().rev().find_map(|(_, path)| labelled(path))
 }
 
-/// Returns real etcd. If it is missing, the test named `test` must return at once.
-///
-/// Panics if `CI` is `true`, because there a missing etcd is a failure.
-pub fn real_or_skip(test: &str) -> Option<Programs> {
+/// Returns real etcd, and calls [`testenv::skip`] if it is missing.
+pub fn real_or_skip() -> Option<Programs> {
     let found = real();
     if found.is_none() {
         let how = "run `cargo run -p testkit -- fetch-etcd`, or set RETCD_REAL_ETCD";
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{test}: real etcd absent; {how}");
-        eprintln!("{test}: skipped: real etcd absent; {how}");
+        testenv::skip("etcd", &format!("real etcd is missing: {how}"));
     }
     found
 }
@@ -134,7 +131,7 @@ fn labelled(folder: &Path) -> Option<Programs> {
 fn version_of(etcd: &Path) -> Result<String> {
     let output = Command::new(etcd)
         .arg("--version")
-        .output()
+        .timed_output()
         .with_context(|| format!("run {}", etcd.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().next().unwrap_or_default();

@@ -204,7 +204,7 @@ async fn check_dialled(rule: Rule, peers: &Pki, ports: &Ports, case: &str) {
     // The connections are those of streams, probes, posted messages and requests for the version, in any order.
     for _ in 0..4 {
         assert!(
-            !gets_request(&bad).await,
+            !tokio::time::timeout(testenv::TIMEOUT, gets_request(&bad)).await.unwrap(),
             "{case}: a dialled peer breaks the rule and gets a request"
         );
     }

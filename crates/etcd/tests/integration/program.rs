@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use client::{Client, Options};
 use proto::etcdserverpb as pb;
 use serde_json::Value;
+use testenv::{ChildExt as _, CommandExt as _};
 
 mod connections;
 mod settings;
@@ -30,7 +31,7 @@ struct Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.child.timed_wait();
     }
 }
 
@@ -51,7 +52,7 @@ impl Etcd {
     }
 
     fn of(mut command: Command) -> Self {
-        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = command.default_signals().stderr(Stdio::piped()).spawn().unwrap();
         let (sender, lines) = channel();
         let stderr = child.stderr.take().unwrap();
         std::thread::spawn(move || {
@@ -147,7 +148,7 @@ async fn discovery_v3_forms_a_cluster() {
         early.line("discovery token was already used")["error"],
         "failed to join discovery cluster (discovery: size key not found)"
     );
-    assert_eq!(early.child.wait().unwrap().code(), Some(1));
+    assert_eq!(early.child.timed_wait().unwrap().code(), Some(1));
 
     client.put("/_etcd/registry/t/_config/size", "2").await.unwrap();
     let flags = [endpoints.as_str(), "--discovery-token=t", "--discovery-user=u:secret"];
@@ -231,7 +232,7 @@ fn discovery_v2_with_a_used_token_fails_as_in_etcd() {
             assert_eq!(line["level"], "warn", "{line}");
             assert_eq!(line["error"].as_str(), *error, "{line}");
         }
-        assert_eq!(etcd.child.wait().unwrap().code(), Some(1));
+        assert_eq!(etcd.child.timed_wait().unwrap().code(), Some(1));
         assert!(!dir.path().join("late").exists(), "nothing is written before");
         assert!(!format!("{:?}", etcd.seen).contains("secret"), "{:?}", etcd.seen);
     }
@@ -292,7 +293,7 @@ fn member_with_full_stderr(dir: &std::path::Path) -> (Etcd, String, UnixStream) 
     let urls = ["listen", "advertise"].map(|verb| format!("--{verb}-client-urls={url}"));
     let more = [urls[0].as_str(), &urls[1], "--log-level=debug"];
     let mut command = member_command(dir, "full-stderr", &more);
-    let child = command.stderr(OwnedFd::from(stderr)).spawn().unwrap();
+    let child = command.default_signals().stderr(OwnedFd::from(stderr)).spawn().unwrap();
     let etcd = Etcd { child, lines: channel().1, seen: Vec::new() };
     let address = url.replace("http://", "");
     let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
@@ -340,14 +341,7 @@ fn log_output_that_hangs_does_not_stop_sigterm_and_sigquit() {
         let dir = tempfile::tempdir().unwrap();
         let (mut etcd, _, _collector) = member_with_full_stderr(dir.path());
         kill_process(Pid::from_child(&etcd.child), signal).unwrap();
-        let deadline = Instant::now() + PATIENCE;
-        let status = loop {
-            if let Some(status) = etcd.child.try_wait().unwrap() {
-                break status;
-            }
-            assert!(Instant::now() < deadline, "{signal:?} does not end the member");
-            std::thread::sleep(Duration::from_millis(20));
-        };
+        let status = etcd.child.timed_wait().unwrap();
         assert_eq!((status.signal(), status.code()), ended, "{status}");
     }
 }
@@ -453,7 +447,7 @@ fn signals_unknown_to_etcd_are_ignored_and_sigquit_exits_at_once() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async { client_of(&mut etcd).await.put("k", "v").await.unwrap() });
     kill_process(pid, Signal::QUIT).unwrap();
-    assert_eq!(etcd.child.wait().unwrap().code(), Some(2));
+    assert_eq!(etcd.child.timed_wait().unwrap().code(), Some(2));
     let rest: Vec<String> = etcd.lines.iter().collect();
     assert!(rest.iter().any(|line| line == "SIGQUIT: quit"), "{rest:?}");
     assert!(rest.iter().any(|line| line.contains("\"node\"")), "{rest:?}");
@@ -478,9 +472,9 @@ fn sigterm_ends_a_member_that_waits_for_an_answer_of_the_others() {
         &format!("--initial-cluster={cluster}"),
         "--initial-cluster-state=existing",
     ]);
-    let _connection = silent.accept().unwrap();
+    let _connection = testenv::accept(&silent).unwrap();
     kill_process(Pid::from_child(&etcd.child), Signal::TERM).unwrap();
-    assert_eq!(etcd.child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+    assert_eq!(etcd.child.timed_wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
 }
 
 #[test]
@@ -518,7 +512,7 @@ fn exit_codes_of_refused_configurations_are_those_of_etcd() {
         ),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let output = command(args).current_dir(dir.path()).output().unwrap();
+        let output = command(args).current_dir(dir.path()).timed_output().unwrap();
         let told = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{args:?}: {told}");
         assert!(told.contains(message) && told.contains(want), "{args:?}: {told}");
@@ -593,18 +587,25 @@ fn memory_mlock_locks_pages_on_use_and_huge_pages_are_off() {
     assert!(huge <= 4096, "{huge} kB");
     assert_eq!(kilobytes(&plain, "status", "VmLck:"), 0);
 
-    let mut locked = member(dir.path(), "locked", &["--memory-mlock"]);
+    let locking = member_command(dir.path(), "locked", &["--memory-mlock"]);
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let mask = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap();
     let may_lock = u64::from_str_radix(mask.trim(), 16).unwrap() & (1 << 14) != 0;
     if may_lock {
+        let mut locked = Etcd::of(locking);
         locked.line("ready to serve client requests");
         let (locked, resident) =
             (kilobytes(&locked, "status", "VmLck:"), kilobytes(&locked, "status", "VmRSS:"));
         assert!(locked > 0);
         assert!(resident < 200_000, "{resident} kB are real");
     } else {
-        let error = locked.line("discovery failed")["error"].as_str().unwrap().to_owned();
+        testenv::skip("root", "locking all memory needs CAP_IPC_LOCK");
+        // The user's own limit may be high enough.
+        let mut limited = Command::new("sh");
+        limited.args(["-c", "ulimit -l 0 && exec \"$@\"", "sh"]);
+        limited.arg(locking.get_program()).args(locking.get_args());
+        let error =
+            Etcd::of(limited).line("discovery failed")["error"].as_str().unwrap().to_owned();
         assert!(error.starts_with("--memory-mlock: lock memory: "), "{error}");
     }
 }
@@ -743,16 +744,16 @@ fn alarm_nospace_is_logged_when_the_quota_is_exceeded() {
 fn a_user_without_rights_runs_a_member_in_his_own_directory() {
     use std::os::unix::fs::MetadataExt as _;
     const NOBODY: u32 = 65_534;
-    let name = "a_user_without_rights_runs_a_member_in_his_own_directory";
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("{name}: skipped: only root can become another user");
+    if !testenv::root_or_skip("become another user") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     std::os::unix::fs::chown(dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
-    // Other users may have no access to the build directory.
+    // Other users may have no access to the build directory. With `fs::copy`, the child of a parallel test could inherit the open
+    // file, and executing it would fail with ETXTBSY.
     let program = dir.path().join("etcd");
-    std::fs::copy(env!("CARGO_BIN_EXE_etcd"), &program).unwrap();
+    let copy = Command::new("cp").arg(env!("CARGO_BIN_EXE_etcd")).arg(&program).timed_output();
+    assert!(copy.unwrap().status.success());
     let as_nobody = |name, more: &[&str]| {
         let own = member_command(dir.path(), name, more);
         let mut command = Command::new("setpriv");
@@ -775,7 +776,7 @@ fn a_user_without_rights_runs_a_member_in_his_own_directory() {
     // A data directory that belongs to root is refused.
     std::fs::create_dir(dir.path().join("roots")).unwrap();
     std::os::unix::fs::chown(dir.path().join("roots"), Some(0), Some(0)).unwrap();
-    let refused = as_nobody("roots", &[]).output().unwrap();
+    let refused = as_nobody("roots", &[]).timed_output().unwrap();
     let told = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1), "{told}");
     assert!(told.contains("permission denied") || told.contains("Permission denied"), "{told}");
@@ -816,8 +817,7 @@ fn is_served_after_abandoned_calls(address: &str, count: u32) -> bool {
     let last = 2 * count + 1;
     // The request for the key `a`.
     bytes.extend([begin(last), frame(0, 1, last, &[0, 0, 0, 0, 3, 0x0a, 1, b'a'])].concat());
-    let mut connection = TcpStream::connect(address).unwrap();
-    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut connection = testenv::connect(address).unwrap();
     // The server may close the connection before it has read everything.
     let _ = connection.write_all(&bytes);
     let mut head = [0; 9];
@@ -895,10 +895,10 @@ async fn peer_port_serves_grpc_clients_of_etcd_3_5() {
 /// own, because they can be reached from anywhere.
 #[test]
 fn listener_of_all_addresses_serves_ipv4_and_ipv6() {
-    let name = "listener_of_all_addresses_serves_ipv4_and_ipv6";
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("{name}: skipped: only root can create a network");
-        return;
+    // Root in a container may lack the capability.
+    let probe = Command::new("unshare").args(["--net", "ip", "link"]).timed_output();
+    if !probe.is_ok_and(|probe| probe.status.success()) {
+        return testenv::skip("root", "network namespaces need root and iproute2");
     }
     let dir = tempfile::tempdir().unwrap();
     let data_dir = format!("--data-dir={}", dir.path().join("data").display());
@@ -934,7 +934,7 @@ fn listener_of_all_addresses_serves_ipv4_and_ipv6() {
     {
         for host in ["127.0.0.1", "[::1]"] {
             let url = format!("http://{host}:{port}/{path}");
-            let answered = beside("curl", &["-sSf", "-m60", &url]).output().unwrap();
+            let answered = beside("curl", &["-sSf", "-m60", &url]).timed_output().unwrap();
             assert!(answered.status.success(), "{url}: {answered:?}");
         }
     }

@@ -2,15 +2,14 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
-use std::process::{Child, ChildStderr, Command, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use testenv::{ChildExt as _, CommandExt as _};
 
 /// A member with this data directory, alone, on ports that the kernel chooses.
 fn command(data_dir: impl AsRef<OsStr>) -> Command {
@@ -30,20 +29,53 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Reads the log up to a line with this text.
-fn wait_for(log: &mut BufReader<ChildStderr>, wanted: &str) {
-    let mut all = String::new();
-    while !all.contains(wanted) {
-        assert!(log.read_line(&mut all).unwrap() > 0, "{wanted:?} does not come:\n{all}");
+/// A running member; dropping it kills it.
+struct Etcd {
+    child: Child,
+    log: Box<dyn Iterator<Item = io::Result<String>>>,
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.timed_wait();
     }
 }
 
-/// Stops the member by SIGTERM, which must also be how the process ends.
-fn terminate(mut etcd: Child, log: BufReader<ChildStderr>) {
-    let pid = Pid::from_raw(i32::try_from(etcd.id()).unwrap()).unwrap();
-    kill_process(pid, Signal::TERM).unwrap();
-    let rest: Vec<String> = log.lines().map_while(Result::ok).collect();
-    assert_eq!(etcd.wait().unwrap().signal(), Some(Signal::TERM.as_raw()), "{rest:#?}");
+impl Etcd {
+    /// Starts a member, and waits for this text in its log.
+    fn start(command: &mut Command, wanted: &str) -> Self {
+        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+        let log = Box::new(testenv::lines(child.stderr.take().unwrap()));
+        let mut etcd = Self { child, log };
+        etcd.wait_for(wanted);
+        etcd
+    }
+
+    /// Reads the log up to a line with this text.
+    fn wait_for(&mut self, wanted: &str) {
+        let mut seen = Vec::new();
+        for line in self.log.by_ref().map_while(Result::ok) {
+            if line.contains(wanted) {
+                return;
+            }
+            seen.push(line);
+        }
+        panic!("{wanted:?} is not in the log: {seen:#?}");
+    }
+
+    /// Waits for the exit, and returns its status and the rest of the log.
+    fn finish(mut self) -> (ExitStatus, Vec<String>) {
+        let rest = self.log.by_ref().map_while(Result::ok).collect();
+        (self.child.timed_wait().unwrap(), rest)
+    }
+
+    /// Stops the member by SIGTERM, which must also be how the process ends.
+    fn terminate(self) {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
+        let (status, rest) = self.finish();
+        assert_eq!(status.signal(), Some(Signal::TERM.as_raw()), "{rest:#?}");
+    }
 }
 
 /// A tool that makes a backup reads the database, or the previous member has not ended.
@@ -55,20 +87,14 @@ fn lock_on_the_db_delays_the_start_and_sigterm_ends_the_wait() {
     // A new database: its creation was interrupted.
     let db = File::create(snap.join("db")).unwrap();
     db.lock_shared().unwrap();
-    let start = || {
-        let mut etcd = command(dir.path()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut log = BufReader::new(etcd.stderr.take().unwrap());
-        wait_for(&mut log, "configuring client listeners");
-        (etcd, log)
-    };
-    let (etcd, log) = start();
-    terminate(etcd, log);
-    let (etcd, mut log) = start();
+    let start = || Etcd::start(&mut command(dir.path()), "configuring client listeners");
+    start().terminate();
+    let mut etcd = start();
     // Enough for a few attempts to take the lock.
     std::thread::sleep(Duration::from_millis(200));
     db.unlock().unwrap();
-    wait_for(&mut log, "ready to serve client requests");
-    terminate(etcd, log);
+    etcd.wait_for("ready to serve client requests");
+    etcd.terminate();
 }
 
 /// As etcd 3.5.16 does: a limit of 150 leaves no descriptor for a client.
@@ -79,7 +105,7 @@ fn file_descriptor_limit_that_leaves_none_for_clients_is_refused() {
     let etcd = command(&data_dir);
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -n 150 && exec \"$@\"", "sh"]).arg(etcd.get_program());
-    let output = limited.args(etcd.get_args()).output().unwrap();
+    let output = limited.args(etcd.get_args()).timed_output().unwrap();
     let told = text(&output);
     assert_eq!(output.status.code(), Some(1), "{told}");
     let wanted = "\"msg\":\"file descriptor limit of etcd process is too low; please set higher\",\
@@ -93,7 +119,7 @@ fn data_dir_that_is_not_utf_8_is_refused_with_the_name_of_its_flag() {
     let dir = tempfile::tempdir().unwrap();
     let unusual: OsString = dir.path().join(OsStr::from_bytes(b"caf\xe9")).into();
     let check = |command: &mut Command, name: &str| {
-        let output = command.output().unwrap();
+        let output = command.timed_output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{}", text(&output));
         assert!(text(&output).starts_with(&format!("the value of {name} is not UTF-8")));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -108,39 +134,23 @@ fn data_dir_that_is_not_utf_8_is_refused_with_the_name_of_its_flag() {
 fn wal_dir_that_was_forgotten_ends_the_start() {
     let dir = tempfile::tempdir().unwrap();
     let (data_dir, wal_dir) = (dir.path().join("data"), dir.path().join("wal"));
-    let run = |wal_dir: Option<&Path>| {
-        let mut etcd = command(&data_dir);
-        if let Some(wal_dir) = wal_dir {
-            etcd.arg("--wal-dir").arg(wal_dir);
-        }
-        let mut etcd = etcd.stderr(Stdio::piped()).spawn().unwrap();
-        let mut log = BufReader::new(etcd.stderr.take().unwrap());
-        match wal_dir {
-            Some(_) => {
-                wait_for(&mut log, "ready to serve client requests");
-                terminate(etcd, log);
-            }
-            None => {
-                wait_for(&mut log, "name the log's directory with --wal-dir");
-                let rest: Vec<String> = log.lines().map_while(Result::ok).collect();
-                assert_eq!(etcd.wait().unwrap().code(), Some(1), "{rest:#?}");
-            }
-        }
+    let run_with_wal_dir = || {
+        let ready = "ready to serve client requests";
+        Etcd::start(command(&data_dir).arg("--wal-dir").arg(&wal_dir), ready).terminate();
     };
     fs::create_dir(&wal_dir).unwrap();
-    run(Some(&wal_dir));
-    run(None);
-    run(Some(&wal_dir));
+    run_with_wal_dir();
+    let advice = "name the log's directory with --wal-dir";
+    let (status, rest) = Etcd::start(&mut command(&data_dir), advice).finish();
+    assert_eq!(status.code(), Some(1), "{rest:#?}");
+    run_with_wal_dir();
 }
 
 /// Runs the member until its log has this text, and stops it.
 fn run_until(etcd: &mut Command, wanted: &str) {
-    let mut etcd = etcd.stderr(Stdio::piped()).spawn().unwrap();
-    let mut log = BufReader::new(etcd.stderr.take().unwrap());
-    wait_for(&mut log, wanted);
-    kill_process(Pid::from_child(&etcd), Signal::TERM).unwrap();
-    std::io::copy(&mut log, &mut std::io::sink()).unwrap();
-    etcd.wait().unwrap();
+    let etcd = Etcd::start(etcd, wanted);
+    kill_process(Pid::from_child(&etcd.child), Signal::TERM).unwrap();
+    etcd.finish();
 }
 
 #[test]
@@ -154,13 +164,11 @@ fn enable_v2_variable_does_not_hide_v2_keys_from_a_member_of_3_6() {
         etcd
     };
     let as_3_5 = |request: &str| {
-        let mut etcd = with_v2().stderr(Stdio::piped()).spawn().unwrap();
-        let mut log = BufReader::new(etcd.stderr.take().unwrap());
-        wait_for(&mut log, "serving client traffic");
-        let mut client = UnixStream::connect(&socket).unwrap();
+        let etcd = Etcd::start(&mut with_v2(), "serving client traffic");
+        let mut client = testenv::connect_unix(&socket).unwrap();
         write!(client, "{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
-        let response = std::io::read_to_string(client).unwrap();
-        terminate(etcd, log);
+        let response = io::read_to_string(client).unwrap();
+        etcd.terminate();
         assert!(response.contains(r#""value":"kept""#), "{response}");
     };
     as_3_5("PUT /v2/keys/k?value=kept");

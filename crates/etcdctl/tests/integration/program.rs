@@ -3,7 +3,9 @@
 
 use std::ffi::OsString;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
+
+use testenv::CommandExt as _;
 
 /// Runs a shell with our etcdctl in its path, and returns its standard output; `None` if the shell is not installed.
 fn run(shell: &str, arguments: &[&str]) -> Option<String> {
@@ -12,11 +14,11 @@ fn run(shell: &str, arguments: &[&str]) -> Option<String> {
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
     let mut command = Command::new(shell);
-    command.args(arguments).env("PATH", path).stdin(Stdio::null());
-    let output = match command.output() {
+    command.args(arguments).env("PATH", path);
+    let output = match command.timed_output() {
         Ok(output) => output,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            eprintln!("completion in {shell}: skipped: not installed");
+            testenv::skip(shell, &format!("{shell} is not installed"));
             return None;
         }
         Err(error) => panic!("{shell}: {error}"),
@@ -58,7 +60,7 @@ fn version_is_the_one_that_the_variable_of_the_server_names() {
     let version = |emulated: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
         command.arg("version").env("ETCD_EMULATED_VERSION", emulated);
-        String::from_utf8(command.output().unwrap().stdout).unwrap()
+        String::from_utf8(command.timed_output().unwrap().stdout).unwrap()
     };
     assert!(version("3.6").starts_with("etcdctl version: 3.6."));
     assert!(version("3.7").ends_with("\nAPI version: 3.7\n"));
@@ -94,7 +96,7 @@ fn debug_shows_settings_and_attempts_to_connect() {
     let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
         .args(["--debug", "--auth-jwt-token=secret", "--command-timeout=1s", "get", "key"])
         .arg(format!("--endpoints={address}"))
-        .output()
+        .timed_output()
         .unwrap();
     let shown = String::from_utf8(output.stderr).unwrap();
     let failure = format!(

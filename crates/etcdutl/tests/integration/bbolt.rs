@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use tempfile::TempDir;
+use testenv::CommandExt as _;
 
 /// The database of a member of etcd 3.5.30 with keys, leases, users and an alarm, at revision 101.
 const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
@@ -20,7 +21,7 @@ fn bbolt(folder: &TempDir, line: &str) -> (i32, String, String) {
         .arg("bbolt")
         .args(line.split_whitespace())
         .current_dir(folder.path())
-        .output()
+        .timed_output()
         .unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))

@@ -12,6 +12,7 @@ use bootstrap::{Beginning, Dirs, FoundingOptions, Options};
 use machine::{Quota, Version};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
+use testenv::CommandExt as _;
 use vfs::real::RealDir;
 
 use crate::fixtures::{self, DATABASE, SEGMENT, write_member};
@@ -22,7 +23,7 @@ fn check(path: &Path, flags: &str) -> (i32, serde_json::Value) {
         .args(["check", "data", "-w", "json"])
         .args(flags.split_whitespace())
         .arg(path)
-        .output()
+        .timed_output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let errors = String::from_utf8(output.stderr).unwrap();
@@ -162,11 +163,7 @@ fn check_data_reports_no_problem_for_directories_of_etcd() {
 /// All directories of the shared fixtures, where these are.
 #[test]
 fn check_data_reports_no_problem_for_shared_fixtures() {
-    let Some(shared) = std::env::var_os("RETCD_SHARED") else { return };
-    let fixtures = Path::new(&shared).join("formats/fixtures");
-    if !fixtures.exists() {
-        return;
-    }
+    let Some(fixtures) = testenv::shared_or_skip("formats/fixtures") else { return };
     let intact = ["rich-", "cluster-", "killed-", "multiseg-", "restored-", "snapshot-"];
     let mut checked = 0;
     for entry in fs::read_dir(fixtures).unwrap() {
@@ -178,8 +175,8 @@ fn check_data_reports_no_problem_for_shared_fixtures() {
         let folder = tempfile::tempdir().unwrap();
         let unpack = "zstd -dc --long=27 \"$0\" | tar xSf -";
         let unpacked =
-            Command::new("sh").args(["-c", unpack]).arg(&path).current_dir(&folder).status();
-        assert!(unpacked.unwrap().success());
+            Command::new("sh").args(["-c", unpack]).arg(&path).current_dir(&folder).timed_output();
+        assert!(unpacked.unwrap().status.success());
         let (code, report) = check(&find_data(folder.path()).unwrap(), "");
         assert_eq!((code, &report["problems"]), (0, &serde_json::json!([])), "{name}: {report}");
         checked += 1;
@@ -343,7 +340,7 @@ fn check_data_finds_contradictions_versions_and_v2_data() {
 #[test]
 fn check_data_finds_wrong_owner_and_rights() {
     const OWNER: u32 = 65_534;
-    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
+    let is_root = testenv::is_root();
     let set_mode = |path: PathBuf, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     };
@@ -363,7 +360,7 @@ fn check_data_finds_wrong_owner_and_rights() {
         }),
     ];
     for (needs_root, damage) in cases {
-        if needs_root && !is_root {
+        if needs_root && !testenv::root_or_skip("change a file's owner") {
             continue;
         }
         let folder = tempfile::tempdir().unwrap();
@@ -383,8 +380,9 @@ fn check_data_finds_wrong_owner_and_rights() {
         assert!(what.starts_with(damaged.to_str().unwrap()), "{what}");
         if is_root {
             use std::os::unix::process::CommandExt as _;
-            let test = Command::new("test").arg("-w").arg(&damaged).uid(OWNER).gid(OWNER).status();
-            assert!(!test.unwrap().success(), "{damaged:?} can be written");
+            let test =
+                Command::new("test").arg("-w").arg(&damaged).uid(OWNER).gid(OWNER).timed_output();
+            assert!(!test.unwrap().status.success(), "{damaged:?} can be written");
         }
         // Otherwise the folder cannot be removed.
         set_mode(data.join("member/snap"), 0o700);
@@ -436,7 +434,7 @@ fn check_data_explains_problems_in_plain_text() {
             .args(["check", "data"])
             .args(arguments)
             .current_dir(&folder)
-            .output()
+            .timed_output()
             .unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };

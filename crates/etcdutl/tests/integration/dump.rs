@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use testenv::CommandExt as _;
 use vfs::real::{RealDir, Syncs};
 use wal::{Batch, Wal};
 
@@ -12,7 +13,7 @@ fn etcdutl(folder: &Path, line: &str) -> (i32, String, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_etcdutl"))
         .args(line.split_whitespace())
         .current_dir(folder)
-        .output()
+        .timed_output()
         .unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
@@ -69,7 +70,7 @@ fn log_passes_entries_to_the_stream_decoder() {
     let output = Command::new(env!("CARGO_BIN_EXE_etcdutl"))
         .args(["log", "d", "--start-index", "195", "--stream-decoder", "sh decode.sh"])
         .current_dir(&folder)
-        .output()
+        .timed_output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(text.contains("\ttype\tdata\tdecoder_status\tdecoded_data\n"), "{text}");
@@ -171,7 +172,7 @@ fn log_of_any_length_takes_little_memory() {
     let output = Command::new("sh")
         .args(["-c", "ulimit -v 65536 && exec \"$0\" log wal", env!("CARGO_BIN_EXE_etcdutl")])
         .current_dir(&folder)
-        .output()
+        .timed_output()
         .unwrap();
     let (out, err) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

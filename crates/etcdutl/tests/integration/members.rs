@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
+use testenv::CommandExt as _;
 
 /// The database of a member of etcd 3.5.30 with keys, leases, users and an alarm, at revision 101.
 const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
@@ -14,7 +15,7 @@ fn etcdutl(folder: &Path, line: &str) -> (i32, String, Vec<String>) {
     let output = Command::new(env!("CARGO_BIN_EXE_etcdutl"))
         .args(line.split_whitespace())
         .current_dir(folder)
-        .output()
+        .timed_output()
         .unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let short = |line: &str| match line.split('\t').collect::<Vec<_>>()[..] {

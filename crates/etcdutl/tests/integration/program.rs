@@ -12,6 +12,7 @@ use bootstrap::{Beginning, Dirs, FoundingOptions, Member, Options};
 use machine::Version;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
+use testenv::CommandExt as _;
 use vfs::Dir;
 use vfs::real::RealDir;
 
@@ -36,7 +37,8 @@ fn etcdutl(folder: &TempDir, line: &str) -> (i32, String, String) {
 const VERSION: &str = "ETCD_EMULATED_VERSION";
 
 fn run(command: &mut Command, folder: &TempDir, line: &str) -> (i32, String, String) {
-    let output = command.args(line.split_whitespace()).current_dir(folder.path()).output().unwrap();
+    let output =
+        command.args(line.split_whitespace()).current_dir(folder.path()).timed_output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }

@@ -1,7 +1,8 @@
-//! Tests this transport in a cluster of two with a real etcd member. Skipped unless `RETCD_REAL_ETCD` names the folder of an
-//! unpacked Debian package.
+//! Tests this transport in a cluster of two with a real etcd member.
 
 use std::process::{Child, Command, Stdio};
+
+use testenv::ChildExt as _;
 
 use super::*;
 
@@ -11,7 +12,7 @@ struct Etcd(Child);
 impl Drop for Etcd {
     fn drop(&mut self) {
         let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.0.timed_wait();
     }
 }
 
@@ -30,14 +31,11 @@ struct Pair {
 
 impl Pair {
     async fn start(flags: &[&str]) -> Option<Self> {
-        let Ok(folder) = std::env::var("RETCD_REAL_ETCD") else {
-            println!("skipped: RETCD_REAL_ETCD is not set");
-            return None;
-        };
+        let real = testkit::programs::real_or_skip()?;
         let (theirs, clients, ours) = (free_address(), free_address(), free_address());
         let (theirs_url, clients_url) = (format!("http://{theirs}"), format!("http://{clients}"));
         let dir = tempfile::tempdir().unwrap();
-        let etcd = Command::new(format!("{folder}/usr/bin/etcd"))
+        let etcd = Command::new(real.etcd)
             .args(["--name", "theirs", "--data-dir"])
             .arg(dir.path())
             .args(["--listen-peer-urls", &theirs_url, "--initial-advertise-peer-urls", &theirs_url])
@@ -104,65 +102,71 @@ impl Pair {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_of_real_etcd_replicates_to_this_member() {
-    let Some(mut pair) = Pair::start(&[]).await else { return };
-    // etcd asks for votes, is elected, and commits the entries that both members have.
-    let (mut appends, mut committed) = (0, LogIndex(0));
-    while committed < LogIndex(5) {
-        let message = pair.next().await;
-        if let Body::Append { commit, .. } = message.body {
-            (appends, committed) = (appends + 1, commit);
+    let test = async {
+        let Some(mut pair) = Pair::start(&[]).await else { return };
+        // etcd asks for votes, is elected, and commits the entries that both members have.
+        let (mut appends, mut committed) = (0, LogIndex(0));
+        while committed < LogIndex(5) {
+            let message = pair.next().await;
+            if let Body::Append { commit, .. } = message.body {
+                (appends, committed) = (appends + 1, commit);
+            }
+            pair.agree(&message);
         }
-        pair.agree(&message);
-    }
-    assert!(appends > 1);
-    while let Ok(told) = pair.ours.host_calls.try_recv() {
-        assert!(matches!(told, HostCall::Unreachable(_)), "{told:?}");
-    }
-    pair.ours.stop().await;
+        assert!(appends > 1);
+        while let Ok(told) = pair.ours.host_calls.try_recv() {
+            assert!(matches!(told, HostCall::Unreachable(_)), "{told:?}");
+        }
+        pair.ours.stop().await;
+    };
+    timeout(testenv::TIMEOUT, test).await.expect("the test ends in time");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_of_real_etcd_is_received() {
-    let flags = ["--snapshot-count", "5", "--experimental-snapshot-catchup-entries", "5"];
-    let Some(mut pair) = Pair::start(&flags).await else { return };
-    let clients_url = pair.clients_url.clone();
-    let putting = tokio::spawn(async move {
-        let client = PeerClient::new(Dialler::new(PATIENCE, None));
-        for key in 0..40 {
-            // Base64 text; four digits are valid.
-            let put = format!("{{\"key\":\"{key:04}\",\"value\":\"{}\"}}", "v".repeat(4000));
-            let question = Question::post("/v3/kv/put", put);
-            let put = client.call(&clients_url, question, PATIENCE).await;
-            assert_eq!(put.unwrap().status, 200);
-        }
-    });
-    let mut term = Term(0);
-    while !putting.is_finished() {
-        let message = pair.next().await;
-        term = term.max(message.term);
-        pair.agree(&message);
-    }
-    putting.await.unwrap();
-    // Starts an election in which this member claims an empty log, so etcd must send everything again.
-    let vote = Body::Vote(raft::VoteRequest { last: EntryId::ZERO, transfer: true });
-    pair.answer(term.next(), vote);
-    let snapshot = loop {
-        let message = pair.next().await;
-        if let Body::Append { prev, .. } = message.body {
-            let rejection = Some(raft::Rejection::default());
-            pair.answer(message.term, Body::AppendResponse { index: prev.index, rejection });
-        } else if let Body::Snapshot(snapshot) = message.body {
-            break snapshot;
-        } else {
+    let test = async {
+        let flags = ["--snapshot-count", "5", "--experimental-snapshot-catchup-entries", "5"];
+        let Some(mut pair) = Pair::start(&flags).await else { return };
+        let clients_url = pair.clients_url.clone();
+        let putting = tokio::spawn(async move {
+            let client = PeerClient::new(Dialler::new(PATIENCE, None));
+            for key in 0..40 {
+                // Base64 text; four digits are valid.
+                let put = format!("{{\"key\":\"{key:04}\",\"value\":\"{}\"}}", "v".repeat(4000));
+                let question = Question::post("/v3/kv/put", put);
+                let put = client.call(&clients_url, question, PATIENCE).await;
+                assert_eq!(put.unwrap().status, 200);
+            }
+        });
+        let mut term = Term(0);
+        while !putting.is_finished() {
+            let message = pair.next().await;
+            term = term.max(message.term);
             pair.agree(&message);
         }
+        putting.await.unwrap();
+        // Starts an election in which this member claims an empty log, so etcd must send everything again.
+        let vote = Body::Vote(raft::VoteRequest { last: EntryId::ZERO, transfer: true });
+        pair.answer(term.next(), vote);
+        let snapshot = loop {
+            let message = pair.next().await;
+            if let Body::Append { prev, .. } = message.body {
+                let rejection = Some(raft::Rejection::default());
+                pair.answer(message.term, Body::AppendResponse { index: prev.index, rejection });
+            } else if let Body::Snapshot(snapshot) = message.body {
+                break snapshot;
+            } else {
+                pair.agree(&message);
+            }
+        };
+        assert!(snapshot.metadata.index > LogIndex(30));
+        assert_eq!(snapshot.metadata.conf_state.voters.len(), 2);
+        let name = backend::snapshot_db_name(snapshot.metadata.index.0);
+        assert_eq!(pair.ours.files(), std::slice::from_ref(&name));
+        let view = backend::open_view(&pair.ours.disk.dir(), &name).unwrap();
+        assert_eq!(view.check(), []);
+        assert!(view.size().total_bytes > 100_000);
+        pair.ours.stop().await;
     };
-    assert!(snapshot.metadata.index > LogIndex(30));
-    assert_eq!(snapshot.metadata.conf_state.voters.len(), 2);
-    let name = backend::snapshot_db_name(snapshot.metadata.index.0);
-    assert_eq!(pair.ours.files(), std::slice::from_ref(&name));
-    let view = backend::open_view(&pair.ours.disk.dir(), &name).unwrap();
-    assert_eq!(view.check(), []);
-    assert!(view.size().total_bytes > 100_000);
-    pair.ours.stop().await;
+    timeout(testenv::TIMEOUT, test).await.expect("the test ends in time");
 }

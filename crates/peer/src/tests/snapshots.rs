@@ -242,7 +242,7 @@ async fn snapshot_that_arrives_in_part_is_discarded() {
     until("a file", || receiver.files().iter().any(|name| name.starts_with("tmp"))).await;
     socket.shutdown().await.unwrap();
     let mut answer = Vec::new();
-    let _ = socket.read_to_end(&mut answer).await;
+    let _ = timeout(PATIENCE, socket.read_to_end(&mut answer)).await.expect("it is closed");
     until("no file", || receiver.files().is_empty()).await;
     assert!(receiver.delivered.try_recv().is_err());
 }

@@ -115,6 +115,7 @@ fn body(length: usize) -> Bytes {
 
 #[tokio::test]
 async fn requests_of_any_size_are_answered_at_the_same_time() {
+    let _watchdog = testenv::watchdog();
     let Served { client, connection, stopping } = serve(OPTIONS);
     let (sender, driver) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client))
@@ -148,6 +149,7 @@ async fn requests_of_any_size_are_answered_at_the_same_time() {
 
 #[tokio::test]
 async fn http1_is_served_on_the_same_port() {
+    let _watchdog = testenv::watchdog();
     let Served { mut client, stopping: _stopping, .. } = serve(OPTIONS);
     // The first bytes arrive one by one.
     for byte in b"PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\nconnection: close\r\n\r\nhi" {
@@ -161,6 +163,7 @@ async fn http1_is_served_on_the_same_port() {
 
 #[tokio::test(start_paused = true)]
 async fn http1_request_must_arrive_in_time() {
+    let _watchdog = testenv::watchdog();
     for begin in ["GET / HTTP/1.1\r\nhost: a\r\n", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"] {
         let Served { mut client, stopping: _stopping, .. } = serve(OPTIONS);
         client.write_all(begin.as_bytes()).await.unwrap();
@@ -172,6 +175,7 @@ async fn http1_request_must_arrive_in_time() {
 
 #[tokio::test]
 async fn keepalive_pings_that_are_too_frequent_end_the_connection() {
+    let _watchdog = testenv::watchdog();
     let Served { mut client, connection, stopping: _stopping } = serve(OPTIONS);
     client.write_all(PREFACE).await.unwrap();
     client.write_all(&PING.repeat(5)).await.unwrap();
@@ -185,6 +189,7 @@ async fn keepalive_pings_that_are_too_frequent_end_the_connection() {
 /// grpc-go measures the bandwidth with a ping for each part of a large message.
 #[tokio::test]
 async fn keepalive_pings_are_allowed_while_a_large_response_arrives() {
+    let _watchdog = testenv::watchdog();
     let response = Bytes::from(vec![0; 1 << 20]);
     let Served { mut client, stopping: _stopping, .. } =
         serve_with(Answering(move || response.clone()), OPTIONS);
@@ -200,6 +205,7 @@ async fn keepalive_pings_are_allowed_while_a_large_response_arrives() {
 
 #[tokio::test(start_paused = true)]
 async fn keepalive_closes_the_connection_of_a_silent_client() {
+    let _watchdog = testenv::watchdog();
     let interval = Duration::from_secs(60);
     for answers in [false, true] {
         let options = ConnectionOptions { keepalive_interval: Some(interval), ..OPTIONS };
@@ -226,6 +232,7 @@ async fn keepalive_closes_the_connection_of_a_silent_client() {
 
 #[tokio::test(start_paused = true)]
 async fn keepalive_timeout_of_zero_turns_pings_off() {
+    let _watchdog = testenv::watchdog();
     let keepalive_interval = Some(Duration::from_secs(2));
     let options =
         ConnectionOptions { keepalive_interval, keepalive_timeout: Duration::ZERO, ..OPTIONS };
@@ -237,6 +244,7 @@ async fn keepalive_timeout_of_zero_turns_pings_off() {
 
 #[tokio::test(start_paused = true)]
 async fn keepalive_interval_is_at_least_a_second() {
+    let _watchdog = testenv::watchdog();
     let keepalive_interval = Some(Duration::from_nanos(1));
     let begun = tokio::time::Instant::now();
     let Served { mut client, stopping: _stopping, .. } =
@@ -248,6 +256,7 @@ async fn keepalive_interval_is_at_least_a_second() {
 
 #[tokio::test(start_paused = true)]
 async fn expect_100_continue_is_answered_before_the_body_arrives() {
+    let _watchdog = testenv::watchdog();
     let Served { mut client, stopping: _stopping, .. } = serve(OPTIONS);
     let head = [POST, b"\0\x06expect\x0c100-Continue"].concat();
     client.write_all(&[PREFACE, &frame(1, 4, 1, &head)].concat()).await.unwrap();
@@ -265,6 +274,7 @@ async fn expect_100_continue_is_answered_before_the_body_arrives() {
 
 #[tokio::test]
 async fn http2_query_may_have_unescaped_quotes() {
+    let _watchdog = testenv::watchdog();
     struct Query;
     impl RequestHandler for Query {
         type Body = Full<Bytes>;
@@ -290,6 +300,7 @@ async fn http2_query_may_have_unescaped_quotes() {
 
 #[tokio::test]
 async fn largest_default_request_fits_into_the_windows_without_an_update() {
+    let _watchdog = testenv::watchdog();
     const FRAMES: u32 = 97;
     const FRAME_BYTES: u32 = 16 * 1024;
     let served = serve_with(Answering(Bytes::new), OPTIONS);
@@ -319,6 +330,7 @@ async fn largest_default_request_fits_into_the_windows_without_an_update() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_calls_and_not_for_silent_clients() {
+    let _watchdog = testenv::watchdog();
     let Served { mut client, connection, stopping } = serve(OPTIONS);
     client.write_all(PREFACE).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -329,6 +341,7 @@ async fn shutdown_waits_for_calls_and_not_for_silent_clients() {
 
 #[tokio::test]
 async fn call_is_cancelled_when_its_client_disconnects() {
+    let _watchdog = testenv::watchdog();
     struct Never(tokio::sync::mpsc::Sender<()>);
     impl RequestHandler for Never {
         type Body = Full<Bytes>;
@@ -390,6 +403,7 @@ impl<F: Fn() -> Bytes + Clone + Send + Unpin + 'static> RequestHandler for Answe
 /// connection. This client does not even wait for the window.
 #[tokio::test]
 async fn requests_that_arrive_at_the_same_time_do_not_wait_for_each_other() {
+    let _watchdog = testenv::watchdog();
     const REQUESTS: u32 = 400;
     let options = ConnectionOptions { max_streams: REQUESTS, ..OPTIONS };
     let served = serve_with(Answering(Bytes::new), options);
@@ -414,6 +428,7 @@ async fn requests_that_arrive_at_the_same_time_do_not_wait_for_each_other() {
 
 #[tokio::test]
 async fn calls_that_wake_themselves_without_end_delay_no_other_connection() {
+    let _watchdog = testenv::watchdog();
     struct Restless;
     impl RequestHandler for Restless {
         type Body = Full<Bytes>;

@@ -13,6 +13,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
@@ -63,13 +64,19 @@ impl Channel {
         (url.scheme, url.authority) = (Some(Scheme::HTTP), Some(self.server.clone()));
         head.uri = Uri::from_parts(url).map_err(failed)?;
         let mut sender = self.sender().await?;
-        sender.send_request(Request::from_parts(head, body)).await.map_err(failed)
+        let response = sender.send_request(Request::from_parts(head, body));
+        timeout(testenv::TIMEOUT, response).await.map_err(expired)?.map_err(failed)
     }
 }
 
 /// The tests know a lost connection by this text.
 fn failed(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("transport error: {error}"))
+}
+
+/// Turns the expiry of [`testenv::TIMEOUT`] into the status of a call.
+pub(super) fn expired(_: Elapsed) -> Status {
+    Status::deadline_exceeded(format!("no response in {:?}", testenv::TIMEOUT))
 }
 
 impl Service<Request<Body>> for Channel {

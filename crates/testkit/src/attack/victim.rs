@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use super::ANSWER_LIMIT;
 use super::gauge::Gauge;
-use crate::process::{Process, bound_command, log_path};
+use crate::process::{Process, bound_command, log_path, timed_output};
 use crate::programs::Programs;
 
 /// Attempts to start: another process may take a port after [`free_ports`] found it free.
@@ -159,8 +159,7 @@ impl Victim {
             .args(["--insecure-skip-tls-verify", "--insecure-transport=false"])
             .arg(format!("--endpoints=https://{}", self.address(Port::Tls)))
             .args(["put", "well/behaved/tls", "x"]);
-        let output =
-            tokio::process::Command::from(command).output().await.context("run etcdctl")?;
+        let output = timed_output(&mut command).await.context("run etcdctl")?;
         ensure!(output.status.success(), "over TLS: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }

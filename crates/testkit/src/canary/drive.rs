@@ -345,13 +345,12 @@ async fn with_etcdctl(
         (&root, vec!["user", "add", &format!("{USER}:{}", secrets.wrong_password)], false),
         (&wrong, vec!["put", key, secrets.value.as_str()], false),
     ] {
-        let output = tokio::process::Command::new(&programs.etcdctl)
+        let mut etcdctl = std::process::Command::new(&programs.etcdctl);
+        etcdctl
             .arg(format!("--endpoints={}", victim.address(Port::Plain)))
             .args(["--debug", user])
-            .args(&command)
-            .output()
-            .await
-            .context("run etcdctl")?;
+            .args(&command);
+        let output = crate::process::timed_output(&mut etcdctl).await.context("run etcdctl")?;
         let what = format!("etcdctl {}", command[..2].join(" "));
         let printed = [output.stdout, output.stderr].concat();
         ensure!(

@@ -4,21 +4,19 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use testenv::{ChildExt as _, CommandExt as _};
 
 use super::normalise::{Names, normalise, sizes_in_cells, watch_events};
 use super::script::{Call, Script, Step};
 
 /// Longest wait for the output of a background command.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Longest run time of any other command.
-const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The programs, server and folder that a script uses.
 #[derive(Debug)]
@@ -94,7 +92,7 @@ impl Runner<'_> {
             Step::Lease(name, Call { args, .. }) => {
                 let output = self
                     .command(self.session.etcdctl, true, args)
-                    .output()
+                    .timed_output()
                     .context("run etcdctl")?;
                 let text = String::from_utf8_lossy(&output.stdout).into_owned();
                 let id = text.split_whitespace().nth(1).unwrap_or_default().to_owned();
@@ -108,6 +106,7 @@ impl Runner<'_> {
             Step::Start(name, Call { args, stdin }) => {
                 let mut child = self
                     .command(self.session.etcdctl, true, args)
+                    .default_signals()
                     .stdin(Stdio::piped())
                     .stdout(Stdio::piped())
                     .stderr(Stdio::piped())
@@ -166,7 +165,8 @@ impl Runner<'_> {
             .with_context(|| format!("start {}", program.display()))?;
         // Fails if the command has exited without reading its input, which is not an error of the script.
         let _ = child.stdin.take().context("no standard input")?.write_all(stdin.as_bytes());
-        let output = wait_with_limit(child, args)?;
+        let output =
+            child.timed_output().with_context(|| format!("wait for {}", args.join(" ")))?;
         let stdout = normalise(&String::from_utf8_lossy(&output.stdout), &self.names);
         let mut stderr = normalise(&String::from_utf8_lossy(&output.stderr), &self.names);
         if let Some(at) = stderr.find("goroutine ") {
@@ -179,21 +179,6 @@ impl Runner<'_> {
         block.extend(stderr.lines().map(|line| format!("2> {line}\n")));
         Ok(block)
     }
-}
-
-/// Waits for a command and returns its output. A command that takes too long is killed, and the script fails.
-fn wait_with_limit(child: Child, args: &[String]) -> Result<Output> {
-    let pid = Pid::from_child(&child);
-    let (sender, receiver) = std::sync::mpsc::channel();
-    std::thread::Builder::new()
-        .name("command-output".to_owned())
-        .spawn(move || sender.send(child.wait_with_output()))
-        .context("start a reading thread")?;
-    if let Ok(output) = receiver.recv_timeout(RUN_TIMEOUT) {
-        return output.context("wait for the command");
-    }
-    kill_process(pid, Signal::KILL).context("kill the command")?;
-    bail!("{} did not end in {RUN_TIMEOUT:?}", args.join(" "))
 }
 
 fn exit(status: ExitStatus) -> String {
@@ -258,7 +243,7 @@ impl Background {
         drop(lines);
         // An error means that the command has already exited.
         let _ = kill_process(Pid::from_child(&self.child), Signal::INT);
-        let status = self.child.wait().context("wait for the background command")?;
+        let status = self.child.timed_wait().context("wait for the background command")?;
         let mut errors = String::new();
         if let Some(mut stderr) = self.child.stderr.take() {
             stderr.read_to_string(&mut errors).context("read standard error")?;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use testenv::ChildExt as _;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{ChildStdin, ChildStdout};
 
@@ -59,8 +60,9 @@ impl Disk {
         let file = std::fs::File::create(&image).context("make an image")?;
         file.set_len(MEGABYTES << 20).context("size an image")?;
         let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
-        let mut make = tokio::process::Command::new("mkfs.ext4");
-        let made = make.args(MAKE).arg(&image).env("PATH", path).output().await;
+        let mut make = Command::new("mkfs.ext4");
+        let made =
+            crate::process::timed_output(make.args(MAKE).arg(&image).env("PATH", path)).await;
         let made = made.context("run mkfs.ext4 (e2fsprogs)")?;
         ensure!(made.status.success(), "mkfs.ext4: {}", String::from_utf8_lossy(&made.stderr));
         let mut keeper = Command::new("/bin/sh")
@@ -110,7 +112,8 @@ impl Disk {
 
     async fn answer(&mut self, order: &str) -> Result<()> {
         let mut line = String::new();
-        self.answers.read_line(&mut line).await.context("ask the keeper")?;
+        let read = tokio::time::timeout(testenv::TIMEOUT, self.answers.read_line(&mut line)).await;
+        read.context("wait for the keeper")?.context("ask the keeper")?;
         ensure!(line == "ok\n", "{order} {}: {line:?}", self.mount.display());
         Ok(())
     }
@@ -120,7 +123,7 @@ impl Drop for Disk {
     fn drop(&mut self) {
         // When its input ends, the script thaws and unmounts. If that fails, nothing more can be done here.
         self.orders = None;
-        let _ = self.keeper.wait();
+        let _ = self.keeper.timed_wait();
     }
 }
 

@@ -5,8 +5,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result, ensure};
+use testenv::CommandExt as _;
 
 /// Prefix of the names of all namespaces that this module makes.
 const PREFIX: &str = "retcd-";
@@ -24,8 +26,12 @@ pub(super) struct Network {
 
 /// Returns true if network namespaces can be made here, which needs root and iproute2.
 pub fn is_available() -> bool {
-    let name = format!("{PREFIX}{}-probe", std::process::id());
-    ip(&["netns", "add", &name]).and_then(|()| ip(&["netns", "del", &name])).is_ok()
+    // Parallel tests would otherwise probe with the same name.
+    static IS_AVAILABLE: OnceLock<bool> = OnceLock::new();
+    *IS_AVAILABLE.get_or_init(|| {
+        let name = format!("{PREFIX}{}-probe", std::process::id());
+        ip(&["netns", "add", &name]).and_then(|()| ip(&["netns", "del", &name])).is_ok()
+    })
 }
 
 impl Network {
@@ -118,7 +124,7 @@ fn etc_of(name: &str) -> PathBuf {
 
 /// Removes the namespaces of runs whose process is gone.
 fn remove_orphans() {
-    let Ok(output) = Command::new("ip").args(["netns", "list"]).output() else { return };
+    let Ok(output) = Command::new("ip").args(["netns", "list"]).timed_output() else { return };
     for line in String::from_utf8_lossy(&output.stdout).lines() {
         let name = line.split_whitespace().next().unwrap_or_default();
         let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
@@ -130,7 +136,7 @@ fn remove_orphans() {
 }
 
 fn ip(arguments: &[&str]) -> Result<()> {
-    let output = Command::new("ip").args(arguments).output().context("run ip (iproute2)")?;
+    let output = Command::new("ip").args(arguments).timed_output().context("run ip (iproute2)")?;
     let text = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "ip {}: {}", arguments.join(" "), text.trim());
     Ok(())

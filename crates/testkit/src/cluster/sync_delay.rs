@@ -97,6 +97,8 @@ fn delay_calls(listener: &Listener, delays: &Weak<Mutex<SyncDelays>>) -> std::io
 mod tests {
     use std::process::Command;
 
+    use testenv::ChildExt as _;
+
     use super::*;
 
     #[test]
@@ -114,10 +116,10 @@ mod tests {
         };
         let mut wal = sync("member/wal/0.wal");
         for _ in 0..5 {
-            assert!(sync("member/snap/db").wait().unwrap().success());
+            assert!(sync("member/snap/db").timed_wait().unwrap().success());
         }
         assert_eq!(wal.try_wait().unwrap(), None);
         delayer.set(SyncDelays::default());
-        assert!(wal.wait().unwrap().success());
+        assert!(wal.timed_wait().unwrap().success());
     }
 }

@@ -1,19 +1,24 @@
 //! Makes system calls of a running member fail, with `strace`.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result};
+use testenv::CommandExt as _;
 
 use crate::process::{Process, bound_command};
 
 const STRACE: &str = "strace";
 
-/// Returns true if `strace` is installed.
-pub(crate) fn is_available() -> bool {
-    let mut version = Command::new(STRACE);
-    version.arg("-V").stdout(Stdio::null()).stderr(Stdio::null());
-    version.status().is_ok_and(|status| status.success())
+/// Returns the reason why `strace` cannot attach to a member on this machine, if there is one.
+pub(crate) fn obstacle() -> Option<&'static str> {
+    if !Command::new(STRACE).arg("-V").timed_output().is_ok_and(|output| output.status.success()) {
+        return Some("strace is not installed");
+    }
+    // Ubuntu's default lets other users than root trace only descendants, and the member is a sibling of `strace`.
+    let scope = std::fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope");
+    let is_restricted = scope.is_ok_and(|scope| scope.trim() != "0") && !testenv::is_root();
+    is_restricted.then_some("kernel.yama.ptrace_scope lets only root attach strace")
 }
 
 /// A running `strace`. It detaches from the member when it is dropped.

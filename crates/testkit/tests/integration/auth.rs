@@ -593,7 +593,7 @@ fn permission_table_has_every_rpc() {
 
 #[test]
 fn permission_table_matches_real_etcd() {
-    if !embed::are_there_or_skip("permission_table_matches_real_etcd") {
+    if !embed::are_there_or_skip() {
         return;
     }
     for (version, minor) in [("3.5", 5), ("3.6", 6), ("3.7", 7)] {
@@ -685,9 +685,7 @@ fn check_logins(program: &Path, flags: &[&str]) -> Vec<String> {
 fn cve_2020_15115_and_ghsa_vjg6_93fv_qv64_short_and_absent_passwords_are_etcd_s() {
     let ours = programs::ours().unwrap().etcd;
     assert_eq!(check_logins(&ours, &[]), [""; 0]);
-    if embed::are_there_or_skip(
-        "cve_2020_15115_and_ghsa_vjg6_93fv_qv64_short_and_absent_passwords_are_etcd_s",
-    ) {
+    if embed::are_there_or_skip() {
         assert_eq!(check_logins(&embed::find("3.7").unwrap(), &[]), [""; 0]);
     }
 }

@@ -14,7 +14,7 @@ fn check(left: Side<'_>, right: Side<'_>, reference: &Programs) {
 
 #[test]
 fn etcdctl_3_5_sees_no_difference_between_our_server_and_real_etcd() {
-    let Some(real) = programs::real_or_skip("etcdctl_3_5_sees_no_difference") else { return };
+    let Some(real) = programs::real_or_skip() else { return };
     let ours = programs::ours().unwrap();
     let left = Side { label: &real.label, etcd: &real.etcd, etcdctl: &real.etcdctl };
     check(left, Side { label: &ours.label, etcd: &ours.etcd, ..left }, &real);
@@ -22,7 +22,7 @@ fn etcdctl_3_5_sees_no_difference_between_our_server_and_real_etcd() {
 
 #[test]
 fn etcdctl_prints_the_same_as_etcdctl_3_5() {
-    let Some(real) = programs::real_or_skip("etcdctl_prints_the_same_as_etcdctl_3_5") else {
+    let Some(real) = programs::real_or_skip() else {
         return;
     };
     let ours = programs::ours().unwrap();

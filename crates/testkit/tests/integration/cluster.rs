@@ -13,11 +13,8 @@ use crate::common;
 const KINDS: [&str; 2] = ["real", "ours"];
 
 /// Runs a test in a folder that is kept if it fails. Skips the test if real etcd is missing.
-fn with_kinds<F: Future<Output = anyhow::Result<()>>>(
-    test: &str,
-    run: impl FnOnce(Setup, Kind, Kind) -> F,
-) {
-    if programs::real_or_skip(test).is_some() {
+fn with_kinds<F: Future<Output = anyhow::Result<()>>>(run: impl FnOnce(Setup, Kind, Kind) -> F) {
+    if programs::real_or_skip().is_some() {
         let [first, second] = KINDS.map(|kind| Kind::parse(kind).unwrap());
         with_setup(|setup| run(setup, first, second));
     }
@@ -38,22 +35,18 @@ fn with_setup<F: Future<Output = anyhow::Result<()>>>(run: impl FnOnce(Setup) ->
 
 #[test]
 fn rolling_upgrade_keeps_members_equal_under_load() {
-    with_kinds(
-        "rolling_upgrade_keeps_members_equal_under_load",
-        |setup, first, second| async move {
-            let config =
-                roll::Config { kinds: vec![first; 3], to: vec![second; 3], operations: 100 };
-            let report = roll::run(&setup, &config).await?;
-            assert_eq!((report.replaced, report.hashes), (6, 8));
-            assert!(report.checked.acknowledged > 100 && report.checked.events > 100, "{report:?}");
-            Ok(())
-        },
-    );
+    with_kinds(|setup, first, second| async move {
+        let config = roll::Config { kinds: vec![first; 3], to: vec![second; 3], operations: 100 };
+        let report = roll::run(&setup, &config).await?;
+        assert_eq!((report.replaced, report.hashes), (6, 8));
+        assert!(report.checked.acknowledged > 100 && report.checked.events > 100, "{report:?}");
+        Ok(())
+    });
 }
 
 #[test]
 fn mixed_cluster_members_stay_equal() {
-    with_kinds("mixed_cluster_members_stay_equal", |setup, first, second| async move {
+    with_kinds(|setup, first, second| async move {
         let operations = common::number("RETCD_OPERATIONS", 2_000);
         let config = pairs::Config { leader: first, follower: second, operations };
         let report = pairs::run(&setup, &config).await?;
@@ -65,7 +58,7 @@ fn mixed_cluster_members_stay_equal() {
 /// A leader of ours, with followers of the newest etcd releases.
 #[test]
 fn mixed_cluster_with_newer_etcd_stays_equal() {
-    if !embed::are_there_or_skip("mixed_cluster_with_newer_etcd_stays_equal") {
+    if !embed::are_there_or_skip() {
         return;
     }
     for version in embed::VERSIONS {
@@ -82,7 +75,7 @@ fn mixed_cluster_with_newer_etcd_stays_equal() {
 
 #[test]
 fn snapshot_brings_a_lagging_member_up_to_date() {
-    with_kinds("snapshot_brings_a_lagging_member_up_to_date", |setup, first, second| async move {
+    with_kinds(|setup, first, second| async move {
         let report = snapshot::run(&setup, &first, &second, Way::ALL).await?;
         assert!(report.snapshots >= 3, "{report:?}");
         Ok(())
@@ -91,7 +84,7 @@ fn snapshot_brings_a_lagging_member_up_to_date() {
 
 #[test]
 fn learner_is_promoted_and_replaces_a_member() {
-    with_kinds("learner_is_promoted_and_replaces_a_member", |setup, first, second| async move {
+    with_kinds(|setup, first, second| async move {
         assert_eq!(learner::run(&setup, &first, &second).await?.replaced, 2);
         Ok(())
     });
@@ -99,15 +92,12 @@ fn learner_is_promoted_and_replaces_a_member() {
 
 #[test]
 fn auth_tokens_and_permissions_hold_at_all_members() {
-    with_kinds(
-        "auth_tokens_and_permissions_hold_at_all_members",
-        |setup, first, second| async move {
-            let kinds = vec![first, second.clone(), second];
-            let report = tokens::run(&setup, kinds).await?;
-            assert_eq!((report.allowed, report.refused), (15, 27));
-            Ok(())
-        },
-    );
+    with_kinds(|setup, first, second| async move {
+        let kinds = vec![first, second.clone(), second];
+        let report = tokens::run(&setup, kinds).await?;
+        assert_eq!((report.allowed, report.refused), (15, 27));
+        Ok(())
+    });
 }
 
 #[test]
@@ -122,11 +112,11 @@ fn leader_failover_is_within_two_election_timeouts() {
 
 #[test]
 fn faults_lose_no_acknowledged_write() {
-    with_kinds("faults_lose_no_acknowledged_write", |setup, first, second| async move {
+    with_kinds(|setup, first, second| async move {
         let config = faults::Config {
             cycles: common::number("RETCD_CYCLES", 4),
             kinds: vec![second.clone(), first, second],
-            faults: faults::possible_or_skip(Fault::ALL).await?,
+            faults: faults::possible_or_skip(Fault::ALL).await,
             is_verbose: true,
         };
         let report = faults::run(&setup, &config).await?;
@@ -138,12 +128,9 @@ fn faults_lose_no_acknowledged_write() {
 /// Needs root, for network namespaces.
 #[test]
 fn deployment_of_the_documentation_works() {
-    let name = "deployment_of_the_documentation_works";
-    let Some(real) = programs::real_or_skip(name) else { return };
+    let Some(real) = programs::real_or_skip() else { return };
     if !deploy::is_available() {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{name}: no network namespaces");
-        eprintln!("{name}: skipped: network namespaces absent (they need root)");
-        return;
+        return testenv::skip("root", "network namespaces need root and iproute2");
     }
     if common::skips_clusters() {
         return;
@@ -167,18 +154,15 @@ fn deployment_of_the_documentation_works() {
 /// Needs root, for network namespaces.
 #[test]
 fn dial_and_sigterm_do_not_wait_for_hosts_that_are_silent() {
-    let name = "dial_and_sigterm_do_not_wait_for_hosts_that_are_silent";
     if !names::is_available() {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{name}: no network namespaces");
-        eprintln!("{name}: skipped: network namespaces absent (they need root)");
-        return;
+        return testenv::skip("root", "network namespaces need root and iproute2");
     }
     with_setup(async |setup| names::run(&Kind::parse("ours")?, &setup.folder).map(drop));
 }
 
 #[test]
 fn snapshot_restore_after_all_data_is_lost() {
-    with_kinds("snapshot_restore_after_all_data_is_lost", |setup, real, ours| async move {
+    with_kinds(|setup, real, ours| async move {
         let (real, ours) = (restore::Tools::beside(real)?, restore::Tools::beside(ours)?);
         for (number, (saver, restorer)) in
             [(&ours, &ours), (&ours, &real), (&real, &ours)].into_iter().enumerate()

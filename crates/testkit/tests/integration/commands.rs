@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use testenv::CommandExt as _;
 use testkit::{embed, programs};
 
 mod v2;
@@ -40,7 +41,7 @@ impl Exception {
 
 /// Runs a program and returns its standard output.
 fn output(program: &Path, arguments: &[&str]) -> String {
-    let output = Command::new(program).args(arguments).output().unwrap();
+    let output = Command::new(program).args(arguments).timed_output().unwrap();
     assert!(output.status.success(), "{} {arguments:?}: {}", program.display(), output.status);
     String::from_utf8(output.stdout).unwrap()
 }
@@ -131,9 +132,8 @@ fn missing(program: &str, (ours, own): &(PathBuf, Commands), real: Commands) -> 
 
 #[test]
 fn etcdctl_and_etcdutl_have_all_commands_and_flags_of_real_etcd() {
-    let test = "etcdctl_and_etcdutl_have_all_commands_and_flags_of_real_etcd";
-    let Some(real) = programs::real_or_skip(test) else { return };
-    let Some(newer) = embed::tools_or_skip(test) else { return };
+    let Some(real) = programs::real_or_skip() else { return };
+    let Some(newer) = embed::tools_or_skip() else { return };
     let ours = programs::ours().unwrap();
     let [etcdctl, etcdutl] = [ours.etcdctl, ours.etcdutl.unwrap()].map(|tool| {
         let commands = commands(&tool);

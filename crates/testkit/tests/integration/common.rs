@@ -18,7 +18,7 @@ pub(crate) fn seed() -> u64 {
 pub(crate) fn skips_clusters() -> bool {
     let is_apart = std::env::var("RETCD_CLUSTERS").as_deref() == Ok("apart");
     if is_apart {
-        eprintln!("RETCD_CLUSTERS=apart: left to `testkit cluster`");
+        testenv::skip("clusters", "RETCD_CLUSTERS=apart leaves it to `testkit cluster`");
     }
     is_apart
 }

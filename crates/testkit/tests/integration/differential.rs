@@ -35,7 +35,7 @@ fn check(config: &Config) {
 
 #[test]
 fn differential_random_operations_get_equal_responses() {
-    if programs::real_or_skip("differential_random_operations_get_equal_responses").is_some() {
+    if programs::real_or_skip().is_some() {
         check(&config("real", "ours"));
     }
 }
@@ -44,11 +44,11 @@ fn differential_random_operations_get_equal_responses() {
 /// version that it is compared with.
 #[test]
 fn differential_permission_checks_give_equal_responses() {
-    if programs::real_or_skip("differential_permission_checks_give_equal_responses").is_some() {
+    if programs::real_or_skip().is_some() {
         check(&Config { users: Some(Rules::Old), ..config("real", "ours") });
     }
     for version in embed::VERSIONS {
-        if embed::are_there_or_skip("differential_permission_checks_give_equal_responses") {
+        if embed::are_there_or_skip() {
             let (theirs, ours) = (embed::label(version), format!("ours-{version}"));
             check(&Config { users: Some(Rules::Present), phases: 2, ..config(&theirs, &ours) });
         }
@@ -59,7 +59,7 @@ fn differential_permission_checks_give_equal_responses() {
 #[test]
 fn differential_newer_versions_give_equal_responses() {
     for version in embed::VERSIONS {
-        if embed::are_there_or_skip("differential_newer_versions_give_equal_responses") {
+        if embed::are_there_or_skip() {
             let (theirs, ours) = (embed::label(version), format!("ours-{version}"));
             check(&config(&theirs, &ours));
         }
@@ -70,7 +70,7 @@ fn differential_newer_versions_give_equal_responses() {
 /// Debian's etcd is left out: before 3.5.33 an alarm did not refuse puts in nested transactions.
 #[test]
 fn quota_exhaustion_has_equal_consequences() {
-    if !embed::are_there_or_skip("quota_exhaustion_has_equal_consequences") {
+    if !embed::are_there_or_skip() {
         return;
     }
     for version in embed::VERSIONS {
@@ -90,7 +90,7 @@ fn quota_exhaustion_has_equal_consequences() {
 /// snapshots every 50 entries and random compactions.
 #[test]
 fn data_dir_can_be_swapped_with_real_etcd() {
-    if programs::real_or_skip("data_dir_can_be_swapped_with_real_etcd").is_none() {
+    if programs::real_or_skip().is_none() {
         return;
     }
     let config = Config {

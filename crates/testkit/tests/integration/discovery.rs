@@ -1,7 +1,7 @@
 //! Discovery over the v2 API: members of ours and of real etcd form new clusters through a real etcd that serves this API.
 
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::Path;
 
 use proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
@@ -15,7 +15,7 @@ use crate::common;
 
 /// Sends a request to the v2 API, for which there is no client here.
 fn keys(service: &Member, method: &str, path: &str, body: &str) -> String {
-    let mut socket = TcpStream::connect(service.endpoint()).unwrap();
+    let mut socket = testenv::connect(service.endpoint()).unwrap();
     let length = body.len();
     let request = format!(
         "{method} /v2/keys/{path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\
@@ -64,7 +64,7 @@ async fn names(member: &Member) -> Vec<String> {
 
 #[test]
 fn discovery_over_v2_api_forms_clusters_of_mixed_members() {
-    let Some(real) = programs::real_or_skip("discovery over the v2 API") else { return };
+    let Some(real) = programs::real_or_skip() else { return };
     let ours = programs::ours().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let service = service(&real, dir.path());

@@ -1,13 +1,13 @@
 //! Our etcdctl in situations that Debian's does not handle, with real processes.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use testenv::{ChildExt as _, CommandExt as _};
 use testkit::member::{Member, Options, Scheme};
 use testkit::programs;
 
@@ -39,14 +39,16 @@ fn etcdctl(endpoints: &str, arguments: &[&str]) -> Command {
 
 /// Runs a command that must succeed, and returns its standard output.
 fn output(mut command: Command) -> String {
-    let Output { status, stdout, stderr } = command.output().unwrap();
+    // `CommandExt::timed_output` would replace the command's standard input.
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let Output { status, stdout, stderr } = child.timed_output().unwrap();
     assert!(status.success(), "{command:?}: {status}: {}", String::from_utf8_lossy(&stderr));
     String::from_utf8(stdout).unwrap()
 }
 
 /// Runs a command that must fail. Returns its exit code and the last line of its standard error.
 fn failure(mut command: Command) -> (Option<i32>, String) {
-    let Output { status, stderr, .. } = command.output().unwrap();
+    let Output { status, stderr, .. } = command.timed_output().unwrap();
     let text = String::from_utf8(stderr).unwrap();
     (status.code(), text.lines().last().unwrap_or_default().to_owned())
 }
@@ -57,24 +59,18 @@ struct Running(Child);
 impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.0.timed_wait();
     }
 }
 
 impl Running {
     fn of(mut command: Command) -> Self {
-        Self(command.stdout(Stdio::piped()).spawn().unwrap())
+        Self(command.default_signals().stdout(Stdio::piped()).spawn().unwrap())
     }
 
     /// Waits until it ends by itself, and returns its exit code.
     fn exit_code(&mut self) -> Option<i32> {
-        let mut code = None;
-        until("the end of etcdctl", || {
-            let end = self.0.try_wait().unwrap();
-            code = end.and_then(|status| status.code());
-            end.is_some()
-        });
-        code
+        self.0.timed_wait().unwrap().code()
     }
 }
 
@@ -166,7 +162,7 @@ fn lock_and_elect_continue_after_a_member_has_restarted() {
     let mut waiting = Running::of(etcdctl(&endpoint, &lock));
     let mut campaigning = Running::of(etcdctl(&endpoint, &["elect", "e", "three"]));
     let mut listening = Running::of(etcdctl(&endpoint, &["elect", "--listen", "e"]));
-    let mut leaders = BufReader::new(listening.0.stdout.take().unwrap()).lines();
+    let mut leaders = testenv::lines(listening.0.stdout.take().unwrap());
     let mut leader = || [leaders.next().unwrap().unwrap(), leaders.next().unwrap().unwrap()];
     assert_eq!(leader(), ["e/first", "one"]);
     until("the candidates", || {
@@ -181,7 +177,7 @@ fn lock_and_elect_continue_after_a_member_has_restarted() {
     assert_eq!(leader(), ["e/first", "two"]);
     run(&["del", "e/first"]);
     assert_eq!(leader()[1], "three");
-    let mut won = BufReader::new(campaigning.0.stdout.take().unwrap()).lines();
+    let mut won = testenv::lines(campaigning.0.stdout.take().unwrap());
     assert_eq!([won.next(), won.next()].map(|line| line.unwrap().unwrap())[1], "three");
     assert!(waiting.0.try_wait().unwrap().is_none());
     run(&["del", "l/other"]);
@@ -295,8 +291,10 @@ fn member_promote_prints_json() {
     let _learner = spawn("m2", format!("m1={},m2={}", peer("m1"), peer("m2")), "existing");
     let mut promoted = Vec::new();
     until("the promotion", || {
-        promoted =
-            etcdctl(&endpoint, &["member", "promote", id, "-w=json"]).output().unwrap().stdout;
+        promoted = etcdctl(&endpoint, &["member", "promote", id, "-w=json"])
+            .timed_output()
+            .unwrap()
+            .stdout;
         !promoted.is_empty()
     });
     let promoted: serde_json::Value = serde_json::from_slice(&promoted).unwrap();
@@ -373,7 +371,7 @@ fn watch_goes_on_after_the_end_of_a_file_without_a_final_line_end() {
     let mut txn = etcdctl(&member.endpoint(), &["txn"]);
     txn.stdin(file("requests", "ver(\"b\") = \"0\"\r\n\r\nput b \u{e9}"));
     assert_eq!(output(txn), "SUCCESS\n\nOK\n");
-    let mut events = BufReader::new(watching.0.stdout.take().unwrap()).lines();
+    let mut events = testenv::lines(watching.0.stdout.take().unwrap());
     for expected in ["PUT", "b", "\u{e9}"] {
         assert_eq!(events.next().unwrap().unwrap(), expected);
     }

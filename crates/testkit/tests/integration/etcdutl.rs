@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
+use testenv::CommandExt as _;
 use testkit::embed;
 use testkit::member::{Member, Options};
 use testkit::programs::{self, Programs};
@@ -14,7 +15,7 @@ use testkit::programs::{self, Programs};
 /// Runs a program with arguments. Returns both outputs.
 #[track_caller]
 fn run(program: &Path, line: &str) -> String {
-    let output = Command::new(program).args(line.split_whitespace()).output().unwrap();
+    let output = Command::new(program).args(line.split_whitespace()).timed_output().unwrap();
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8_lossy(&text).into_owned();
     assert!(output.status.success(), "{line}: {text}");
@@ -54,7 +55,7 @@ impl Site {
 
 #[test]
 fn migrate_decides_which_etcd_starts() {
-    if !embed::are_there_or_skip("migrate_decides_which_etcd_starts") {
+    if !embed::are_there_or_skip() {
         return;
     }
     let site = Site::new();
@@ -70,7 +71,7 @@ fn migrate_decides_which_etcd_starts() {
 
 #[test]
 fn backup_starts_in_real_etcd() {
-    if !embed::are_there_or_skip("backup_starts_in_real_etcd") {
+    if !embed::are_there_or_skip() {
         return;
     }
     let site = Site::new();
@@ -123,10 +124,10 @@ fn snapshot_save_replaces_a_part_file_and_needs_no_listing_of_the_folder() {
     save.arg(format!("--endpoints={}", member.url()))
         .args(["snapshot", "save"])
         .arg(path("drop/backup"));
-    if fs::metadata("/proc/self").unwrap().uid() == 0 {
+    if testenv::is_root() {
         save.uid(65_534).gid(65_534);
     }
-    let output = save.output().unwrap();
+    let output = save.timed_output().unwrap();
     set_mode("drop", 0o700);
     assert!(output.status.success() && path("drop/backup").is_file(), "{output:?}");
 }
@@ -144,7 +145,7 @@ fn bootstrap_conf_change(data: &Path) -> Vec<u8> {
 
 #[test]
 fn bootstrap_conf_changes_are_encoded_as_by_etcd() {
-    if !embed::are_there_or_skip("bootstrap_conf_changes_are_encoded_as_by_etcd") {
+    if !embed::are_there_or_skip() {
         return;
     }
     let ours = programs::ours().unwrap();
@@ -163,7 +164,7 @@ fn bootstrap_conf_changes_are_encoded_as_by_etcd() {
         member.stop().unwrap();
         let mut restore = Command::new(ours.etcdutl.as_deref().unwrap());
         restore.env("ETCD_EMULATED_VERSION", version).args(["snapshot", "restore"]).arg(&backup);
-        assert!(restore.arg("--data-dir").arg(&restored).output().unwrap().status.success());
+        assert!(restore.arg("--data-dir").arg(&restored).timed_output().unwrap().status.success());
         for data in [real, own, restored] {
             assert_eq!(bootstrap_conf_change(&data), fields, "{}", data.display());
         }

@@ -20,7 +20,7 @@ fn acknowledged_writes_survive_sigkill() {
         rounds,
         writers: 16,
         program: programs::ours().unwrap(),
-        other: programs::real(),
+        other: programs::real_or_skip(),
         load_max: Duration::from_millis(500),
         flags: vec!["--snapshot-count=500".to_owned()],
         folder: None,

@@ -4,7 +4,6 @@
 mod exposition;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -221,7 +220,7 @@ const ABSENT: &[(&str, &str)] = &[
 
 #[test]
 fn metrics_have_names_types_labels_and_buckets_of_real_etcd() {
-    let Some(real) = programs::real_or_skip("names_types_labels_and_buckets") else { return };
+    let Some(real) = programs::real_or_skip() else { return };
     let ours = programs::ours().unwrap();
     let theirs = families(&pages(&real.etcd, &["--metrics=extensive"]));
     let ours = families(&pages(&ours.etcd, &["--metrics=extensive"]));
@@ -305,7 +304,7 @@ fn lone_page(program: &Path, flags: &[&str]) -> Page {
 /// these are compared too.
 #[test]
 fn metrics_of_newer_versions_match_real_etcd() {
-    if !embed::are_there_or_skip("metrics_of_newer_versions_match_real_etcd") {
+    if !embed::are_there_or_skip() {
         return;
     }
     let ours = programs::ours().unwrap();
@@ -359,7 +358,7 @@ fn metrics_and_http_listeners_serve_only_their_own_paths() {
         ("/nosuch", "404", "404"),
     ] {
         for (place, expected) in [(&metrics, on_metrics), (&http, on_http)] {
-            let (head, _) = get_on(UnixStream::connect(place).unwrap(), path);
+            let (head, _) = get_on(testenv::connect_unix(place).unwrap(), path);
             let status = head.split(' ').nth(1).unwrap();
             assert_eq!(status, expected, "{path} on {place}: {head}");
             let is_for_pages = head.to_lowercase().contains("access-control-allow-origin: *");

@@ -240,7 +240,7 @@ fn tracing_spans_match_real_etcd_3_5() {
     let ours =
         sent_by(&programs::ours().unwrap().etcd, "experimental-", &["--emulated-version=3.5"]);
     assert!(!ours.contains("k1"), "no key is in a span before 3.7:\n{ours}");
-    let Some(real) = programs::real_or_skip("tracing_spans_match_real_etcd_3_5") else { return };
+    let Some(real) = programs::real_or_skip() else { return };
     let real = sent_by(&real.etcd, "experimental-", &[]);
     // Debian builds etcd with a newer library, which does not set the flag that the trace is sampled.
     let same =
@@ -259,7 +259,7 @@ fn tracing_spans_match_newer_etcd() {
     for (version, text) in &all {
         assert!(!text.contains("canary"), "{version}: a secret is in a span:\n{text}");
     }
-    if !embed::are_there_or_skip("tracing_spans_match_newer_etcd") {
+    if !embed::are_there_or_skip() {
         return;
     }
     for (version, ours) in all {

@@ -131,6 +131,7 @@ async fn is_let_in(server: &Settings, client: &Settings) -> bool {
 
 #[tokio::test]
 async fn tls_server_certificate_needs_a_trusted_ca_and_the_right_name() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let (ours, other) =
         (Authority::new(folder.path(), "ours"), Authority::new(folder.path(), "other"));
@@ -157,6 +158,7 @@ async fn tls_server_certificate_needs_a_trusted_ca_and_the_right_name() {
 
 #[tokio::test]
 async fn tls_client_without_a_trusted_certificate_is_rejected() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let (ours, other) =
         (Authority::new(folder.path(), "ours"), Authority::new(folder.path(), "other"));
@@ -182,6 +184,7 @@ async fn tls_client_without_a_trusted_certificate_is_rejected() {
 
 #[tokio::test]
 async fn tls_allowed_names_restrict_client_certificates() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let server = |names| Settings {
@@ -222,6 +225,7 @@ async fn tls_allowed_names_restrict_client_certificates() {
 
 #[tokio::test]
 async fn tls_crl_file_is_read_at_each_handshake() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let list = folder.path().join("revoked.crl");
@@ -250,6 +254,7 @@ async fn tls_crl_file_is_read_at_each_handshake() {
 
 #[tokio::test]
 async fn tls_certificate_is_reloaded_for_the_next_handshake() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let (old, new) = (Authority::new(folder.path(), "old"), Authority::new(folder.path(), "new"));
     let pair = old.sign("server", &["127.0.0.1"]);
@@ -277,6 +282,7 @@ async fn tls_certificate_is_reloaded_for_the_next_handshake() {
 /// To rotate a CA, an operator adds the new one to the file, replaces the certificates, and then removes the old one.
 #[tokio::test]
 async fn tls_trusted_ca_file_is_reloaded_for_the_next_handshake() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let (old, new) = (Authority::new(folder.path(), "old"), Authority::new(folder.path(), "new"));
     let read = |authority: &Authority| fs::read(authority.ca().unwrap()).unwrap();
@@ -314,6 +320,7 @@ async fn tls_trusted_ca_file_is_reloaded_for_the_next_handshake() {
 
 #[tokio::test]
 async fn tls_generated_certificate_is_reused() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let fixtures = folder.path().join("fixtures/peer");
     let hosts = ["127.0.0.1".to_owned(), "127.0.0.1".to_owned(), "localhost".to_owned()];
@@ -341,6 +348,7 @@ async fn tls_generated_certificate_is_reused() {
 /// Certificates are generated again if a crash has left them empty or cut off. Files of the user stay as they are.
 #[tokio::test]
 async fn tls_generated_certificate_is_replaced_after_a_crash() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let hosts = ["127.0.0.1".to_owned()];
     let made = tls::generate(folder.path(), &hosts, 1).unwrap();
@@ -390,6 +398,7 @@ async fn tls_generated_certificate_is_replaced_after_a_crash() {
 
 #[tokio::test]
 async fn tls_self_signed_ca_certificate_is_accepted_if_it_is_trusted() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -460,6 +469,7 @@ fn make_old(pair: &Pair, signer: &KeyPair) {
 
 #[tokio::test]
 async fn tls_x509_v1_client_certificate_is_accepted_if_a_trusted_ca_signed_it() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let (ours, other) =
         (Authority::new(folder.path(), "ours"), Authority::new(folder.path(), "other"));
@@ -518,6 +528,7 @@ async fn tls_x509_v1_client_certificate_is_accepted_if_a_trusted_ca_signed_it() 
 
 #[tokio::test]
 async fn tls_client_may_use_a_ca_certificate_but_a_trusted_leaf_cannot_sign() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let server = |ca| Settings {
@@ -559,6 +570,7 @@ async fn tls_client_may_use_a_ca_certificate_but_a_trusted_leaf_cannot_sign() {
 
 #[tokio::test]
 async fn tls_expired_ca_is_not_trusted() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let over = Authority::until(folder.path(), "over", 2020);
     let server = |ca| Settings {
@@ -580,6 +592,7 @@ async fn tls_expired_ca_is_not_trusted() {
 
 #[tokio::test]
 async fn tls_error_about_an_expired_certificate_contains_the_date() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let expired_ca = Authority::until(folder.path(), "expired-ca", 2020);
@@ -621,6 +634,7 @@ async fn tls_error_about_an_expired_certificate_contains_the_date() {
 /// `openssl x509 -trustout` adds trust settings to a certificate. Bundles in this form also contain distrusted certificates.
 #[tokio::test]
 async fn tls_ca_file_may_contain_trusted_certificates_of_openssl() {
+    let _watchdog = testenv::watchdog();
     use base64::Engine as _;
     const SERVER_AUTH: &[u8] = &[0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
     const ANY: &[u8] = &[0x06, 4, 0x55, 0x1d, 0x25, 0];
@@ -663,6 +677,7 @@ async fn tls_ca_file_may_contain_trusted_certificates_of_openssl() {
 
 #[tokio::test]
 async fn tls_server_may_use_a_certificate_with_unknown_extensions() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
@@ -683,6 +698,7 @@ async fn tls_server_may_use_a_certificate_with_unknown_extensions() {
 
 #[tokio::test]
 async fn tls_rejection_contains_details_about_the_client() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let settings = Settings {
@@ -736,6 +752,7 @@ async fn tls_rejection_contains_details_about_the_client() {
 
 #[tokio::test]
 async fn tls_client_certificate_is_compared_with_the_remote_address() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let server = Settings {
@@ -760,6 +777,7 @@ async fn tls_client_certificate_is_compared_with_the_remote_address() {
 
 #[tokio::test]
 async fn ghsa_5x4g_q5rc_36jp_handshake_needs_a_common_version_and_cipher_suite() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let pair = Some(ours.sign("server", &["127.0.0.1"]));
@@ -786,6 +804,7 @@ async fn ghsa_5x4g_q5rc_36jp_handshake_needs_a_common_version_and_cipher_suite()
 
 #[tokio::test(start_paused = true)]
 async fn cve_2026_73500_handshake_fails_without_data_or_with_plain_text() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let settings =
@@ -846,6 +865,7 @@ fn tls_error_names_the_invalid_file() {
 
 #[tokio::test]
 async fn tls_rules_apply_to_dialled_peers_but_not_to_other_servers() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     // The first certificate has the serial number 0x1f.
@@ -888,6 +908,7 @@ async fn tls_rules_apply_to_dialled_peers_but_not_to_other_servers() {
 
 #[tokio::test]
 async fn tls_name_of_an_ipv6_address_has_no_zone() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let server = Settings { pair: Some(ours.sign("server", &["fe80::1"])), ..Settings::default() };
@@ -897,6 +918,7 @@ async fn tls_name_of_an_ipv6_address_has_no_zone() {
 
 #[tokio::test]
 async fn tls_crl_of_another_ca_does_not_revoke_a_dialled_peer() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let [servers, clients] = ["servers", "clients"].map(|name| Authority::new(folder.path(), name));
     let server = Settings { pair: Some(servers.sign("peer", &["peer"])), ..Settings::default() };

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testenv::ChildExt as _;
 use tls::{Connector, Settings, Stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -161,7 +162,7 @@ impl Member {
 impl Drop for Member {
     fn drop(&mut self) {
         let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.child.timed_wait();
         if std::thread::panicking() {
             eprintln!("{}", self.log());
         }
@@ -212,19 +213,22 @@ pub(crate) async fn exchange(
     tls: Option<&Settings>,
     request: &str,
 ) -> io::Result<String> {
-    let is_http2 = request.starts_with("PRI");
-    let socket = TcpStream::connect(address).await?;
-    let mut stream = match tls {
-        Some(settings) => {
-            let protocol = if is_http2 { "h2" } else { "http/1.1" };
-            Connector::new(settings, &[protocol]).unwrap().connect(socket, HOST).await?
+    let response = async {
+        let is_http2 = request.starts_with("PRI");
+        let socket = TcpStream::connect(address).await?;
+        let mut stream = match tls {
+            Some(settings) => {
+                let protocol = if is_http2 { "h2" } else { "http/1.1" };
+                Connector::new(settings, &[protocol]).unwrap().connect(socket, HOST).await?
+            }
+            None => Stream::Plain(socket.into()),
+        };
+        stream.write_all(request.as_bytes()).await?;
+        let mut head = String::from(char::from(stream.read_u8().await?));
+        while !is_http2 && !head.ends_with("\r\n\r\n") {
+            head.push(stream.read_u8().await?.into());
         }
-        None => Stream::Plain(socket.into()),
+        Ok(head)
     };
-    stream.write_all(request.as_bytes()).await?;
-    let mut head = String::from(char::from(stream.read_u8().await?));
-    while !is_http2 && !head.ends_with("\r\n\r\n") {
-        head.push(stream.read_u8().await?.into());
-    }
-    Ok(head)
+    tokio::time::timeout(TIMEOUT, response).await.expect("the member responds or disconnects")
 }

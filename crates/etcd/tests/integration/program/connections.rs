@@ -20,10 +20,10 @@ fn tls_listeners_log_rejected_connections_by_side_but_not_port_probes() {
     );
     let peers = peer_url.replace("https://", "");
     for (side, address) in [("client", etcd.client_address()), ("peer", peers)] {
-        drop(TcpStream::connect(&address).unwrap());
+        drop(testenv::connect(&address).unwrap());
         let probe = etcd.line(&format!("connection on {side} endpoint ended before its handshake"));
         assert_eq!(probe["level"], "debug");
-        let mut plain = TcpStream::connect(&address).unwrap();
+        let mut plain = testenv::connect(&address).unwrap();
         plain.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
         let rejected = etcd.line(&format!("rejected connection on {side} endpoint"));
         assert_eq!(rejected["level"], "warn");
@@ -46,7 +46,7 @@ fn joining_member_follows_no_redirect_of_a_peer() {
             "--initial-cluster-state=existing",
         ],
     );
-    let (mut asked, _) = peer.accept().unwrap();
+    let mut asked = testenv::accept(&peer).unwrap();
     BufReader::new(&asked).lines().find(|line| line.as_ref().unwrap().is_empty());
     let location = format!("location: http://{}/members", elsewhere.local_addr().unwrap());
     write!(asked, "HTTP/1.1 307 Moved\r\n{location}\r\ncontent-length: 0\r\n\r\n").unwrap();

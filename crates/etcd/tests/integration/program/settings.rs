@@ -19,7 +19,7 @@ fn config_file_from_a_variable_serves_the_gateway_and_creates_parent_directories
     let mut command = command(&[]);
     command.env("ETCD_CONFIG_FILE", path).current_dir(dir.path());
     let mut etcd = Etcd::of(command);
-    let mut client = TcpStream::connect(etcd.client_address()).unwrap();
+    let mut client = testenv::connect(etcd.client_address()).unwrap();
     write!(client, "POST /v3/auth/status HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\n{{}}")
         .unwrap();
     assert_eq!(BufReader::new(client).lines().next().unwrap().unwrap(), "HTTP/1.1 200 OK");
@@ -66,7 +66,7 @@ async fn unsafe_no_fsync_loses_nothing_when_only_the_process_dies() {
 async fn v2_keys_stop_3_6_unless_the_check_is_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let mut etcd = member(dir.path(), "m", &["--enable-v2", "--snapshot-count=1"]);
-    let mut v2 = TcpStream::connect(etcd.client_address()).unwrap();
+    let mut v2 = testenv::connect(etcd.client_address()).unwrap();
     write!(v2, "PUT /v2/keys/a?value=1 HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
     assert_eq!(BufReader::new(v2).lines().next().unwrap().unwrap(), "HTTP/1.1 201 Created");
     let client = client_of(&mut etcd).await;

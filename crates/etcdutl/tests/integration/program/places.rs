@@ -7,15 +7,12 @@ use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
+use testenv::CommandExt as _;
 
 use super::{etcdutl, folder, run};
 
 /// User and group `nobody`.
 const NOBODY: u32 = 65_534;
-
-fn is_root() -> bool {
-    fs::metadata("/proc/self").unwrap().uid() == 0
-}
 
 fn set_mode(path: impl AsRef<Path>, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
@@ -40,8 +37,7 @@ fn assert_owned_by_nobody(path: &Path) {
 
 #[test]
 fn tools_that_root_runs_keep_the_owner() {
-    if !is_root() {
-        eprintln!("skipped: tools_that_root_runs_keep_the_owner needs root");
+    if !testenv::root_or_skip("change a file's owner") {
         return;
     }
     let folder = folder();
@@ -108,8 +104,8 @@ fn backups_work_in_a_folder_that_cannot_be_listed() {
     let path = |name: &str| folder.path().join(name);
     // The user may have no access to the build directory. `cp`, because a file that this process has open cannot be run.
     let binary = path("etcdutl");
-    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_etcdutl")).arg(&binary).status();
-    assert!(copied.unwrap().success());
+    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_etcdutl")).arg(&binary).timed_output();
+    assert!(copied.unwrap().status.success());
     fs::create_dir(path("drop")).unwrap();
     fs::rename(path("backup"), path("drop/backup")).unwrap();
     for (name, mode) in [("", 0o755), ("etcdutl", 0o755), ("drop/backup", 0o644), ("drop", 0o333)] {
@@ -126,7 +122,7 @@ fn backups_work_in_a_folder_that_cannot_be_listed() {
         "migrate-v2 --data-dir drop/d --wal-dir drop/w --output drop/moved",
     ] {
         let mut command = Command::new(&binary);
-        if is_root() {
+        if testenv::is_root() {
             command.uid(NOBODY).gid(NOBODY);
         }
         let (code, out, err) = run(&mut command, &folder, line);

@@ -3,7 +3,7 @@
 //! There are two sets:
 //! - etcd-io/raft's own files (28 interaction, 4 quorum, 9 configuration change; 743 cases), unchanged. They are another
 //!   project's data and are read in place: from `RETCD_RAFT_TESTDATA`, or from `shared/raft-testdata` beside the
-//!   checkout. Where they are absent the test says so and passes, unless `CI=true`.
+//!   checkout. Without them the test is skipped (`testenv::skip`).
 //! - our own, in `crates/raft/testdata`: cases that those files do not cover, and deliberate differences of the
 //!   core. `RETCD_UPDATE_GOLDEN=1` rewrites them; review the difference.
 
@@ -17,7 +17,6 @@ mod quorum;
 use std::{
     env::var_os,
     fs,
-    io::{Write as _, stderr},
     path::{Path, PathBuf},
 };
 
@@ -30,23 +29,13 @@ type Runner = Box<dyn FnMut(&Case) -> String>;
 
 #[test]
 fn upstream_scripts() {
-    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/raft-testdata");
-    let root = var_os("RETCD_RAFT_TESTDATA").map_or(default, PathBuf::from);
-    if !root.is_dir() {
-        let hint = "set RETCD_RAFT_TESTDATA to a directory with etcd-io/raft's testdata folders";
-        assert!(
-            var_os("CI").is_none_or(|ci| ci != "true"),
-            "{} is missing: {hint}",
-            root.display()
-        );
-        announce(&format!("skipped: upstream_scripts ({} is missing; {hint})", root.display()));
-        return;
-    }
+    let named = var_os("RETCD_RAFT_TESTDATA").map(PathBuf::from);
+    let Some(root) = named.or_else(|| testenv::shared_or_skip("raft-testdata")) else { return };
     let mut tally = Tally::default();
     tally.run_folder(&root.join("testdata"), || Box::new(env::runner(false)));
     tally.run_folder(&root.join("quorum/testdata"), || Box::new(quorum::run));
     tally.run_folder(&root.join("confchange/testdata"), || Box::new(confchange::runner()));
-    announce(&format!("etcd-io/raft cases passed: {} of {}", tally.passed, tally.total));
+    testenv::notice(&format!("etcd-io/raft cases passed: {} of {}", tally.passed, tally.total));
     tally.assert_all_passed();
     assert_eq!(tally.total, UPSTREAM_CASES, "the files are not those of the commit that we follow");
 }
@@ -57,14 +46,9 @@ fn own_scripts() {
     tally.run_folder(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata"), || {
         Box::new(env::runner(true))
     });
-    announce(&format!("own cases passed: {} of {}", tally.passed, tally.total));
+    testenv::notice(&format!("own cases passed: {} of {}", tally.passed, tally.total));
     tally.assert_all_passed();
     assert!(tally.total > 0, "no scripts found");
-}
-
-/// Prints a line directly to stderr: the test runner hides the output of passing tests.
-fn announce(line: &str) {
-    stderr().write_all(format!("{line}\n").as_bytes()).unwrap();
 }
 
 #[derive(Default)]

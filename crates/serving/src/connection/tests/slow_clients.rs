@@ -170,6 +170,7 @@ impl Test {
 
 #[tokio::test(start_paused = true)]
 async fn calls_finish_although_their_client_reads_nothing() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(0).await;
     for _ in 0..30 {
         test.call("/10000000").await;
@@ -180,6 +181,7 @@ async fn calls_finish_although_their_client_reads_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn ping_and_small_call_pass_a_large_response() {
+    let _watchdog = testenv::watchdog();
     for large in ["/200000000", "/chunks"] {
         let mut test = Test::http2(1 << 30).await;
         let large = test.call(large).await;
@@ -195,6 +197,7 @@ async fn ping_and_small_call_pass_a_large_response() {
 
 #[tokio::test(start_paused = true)]
 async fn unread_mid_size_responses_are_bounded() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(0).await;
     let others = test.budget.responses.force(3 * test.budget.responses.capacity());
     for _ in 0..400 {
@@ -223,6 +226,7 @@ async fn unread_mid_size_responses_are_bounded() {
 
 #[tokio::test(start_paused = true)]
 async fn suspended_client_loses_its_connection_only_when_memory_is_short() {
+    let _watchdog = testenv::watchdog();
     let mut http2 = Test::http2(1 << 30).await;
     http2.call("/chunks").await;
     for test in [http2, Test::http1("GET /chunks HTTP/1.1\r\n\r\n").await] {
@@ -237,6 +241,7 @@ async fn suspended_client_loses_its_connection_only_when_memory_is_short() {
 
 #[tokio::test(start_paused = true)]
 async fn live_client_loses_only_the_stream_that_it_does_not_read() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(1000).await;
     let _others = Test::exhaust(&test.budget.responses);
     test.call("/watch").await;
@@ -252,6 +257,7 @@ async fn live_client_loses_only_the_stream_that_it_does_not_read() {
 
 #[tokio::test(start_paused = true)]
 async fn deadline_ends_a_response_that_is_not_read() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(0).await;
     test.request("/chunks", true, b"\0\x0cgrpc-timeout\x025S").await;
     sleep(Duration::from_secs(4)).await;
@@ -262,6 +268,7 @@ async fn deadline_ends_a_response_that_is_not_read() {
 
 #[tokio::test(start_paused = true)]
 async fn client_that_stops_sending_holds_what_it_sent_until_memory_is_short() {
+    let _watchdog = testenv::watchdog();
     const SENT: usize = 30 * 16_000;
     let mut http2 = Test::http2(0).await;
     let stream = http2.request("/1", false, &[]).await;
@@ -281,6 +288,7 @@ async fn client_that_stops_sending_holds_what_it_sent_until_memory_is_short() {
 
 #[tokio::test(start_paused = true)]
 async fn large_request_waits_for_memory_and_a_small_one_does_not() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(1000).await;
     let others = Test::exhaust(&test.budget.requests);
     let small = test.call("/1").await;
@@ -300,6 +308,7 @@ async fn large_request_waits_for_memory_and_a_small_one_does_not() {
 
 #[tokio::test(start_paused = true)]
 async fn request_that_gets_no_memory_is_told_the_limit() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(1000).await;
     let _others = Test::exhaust(&test.budget.requests);
     let large = test.request("/1", false, &[]).await;
@@ -311,6 +320,7 @@ async fn request_that_gets_no_memory_is_told_the_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn interleaved_requests_that_exceed_the_pool_are_completed() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(1000).await;
     let _others = test.budget.requests.force(1);
     let mut streams = Vec::new();
@@ -332,6 +342,7 @@ async fn interleaved_requests_that_exceed_the_pool_are_completed() {
 
 #[tokio::test(start_paused = true)]
 async fn interleaved_requests_beyond_the_overdraft_lose_only_the_newest_and_at_once() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(1000).await;
     let mut streams = Vec::new();
     for _ in 0..48 {
@@ -359,6 +370,7 @@ async fn interleaved_requests_beyond_the_overdraft_lose_only_the_newest_and_at_o
 
 #[tokio::test(start_paused = true)]
 async fn waiting_http1_call_is_cancelled_when_its_client_leaves() {
+    let _watchdog = testenv::watchdog();
     // Some clients send a line break after the body, which stays in hyper's buffer.
     for (path, after) in [("/lock", ""), ("/watch", ""), ("/lock", "\r\n")] {
         let request = format!("POST {path} HTTP/1.1\r\ncontent-length: 2\r\n\r\n{{}}{after}");
@@ -373,6 +385,7 @@ async fn waiting_http1_call_is_cancelled_when_its_client_leaves() {
 
 #[tokio::test(start_paused = true)]
 async fn http1_client_that_shuts_down_its_side_gets_the_response() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http1("GET /1 HTTP/1.1\r\n\r\n").await;
     test.served.client.shutdown().await.unwrap();
     let mut response = String::new();
@@ -382,6 +395,7 @@ async fn http1_client_that_shuts_down_its_side_gets_the_response() {
 
 #[tokio::test(start_paused = true)]
 async fn drain_waits_for_unary_calls_and_their_output_and_not_for_watches() {
+    let _watchdog = testenv::watchdog();
     let mut test = Test::http2(0).await;
     test.call("/watch").await;
     let unary = test.call("/100").await;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use testenv::CommandExt as _;
 
 /// Days that the certificates are valid.
 const DAYS: &str = "2";
@@ -102,7 +103,7 @@ impl Authority {
 }
 
 fn openssl(command: &mut Command) -> Result<()> {
-    let output = command.output().context("run openssl")?;
+    let output = command.timed_output().context("run openssl")?;
     let text = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?}: {}", text.trim());
     Ok(())

@@ -12,6 +12,7 @@ use std::process::Output;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use testenv::CommandExt as _;
 
 use self::certificate::Authority;
 use super::kind::Kind;
@@ -213,7 +214,7 @@ impl Deployment<'_> {
             let mut command = self.network.command(1, &self.config.etcdctl);
             command.args(["--command-timeout=3s", "--dial-timeout=2s", "--endpoints"]).arg(url);
             command.args(flags).args(["get", "greeting"]);
-            let output = command.output().context("run etcdctl")?;
+            let output = command.timed_output().context("run etcdctl")?;
             ensure!(!output.status.success(), "a client {how} is served");
         }
         Ok(())
@@ -232,7 +233,7 @@ impl Deployment<'_> {
         if let Some(authority) = &self.authority {
             command.args(authority.client_flags());
         }
-        command.args(arguments).output().context("run etcdctl")
+        command.args(arguments).timed_output().context("run etcdctl")
     }
 
     fn succeed(&self, host: usize, members: &[usize], arguments: &[&str]) -> Result<String> {

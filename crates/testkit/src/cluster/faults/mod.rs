@@ -104,30 +104,24 @@ impl Fault {
     }
 }
 
-/// Returns the faults that are possible on this machine, and names the others on standard error.
-///
-/// With `CI=true` in the environment, a fault that is not possible is an error.
-pub async fn possible_or_skip(faults: &[Fault]) -> Result<Vec<Fault>> {
+/// Returns the faults that are possible on this machine, and calls [`testenv::skip`] for the others.
+pub async fn possible_or_skip(faults: &[Fault]) -> Vec<Fault> {
     let has_any = |wanted: &[Fault]| faults.iter().any(|fault| wanted.contains(fault));
     let disk = if has_any(Fault::OF_DISKS) { disk::obstacle().await } else { None };
-    let trace = (!trace::is_available()).then(|| "strace absent".to_owned());
+    let trace = trace::obstacle();
     let mut possible = Vec::new();
     for fault in faults {
-        let obstacle = if Fault::OF_DISKS.contains(fault) {
-            &disk
-        } else if *fault == Fault::FailSync {
-            &trace
+        let (prerequisite, obstacle) = if Fault::OF_DISKS.contains(fault) {
+            ("root", disk.as_deref())
         } else {
-            &None
+            ("strace", trace.filter(|_| *fault == Fault::FailSync))
         };
-        let Some(obstacle) = obstacle else {
-            possible.push(*fault);
-            continue;
-        };
-        ensure!(std::env::var("CI").as_deref() != Ok("true"), "{fault:?}: {obstacle}");
-        eprintln!("{fault:?}: skipped: {obstacle}");
+        match obstacle {
+            Some(obstacle) => testenv::skip(prerequisite, &format!("{fault:?}: {obstacle}")),
+            None => possible.push(*fault),
+        }
     }
-    Ok(possible)
+    possible
 }
 
 /// Settings of a run.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::thread;
 
+use testenv::{ChildExt as _, CommandExt as _};
 use testkit::member::{Member, Options};
 use testkit::programs;
 
@@ -146,8 +147,7 @@ fn run(etcdctl: &Path, url: &str, line: &str) -> String {
         }
     }
     command.args(words).env("ETCDCTL_API", "2").env("ETCDCTL_ENDPOINTS", url);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let Output { status, stdout, stderr } = command.output().unwrap();
+    let Output { status, stdout, stderr } = command.timed_output().unwrap();
     let [stdout, stderr] = [stdout, stderr].map(|text| {
         let text = String::from_utf8(text).unwrap().replace(url, "URL");
         let text = text.lines().map(|line| match line.trim().strip_prefix("3.5.") {
@@ -161,8 +161,7 @@ fn run(etcdctl: &Path, url: &str, line: &str) -> String {
 
 #[test]
 fn etcdctl_v2_commands_do_the_same_as_real_etcdctl() {
-    let test = "etcdctl_v2_commands_do_the_same_as_real_etcdctl";
-    let Some(real) = programs::real_or_skip(test) else { return };
+    let Some(real) = programs::real_or_skip() else { return };
     let ours = programs::ours().unwrap();
     let outputs = |etcdctl: &Path| -> Vec<String> {
         let folder = tempfile::tempdir().unwrap();
@@ -181,8 +180,7 @@ fn etcdctl_v2_commands_do_the_same_as_real_etcdctl() {
 
 #[test]
 fn etcdctl_v2_reads_values_and_passwords_from_standard_input() {
-    let test = "etcdctl_v2_reads_values_and_passwords_from_standard_input";
-    let Some(real) = programs::real_or_skip(test) else { return };
+    let Some(real) = programs::real_or_skip() else { return };
     let folder = tempfile::tempdir().unwrap();
     let (_member, url) = start(&real.etcd, folder.path());
     let etcdctl = programs::ours().unwrap().etcdctl;
@@ -195,7 +193,7 @@ fn etcdctl_v2_reads_values_and_passwords_from_standard_input() {
         command.args(arguments).env("ETCDCTL_API", "2").env("ETCDCTL_ENDPOINTS", &url);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-        let output = child.wait_with_output().unwrap();
+        let output = child.timed_output().unwrap();
         assert_eq!(String::from_utf8(output.stdout).unwrap(), expected, "{arguments:?}");
     }
 }

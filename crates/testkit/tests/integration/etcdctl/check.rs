@@ -17,7 +17,8 @@ fn check_ends_at_a_signal_deletes_its_keys_and_shows_the_result() {
         let mut check = Running::of(etcdctl(&endpoint, arguments));
         until("keys", has_keys);
         kill_process(Pid::from_child(&check.0), Signal::INT).unwrap();
-        let shown = std::io::read_to_string(check.0.stdout.take().unwrap()).unwrap();
+        let lines = testenv::lines(check.0.stdout.take().unwrap());
+        let shown: String = lines.map(|line| line.unwrap() + "\n").collect();
         assert!(shown.contains(line), "{shown}");
         assert!(!has_keys());
         assert!(check.exit_code().is_some());

@@ -31,7 +31,7 @@ fn snapshot_status_and_restore_work_as_in_etcdutl() {
     output(etcdctl(&member.endpoint(), &["put", "k", "v"]));
     let run = |arguments: &[&str]| {
         let mut command = etcdctl(&member.endpoint(), arguments);
-        command.current_dir(folder.path()).output().unwrap()
+        command.current_dir(folder.path()).timed_output().unwrap()
     };
     assert!(run(&["snapshot", "save", "backup"]).status.success());
     let status = run(&["snapshot", "status", "backup", "-w", "json"]);

@@ -51,7 +51,7 @@ fn write(api: &str, port: u16, variables: &[(&str, &str)]) -> String {
     };
     let mut command = etcdctl(&format!("http://0.0.0.0:{port}"), arguments);
     command.env_clear().env("ETCDCTL_API", api).envs(variables.iter().copied());
-    let Output { status, stderr, .. } = command.output().unwrap();
+    let Output { status, stderr, .. } = command.timed_output().unwrap();
     let stderr = String::from_utf8(stderr).unwrap();
     assert!(status.success(), "{command:?}: {stderr}");
     stderr

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
-use std::net::TcpStream;
 
 /// A metric family.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -75,12 +74,12 @@ impl Page {
 
 /// Sends a GET request and returns head and body of the response.
 pub(crate) fn get(address: &str, path: &str) -> (String, String) {
-    get_on(TcpStream::connect(address).unwrap(), path)
+    get_on(testenv::connect(address).unwrap(), path)
 }
 
 /// Sends a POST request and returns the head of the response.
 pub(crate) fn post(address: &str, path: &str, headers: &str, body: &str) -> String {
-    let mut socket = TcpStream::connect(address).unwrap();
+    let mut socket = testenv::connect(address).unwrap();
     let length = body.len();
     write!(
         socket,
