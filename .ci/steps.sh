@@ -8,7 +8,7 @@ step_format() {
 
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
-    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test
+    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test crates/testkit/tests/fixtures/released/add
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml

@@ -13,6 +13,8 @@ mod etcdctl;
 mod etcdutl;
 mod faulty;
 mod hostile;
+mod http;
 mod kill;
 mod metrics;
+mod released;
 mod tracing;

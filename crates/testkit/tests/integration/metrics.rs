@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use exposition::{Family, Page, get, get_on, post};
+use exposition::{Family, Page};
 use proto::etcdserverpb as pb;
 use testkit::api::{Api, Request};
 use testkit::member::{self, Member, Options};
 use testkit::{embed, programs};
 
 use crate::common;
+use crate::http::{get, get_on, post};
 
 /// Number of puts that [`load`] makes.
 const PUTS: usize = 20;

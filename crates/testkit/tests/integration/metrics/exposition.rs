@@ -1,7 +1,6 @@
-//! A parser for pages of `/metrics`, and a minimal HTTP client.
+//! A parser for pages of `/metrics`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
 
 /// A metric family.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -70,33 +69,4 @@ impl Page {
         let is_of = |series: &str| series.split('{').next() == Some(name);
         self.series.iter().filter(|(series, _)| is_of(series)).map(|(_, value)| value).sum()
     }
-}
-
-/// Sends a GET request and returns head and body of the response.
-pub(crate) fn get(address: &str, path: &str) -> (String, String) {
-    get_on(testenv::connect(address).unwrap(), path)
-}
-
-/// Sends a POST request and returns the head of the response.
-pub(crate) fn post(address: &str, path: &str, headers: &str, body: &str) -> String {
-    let mut socket = testenv::connect(address).unwrap();
-    let length = body.len();
-    write!(
-        socket,
-        "POST {path} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
-    )
-    .unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    answer.split_once("\r\n\r\n").unwrap().0.to_owned()
-}
-
-/// Like [`get`], over any connection.
-pub(crate) fn get_on(mut socket: impl Read + Write, path: &str) -> (String, String) {
-    // With HTTP/1.0 the body comes in one piece, and ends with the connection.
-    write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (head.to_owned(), body.to_owned())
 }

@@ -1,0 +1,176 @@
+//! The upgrade promise: the current server opens the data directories of earlier releases. `fixtures/released/add` wrote them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use proto::etcdserverpb as pb;
+use proto::mvccpb::KeyValue;
+use serde_json::Value;
+use tempfile::TempDir;
+use testenv::CommandExt as _;
+use testkit::api::{Api, AuthRequest, AuthResponse, Request, Response};
+use testkit::member::{Member, Options};
+use testkit::programs;
+use tonic::Code;
+
+use crate::{common, http};
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/released");
+
+/// The revision of the last write.
+const REVISION: i64 = 154;
+
+/// Returns the archives of the v2 API, or all others.
+fn archives(is_v2: bool) -> Vec<PathBuf> {
+    let paths = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().path());
+    let is_wanted = |path: &PathBuf| {
+        let name = path.to_str().unwrap();
+        name.ends_with(".tar.gz") && name.ends_with("-v2.tar.gz") == is_v2
+    };
+    let found: Vec<PathBuf> = paths.filter(is_wanted).collect();
+    assert!(!found.is_empty(), "no archives in {FIXTURES}");
+    found
+}
+
+/// Unpacks an archive, and returns the options of a member that uses it.
+fn unpack(archive: &Path) -> (TempDir, Options) {
+    eprintln!("checking {}", archive.display());
+    let folder = tempfile::tempdir().unwrap();
+    let mut tar = Command::new("tar");
+    let output = tar.arg("-xzf").arg(archive).current_dir(&folder).timed_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let options = Options::new(&programs::ours().unwrap().etcd, &folder.path().join("data"));
+    (folder, options)
+}
+
+/// The values that a release reported about its directory.
+struct Recorded {
+    version: String,
+    hash: u32,
+    lease: i64,
+    member: u64,
+}
+
+impl Recorded {
+    fn read(archive: &Path) -> Self {
+        let stem = archive.to_str().unwrap().strip_suffix(".tar.gz").unwrap();
+        let text = fs::read_to_string(format!("{stem}.txt")).unwrap();
+        let values: BTreeMap<&str, &str> =
+            text.lines().map(|line| line.split_once(' ').unwrap()).collect();
+        Self {
+            version: stem.rsplit_once('-').unwrap().1.to_owned(),
+            hash: values["hash"].parse().unwrap(),
+            lease: i64::from_str_radix(values["lease"], 16).unwrap(),
+            member: u64::from_str_radix(values["member"], 16).unwrap(),
+        }
+    }
+}
+
+/// Replays the writes of `add`, and returns the keys at [`REVISION`] in order.
+fn expected_keys(lease: i64) -> Vec<KeyValue> {
+    let early =
+        (1..=120).map(|i| (format!("key/{}", i % 40).into(), Some(format!("value {i}")), 0));
+    let middle = [
+        (b"key/1".to_vec(), None, 0),
+        (b"leased/one".to_vec(), Some("1".to_owned()), lease),
+        (b"binary\x01\xff".to_vec(), Some("x".repeat(70_000)), 0),
+    ];
+    let late = (1..=30).map(|i| (format!("late/{i}").into(), Some(i.to_string()), 0));
+    let mut keys: BTreeMap<Vec<u8>, KeyValue> = BTreeMap::new();
+    for (revision, (key, value, lease)) in (2..).zip(early.chain(middle).chain(late)) {
+        let Some(value) = value else {
+            keys.remove(&key);
+            continue;
+        };
+        let new =
+            KeyValue { key: key.clone().into(), create_revision: revision, ..KeyValue::default() };
+        let kv = keys.entry(key).or_insert(new);
+        (kv.value, kv.mod_revision, kv.lease) = (value.into(), revision, lease);
+        kv.version += 1;
+    }
+    keys.into_values().collect()
+}
+
+async fn log_in(member: &Member, user: &str) -> Api {
+    let api = Api::connect(&member.url()).await.unwrap();
+    api.with_token(Some(&api.authenticate(user, &format!("{user}-pw")).await.unwrap()))
+}
+
+fn get(key: &'static str, revision: i64) -> pb::RangeRequest {
+    pb::RangeRequest { key: key.into(), revision, ..pb::RangeRequest::default() }
+}
+
+async fn check_contents(root: &Api, reader: &Api, recorded: &Recorded) {
+    let all = pb::RangeRequest { range_end: "\0".into(), ..get("\0", REVISION) };
+    assert_eq!(root.range(all).await.unwrap().kvs, expected_keys(recorded.lease));
+    assert_eq!(root.hash_kv(REVISION).await.unwrap().hash, recorded.hash);
+    assert_eq!(root.range(get("key/2", 60)).await.unwrap().kvs[0].value, "value 42");
+    let compacted = root.range(get("key/2", 59)).await.unwrap_err();
+    assert!(compacted.message.contains("has been compacted"), "{compacted:?}");
+
+    let lease = pb::LeaseTimeToLiveRequest { id: recorded.lease, keys: true };
+    let lease = root.call(Request::LeaseTimeToLive(lease)).await.unwrap();
+    let Response::LeaseTimeToLive(lease) = lease else { panic!("{lease:?}") };
+    assert_eq!(lease.granted_ttl, 2_000_000_000);
+    assert_eq!(lease.keys, ["leased/one"]);
+
+    let users = AuthRequest::UserList(pb::AuthUserListRequest::default());
+    let users = root.call(Request::Auth(users)).await.unwrap();
+    let Response::Auth(AuthResponse::UserList(users)) = users else { panic!("{users:?}") };
+    assert_eq!(users.users, ["reader", "root"]);
+    assert_eq!(reader.range(get("key/2", 0)).await.unwrap().kvs[0].value, "value 82");
+    assert_eq!(reader.range(get("late/2", 0)).await.unwrap_err().code, Code::PermissionDenied);
+
+    let members = root.member_list(true).await.unwrap();
+    assert_eq!(members.iter().map(|member| member.id).collect::<Vec<_>>(), [recorded.member]);
+    let version = root.status().await.unwrap().version;
+    assert!(version.starts_with(&recorded.version), "the member emulates {version}");
+}
+
+/// The second start reads the files as the current server has written them.
+#[test]
+fn released_data_directories_keep_their_contents_and_accept_writes() {
+    for archive in archives(false) {
+        let (_folder, options) = unpack(&archive);
+        let recorded = Recorded::read(&archive);
+        for start in 1..=2 {
+            let member = Member::start(&options).unwrap();
+            common::runtime().block_on(async {
+                let (root, reader) =
+                    (log_in(&member, "root").await, log_in(&member, "reader").await);
+                check_contents(&root, &reader, &recorded).await;
+                let put = pb::PutRequest { key: "new".into(), ..pb::PutRequest::default() };
+                assert_eq!(root.put(put).await.unwrap().header.unwrap().revision, REVISION + start);
+            });
+            member.stop().unwrap();
+        }
+    }
+}
+
+#[test]
+fn released_data_directories_keep_their_v2_keys() {
+    let expected: BTreeMap<String, (String, u64)> =
+        (1..=80).map(|i| (format!("/folder{}/key{i}", i % 4), (i.to_string(), i - 1))).collect();
+    for archive in archives(true) {
+        let (_folder, options) = unpack(&archive);
+        let options = options.with(&["--enable-v2"]);
+        for _ in 0..2 {
+            let member = Member::start(&options).unwrap();
+            let (_, body) = http::get(&member.endpoint(), "/v2/keys/?recursive=true&quorum=true");
+            let tree: Value = serde_json::from_str(&body).unwrap();
+            let children = |node: &Value| node["nodes"].as_array().unwrap().clone();
+            let leaves: Vec<Value> = children(&tree["node"]).iter().flat_map(children).collect();
+            // The member's own entries come first, so indexes are compared relative to the first key.
+            let index = |leaf: &Value| leaf["modifiedIndex"].as_u64().unwrap();
+            let first = leaves.iter().map(index).min().unwrap();
+            let text = |value: &Value| value.as_str().unwrap().to_owned();
+            let found = leaves
+                .iter()
+                .map(|leaf| (text(&leaf["key"]), (text(&leaf["value"]), index(leaf) - first)));
+            assert_eq!(found.collect::<BTreeMap<_, _>>(), expected);
+            member.stop().unwrap();
+        }
+    }
+}
