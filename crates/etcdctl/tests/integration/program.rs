@@ -2,6 +2,7 @@
 //! connections.
 
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 
@@ -17,7 +18,8 @@ fn run(shell: &str, arguments: &[&str]) -> Option<String> {
     command.args(arguments).env("PATH", path);
     let output = match command.timed_output() {
         Ok(output) => output,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+        // The search fails with the second error if the user cannot read a directory of PATH.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
             testenv::skip(shell, &format!("{shell} is not installed"));
             return None;
         }
