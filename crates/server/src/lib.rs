@@ -32,6 +32,7 @@ mod http;
 mod listen;
 mod member;
 mod observe;
+mod ops;
 mod pipeline;
 mod state;
 mod tasks;

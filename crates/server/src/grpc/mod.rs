@@ -7,7 +7,6 @@ mod auth;
 mod call;
 mod cluster;
 pub(crate) mod deadline;
-mod downgrade;
 mod election;
 mod health;
 mod kv;
@@ -20,26 +19,17 @@ mod own;
 mod quota;
 mod range_stream;
 mod receive;
-pub(crate) mod reconfiguration;
 mod response;
 mod services;
+mod stall_guard;
 mod status;
 mod txn_ranges;
 mod watch;
 mod wording;
 
 pub(crate) use call::{Answer, CallBody, into_http};
-pub(crate) use cluster::{Service as ClusterService, promote};
-pub(crate) use downgrade::cancel as cancel_downgrade;
-#[cfg(test)]
-pub(crate) use downgrade::carry_out as downgrade;
-pub(crate) use health::log_status as tell_serving;
 pub(crate) use kv::is_unary_kv;
-pub(crate) use lease::{
-    Renewed, TimeToLive, expire as expire_leases, renew_here, time_to_live_here,
-};
 pub(crate) use limits::CLIENT_API_VERSION;
-pub(crate) use maintenance::alarm_text;
 pub(crate) use receive::reserve as reserve_request;
 pub(crate) use services::Services;
 

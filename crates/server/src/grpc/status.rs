@@ -1,5 +1,9 @@
 //! Converts errors to gRPC statuses. This is the only place where internal errors become etcd's codes and texts.
 
+mod ops;
+
+pub(super) use ops::of_downgrade;
+
 use machine::RequestError;
 use mvcc::check::CheckError;
 use rpc::errors::Error;

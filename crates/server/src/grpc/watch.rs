@@ -39,12 +39,12 @@ use tonic::server::{Grpc, NamedService, StreamingService};
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::limits::{self, LeaderGuard};
+use super::stall_guard::StallGuard;
 use super::{status, wording};
 use crate::access::{Credentials, Identity};
 use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES, Watching};
 use crate::observe::traces;
 use crate::state::Server;
-use crate::tasks::stall::StallGuard;
 use output::Output;
 
 /// Pause before checking again whether a stream's queue has room for the responses to further requests. It is etcd's interval

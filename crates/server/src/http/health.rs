@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::{error, method_not_allowed, not_found, v2};
 use crate::grpc;
+use crate::ops::alarms;
 use crate::state::Server;
 
 /// A condition for this member to be healthy.
@@ -200,7 +201,7 @@ async fn unhealthy_reason(
     is_serializable: bool,
 ) -> Option<String> {
     for alarm in server.cluster.get().alarms.list(AlarmType::None.into()) {
-        let text = grpc::alarm_text(&alarm, server.local.version.minor);
+        let text = alarms::format(&alarm, server.local.version);
         if excluded.iter().any(|name| *name == machine::alarm_name(alarm.alarm)) {
             tracing::debug!(alarm = text, "/health excluded alarm");
             continue;

@@ -21,16 +21,20 @@ use peer::{MemberRow, requests};
 use prost::Message as _;
 use proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader};
 use proto::leasepb::LeaseInternalResponse;
-use rpc::errors::Error;
 use serde_json::json;
 
 use super::{error, method_not_allowed, not_found, version_of_cluster};
 use crate::config::{Config, Url};
 use crate::grpc;
+use crate::ops;
+use crate::ops::leases::{self, LeaseError, LeaseLookup};
+use crate::ops::maintenance::{self, MaintenanceError};
 use crate::state::Server;
 
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
+
+const NOT_PRIMARY: &str = "not a primary lessor";
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
@@ -105,11 +109,9 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
         return error(StatusCode::BAD_REQUEST, "error reading body");
     };
     let Some(revision) = requests::revision_to_hash(&body) else { return unreadable() };
-    let store = server.storage.store.clone();
-    let hashed = tokio::task::spawn_blocking(move || store.hash_kv(revision)).await;
-    let hash = match hashed {
-        Ok(Ok(hash)) => hash,
-        Ok(Err(mvcc::Error::Request(refused))) => {
+    let hash = match maintenance::hash_kv(&server, revision).await {
+        Ok(hash) => hash,
+        Err(MaintenanceError::Store(mvcc::Error::Request(refused))) => {
             let text = match refused {
                 mvcc::RequestError::Compacted { .. } => {
                     "mvcc: required revision has been compacted"
@@ -123,10 +125,10 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
             };
             return with_cluster_id(&server, error(StatusCode::BAD_REQUEST, text));
         }
-        Ok(Err(failed)) => {
-            return error(StatusCode::INTERNAL_SERVER_ERROR, &failed.to_string());
+        Err(MaintenanceError::Task(_)) => {
+            return error(StatusCode::INTERNAL_SERVER_ERROR, "stopped");
         }
-        Err(_) => return error(StatusCode::INTERNAL_SERVER_ERROR, "stopped"),
+        Err(failed) => return error(StatusCode::INTERNAL_SERVER_ERROR, &failed.to_string()),
     };
     let mut answer = json!({
         "header": { "revision": hash.current_revision },
@@ -168,15 +170,16 @@ async fn keep_alive(State(server): State<Arc<Server>>, request: Request) -> Resp
         Err(refused) => return refused,
     };
     let Some(id) = requests::lease_to_renew(body) else { return unreadable() };
-    match grpc::renew_here(&server, lease::LeaseId(id)).await {
-        Ok(grpc::Renewed::For(ttl)) => {
+    match leases::renew_as_leader(&server, lease::LeaseId(id)).await {
+        Ok(LeaseLookup::Found(ttl)) => {
             protobuf(LeaseKeepAliveResponse { header: None, id, ttl }.encode_to_vec())
         }
-        Ok(grpc::Renewed::NotFound) => error(StatusCode::NOT_FOUND, "lease not found"),
-        Ok(grpc::Renewed::NotPrimary) => {
-            error(StatusCode::BAD_REQUEST, Error::NotPrimaryLessor.message())
+        Ok(LeaseLookup::NotFound) => error(StatusCode::NOT_FOUND, "lease not found"),
+        Ok(LeaseLookup::NotPrimary) => error(StatusCode::BAD_REQUEST, NOT_PRIMARY),
+        Err(LeaseError::Refused(refusal)) => {
+            error(StatusCode::BAD_REQUEST, &grpc::text_of(&refusal))
         }
-        Err(status) => error(StatusCode::BAD_REQUEST, status.message()),
+        Err(failed) => error(StatusCode::BAD_REQUEST, &failed.to_string()),
     }
 }
 
@@ -187,25 +190,21 @@ async fn time_to_live(State(server): State<Arc<Server>>, request: Request) -> Re
     };
     let Some(request) = requests::time_to_live_request(body) else { return unreadable() };
     // A committed entry may grant or revoke the lease. On a slow disk, the leader applies it up to two syncs later.
-    let status = &server.raft.status;
-    let applied = status.wait_applied(status.commit());
-    if tokio::time::timeout(server.config.request_timeout(), applied).await.is_err() {
+    if ops::wait_for_apply(&server).await.is_err() {
         return error(
             StatusCode::REQUEST_TIMEOUT,
             "waiting for node to catch up its applied index has timed out",
         );
     }
-    match grpc::time_to_live_here(&server, &request) {
-        grpc::TimeToLive::Known(response) => {
+    match leases::time_to_live_as_leader(&server, request) {
+        LeaseLookup::Found(response) => {
             let response =
                 LeaseTimeToLiveResponse { header: Some(ResponseHeader::default()), ..response };
             let response = LeaseInternalResponse { lease_time_to_live_response: Some(response) };
             protobuf(response.encode_to_vec())
         }
-        grpc::TimeToLive::NotFound => error(StatusCode::NOT_FOUND, "lease not found"),
-        grpc::TimeToLive::NotPrimary => {
-            error(StatusCode::INTERNAL_SERVER_ERROR, "not a primary lessor")
-        }
+        LeaseLookup::NotFound => error(StatusCode::NOT_FOUND, "lease not found"),
+        LeaseLookup::NotPrimary => error(StatusCode::INTERNAL_SERVER_ERROR, NOT_PRIMARY),
     }
 }
 

@@ -17,6 +17,7 @@ use super::signal::Stop;
 use crate::config::{Config, V2Api};
 use crate::observe::log_format;
 use crate::observe::raft_log;
+use crate::tasks::corruption::InitialCheckError;
 use crate::version;
 
 /// The largest quota that etcd recommends.
@@ -98,6 +99,15 @@ pub enum StartError {
         /// Error of the operating system.
         source: io::Error,
     },
+}
+
+impl From<InitialCheckError> for StartError {
+    fn from(error: InitialCheckError) -> Self {
+        match error {
+            InitialCheckError::Inconsistent { member_id } => Self::Inconsistent { member_id },
+            InitialCheckError::Hash { member_id, reason } => Self::Hash { member_id, reason },
+        }
+    }
 }
 
 /// Opens the data directory, or creates it. This reads whole files, so do not call it on an executor's thread.

@@ -32,7 +32,6 @@ use tokio::task::JoinSet;
 use crate::access::Tokens;
 use crate::config::{ClusterState, Config};
 use crate::driver::Failure;
-use crate::grpc;
 use crate::http;
 use crate::http::call_router::CallRouter;
 use crate::http::peer_port;
@@ -40,6 +39,7 @@ use crate::listen;
 use crate::listen::{Listener, Traffic};
 use crate::observe::log_format;
 use crate::observe::traces;
+use crate::ops;
 use crate::pipeline::Work;
 use crate::state::Server;
 use crate::tasks::cluster_version;
@@ -220,7 +220,7 @@ impl Member {
         tokio::select! {
             () = published => {
                 tracing::info!("ready to serve client requests");
-                grpc::tell_serving(true);
+                ops::maintenance::log_serving();
             }
             signal = member.signals.next() => {
                 member.pending = Some(End::Signal(signal));

@@ -25,7 +25,6 @@ use crate::driver::node_loop::{INBOX_CAPACITY, NodeThread};
 use crate::driver::response_memory::ResponseMemory;
 use crate::driver::watching::Watching;
 use crate::driver::{Failure, Failures, committer};
-use crate::grpc;
 use crate::observe::metrics::Metrics;
 use crate::observe::tell::ApplyLog;
 use crate::observe::traces::Traces;
@@ -43,6 +42,7 @@ use crate::tasks::cluster_version;
 use crate::tasks::compactor;
 use crate::tasks::corruption;
 use crate::tasks::descriptors;
+use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
@@ -285,7 +285,7 @@ impl Member {
             failures.spawn("watch", move || hub.run(&watch_inbox)).map_err(stage_error)?,
         ];
         let mut tasks = JoinSet::new();
-        tasks.spawn(grpc::expire_leases(Arc::clone(&server)));
+        tasks.spawn(lease_expiry::run(Arc::clone(&server)));
         tasks.spawn(compactor::run(Arc::clone(&server)));
         tasks.spawn(corruption::watch(Arc::clone(&server)));
         tasks.spawn(corruption::watch_compactions(Arc::clone(&server)));

@@ -527,10 +527,10 @@ async fn lease_renewal_waits_until_its_committed_grant_is_applied() {
         reads_locally: true,
         ..Default::default()
     });
-    let renew = grpc::renew_here(&member.server, lease::LeaseId(7));
+    let renew = ops::leases::renew_as_leader(&member.server, lease::LeaseId(7));
     let grant = server.raft.propose(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 }).into());
     let (renewed, granted) = tokio::join!(biased; renew, grant);
     granted.unwrap();
-    assert_eq!(renewed.unwrap(), grpc::Renewed::For(100));
+    assert_eq!(renewed.unwrap(), ops::leases::LeaseLookup::Found(100));
     member.stop().await;
 }

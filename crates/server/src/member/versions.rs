@@ -8,11 +8,13 @@ use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{
     DowngradeRequest, LeaseGrantRequest, downgrade_request::DowngradeAction,
 };
+use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::Member;
 use super::unconnected::{config, start};
 use crate::config::Config;
-use crate::grpc;
+use crate::http::call_router::CallRouter;
+use crate::ops;
 use crate::tasks::cluster_version;
 use crate::version::{Version, parse_emulated};
 
@@ -21,9 +23,14 @@ fn config_of(data_dir: &Path, version: &str) -> Config {
     Config { emulated_version, ..config(data_dir) }
 }
 
-async fn downgrade(member: &Member, action: DowngradeAction, to: &str) -> Result<String, String> {
+async fn downgrade(
+    routes: &CallRouter,
+    action: DowngradeAction,
+    to: &str,
+) -> Result<String, String> {
     let request = DowngradeRequest { action: action.into(), version: to.to_owned() };
-    let answer = grpc::downgrade(&member.server, &request).await;
+    let answer = MaintenanceClient::new(routes.clone()).downgrade(request).await;
+    let answer = answer.map(|answer| answer.into_inner().version);
     answer.map_err(|status| format!("{:?} {}", status.code(), status.message()))
 }
 
@@ -55,7 +62,7 @@ async fn emulated_version_stays_until_the_operator_changes_it() {
     ] {
         let (member, _) = start(config_of(dir.path(), asked)).await;
         // The leader does this every few seconds.
-        cluster_version::look(&member.server).await;
+        cluster_version::update(&member.server).await;
         assert_eq!(cluster_version(&member), cluster, "asked for {asked:?}");
         assert_eq!(member.server.local.version.to_string(), own, "asked for {asked:?}");
         let storage = (own != "3.5.37").then_some(cluster);
@@ -77,7 +84,7 @@ async fn downgrade_lowers_cluster_version_then_storage_then_member() {
     use DowngradeAction::{Cancel, Enable, Validate};
 
     let dir = tempfile::tempdir().unwrap();
-    let (member, _) = start(config_of(dir.path(), "3.6")).await;
+    let (member, routes) = start(config_of(dir.path(), "3.6")).await;
     let in_process = "FailedPrecondition etcdserver: cluster has a downgrade job in progress";
     for (action, to, expected) in [
         (Validate, "x", Err("InvalidArgument etcdserver: wrong downgrade target version format")),
@@ -88,29 +95,31 @@ async fn downgrade_lowers_cluster_version_then_storage_then_member() {
         (Enable, "3.5", Err(in_process)),
         (Validate, "3.5", Err(in_process)),
     ] {
-        let answer = downgrade(&member, action, to).await;
+        let answer = downgrade(&routes, action, to).await;
         assert_eq!(answer, expected.map(str::to_owned).map_err(str::to_owned), "{action:?} {to}");
     }
-    cluster_version::look(&member.server).await;
+    cluster_version::update(&member.server).await;
     assert_eq!(cluster_version(&member), "3.5.0");
     until("rows of 3.5", || {
         meta::storage_version(&member.server.storage.backend.view()).unwrap().is_none()
     })
     .await;
-    cluster_version::look(&member.server).await;
+    cluster_version::update(&member.server).await;
     assert_eq!(cluster_version(&member), "3.5.0", "it does not rise while the downgrade lasts");
     cluster_version::end_downgrade(&member.server).await;
     assert!(member.server.cluster.get().membership.downgrade().enabled, "this member is still 3.6");
+    // The routes keep the database open.
+    drop(routes);
     member.stop().await;
 
-    let (member, _) = start(config_of(dir.path(), "")).await;
+    let (member, routes) = start(config_of(dir.path(), "")).await;
     assert_eq!(member.server.local.version, Version::EMULATED[0]);
     cluster_version::end_downgrade(&member.server).await;
     assert!(!member.server.cluster.get().membership.downgrade().enabled);
-    let answer = downgrade(&member, Cancel, "").await;
+    let answer = downgrade(&routes, Cancel, "").await;
     let none = "FailedPrecondition etcdserver: no inflight downgrade job";
     assert_eq!(answer, Err(none.to_owned()));
-    assert_eq!(downgrade(&member, Validate, "3.4").await.as_deref(), Ok("3.5.0"));
+    assert_eq!(downgrade(&routes, Validate, "3.4").await.as_deref(), Ok("3.5.0"));
     member.stop().await;
 }
 
@@ -144,8 +153,9 @@ async fn lease_checkpoint_is_persisted_and_cleared_by_renewal() {
         let applied = server.raft.status.applied();
         until("a checkpoint", || server.raft.status.applied() > applied).await;
         assert_eq!(row() > 0, is_kept, "{version} {persist}");
-        let renewed = grpc::renew_here(&member.server, lease::LeaseId(ID)).await.unwrap();
-        assert_eq!(renewed, grpc::Renewed::For(TTL));
+        let renewed =
+            ops::leases::renew_as_leader(&member.server, lease::LeaseId(ID)).await.unwrap();
+        assert_eq!(renewed, ops::leases::LeaseLookup::Found(TTL));
         assert_eq!(row(), 0);
         member.stop().await;
     }

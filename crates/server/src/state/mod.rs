@@ -3,7 +3,7 @@
 //! [`Server`] is etcd's `EtcdServer`. Each of its parts has one job: [`RaftNode`] for proposals and linearizable reads,
 //! [`Access`] for authentication, [`Storage`] for reading the data, [`Leases`] for the lessor.
 
-pub(crate) mod forward;
+pub(crate) mod forwarded_promotions;
 pub(crate) mod leases;
 pub(crate) mod proposal_timeout;
 mod raft_node;
@@ -73,7 +73,7 @@ pub(crate) struct Server {
     /// Exporter of spans for calls; `None` unless distributed tracing is on.
     pub(crate) traces: Option<Traces>,
     /// Promotions of learners that this member is forwarding to the leader.
-    pub(crate) forwarded_promotions: forward::Promotions,
+    pub(crate) forwarded_promotions: forwarded_promotions::ForwardedPromotions,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }
 

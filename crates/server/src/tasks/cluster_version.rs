@@ -9,20 +9,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::StatusCode;
-use machine::{Downgrade, Member, Version};
-use peer::{Question, answers};
+use machine::{Downgrade, Version};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::membershippb::ClusterVersionSetRequest;
 
+use super::peer_versions;
 use super::pre_3_5_members;
-use crate::grpc;
+use crate::ops;
 use crate::state::Server;
 
 /// Interval at which the leader checks the members' versions.
 const EVERY: Duration = Duration::from_secs(4);
-/// Timeout for the answer of one member.
-const LIMIT: Duration = Duration::from_secs(2);
 /// Version of a new cluster if not all of its members could be asked.
 pub(crate) const UNDECIDED: Version = Version::v3(0, 0);
 
@@ -31,7 +28,7 @@ pub(crate) async fn watch(server: Arc<Server>) {
     let mut leadership = server.raft.status.leadership();
     loop {
         if server.raft.status.is_leader() {
-            look(&server).await;
+            update(&server).await;
         }
         // Check at once after a change of leader: a new cluster has no version until its first leader has checked.
         let _ = tokio::time::timeout(EVERY, leadership.changed()).await;
@@ -54,7 +51,7 @@ pub(crate) async fn settled(server: &Server) {
 }
 
 /// Checks the members' versions once, and proposes a new cluster version if it has changed.
-pub(crate) async fn look(server: &Server) {
+pub(crate) async fn update(server: &Server) {
     let known = server.cluster.get();
     if known.membership.members().len() == 0 {
         // The entries that add the founding members are not applied yet.
@@ -136,47 +133,21 @@ pub(crate) async fn end_downgrade(server: &Server) {
         return;
     }
     tracing::info!(cluster_version = %target, "the cluster has been downgraded");
-    if let Err(error) = grpc::cancel_downgrade(server).await {
-        tracing::warn!(error = error.message(), "failed to cancel downgrade");
+    if let Err(error) = ops::downgrade::cancel(server).await {
+        tracing::warn!(%error, "failed to cancel downgrade");
     }
 }
 
 /// Returns the versions of all members; `None` unless all of them reported theirs.
 async fn versions(server: &Server) -> Option<Vec<Version>> {
     let mut versions = vec![server.local.version];
-    for (id, version) in told(server).await {
+    for (id, version) in peer_versions::fetch(server).await {
         if version.is_none() {
             tracing::warn!(remote_member_id = format!("{id:x}"), "failed to get version");
         }
         versions.push(version?);
     }
     Some(versions)
-}
-
-/// Asks the other members for their versions; `None` for a member that does not answer.
-pub(crate) async fn told(server: &Server) -> Vec<(u64, Option<Version>)> {
-    let members: Vec<Member> = server.cluster.get().membership.members().cloned().collect();
-    let mut told = Vec::with_capacity(members.len());
-    for member in members.iter().filter(|member| member.id != server.local.member_id) {
-        told.push((member.id, version_of(server, member).await));
-    }
-    told
-}
-
-async fn version_of(server: &Server, member: &Member) -> Option<Version> {
-    for url in &member.peer_urls {
-        let answer = server.peers.client().call(url, Question::get("/version"), LIMIT).await;
-        let Ok(answer) = answer.inspect_err(|error| {
-            tracing::debug!(url, error = %error, "failed to get a member's version");
-        }) else {
-            continue;
-        };
-        if answer.status != StatusCode::OK {
-            continue;
-        }
-        return answers::server_version(&answer.body);
-    }
-    None
 }
 
 #[cfg(test)]

@@ -19,19 +19,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use mvcc::RevisionHash;
 use peer::answers::PeerHash;
 use peer::{Dialler, PeerClient, Question, answers};
-use proto::etcdserverpb::internal_raft_request::Request as Op;
-use proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
+use proto::etcdserverpb::AlarmType;
 use serde_json::json;
 
 use crate::config::Config;
-use crate::member::bootstrap::StartError;
+use crate::ops::alarms;
+use crate::ops::maintenance::{MaintenanceError, hash_kv};
 use crate::state::Server;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+
+/// Why the check at start failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InitialCheckError {
+    #[error("{member_id:x} found data inconsistency with peers")]
+    Inconsistent { member_id: u64 },
+    #[error("{member_id:x} failed to fetch hash ({reason})")]
+    Hash { member_id: u64, reason: String },
+}
 
 /// Another member and its answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,19 +55,15 @@ pub(crate) async fn check_at_start(
     config: &Config,
     parts: &::bootstrap::Member,
     dialler: &Dialler,
-) -> Result<(), StartError> {
+) -> Result<(), InitialCheckError> {
     let id = parts.member_id;
     let local_member_id = format!("{id:x}");
     tracing::info!(local_member_id, "starting initial corruption check");
     let store = parts.machine.reader();
     let hashed = tokio::task::spawn_blocking(move || store.hash_kv(0)).await;
-    let own = match hashed {
-        Ok(Ok(hash)) => hash.hashed,
-        Ok(Err(error)) => {
-            return Err(StartError::Hash { member_id: id, reason: error.to_string() });
-        }
-        Err(error) => return Err(StartError::Hash { member_id: id, reason: error.to_string() }),
-    };
+    let failed = |reason| InitialCheckError::Hash { member_id: id, reason };
+    let hashed = hashed.map_err(|error| failed(error.to_string()))?;
+    let own = hashed.map_err(|error| failed(error.to_string()))?.hashed;
     let known: Vec<(u64, Vec<String>)> =
         parts.machine.membership().members().map(|m| (m.id, m.peer_urls.clone())).collect();
     let members = if known.is_empty() {
@@ -76,7 +81,7 @@ pub(crate) async fn check_at_start(
     };
     let peers = hash_client.peers(&members, own.revision).await;
     if differing(own, &peers) > 0 {
-        return Err(StartError::Inconsistent { member_id: id });
+        return Err(InitialCheckError::Inconsistent { member_id: id });
     }
     tracing::info!(local_member_id, "initial corruption checking passed; no corruption");
     Ok(())
@@ -122,17 +127,17 @@ pub(crate) async fn watch(server: Arc<Server>) {
         if server.raft.status.is_leader()
             && let Err(reason) = check(&server).await
         {
-            tracing::warn!(reason, "failed to check hash KV");
+            tracing::warn!(%reason, "failed to check hash KV");
         }
     }
 }
 
 /// Runs the check once.
-pub(crate) async fn check(server: &Server) -> Result<(), String> {
-    let before = hash_here(server).await?;
+pub(crate) async fn check(server: &Server) -> Result<(), MaintenanceError> {
+    let before = hash_kv(server, 0).await?;
     let peers = ask(server, before.hashed.revision).await;
-    server.raft.linearizable().await.map_err(|refusal| refusal.to_string())?;
-    let after = hash_here(server).await?;
+    server.raft.linearizable().await?;
+    let after = hash_kv(server, 0).await?;
     if let Some(id) = suspect(server.local.member_id, &before, &after, &peers) {
         raise_corrupt_alarm(server, id).await;
     }
@@ -294,23 +299,12 @@ fn verdict(own_id: u64, own: RevisionHash, peers: &[Peer]) -> Verdict {
     Verdict::Corrupt(members_by_hash.into_values().flatten().collect())
 }
 
-async fn hash_here(server: &Server) -> Result<mvcc::HashKv, String> {
-    let store = server.storage.store.clone();
-    let hashed = tokio::task::spawn_blocking(move || store.hash_kv(0)).await;
-    hashed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
-}
-
 /// Raises the CORRUPT alarm for a member. In 3.5 the alarm names no member, so the log has to.
 async fn raise_corrupt_alarm(server: &Server, member_id: u64) {
     let suspect = format!("{member_id:x}");
     tracing::error!(suspect, "raising the alarm CORRUPT");
     let member_id = if server.local.version.minor >= 6 { member_id } else { 0 };
-    let alarm = AlarmRequest {
-        action: AlarmAction::Activate.into(),
-        member_id,
-        alarm: AlarmType::Corrupt.into(),
-    };
-    if let Err(error) = server.raft.propose(Op::Alarm(alarm).into()).await {
+    if let Err(error) = alarms::raise(server, member_id, AlarmType::Corrupt).await {
         // The next check finds it again.
         tracing::warn!(error = %error, "failed to raise an alarm");
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use machine::Version;
 
-use super::cluster_version;
+use super::peer_versions;
 use crate::state::Server;
 
 /// Interval at which the members are asked for their versions, unless the membership changes earlier.
@@ -19,7 +19,7 @@ pub(crate) async fn watch(server: Arc<Server>) {
     let mut changes = server.cluster.changes();
     let mut seen = SeenVersions::default();
     loop {
-        for (id, version, safe) in seen.update(&cluster_version::told(&server).await) {
+        for (id, version, safe) in seen.update(&peer_versions::fetch(&server).await) {
             tracing::warn!(
                 remote_member_id = format!("{id:x}"),
                 remote_version = %version,
@@ -28,7 +28,7 @@ pub(crate) async fn watch(server: Arc<Server>) {
                  upgrade or replace it, then compare the members with etcdctl endpoint hashkv"
             );
         }
-        // The sender lives in `requests`, so this waits.
+        // The sender lives in `server`, so this waits.
         let _ = tokio::time::timeout(INTERVAL, changes.changed()).await;
     }
 }

@@ -14,8 +14,9 @@ use machine::Version;
 use raft::NodeId;
 use tokio::time::{Instant, timeout};
 
+use super::cluster_version::UNDECIDED;
+use super::peer_versions;
 use crate::state::Server;
-use crate::tasks::cluster_version::{self, UNDECIDED};
 
 /// The first version whose members know the newer requests.
 const FIRST_NEWER: Version = Version::v3(5, 0);
@@ -36,11 +37,12 @@ pub(crate) async fn exist(server: &Server) -> bool {
         }
         // Before the first entries are applied, the members are unknown.
         let is_founded = known.membership.members().len() > 0;
-        let told = cluster_version::told(server).await;
-        if told.iter().any(|(_, version)| version.is_some_and(|version| version < FIRST_NEWER)) {
+        let versions = peer_versions::fetch(server).await;
+        if versions.iter().any(|(_, version)| version.is_some_and(|version| version < FIRST_NEWER))
+        {
             return true;
         }
-        if is_founded && told.iter().all(|(_, version)| version.is_some()) {
+        if is_founded && versions.iter().all(|(_, version)| version.is_some()) {
             return false;
         }
         if server.raft.status.leader() != NodeId::NONE {

@@ -27,14 +27,13 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use peer::{CallError, MemberRow, Question, answers};
-use rpc::errors::Error;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Status};
 
 use super::{error, list, method_not_allowed, with_cluster_id};
 use crate::access::Credentials;
 use crate::grpc;
-use crate::state::Server;
+use crate::ops::membership::{self, MembershipError};
+use crate::state::{Refusal, Server};
 
 /// Timeout for a request to another member. Two of them fit in the request timeout of the forwarding member, which is at least 5 s.
 const ASK_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -64,37 +63,47 @@ pub(super) async fn promote(
         };
         return with_cluster_id(&server, error(status, &grpc::text_of(&refusal.into())));
     }
-    let promoted = if server.raft.status.is_leader() {
-        tokio::time::timeout(server.config.request_timeout(), grpc::promote(&server, id))
-            .await
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("etcdserver: request timed out")))
-    } else {
-        Err(Error::NotLeader.into())
-    };
-    let response = match promoted {
-        Ok(members) => {
+    if !server.raft.status.is_leader() {
+        return with_cluster_id(&server, refused(MembershipError::NotLeader));
+    }
+    let promoted = membership::promote_as_leader(&server, id);
+    let response = match tokio::time::timeout(server.config.request_timeout(), promoted).await {
+        Ok(Ok(members)) => {
             return list(&server, members.into_iter().map(MemberRow::from).collect());
         }
-        Err(status) => refused(&status),
+        Ok(Err(failed)) => refused(failed),
+        Err(_) => error(StatusCode::REQUEST_TIMEOUT, "etcdserver: request timed out"),
     };
     with_cluster_id(&server, response)
 }
 
 /// Converts a refused promotion to the response that the forwarding member expects.
-fn refused(status: &Status) -> Response {
-    let text = status.message();
-    let (code, text) = if status.code() == Code::NotFound {
-        (StatusCode::NOT_FOUND, "membership: ID not found")
-    } else if status.code() == Code::DeadlineExceeded {
-        (StatusCode::REQUEST_TIMEOUT, text)
-    } else if text == "etcdserver: can only promote a learner member" {
-        (StatusCode::PRECONDITION_FAILED, "membership: can only promote a learner member")
-    } else if status.code() == Code::FailedPrecondition {
-        (StatusCode::PRECONDITION_FAILED, text)
-    } else {
-        (StatusCode::INTERNAL_SERVER_ERROR, text)
-    };
-    error(code, text)
+fn refused(failed: MembershipError) -> Response {
+    match failed {
+        MembershipError::NotFound => error(StatusCode::NOT_FOUND, "membership: ID not found"),
+        MembershipError::NotLearner => {
+            error(StatusCode::PRECONDITION_FAILED, "membership: can only promote a learner member")
+        }
+        MembershipError::NotLeader
+        | MembershipError::LearnerNotReady
+        | MembershipError::PeerUrlExists => {
+            error(StatusCode::PRECONDITION_FAILED, &failed.to_string())
+        }
+        MembershipError::Refused(refusal @ Refusal::Request(_)) => {
+            error(StatusCode::PRECONDITION_FAILED, &grpc::text_of(&refusal))
+        }
+        MembershipError::Refused(refusal) => {
+            error(StatusCode::INTERNAL_SERVER_ERROR, &grpc::text_of(&refusal))
+        }
+        MembershipError::NotEnoughStarted
+        | MembershipError::Unhealthy
+        | MembershipError::InvalidUrls
+        | MembershipError::ApplyTimeout(_)
+        | MembershipError::Forward(_)
+        | MembershipError::FromLeader(_) => {
+            error(StatusCode::INTERNAL_SERVER_ERROR, &failed.to_string())
+        }
+    }
 }
 
 /// Checks that the promotion comes from a user with the root role, if authentication is on.
@@ -302,7 +311,7 @@ mod tests {
             promoted = tokio::time::timeout(Duration::from_secs(60), both) => promoted.unwrap(),
             () = elect => unreachable!("this is repeated for ever"),
         };
-        assert_eq!(promoted.unwrap_err().code(), Code::Unauthenticated);
+        assert_eq!(promoted.unwrap_err().code(), tonic::Code::Unauthenticated);
         assert_eq!(confirms(7).await, 403);
         member.stop().await;
     }

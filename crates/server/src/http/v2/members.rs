@@ -1,23 +1,17 @@
 //! `/v2/members` and `/v2/machines`: the members of the cluster and their URLs.
-//!
-//! Changes go through the Cluster service of the v3 API, which checks them. If authentication of the v3 API is on, it refuses them, as
-//! in etcd: a request of the v2 API has no token.
-
-use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use proto::etcdserverpb::{self, MemberAddRequest, MemberRemoveRequest, MemberUpdateRequest};
-use rpc::etcdserverpb::cluster_server::Cluster as _;
+use proto::etcdserverpb;
 use serde::{Deserialize, Serialize};
-use tonic::{Code, Status};
 
 use super::auth::{Asker, check_root_to_write};
 use super::keys::header_text;
 use super::{Api, Failure, error, json_line, refuse_method};
 use crate::config::Url;
-use crate::grpc::ClusterService;
+use crate::grpc;
+use crate::ops::membership::{self, MembershipError, PeerUrls};
 
 /// A member in etcd's form.
 #[derive(Debug, Serialize)]
@@ -65,7 +59,7 @@ pub(super) async fn answer(api: Api<'_>, rest: &str, request: Request) -> Respon
         match *request.method() {
             Method::GET => list(api, name),
             Method::POST => add(api, request).await,
-            _ => change(api, name, request).await,
+            _ => update_or_remove(api, name, request).await,
         }
     };
     api.with_cluster_id(answered.unwrap_or_else(Failure::into_response))
@@ -76,7 +70,7 @@ fn list(api: Api<'_>, name: &str) -> Result<Response, Failure> {
     struct Members {
         members: Vec<Member>,
     }
-    let members = api.server.cluster.get().membership.to_messages();
+    let members = membership::list(api.server);
     match name {
         "" => {
             let members = members.into_iter().map(Member::from).collect();
@@ -119,45 +113,54 @@ async fn read_urls(api: Api<'_>, request: Request) -> Result<Vec<String>, Failur
 
 async fn add(api: Api<'_>, request: Request) -> Result<Response, Failure> {
     let peer_urls = read_urls(api, request).await?;
-    let request = MemberAddRequest { peer_urls, is_learner: false };
-    let added = service(api).member_add(tonic::Request::new(request)).await;
-    let added = added.map_err(|status| failure(api, &status, 0))?;
-    let member = added.into_inner().member.unwrap_or_default();
-    Ok(json_line(StatusCode::CREATED, &Member::from(member)))
+    check_may_change(api)?;
+    let failed = |error| failure(api, error, 0);
+    let peer_urls = PeerUrls::parse(&peer_urls).map_err(failed)?;
+    let (member, _) = membership::add(api.server, peer_urls, false).await.map_err(failed)?;
+    Ok(json_line(StatusCode::CREATED, &Member::from(member.unwrap_or_default())))
 }
 
-async fn change(api: Api<'_>, name: &str, request: Request) -> Result<Response, Failure> {
-    let unknown = |_| no_such_member(name);
-    let id = u64::from_str_radix(name, 16).map_err(unknown)?;
+async fn update_or_remove(api: Api<'_>, name: &str, request: Request) -> Result<Response, Failure> {
+    let id = u64::from_str_radix(name, 16).map_err(|_| no_such_member(name))?;
     let changed = if request.method() == Method::PUT {
-        let request = MemberUpdateRequest { id, peer_urls: read_urls(api, request).await? };
-        service(api).member_update(tonic::Request::new(request)).await.map(drop)
+        let peer_urls = read_urls(api, request).await?;
+        check_may_change(api)?;
+        membership::update(api.server, id, &peer_urls).await
     } else {
-        let request = MemberRemoveRequest { id };
-        service(api).member_remove(tonic::Request::new(request)).await.map(drop)
+        check_may_change(api)?;
+        membership::remove(api.server, id).await
     };
-    changed.map_err(|status| failure(api, &status, id))?;
+    changed.map_err(|error| failure(api, error, id))?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn service(api: Api<'_>) -> ClusterService {
-    ClusterService::new(&Arc::clone(&api.server))
+/// Refuses a change on a learner, and while authentication of the v3 API is on, as in etcd: a v2 request has no token.
+fn check_may_change(api: Api<'_>) -> Result<(), Failure> {
+    let refusal = if api.server.raft.status.is_learner() {
+        rpc::errors::Error::NotSupportedForLearner
+    } else if api.server.access.is_enabled() {
+        rpc::errors::Error::UserEmpty
+    } else {
+        return Ok(());
+    };
+    Err(Failure::Raft(refusal.to_string()))
 }
 
 fn no_such_member(id: &str) -> Failure {
     Failure::Message(StatusCode::NOT_FOUND, format!("No such member: {id}"))
 }
 
-/// Converts a refusal of the Cluster service.
-fn failure(api: Api<'_>, status: &Status, id: u64) -> Failure {
-    if status.message() == "etcdserver: Peer URLs already exists" {
-        return Failure::Message(StatusCode::CONFLICT, "membership: peerURL exists".to_owned());
+/// Converts the error of a change of the member `id`.
+fn failure(api: Api<'_>, error: MembershipError, id: u64) -> Failure {
+    if let MembershipError::Refused(refusal) = &error {
+        Failure::Raft(grpc::text_of(refusal))
+    } else if error == MembershipError::PeerUrlExists {
+        Failure::Message(StatusCode::CONFLICT, "membership: peerURL exists".to_owned())
+    } else if error != MembershipError::NotFound {
+        Failure::Raft(error.to_string())
+    } else if api.server.cluster.get().membership.is_removed(id) {
+        Failure::Message(StatusCode::GONE, format!("Member permanently removed: {id:x}"))
+    } else {
+        no_such_member(&format!("{id:x}"))
     }
-    if status.code() != Code::NotFound {
-        return Failure::Raft(status.message().to_owned());
-    }
-    if api.server.cluster.get().membership.is_removed(id) {
-        return Failure::Message(StatusCode::GONE, format!("Member permanently removed: {id:x}"));
-    }
-    no_such_member(&format!("{id:x}"))
 }

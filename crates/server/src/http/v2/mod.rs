@@ -71,7 +71,10 @@ impl From<Error> for Failure {
 
 impl From<UsersError> for Failure {
     fn from(error: UsersError) -> Self {
-        Self::Raft(error.to_string())
+        Self::Raft(match error {
+            UsersError::Refused(refusal) => grpc::text_of(&refusal),
+            UsersError::Read(_) | UsersError::Contended => error.to_string(),
+        })
     }
 }
 

@@ -16,6 +16,7 @@ use tower_service::Service as _;
 use crate::config::V2Api;
 use crate::http::call_router::CallRouter;
 use crate::member::{Member, unconnected};
+use crate::ops::membership::{self, PeerUrls};
 
 async fn start(dir: &tempfile::TempDir) -> (Member, CallRouter) {
     let mut config = unconnected::config(dir.path());
@@ -266,6 +267,33 @@ async fn v2_auth_asks_for_passwords() {
         assert_eq!(found, status, "{method} {path} {text}");
         assert!(text.starts_with(expected), "{method} {path}: {text}");
     }
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn v2_member_changes_have_etcds_statuses_and_stop_when_v3_auth_is_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = start(&dir).await;
+    let server = unconnected::server(&member);
+    let url = format!("unix://{}", dir.path().join("learner").display());
+    let urls = format!(r#"{{"peerURLs":["{url}"]}}"#);
+    let added = membership::add(server, PeerUrls::parse(&[url]).unwrap(), true).await;
+    let learner = format!("/members/{:x}", added.unwrap().0.unwrap().id);
+    let own = format!("/members/{:x}", server.local.member_id);
+    let requests = [
+        ("PUT", &*own, &*urls, "", 409),
+        ("PUT", &learner, &urls.replace("learner", "moved"), "", 204),
+        ("DELETE", &learner, "", "", 204),
+        ("DELETE", &learner, "", "", 410),
+    ];
+    check(&routes, &requests).await;
+    unconnected::guard(&routes, &[]).await;
+    let requests = [
+        ("POST", "/members", &*urls, "", 500),
+        ("PUT", &own, &urls, "", 500),
+        ("DELETE", &learner, "", "", 500),
+    ];
+    check(&routes, &requests).await;
     member.stop().await;
 }
 

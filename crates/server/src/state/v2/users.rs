@@ -36,7 +36,6 @@ use v2store::{AUTH, Store};
 use super::record::{Directory, Record};
 use super::{V2State, v3_key};
 use crate::config::V2Api;
-use crate::grpc;
 use crate::state::{Refusal, Server};
 
 /// Interval at which a member looks for changes that members of the other kinds have made.
@@ -49,7 +48,7 @@ const ATTEMPTS_MAX: usize = 10;
 /// Why users and roles could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UsersError {
-    #[error("{}", grpc::text_of(.0))]
+    #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(transparent)]
     Read(#[from] mvcc::Error),

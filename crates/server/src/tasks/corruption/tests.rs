@@ -62,6 +62,7 @@ fn compact_hash_check_names_the_members_outside_the_majority() {
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_check_passes_on_a_single_member_and_corrupt_alarm_stops_writes() {
     use proto::etcdserverpb::PutRequest;
+    use proto::etcdserverpb::internal_raft_request::Request as Op;
 
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
@@ -145,6 +146,6 @@ async fn corrupt_check_gets_hashes_from_peers_that_require_certificates() {
         limit: server.config.request_timeout(),
     };
     let found = hash_client.hash_of(&url, 1).await.map(|found| found.hash);
-    assert_eq!(found, Some(hash_here(server).await.unwrap().hashed.hash));
+    assert_eq!(found, Some(hash_kv(server, 0).await.unwrap().hashed.hash));
     member.stop().await;
 }

@@ -4,14 +4,11 @@ use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use proto::etcdserverpb::internal_raft_request::Request as Op;
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, WatchRequest};
-use rpc::etcdserverpb::lease_client::LeaseClient;
-use rpc::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use stages::stall::Stage;
 use tower_service::Service as _;
 
 use crate::config::Config;
-use crate::http::call_router::CallRouter;
 use crate::member::faulty::{FaultyDisk, Step};
 use crate::member::unconnected;
 
@@ -33,14 +30,6 @@ fn hang(disk: &FaultyDisk, suffix: &'static str) -> mpsc::Sender<()> {
     sender
 }
 
-async fn get(routes: &CallRouter, path: &str) -> (u16, String) {
-    let request = http::Request::get(path).body(axum::body::Body::empty()).unwrap();
-    let response = routes.clone().call(request).await.unwrap();
-    let status = response.status().as_u16();
-    let body = axum::body::to_bytes(axum::body::Body::new(response.into_body()), usize::MAX).await;
-    (status, String::from_utf8(body.unwrap().to_vec()).unwrap())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_a_hung_sync_is_alive_but_not_ready() {
     for (suffix, stage) in [(".wal", Stage::Wal), ("db", Stage::Commit)] {
@@ -50,15 +39,23 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
         let mut stalls = server.raft.status.stalls();
         let hung = hang(&disk, suffix);
         let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        let get = async |path: &str| {
+            let request = http::Request::get(path).body(axum::body::Body::empty()).unwrap();
+            let response = routes.clone().call(request).await.unwrap();
+            let status = response.status().as_u16();
+            let body =
+                axum::body::to_bytes(axum::body::Body::new(response.into_body()), usize::MAX).await;
+            (status, String::from_utf8(body.unwrap().to_vec()).unwrap())
+        };
         let observe = async {
             stalls.wait_for(|stalled| *stalled == Some(stage)).await.unwrap();
             for path in ["/readyz", "/readyz/disk"] {
-                let (status, body) = get(&routes, path).await;
+                let (status, body) = get(path).await;
                 assert_eq!(status, 503);
                 assert!(body.starts_with(&format!("[-]disk failed: {}", stage.name())), "{body}");
             }
-            assert_eq!(get(&routes, "/livez").await.0, 200);
-            assert!(get(&routes, "/metrics").await.1.contains("\nretcd_disk_stalled 1\n"));
+            assert_eq!(get("/livez").await.0, 200);
+            assert!(get("/metrics").await.1.contains("\nretcd_disk_stalled 1\n"));
             drop(hung);
             stalls.wait_for(Option::is_none).await.unwrap();
         };
@@ -66,36 +63,6 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
         let (_, ()) = tokio::join!(server.raft.propose(put.into()), observe);
         member.stop().await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn watch_and_keep_alive_streams_end_while_the_disk_is_stalled() {
-    let dir = tempfile::tempdir().unwrap();
-    let (member, routes) = unconnected::start_without_leader(config(dir.path()));
-    let server = unconnected::server(&member);
-    server.raft.status.wait_applied(raft::LogIndex(2)).await;
-    let watches = tokio_stream::pending::<WatchRequest>();
-    let mut watch = WatchClient::new(routes.clone()).watch(watches).await.unwrap().into_inner();
-    let renewals = tokio_stream::pending::<LeaseKeepAliveRequest>();
-    let mut keep_alive =
-        LeaseClient::new(routes).lease_keep_alive(renewals).await.unwrap().into_inner();
-    // Repeated, because the task reports what it finds itself.
-    let stall = async {
-        loop {
-            server.raft.status.set_stalled(Some(Stage::Commit));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let ends =
-        async { [watch.message().await.unwrap_err(), keep_alive.message().await.unwrap_err()] };
-    let ends = tokio::select! { ends = ends => ends, never = stall => never };
-    for end in ends {
-        assert_eq!(
-            (end.code(), end.message()),
-            (tonic::Code::Unavailable, "etcdserver: disk is stalled")
-        );
-    }
-    member.stop().await;
 }
 
 /// A lease grant is not held back before it is proposed, like the entries that a follower gets.

@@ -2,65 +2,86 @@
 //!
 //! While the leader is unknown or cannot be reached, a request is repeated until its time is up.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use lease::LeaseId;
 use peer::{Answer, Question, answers};
 use prost::Message as _;
 use proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member,
 };
 use proto::leasepb::LeaseInternalRequest;
-use rpc::errors::Error;
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
-use super::Server;
+use super::membership::MembershipError;
+use crate::state::{Refusal, Server};
 
 /// Pause between two attempts.
-pub(crate) const RETRY: Duration = Duration::from_millis(50);
+pub(super) const RETRY: Duration = Duration::from_millis(50);
 
-/// The leader's answer to a request about a lease.
+const INVALID_TOKEN: MembershipError =
+    MembershipError::Refused(Refusal::Auth(auth::Error::InvalidAuthToken));
+
+/// Why a forwarded request got no result within the request timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ForwardError {
+    #[error("etcdserver: no leader")]
+    NoLeader,
+    /// The leader could not be reached, or timed out itself.
+    #[error("etcdserver: request timed out")]
+    Timeout,
+}
+
+/// The leader's response to a request about a lease.
 #[derive(Debug)]
-pub(crate) enum ForwardedLease<T> {
+pub(super) enum ForwardedLease<T> {
     /// The lease exists; this is the result.
-    Known(T),
+    Found(T),
     /// There is no such lease.
     NotFound,
     /// The leader was not asked: by now, this member leads and must answer the request itself.
-    LedHere,
+    BecameLeader,
 }
 
 /// Lets the leader renew a lease. Returns the TTL in seconds.
-pub(crate) async fn keep_alive(server: &Server, id: i64) -> Result<ForwardedLease<i64>, Status> {
-    let body = LeaseKeepAliveRequest { id }.encode_to_vec();
-    ask_of_lease(server, "/leases", body, answers::renewed).await
+pub(super) async fn renew(
+    server: &Server,
+    id: LeaseId,
+) -> Result<ForwardedLease<i64>, ForwardError> {
+    let body = LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
+    forward_lease_request(server, "/leases", body, answers::renewed).await
 }
 
 /// Asks the leader for the TTL of a lease.
-pub(crate) async fn time_to_live(
+pub(super) async fn time_to_live(
     server: &Server,
     request: LeaseTimeToLiveRequest,
-) -> Result<ForwardedLease<LeaseTimeToLiveResponse>, Status> {
+) -> Result<ForwardedLease<LeaseTimeToLiveResponse>, ForwardError> {
     let request = LeaseInternalRequest { lease_time_to_live_request: Some(request) };
-    ask_of_lease(server, "/leases/internal", request.encode_to_vec(), answers::time_to_live).await
+    forward_lease_request(
+        server,
+        "/leases/internal",
+        request.encode_to_vec(),
+        answers::time_to_live,
+    )
+    .await
 }
 
-async fn ask_of_lease<T>(
+async fn forward_lease_request<T>(
     server: &Server,
     path: &str,
     body: Vec<u8>,
     decode: impl Fn(Bytes) -> Option<T>,
-) -> Result<ForwardedLease<T>, Status> {
+) -> Result<ForwardedLease<T>, ForwardError> {
     let deadline = Instant::now() + server.config.request_timeout();
     let question = Question::post(path, body).protobuf();
     let mut leadership = server.raft.status.leadership();
     'leaders: loop {
         leadership.mark_unchanged();
         if server.raft.status.is_leader() {
-            return Ok(ForwardedLease::LedHere);
+            return Ok(ForwardedLease::BecameLeader);
         }
         let urls = leader_urls(server);
         for url in &urls {
@@ -74,7 +95,7 @@ async fn ask_of_lease<T>(
             match answer {
                 Ok(Answer { status: StatusCode::OK, body, .. }) => {
                     if let Some(known) = decode(body) {
-                        return Ok(ForwardedLease::Known(known));
+                        return Ok(ForwardedLease::Found(known));
                     }
                     tracing::warn!(url, path, "failed to decode the leader's answer");
                 }
@@ -94,57 +115,24 @@ async fn ask_of_lease<T>(
     }
 }
 
-/// The learners whose promotion this member is forwarding for an authorized client. The leader asks for them if a promotion has no
-/// valid token (`http::peer_port::promotion`).
-#[derive(Debug, Default)]
-pub(crate) struct Promotions(Mutex<Vec<u64>>);
-
-/// Removes its learner from [`Promotions`] when dropped.
-struct Forwarding<'a>(&'a Promotions, u64);
-
-impl Promotions {
-    pub(crate) fn contains(&self, id: u64) -> bool {
-        self.lock().contains(&id)
-    }
-
-    fn add(&self, id: u64) -> Forwarding<'_> {
-        self.lock().push(id);
-        Forwarding(self, id)
-    }
-
-    /// Poison is ignored, because no code panics while it holds the lock.
-    fn lock(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Forwarding<'_> {
-    fn drop(&mut self) {
-        let mut ids = self.0.lock();
-        if let Some(place) = ids.iter().position(|id| *id == self.1) {
-            ids.swap_remove(place);
-        }
-    }
-}
-
 /// Asks the leader to promote a learner. The caller has checked the client's permission; `token` is the client's.
-pub(crate) async fn promote(
+pub(super) async fn promote(
     server: &Server,
     id: u64,
     token: Option<&str>,
-) -> Result<Vec<Member>, Status> {
+) -> Result<Vec<Member>, MembershipError> {
     let _forwarding = server.forwarded_promotions.add(id);
     let path = format!("/members/promote/{id}");
     let mut headers = HeaderMap::new();
     if let Some(token) = token {
-        let mut value = HeaderValue::from_str(token).map_err(|_| Error::InvalidAuthToken)?;
+        let mut value = HeaderValue::from_str(token).map_err(|_| INVALID_TOKEN)?;
         value.set_sensitive(true);
         headers.insert(header::AUTHORIZATION, value);
     }
     let question = Question::post(&path, "").with_headers(headers);
     let has_only_certificate = token.is_none() && server.access.is_enabled();
     let deadline = Instant::now() + server.config.request_timeout();
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         let urls = leader_urls(server);
         for url in &urls {
@@ -152,20 +140,21 @@ pub(crate) async fn promote(
             match server.peers.client().call(url, question.clone(), left).await {
                 Ok(answer) if answer.status == StatusCode::OK => {
                     let rows = answers::members(&answer.body).map_err(|error| {
-                        Status::new(
-                            Code::Unknown,
-                            format!("failed to decode the leader's answer: {error}"),
-                        )
+                        let text = format!("failed to decode the leader's answer: {error}");
+                        MembershipError::FromLeader(text)
                     })?;
                     return Ok(rows.into_iter().map(Member::from).collect());
                 }
-                // That member has just lost its leadership. The next attempt goes to its successor.
-                Ok(answer) if answer.body.trim_ascii() == Error::NotLeader.message().as_bytes() => {
+                Ok(answer) => {
+                    let error = refused(&answer, has_only_certificate);
+                    // If that member has just lost its leadership, the next attempt goes to its successor.
+                    if error != MembershipError::NotLeader {
+                        return Err(error);
+                    }
                 }
-                Ok(answer) => return Err(refused(&answer, has_only_certificate)),
-                Err(error) if !is_told => {
+                Err(error) if !is_logged => {
                     // Log only the first error. The next ones are probably the same.
-                    is_told = true;
+                    is_logged = true;
                     tracing::warn!(url, error = %error, "failed to forward a promotion to the leader");
                 }
                 Err(_) => {}
@@ -176,39 +165,39 @@ pub(crate) async fn promote(
 }
 
 /// Waits before the next attempt. Returns an error if there is no time left for one.
-async fn pause(deadline: Instant, is_led: bool) -> Result<(), Error> {
+async fn pause(deadline: Instant, has_leader: bool) -> Result<(), ForwardError> {
     if Instant::now() + RETRY >= deadline {
-        return Err(if is_led { Error::Timeout } else { Error::NoLeader });
+        return Err(if has_leader { ForwardError::Timeout } else { ForwardError::NoLeader });
     }
     tokio::time::sleep(RETRY).await;
     Ok(())
 }
 
-/// Translates the leader's refusal of a promotion for the client.
-fn refused(answer: &Answer, has_only_certificate: bool) -> Status {
+/// Translates the leader's refusal of a promotion.
+fn refused(answer: &Answer, has_only_certificate: bool) -> MembershipError {
     let text = String::from_utf8_lossy(&answer.body);
     let text = text.trim();
     match answer.status {
-        StatusCode::NOT_FOUND => Error::MemberNotFound.into(),
-        StatusCode::REQUEST_TIMEOUT => Error::Timeout.into(),
+        _ if text == MembershipError::NotLeader.to_string() => MembershipError::NotLeader,
+        StatusCode::NOT_FOUND => MembershipError::NotFound,
+        StatusCode::REQUEST_TIMEOUT => ForwardError::Timeout.into(),
         StatusCode::PRECONDITION_FAILED if text.contains("in sync with leader") => {
-            Error::LearnerNotReady.into()
+            MembershipError::LearnerNotReady
         }
-        StatusCode::PRECONDITION_FAILED => Error::MemberNotLearner.into(),
+        StatusCode::PRECONDITION_FAILED => MembershipError::NotLearner,
         // The client then logs in again.
-        StatusCode::UNAUTHORIZED if text == Error::InvalidAuthToken.message() => {
-            Error::InvalidAuthToken.into()
-        }
+        StatusCode::UNAUTHORIZED if text == "etcdserver: invalid auth token" => INVALID_TOKEN,
         // etcd gives no reason for refusing a promotion without a token.
         StatusCode::INTERNAL_SERVER_ERROR
             if has_only_certificate && text.contains("Internal Server Error") =>
         {
-            Status::unknown(
+            MembershipError::FromLeader(
                 "the leader refused the promotion; etcd accepts a client certificate in place of \
-                 a password only if the request is sent to the leader",
+                 a password only if the request is sent to the leader"
+                    .to_owned(),
             )
         }
-        _ => Status::new(Code::Unknown, text.to_owned()),
+        _ => MembershipError::FromLeader(text.to_owned()),
     }
 }
 
@@ -259,7 +248,7 @@ mod tests {
             server.raft.status.update(&RaftState { leader, role, ..RaftState::default() });
             sleep(Duration::from_millis(5)).await;
         };
-        let mut renewal = Box::pin(keep_alive(server, 7));
+        let mut renewal = Box::pin(renew(server, LeaseId(7)));
         tokio::select! {
             asked = paused.accept() => drop(asked.unwrap()),
             _ = &mut renewal => panic!("it was answered"),
@@ -269,7 +258,7 @@ mod tests {
             renewed = timeout(server.config.request_timeout() / 2, &mut renewal) => renewed,
             () = elect(NodeId(server.local.member_id), Role::Leader) => unreachable!("this is repeated for ever"),
         };
-        assert!(matches!(renewed, Ok(Ok(ForwardedLease::LedHere))), "{renewed:?}");
+        assert!(matches!(renewed, Ok(Ok(ForwardedLease::BecameLeader))), "{renewed:?}");
         drop(renewal);
         member.stop().await;
     }

@@ -7,23 +7,25 @@
 //! Upstream: `server/etcdserver/server.go`, `api/membership/cluster.go` (3.5.30).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use machine::{Member, Membership};
-use rpc::errors::Error;
 
-/// Seconds that a member must have been connected to count as healthy.
-pub(crate) const HEALTHY_AFTER_SECONDS: u64 = 5;
+use super::MembershipError;
+
+/// Time that a member must have been connected to count as healthy.
+pub(super) const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
 /// The cluster as this member sees it.
 #[derive(Debug)]
-pub(crate) struct ReconfigView<'a> {
-    pub(crate) membership: &'a Membership,
+pub(super) struct ReconfigView<'a> {
+    pub(super) membership: &'a Membership,
     /// ID of this member.
-    pub(crate) own: u64,
+    pub(super) own: u64,
     /// Members that are connected now.
-    pub(crate) connected: &'a BTreeSet<u64>,
-    /// Members that have been connected for at least [`HEALTHY_AFTER_SECONDS`].
-    pub(crate) healthy: &'a BTreeSet<u64>,
+    pub(super) connected: &'a BTreeSet<u64>,
+    /// Members that have been connected for at least [`HEALTHY_AFTER`].
+    pub(super) healthy: &'a BTreeSet<u64>,
 }
 
 impl ReconfigView<'_> {
@@ -38,30 +40,30 @@ impl ReconfigView<'_> {
     }
 
     /// Checks whether a member may be added.
-    pub(crate) fn check_add(&self, is_learner: bool) -> Result<(), Error> {
+    pub(super) fn check_add(&self, is_learner: bool) -> Result<(), MembershipError> {
         let voters = self.voters().count();
         let started = self.voters().filter(|voter| is_started(voter)).count();
         // The new voter has not started yet, so it counts only towards the size of the quorum. A cluster of one may add its
         // second member nevertheless; otherwise it could never grow.
         let is_second = started == 1 && voters == 1;
         if !is_learner && !is_second && started < quorum(voters + 1) {
-            return Err(Error::MemberNotEnoughStarted);
+            return Err(MembershipError::NotEnoughStarted);
         }
         if voters > 1 && self.healthy_voters() < quorum(voters + 1) {
-            return Err(Error::Unhealthy);
+            return Err(MembershipError::Unhealthy);
         }
         Ok(())
     }
 
     /// Checks whether a member may be removed.
-    pub(crate) fn check_remove(&self, id: u64) -> Result<(), Error> {
+    pub(super) fn check_remove(&self, id: u64) -> Result<(), MembershipError> {
         if self.membership.member(id).is_some_and(|member| member.is_learner) {
             return Ok(());
         }
         let rest = self.voters().filter(|voter| voter.id != id).count();
         let started = self.voters().filter(|voter| voter.id != id && is_started(voter)).count();
         if started < quorum(rest) {
-            return Err(Error::MemberNotEnoughStarted);
+            return Err(MembershipError::NotEnoughStarted);
         }
         if id != self.own && !self.connected.contains(&id) {
             // The member is down already, so removing it makes the cluster stronger.
@@ -69,16 +71,16 @@ impl ReconfigView<'_> {
         }
         let voters = self.voters().count();
         if self.healthy_voters().saturating_sub(1) < 1 + voters.saturating_sub(1) / 2 {
-            return Err(Error::Unhealthy);
+            return Err(MembershipError::Unhealthy);
         }
         Ok(())
     }
 
     /// Checks whether a learner may become a voter. The new voter counts as started.
-    pub(crate) fn check_promote(&self) -> Result<(), Error> {
+    pub(super) fn check_promote(&self) -> Result<(), MembershipError> {
         let started = 1 + self.voters().filter(|voter| is_started(voter)).count();
         if started < quorum(self.voters().count() + 1) {
-            return Err(Error::MemberNotEnoughStarted);
+            return Err(MembershipError::NotEnoughStarted);
         }
         Ok(())
     }
@@ -97,23 +99,20 @@ fn quorum(voters: usize) -> usize {
 const READY_PERCENT: u64 = 90;
 
 /// Checks whether a learner has caught up with the leader.
-pub(crate) fn check_caught_up(
+pub(super) fn check_caught_up(
     followers: &[replica::Follower],
     id: u64,
     own: u64,
-) -> Result<(), Error> {
+) -> Result<(), MembershipError> {
     let match_of = |id: u64| {
         followers.iter().find(|follower| follower.id.0 == id).map(|found| found.match_index.0)
     };
     // Only the leader knows the progress of members, so the list is empty on all others.
-    let leader = match_of(own).ok_or(Error::NotLeader)?;
-    let learner = match_of(id).ok_or(Error::MemberNotFound)?;
+    let leader = match_of(own).ok_or(MembershipError::NotLeader)?;
+    let learner = match_of(id).ok_or(MembershipError::NotFound)?;
     // u128, because the products can exceed 64 bits: an index may be close to 2^60.
     if u128::from(learner) * 100 < u128::from(leader) * u128::from(READY_PERCENT) {
-        return Err(Error::LearnerNotReady);
+        return Err(MembershipError::LearnerNotReady);
     }
     Ok(())
 }
-
-#[cfg(test)]
-mod tests;

@@ -3,13 +3,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use machine::{ConfChangeContext, Membership};
-use proto::etcdserverpb::MemberPromoteRequest;
+use machine::{Member, Membership};
 use raft::{LogIndex, NodeId, Role};
-use rpc::etcdserverpb::cluster_client::ClusterClient;
 
 use super::*;
-use crate::config::{Config, Url};
+use crate::config::Config;
 use crate::member::unconnected;
 
 /// A membership with these voters and learners. Those in `started` have published their names.
@@ -28,8 +26,8 @@ fn membership(voters: &[u64], started: &[u64], learners: &[u64]) -> Membership {
 fn check(
     membership: &Membership,
     healthy: &[u64],
-    ask: impl Fn(&ReconfigView<'_>) -> Result<(), Error>,
-) -> Result<(), Error> {
+    ask: impl Fn(&ReconfigView<'_>) -> Result<(), MembershipError>,
+) -> Result<(), MembershipError> {
     let healthy: BTreeSet<u64> = healthy.iter().copied().collect();
     ask(&ReconfigView { membership, own: 1, connected: &healthy, healthy: &healthy })
 }
@@ -44,30 +42,30 @@ fn member_add_is_allowed_for_a_single_member() {
 #[test]
 fn member_add_is_refused_until_the_second_member_has_started() {
     let two = membership(&[1, 2], &[1], &[]);
-    let refused = Err(Error::MemberNotEnoughStarted);
+    let refused = Err(MembershipError::NotEnoughStarted);
     assert_eq!(check(&two, &[2], |view| view.check_add(false)), refused);
     // A learner does not count towards the quorum, but the voters must be healthy all the same.
     assert_eq!(check(&two, &[2], |view| view.check_add(true)), Ok(()));
-    assert_eq!(check(&two, &[], |view| view.check_add(true)), Err(Error::Unhealthy));
+    assert_eq!(check(&two, &[], |view| view.check_add(true)), Err(MembershipError::Unhealthy));
 }
 
 #[test]
 fn member_add_needs_a_healthy_quorum_of_the_larger_cluster() {
     let three = membership(&[1, 2, 3], &[1, 2, 3], &[]);
     assert_eq!(check(&three, &[2, 3], |view| view.check_add(false)), Ok(()));
-    assert_eq!(check(&three, &[2], |view| view.check_add(false)), Err(Error::Unhealthy));
+    assert_eq!(check(&three, &[2], |view| view.check_add(false)), Err(MembershipError::Unhealthy));
 }
 
 #[test]
 fn member_remove_is_refused_for_the_last_and_for_a_needed_member() {
     let alone = membership(&[1], &[1], &[]);
-    let refused = Err(Error::MemberNotEnoughStarted);
+    let refused = Err(MembershipError::NotEnoughStarted);
     assert_eq!(check(&alone, &[], |view| view.check_remove(1)), refused);
     let three = membership(&[1, 2, 3], &[1, 2, 3], &[4]);
     assert_eq!(check(&three, &[2, 3], |view| view.check_remove(3)), Ok(()));
     // A member that is down may be removed. While one is down, a healthy member may not.
     assert_eq!(check(&three, &[2], |view| view.check_remove(3)), Ok(()));
-    assert_eq!(check(&three, &[2], |view| view.check_remove(2)), Err(Error::Unhealthy));
+    assert_eq!(check(&three, &[2], |view| view.check_remove(2)), Err(MembershipError::Unhealthy));
     assert_eq!(check(&three, &[], |view| view.check_remove(4)), Ok(()), "a learner");
 }
 
@@ -80,22 +78,26 @@ fn member_promote_needs_90_percent_of_the_leaders_log() {
     };
     let with = |index| [follower(1, 1000, false), follower(4, index, true)];
     assert_eq!(check_caught_up(&with(900), 4, 1), Ok(()));
-    assert_eq!(check_caught_up(&with(899), 4, 1), Err(Error::LearnerNotReady));
-    assert_eq!(check_caught_up(&with(900), 5, 1), Err(Error::MemberNotFound));
-    assert_eq!(check_caught_up(&with(0), 4, 1), Err(Error::LearnerNotReady), "it never started");
-    assert_eq!(check_caught_up(&[], 4, 1), Err(Error::NotLeader));
+    assert_eq!(check_caught_up(&with(899), 4, 1), Err(MembershipError::LearnerNotReady));
+    assert_eq!(check_caught_up(&with(900), 5, 1), Err(MembershipError::NotFound));
+    assert_eq!(
+        check_caught_up(&with(0), 4, 1),
+        Err(MembershipError::LearnerNotReady),
+        "it never started"
+    );
+    assert_eq!(check_caught_up(&[], 4, 1), Err(MembershipError::NotLeader));
 }
 
 #[test]
 fn member_add_is_allowed_with_a_member_down_if_the_quorum_stays() {
     let four = membership(&[1, 2, 3, 4], &[1, 2, 3, 4], &[]);
     assert_eq!(check(&four, &[2, 3], |view| view.check_add(false)), Ok(()));
-    assert_eq!(check(&four, &[2], |view| view.check_add(false)), Err(Error::Unhealthy));
+    assert_eq!(check(&four, &[2], |view| view.check_add(false)), Err(MembershipError::Unhealthy));
 }
 
 #[test]
 fn member_promote_counts_the_learner_as_a_started_voter() {
-    let refused = Err(Error::MemberNotEnoughStarted);
+    let refused = Err(MembershipError::NotEnoughStarted);
     for (voters, expected) in [(&[1][..], Ok(())), (&[1, 2], Ok(())), (&[1, 2, 3], refused)] {
         let cluster = membership(voters, &[1, 9], &[9]);
         assert_eq!(check(&cluster, &[], |view| view.check_promote()), expected, "{voters:?}");
@@ -116,11 +118,11 @@ async fn member_promote_waits_until_the_leader_has_applied_the_new_learner() {
         let peer_urls = vec![format!("unix://{}", dir.path().join("learner").display())];
         let member = Member { id: 5, peer_urls, is_learner: true, ..Member::default() };
         let context = ConfChangeContext { member, is_promote: false }.encode();
-        let kind = raft::ConfChangeKind::AddLearnerNode;
+        let kind = ConfChangeKind::AddLearnerNode;
         server.raft.propose_conf_change(kind, 5, context).await.unwrap();
     };
-    let (promoted, ()) = tokio::join!(biased; crate::grpc::promote(server, 5), add);
-    assert_eq!(promoted.unwrap_err().message(), Error::LearnerNotReady.message());
+    let (promoted, ()) = tokio::join!(biased; promote_as_leader(server, 5), add);
+    assert_eq!(promoted, Err(MembershipError::LearnerNotReady));
     member.stop().await;
 }
 
@@ -131,9 +133,10 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
     let refuse = hyper::service::service_fn(move |request: http::Request<_>| {
         let is_promotion = request.uri().path() == "/members/promote/5";
         let is_deposed = is_promotion && is_first.swap(false, Ordering::SeqCst);
-        let error = if is_deposed { Error::NotLeader } else { Error::LearnerNotReady };
+        let error =
+            if is_deposed { MembershipError::NotLeader } else { MembershipError::LearnerNotReady };
         let response = http::Response::builder().status(StatusCode::PRECONDITION_FAILED);
-        std::future::ready(response.body(format!("{}\n", error.message())))
+        std::future::ready(response.body(format!("{error}\n")))
     });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
@@ -151,7 +154,7 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
     let mut config =
         Config { election: Duration::from_secs(3600), ..unconnected::config(dir.path()) };
     config.initial_cluster.push(("other".to_owned(), vec![url]));
-    let (member, routes) = unconnected::start_without_leader(config);
+    let (member, _) = unconnected::start_without_leader(config);
     let server = unconnected::server(&member);
     server.raft.status.wait_applied(LogIndex(2)).await;
     let ids: Vec<u64> = server.cluster.get().membership.members().map(|m| m.id).collect();
@@ -161,7 +164,13 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
     let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
     server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
 
-    let refused = ClusterClient::new(routes).member_promote(MemberPromoteRequest { id: 5 }).await;
-    assert_eq!(refused.unwrap_err().message(), Error::LearnerNotReady.message());
+    assert_eq!(promote(server, 5, None).await, Err(MembershipError::LearnerNotReady));
     member.stop().await;
+}
+
+#[test]
+fn peer_urls_keep_their_order() {
+    let texts = ["http://b:1", "http://a:1"].map(str::to_owned);
+    assert_eq!(PeerUrls::parse(&texts).unwrap().0, texts);
+    assert_eq!(PeerUrls::parse(&[]).unwrap_err(), MembershipError::InvalidUrls);
 }

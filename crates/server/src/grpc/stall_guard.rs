@@ -1,0 +1,108 @@
+//! Ends streams while the disk is stalled. `tasks::stall` detects that.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::state::Server;
+
+/// Ends a watch or keep-alive stream while the disk is stalled, so that its client moves to another member.
+///
+/// Every stream gets one election timeout first. So a client that has no better member can still renew its leases, and does not
+/// reconnect in a tight loop. The only voter of a cluster ends no streams.
+pub(super) struct StallGuard {
+    /// `None` once it has completed.
+    stall: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+}
+
+impl StallGuard {
+    pub(super) fn start(server: &Arc<Server>) -> Self {
+        let (server, begun) = (Arc::clone(server), Instant::now());
+        let stall = async move {
+            let mut changes = server.raft.status.stalls();
+            loop {
+                // Fails only if the sender is dropped, but `server` owns it.
+                let _ = changes.wait_for(Option::is_some).await;
+                tokio::time::sleep_until(begun + server.config.election).await;
+                if changes.borrow_and_update().is_some() {
+                    if has_other_voter(&server) {
+                        return;
+                    }
+                    let _ = changes.changed().await;
+                }
+            }
+        };
+        Self { stall: Some(Box::pin(stall)) }
+    }
+
+    /// Returns the status that ends the stream, if it must end. Otherwise the task is woken when it must.
+    pub(super) fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<Status> {
+        if let Some(stall) = &mut self.stall {
+            std::task::ready!(stall.as_mut().poll(context));
+            self.stall = None;
+        }
+        Poll::Ready(Status::unavailable("etcdserver: disk is stalled"))
+    }
+}
+
+impl std::fmt::Debug for StallGuard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StallGuard").field("has_ended", &self.stall.is_none()).finish()
+    }
+}
+
+fn has_other_voter(server: &Server) -> bool {
+    let known = server.cluster.get();
+    known
+        .membership
+        .members()
+        .any(|member| member.id != server.local.member_id && !member.is_learner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use proto::etcdserverpb::{LeaseKeepAliveRequest, WatchRequest};
+    use rpc::etcdserverpb::lease_client::LeaseClient;
+    use rpc::etcdserverpb::watch_client::WatchClient;
+    use stages::stall::Stage;
+
+    use crate::config::Config;
+    use crate::member::unconnected;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn watch_and_keep_alive_streams_end_while_the_disk_is_stalled() {
+        let dir = tempfile::tempdir().unwrap();
+        let (heartbeat, election) = (Duration::from_millis(10), Duration::from_millis(100));
+        let config = Config { heartbeat, election, ..unconnected::config(dir.path()) };
+        let (member, routes) = unconnected::start_without_leader(config);
+        let server = unconnected::server(&member);
+        server.raft.status.wait_applied(raft::LogIndex(2)).await;
+        let watches = tokio_stream::pending::<WatchRequest>();
+        let mut watch = WatchClient::new(routes.clone()).watch(watches).await.unwrap().into_inner();
+        let renewals = tokio_stream::pending::<LeaseKeepAliveRequest>();
+        let mut keep_alive =
+            LeaseClient::new(routes).lease_keep_alive(renewals).await.unwrap().into_inner();
+        // Repeated, because the task reports what it finds itself.
+        let stall = async {
+            loop {
+                server.raft.status.set_stalled(Some(Stage::Commit));
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let ends =
+            async { [watch.message().await.unwrap_err(), keep_alive.message().await.unwrap_err()] };
+        let ends = tokio::select! { ends = ends => ends, never = stall => never };
+        for end in ends {
+            assert_eq!(
+                (end.code(), end.message()),
+                (tonic::Code::Unavailable, "etcdserver: disk is stalled")
+            );
+        }
+        member.stop().await;
+    }
+}

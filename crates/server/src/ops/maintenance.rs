@@ -1,0 +1,177 @@
+//! Maintenance of this member: status, defragmentation, hashes and leadership transfer.
+//!
+//! Upstream: `server/etcdserver/api/v3rpc/maintenance.go`.
+
+use backend::HashRule;
+use proto::etcdserverpb::{AlarmType, DowngradeInfo, HashResponse, StatusResponse};
+use stages::apply;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinError, spawn_blocking};
+
+use super::alarms;
+use crate::config::QUOTA_DEFAULT_BYTES;
+use crate::state::storage_version::storage_version;
+use crate::state::{Refusal, Server};
+
+/// Why a maintenance operation, a snapshot or an alarm request failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MaintenanceError {
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The store does not have the revision, or cannot read it.
+    #[error(transparent)]
+    Store(#[from] mvcc::Error),
+    /// The database cannot be read.
+    #[error(transparent)]
+    Backend(#[from] backend::Error),
+    /// The task that did the work panicked, or the runtime is shutting down.
+    #[error(transparent)]
+    Task(#[from] JoinError),
+    /// The defragmentation failed for this reason, and changed nothing.
+    #[error("{0}")]
+    Defragment(String),
+    #[error("etcdserver: not leader")]
+    NotLeader,
+    /// The target of a leadership transfer is not a voter.
+    #[error("etcdserver: bad leader transferee")]
+    BadTransferee,
+    #[error("etcdserver: unknown alarm action")]
+    UnknownAlarmAction,
+    #[error("etcdserver: unknown alarm type")]
+    UnknownAlarmType,
+    #[error("the state machine answered another request")]
+    UnexpectedResponse,
+}
+
+/// Returns the status of this member. Never waits.
+pub(crate) fn status(server: &Server) -> StatusResponse {
+    let (raft, version) = (&server.raft.status, server.local.version);
+    let (size, leader, known) =
+        (server.storage.backend.size(), raft.leader(), server.cluster.get());
+    let mut errors = Vec::new();
+    if leader == raft::NodeId::NONE {
+        errors.push("etcdserver: no leader".to_owned());
+    }
+    let active = known.alarms.list(AlarmType::None.into());
+    errors.extend(active.iter().map(|alarm| alarms::format(alarm, version)));
+    let to_i64 = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    let mut status = StatusResponse {
+        header: Some(server.header(0)),
+        version: version.to_string(),
+        db_size: to_i64(size.total_bytes),
+        db_size_in_use: to_i64(size.in_use_bytes),
+        leader: leader.0,
+        raft_index: raft.commit().0,
+        raft_applied_index: raft.applied().0,
+        raft_term: raft.term().0,
+        is_learner: raft.is_learner(),
+        errors,
+        ..StatusResponse::default()
+    };
+    if version.minor >= 6 {
+        let downgrade = known.membership.downgrade();
+        status.storage_version = storage_version(&server.storage.backend).unwrap_or_default();
+        status.db_size_quota = match server.config.quota_backend_bytes {
+            0 => to_i64(QUOTA_DEFAULT_BYTES),
+            bytes => bytes,
+        };
+        status.downgrade_info = Some(DowngradeInfo {
+            enabled: downgrade.enabled,
+            target_version: downgrade.target_version.clone(),
+        });
+    }
+    status
+}
+
+/// Rewrites the database file without its free pages. Reads and writes continue meanwhile.
+///
+/// With `StopGRPCServiceOnDefrag`, the health service reports `NOT_SERVING` until the defragmentation ends.
+pub(crate) async fn defragment(server: &Server) -> Result<(), MaintenanceError> {
+    let (reply, done) = oneshot::channel();
+    server.pipeline.node.send_all([apply::Request::Defragment(reply).into()]);
+    let done = if server.config.stops_grpc_on_defrag {
+        let not_serving = NotServing::begin(&server.storage.defragmentations);
+        // A separate task, so that the status lasts as long as the defragmentation, even if the caller stops waiting.
+        let waiting = tokio::spawn(async move {
+            let _not_serving = not_serving;
+            done.await
+        });
+        waiting.await?
+    } else {
+        done.await
+    };
+    done.map_err(|_| Refusal::Stopped)?.map(drop).map_err(MaintenanceError::Defragment)
+}
+
+/// Counts a defragmentation for the health service, until it is dropped.
+struct NotServing(watch::Sender<usize>);
+
+impl NotServing {
+    fn begin(defragmentations: &watch::Sender<usize>) -> Self {
+        let mut is_first = false;
+        defragmentations.send_modify(|count| {
+            is_first = *count == 0;
+            *count += 1;
+        });
+        if is_first {
+            tracing::warn!(
+                service = "",
+                status = "NOT_SERVING",
+                reason = "defrag is active",
+                "grpc service status changed"
+            );
+        }
+        Self(defragmentations.clone())
+    }
+}
+
+impl Drop for NotServing {
+    fn drop(&mut self) {
+        let mut is_last = false;
+        self.0.send_modify(|count| {
+            *count -= 1;
+            is_last = *count == 0;
+        });
+        if is_last {
+            log_serving();
+        }
+    }
+}
+
+/// Logs that the health service reports `SERVING`: at the start, and after a defragmentation.
+pub(crate) fn log_serving() {
+    tracing::info!(service = "", status = "SERVING", "grpc service status changed");
+}
+
+/// Hashes the whole database, with everything that is applied by now.
+pub(crate) async fn hash(server: &Server) -> Result<HashResponse, MaintenanceError> {
+    server.raft.commit().await?;
+    let (view, header) = (server.storage.backend.view(), server.header(0));
+    let rule =
+        if server.local.version.has_storage_version() { HashRule::V3_6 } else { HashRule::V3_5 };
+    let hash = spawn_blocking(move || view.hash(rule)).await??;
+    Ok(HashResponse { header: Some(header), hash })
+}
+
+/// Hashes the history of the keys up to a revision. Revision 0 means the current one.
+pub(crate) async fn hash_kv(
+    server: &Server,
+    revision: i64,
+) -> Result<mvcc::HashKv, MaintenanceError> {
+    let store = server.storage.store.clone();
+    Ok(spawn_blocking(move || store.hash_kv(revision)).await??)
+}
+
+/// Transfers this member's leadership to a voter, and waits until that member leads.
+pub(crate) async fn move_leader(server: &Server, target: u64) -> Result<(), MaintenanceError> {
+    if !server.raft.status.is_leader() {
+        return Err(MaintenanceError::NotLeader);
+    }
+    if server.cluster.get().membership.member(target).is_none_or(|member| member.is_learner) {
+        return Err(MaintenanceError::BadTransferee);
+    }
+    if target != server.local.member_id {
+        server.raft.move_leader(raft::NodeId(target)).await?;
+    }
+    Ok(())
+}

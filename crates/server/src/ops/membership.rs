@@ -1,0 +1,222 @@
+//! Cluster membership: lists, adds, removes, updates and promotes members.
+//!
+//! A change first passes this member's [`checks`], and then goes through the raft log. It returns the members after the change. It
+//! has no timeout of its own: without a quorum, it waits until the caller drops it.
+
+mod checks;
+
+use std::collections::BTreeSet;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use machine::{ConfChangeContext, RequestError, ids};
+use proto::etcdserverpb::Member;
+use raft::ConfChangeKind;
+
+use super::forward::{self, ForwardError};
+use super::{ApplyTimeout, wait_for_apply};
+use crate::config::Url;
+use crate::state::{Refusal, Server};
+use checks::{HEALTHY_AFTER, ReconfigView, check_caught_up};
+
+/// How often the leader checks again whether a learner has caught up, one heartbeat apart, before it refuses to promote it.
+const CATCH_UP_RETRIES: usize = 5;
+
+/// Why a membership change failed. The messages are etcd's: other members and a metric label depend on them.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum MembershipError {
+    /// A refusal that has no variant of its own.
+    #[error(transparent)]
+    Refused(Refusal),
+    #[error(transparent)]
+    Forward(#[from] ForwardError),
+    #[error(transparent)]
+    ApplyTimeout(#[from] ApplyTimeout),
+    #[error("etcdserver: given member URLs are invalid")]
+    InvalidUrls,
+    #[error("etcdserver: Peer URLs already exists")]
+    PeerUrlExists,
+    /// The member does not exist, or was removed.
+    #[error("etcdserver: member not found")]
+    NotFound,
+    #[error("etcdserver: re-configuration failed due to not enough started members")]
+    NotEnoughStarted,
+    /// Too few voters are connected.
+    #[error("etcdserver: unhealthy cluster")]
+    Unhealthy,
+    #[error("etcdserver: not leader")]
+    NotLeader,
+    #[error("etcdserver: can only promote a learner member")]
+    NotLearner,
+    #[error("etcdserver: can only promote a learner member which is in sync with leader")]
+    LearnerNotReady,
+    /// A forwarded promotion failed for another reason, which only this text gives.
+    #[error("{0}")]
+    FromLeader(String),
+}
+
+impl From<Refusal> for MembershipError {
+    fn from(refusal: Refusal) -> Self {
+        use RequestError::{MemberNotFound, MemberNotLearner, MemberRemoved, PeerUrlExists};
+        if let Refusal::Request(MemberNotFound | MemberRemoved) = refusal {
+            Self::NotFound
+        } else if let Refusal::Request(MemberNotLearner) = refusal {
+            Self::NotLearner
+        } else if let Refusal::Request(PeerUrlExists) = refusal {
+            Self::PeerUrlExists
+        } else {
+            Self::Refused(refusal)
+        }
+    }
+}
+
+/// At least one valid peer URL, in the order in which they were given.
+#[derive(Debug)]
+pub(crate) struct PeerUrls(Vec<String>);
+
+impl PeerUrls {
+    pub(crate) fn parse(texts: &[String]) -> Result<Self, MembershipError> {
+        let urls = texts.iter().map(|text| Some(Url::parse(text.trim()).ok()?.to_string()));
+        let urls: Option<Vec<String>> = urls.collect();
+        urls.filter(|urls| !urls.is_empty()).map(Self).ok_or(MembershipError::InvalidUrls)
+    }
+}
+
+/// Returns the members as this member has applied them.
+pub(crate) fn list(server: &Server) -> Vec<Member> {
+    server.cluster.get().membership.to_messages()
+}
+
+/// Adds a voter or a learner. Returns the new member, and all members.
+pub(crate) async fn add(
+    server: &Server,
+    PeerUrls(mut peer_urls): PeerUrls,
+    is_learner: bool,
+) -> Result<(Option<Member>, Vec<Member>), MembershipError> {
+    check_reconfig(server, |view| view.check_add(is_learner))?;
+    // etcd sorts the URLs of an added member, but not those of an update.
+    peer_urls.sort_unstable();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
+    let id = ids::added_member_id(&peer_urls, now);
+    let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
+    let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
+    let members = propose(server, kind, ConfChangeContext { member, is_promote: false }).await?;
+    Ok((members.iter().find(|member| member.id == id).cloned(), members))
+}
+
+/// Removes a member.
+pub(crate) async fn remove(server: &Server, id: u64) -> Result<Vec<Member>, MembershipError> {
+    check_reconfig(server, |view| view.check_remove(id))?;
+    Ok(server.raft.propose_conf_change(ConfChangeKind::RemoveNode, id, Vec::new()).await?)
+}
+
+/// Replaces the peer URLs of a member.
+pub(crate) async fn update(
+    server: &Server,
+    id: u64,
+    peer_urls: &[String],
+) -> Result<Vec<Member>, MembershipError> {
+    // etcd commits any text as a URL, and a malformed URL stops all members. Here it is refused. If the member does not
+    // exist either, the caller gets that error, as in etcd.
+    let PeerUrls(peer_urls) = PeerUrls::parse(peer_urls).map_err(|error| {
+        let is_known = server.cluster.get().membership.member(id).is_some();
+        if is_known { error } else { MembershipError::NotFound }
+    })?;
+    // Keep the member a learner if it is one. etcd's own proposal leaves this out, and 3.5 members then promote the
+    // learner.
+    let is_learner = is_learner(server, id);
+    let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
+    let context = ConfChangeContext { member, is_promote: false };
+    propose(server, ConfChangeKind::UpdateNode, context).await
+}
+
+/// Promotes a learner to a voter, on this member or through the leader. `token` is the client's, which an etcd leader requires if
+/// authentication is on.
+pub(crate) async fn promote(
+    server: &Server,
+    id: u64,
+    token: Option<&str>,
+) -> Result<Vec<Member>, MembershipError> {
+    if server.raft.status.is_leader() {
+        let promoted = promote_as_leader(server, id).await;
+        // Leadership may change while this member waits for the learner. The request then goes to the new leader.
+        if promoted != Err(MembershipError::NotLeader) {
+            return promoted;
+        }
+    }
+    forward::promote(server, id, token).await
+}
+
+/// Promotes a learner, and never forwards. Only the leader knows how far the learner has caught up.
+pub(crate) async fn promote_as_leader(
+    server: &Server,
+    id: u64,
+) -> Result<Vec<Member>, MembershipError> {
+    wait_for_learner(server, id)
+        .await
+        .and_then(|()| check_reconfig(server, |view| view.check_promote()))
+        .inspect_err(|error| server.metrics.promotions.refused(&error.to_string()))?;
+    let member = machine::Member { id, ..machine::Member::default() };
+    propose(server, ConfChangeKind::AddNode, ConfChangeContext { member, is_promote: true })
+        .await
+        .inspect(|_| server.metrics.promotions.succeeded.count())
+}
+
+async fn propose(
+    server: &Server,
+    kind: ConfChangeKind,
+    context: ConfChangeContext,
+) -> Result<Vec<Member>, MembershipError> {
+    Ok(server.raft.propose_conf_change(kind, context.member.id, context.encode()).await?)
+}
+
+/// Waits a few heartbeats for a learner to catch up. Otherwise a promotion that is requested as soon as the learner serves
+/// would be refused, only because the learner's latest acknowledgement has not arrived yet.
+async fn wait_for_learner(server: &Server, id: u64) -> Result<(), MembershipError> {
+    // A follower may have reported the new learner to the client before the leader has applied its entry.
+    wait_for_apply(server).await?;
+    let mut retries = 0;
+    loop {
+        match check_caught_up(&server.raft.followers().await?, id, server.local.member_id) {
+            Err(MembershipError::LearnerNotReady) if retries < CATCH_UP_RETRIES => {}
+            // Raft learns of a new member just after the state machine.
+            Err(MembershipError::NotFound) if retries == 0 && is_learner(server, id) => {}
+            decided => return decided,
+        }
+        retries += 1;
+        tokio::time::sleep(server.config.heartbeat).await;
+    }
+}
+
+fn is_learner(server: &Server, id: u64) -> bool {
+    server.cluster.get().membership.member(id).is_some_and(|member| member.is_learner)
+}
+
+/// Runs `check` on the cluster as this member sees it now, unless `--strict-reconfig-check` is off.
+fn check_reconfig(
+    server: &Server,
+    check: impl FnOnce(&ReconfigView<'_>) -> Result<(), MembershipError>,
+) -> Result<(), MembershipError> {
+    if !server.config.strict_reconfig_check {
+        return Ok(());
+    }
+    let known = server.cluster.get();
+    let since = |id: u64| server.peers.transport().and_then(|peers| peers.active_since(id));
+    let mut connected = BTreeSet::new();
+    let mut healthy = BTreeSet::new();
+    for member in known.membership.members() {
+        let Some(since) = since(member.id) else { continue };
+        connected.insert(member.id);
+        if since.elapsed() >= HEALTHY_AFTER {
+            healthy.insert(member.id);
+        }
+    }
+    check(&ReconfigView {
+        membership: &known.membership,
+        own: server.local.member_id,
+        connected: &connected,
+        healthy: &healthy,
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,81 @@
+//! Revokes expired leases and checkpoints the others, whenever this member leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lease::LeaseId;
+use machine::RequestError;
+use proto::etcdserverpb::internal_raft_request::Request as Op;
+use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
+use tokio::sync::Semaphore;
+use tokio::time::MissedTickBehavior;
+
+use crate::ops;
+use crate::state::{Proposal, Refusal, Server};
+
+/// Interval between two rounds, as in etcd. A round revokes up to [`lease::EXPIRED_PER_ROUND`] leases.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of revocations in progress, as in etcd.
+const IN_FLIGHT_MAX: usize = 16;
+/// Maximum number of checkpoints in one entry, as in etcd.
+const CHECKPOINTS_PER_ENTRY: usize = 1000;
+
+/// Runs until the member stops.
+pub(crate) async fn run(server: Arc<Server>) {
+    let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+    let mut interval = tokio::time::interval(INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        interval.tick().await;
+        if !server.raft.status.is_leader() {
+            continue;
+        }
+        if server.config.lease_checkpoint_interval.is_some() {
+            // In a separate task, because revocations must not wait for it.
+            tokio::spawn(checkpoint(Arc::clone(&server)));
+        }
+        let expired = server.leases.lessor().expired(server.leases.now(), lease::EXPIRED_PER_ROUND);
+        for id in expired {
+            let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
+            let server = Arc::clone(&server);
+            tokio::spawn(async move {
+                revoke(&server, id).await;
+                drop(permit);
+            });
+        }
+    }
+}
+
+async fn revoke(server: &Server, id: LeaseId) {
+    tracing::debug!(lease_id = %id, "revoking a lease that has run out");
+    match ops::leases::revoke_expired(server, id).await {
+        Ok(()) => server.metrics.leases.expired.count(),
+        Err(
+            Refusal::Request(RequestError::LeaseNotFound) | Refusal::Dropped | Refusal::Stopped,
+        ) => {}
+        // The lessor reports the lease again later.
+        Err(error) => tracing::warn!(lease_id = %id, error = %error, "failed to revoke lease"),
+    }
+}
+
+/// Proposes checkpoints of the remaining time of long leases, so that the next leader does not give them their full time
+/// again.
+async fn checkpoint(server: Arc<Server>) {
+    loop {
+        let now = server.leases.now();
+        let due = server.leases.lessor().due_checkpoints(now, CHECKPOINTS_PER_ENTRY);
+        if due.is_empty() {
+            return;
+        }
+        let checkpoints = due
+            .into_iter()
+            .map(|(id, remaining_ttl)| LeaseCheckpoint { id: id.0, remaining_ttl })
+            .collect();
+        let op = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
+        if let Err(error) = server.raft.propose(Proposal::of_leader(op)).await {
+            // These leases get their next checkpoint after a renewal, or from the next leader.
+            tracing::warn!(error = %error, "failed to checkpoint leases");
+            return;
+        }
+    }
+}
