@@ -43,7 +43,7 @@ impl Check {
     }
 
     /// Runs the check. The error says what is wrong.
-    async fn make(self, server: &Server) -> Result<(), String> {
+    async fn run(self, server: &Server) -> Result<(), String> {
         match self {
             Self::DataCorruption if server.cluster.get().alarms.stands(AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
@@ -150,7 +150,7 @@ async fn run(
     query: &str,
 ) -> Response {
     let mut lines = String::new();
-    let mut is_well = true;
+    let mut is_healthy = true;
     let mut is_stalled = false;
     for check in checks {
         if is_stalled && *check == Check::LinearizableRead {
@@ -158,19 +158,19 @@ async fn run(
             continue;
         }
         let name = check.name();
-        let made = check.make(server).await;
-        server.metrics.checks.checked(endpoint.name, name, made.is_ok());
-        match made {
+        let result = check.run(server).await;
+        server.metrics.checks.checked(endpoint.name, name, result.is_ok());
+        match result {
             Ok(()) if *check == Check::Disk && checks.len() > 1 => {}
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(what) => {
-                is_well = false;
+                is_healthy = false;
                 is_stalled |= *check == Check::Disk;
                 lines.push_str(&format!("[-]{name} failed: {what}\n"));
             }
         }
     }
-    if !is_well {
+    if !is_healthy {
         tracing::error!(path, reason = lines, status_code = 503, "Health check error");
         return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }

@@ -23,7 +23,7 @@ use proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, Respo
 use proto::leasepb::LeaseInternalResponse;
 use serde_json::json;
 
-use super::{error, method_not_allowed, not_found, version_of_cluster};
+use super::{error, method_not_allowed, not_found};
 use crate::config::{Config, Url};
 use crate::grpc;
 use crate::ops;
@@ -70,7 +70,7 @@ async fn version(State(server): State<Arc<Server>>, method: Method) -> Response 
     if method != Method::GET {
         return method_not_allowed();
     }
-    version_of_cluster(&server)
+    super::version::response(&server)
 }
 
 async fn members(State(server): State<Arc<Server>>, method: Method) -> Response {

@@ -209,7 +209,7 @@ impl Member {
             });
         }
         // Serve metrics before there is a leader: they help to find out why there is none.
-        let metrics = http::metrics_entrance(&member.server, &watching);
+        let metrics = http::metrics_router(&member.server, &watching);
         member.listen(metrics_listeners, Traffic::Metrics, &secured, &metrics);
         let published = async {
             publish::publish(&member.server).await;

@@ -129,9 +129,9 @@ impl Role {
     }
 }
 
-/// The client of a request, as far as it tells who it is.
+/// The method and the credentials of a request.
 #[derive(Debug)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     method: Method,
     /// The header of a request with a password.
     authorization: String,
@@ -139,7 +139,7 @@ pub(super) struct Asker {
     common_name: Option<Arc<str>>,
 }
 
-impl Asker {
+impl Requester {
     pub(super) fn of(request: &Request) -> Self {
         let info = request.extensions().get::<ConnectionInfo>();
         Self {
@@ -187,17 +187,17 @@ fn basic_auth(header: &str) -> Option<(String, String)> {
 /// Whether a client may read or write a key.
 pub(super) async fn has_key_access(
     api: Api<'_>,
-    asker: &Asker,
+    requester: &Requester,
     key: &str,
     is_recursive: bool,
 ) -> Result<bool, Failure> {
     if !is_enabled(api).await? {
         return Ok(true);
     }
-    let is_read = is_read(&asker.method);
-    let Some(user) = asker.user(api).await else {
+    let is_read = is_read(&requester.method);
+    let Some(user) = requester.user(api).await else {
         // etcd does not ask whether the request is recursive here.
-        return Ok(asker.authorization.is_empty()
+        return Ok(requester.authorization.is_empty()
             && role(api, GUEST, false).await.is_ok_and(|guest| guest.allows(key, is_read, false)));
     };
     for name in user.roles.iter().flatten() {
@@ -210,11 +210,11 @@ pub(super) async fn has_key_access(
 }
 
 /// Refuses a client that may not change members, users and roles.
-pub(super) async fn check_root(api: Api<'_>, asker: &Asker) -> Result<(), Failure> {
+pub(super) async fn check_root(api: Api<'_>, requester: &Requester) -> Result<(), Failure> {
     if !is_enabled(api).await? {
         return Ok(());
     }
-    let user = asker.user(api).await;
+    let user = requester.user(api).await;
     let roles = user.and_then(|user| user.roles).unwrap_or_default();
     if roles.iter().any(|role| role == ROOT) {
         return Ok(());
@@ -223,8 +223,11 @@ pub(super) async fn check_root(api: Api<'_>, asker: &Asker) -> Result<(), Failur
 }
 
 /// The same for requests that may only read.
-pub(super) async fn check_root_to_write(api: Api<'_>, asker: &Asker) -> Result<(), Failure> {
-    if is_read(&asker.method) { Ok(()) } else { check_root(api, asker).await }
+pub(super) async fn check_root_to_write(
+    api: Api<'_>,
+    requester: &Requester,
+) -> Result<(), Failure> {
+    if is_read(&requester.method) { Ok(()) } else { check_root(api, requester).await }
 }
 
 pub(super) fn refused(status: StatusCode, why: &str) -> Failure {

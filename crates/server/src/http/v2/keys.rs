@@ -5,7 +5,7 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::Response;
 use v2store::{Action, DEPTH_MAX, Event, KEYS};
 
-use super::auth::{Asker, has_key_access};
+use super::auth::{Requester, has_key_access};
 use super::form::{Form, has_utf8_path};
 use super::{
     Api, Code, Error, Failure, V2Request, json_line, now, refuse_method, store_error, watch,
@@ -41,12 +41,12 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
     if !has_utf8_path(&request) {
         return Err(Error::new(Code::InvalidField, "the key is not valid UTF-8", 0).into());
     }
-    let asker = Asker::of(&request);
+    let requester = Requester::of(&request);
     let method = request.method().clone();
     let invalid = |why| Error::new(Code::InvalidForm, why, 0).into();
     let mut form = Form::read(api, request).await.map_err(|error| error.into_failure(invalid))?;
     let KeyRequest { request, is_terse } = parse(&method, key, &mut form)?;
-    if !has_key_access(api, &asker, key, request.recursive).await? {
+    if !has_key_access(api, &requester, key, request.recursive).await? {
         return Err(Error::new(Code::Unauthorized, "Insufficient credentials", 0).into());
     }
     if request.wait && !request.quorum {

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse as _, Response};
 use proto::etcdserverpb;
 use serde::{Deserialize, Serialize};
 
-use super::auth::{Asker, check_root_to_write};
+use super::auth::{Requester, check_root_to_write};
 use super::keys::header_text;
 use super::{Api, Failure, error, json_line, refuse_method};
 use crate::config::Url;
@@ -48,7 +48,7 @@ pub(super) async fn answer(api: Api<'_>, rest: &str, request: Request) -> Respon
     if let Some(refused) = refuse_method(request.method(), "GET,POST,DELETE,PUT") {
         return refused;
     }
-    if let Err(failure) = check_root_to_write(api, &Asker::of(&request)).await {
+    if let Err(failure) = check_root_to_write(api, &Requester::of(&request)).await {
         return failure.into_response();
     }
     let name = rest.strip_prefix('/').unwrap_or(rest);

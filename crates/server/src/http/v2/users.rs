@@ -6,7 +6,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::auth::{self, Asker, Permissions, Role, User, check_root, check_root_to_write};
+use super::auth::{self, Permissions, Requester, Role, User, check_root, check_root_to_write};
 use super::form::has_utf8_path;
 use super::{Api, Failure, json_line, not_found, refuse_method};
 
@@ -20,7 +20,7 @@ struct UserWithRoles {
 
 /// Answers a request. `rest` is the path after `/v2/auth`.
 pub(super) async fn answer(api: Api<'_>, rest: &str, request: Request) -> Response {
-    let asker = Asker::of(&request);
+    let requester = Requester::of(&request);
     let parts: Vec<&str> = rest.trim_end_matches('/').split('/').skip(1).collect();
     let allowed = match parts[..] {
         ["enable"] if !rest.ends_with('/') => "GET,PUT,DELETE",
@@ -39,8 +39,8 @@ pub(super) async fn answer(api: Api<'_>, rest: &str, request: Request) -> Respon
         return wrong("The name is not valid UTF-8").into_response();
     }
     let admitted = match parts[..] {
-        ["enable"] => check_root_to_write(api, &asker).await,
-        _ => check_root(api, &asker).await,
+        ["enable"] => check_root_to_write(api, &requester).await,
+        _ => check_root(api, &requester).await,
     };
     if let Err(failure) = admitted {
         return failure.into_response();

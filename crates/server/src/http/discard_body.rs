@@ -26,7 +26,7 @@ pub(super) struct UnreadBody(Arc<Mutex<Body>>);
 
 impl UnreadBody {
     /// Wraps a body. Returns the part for the handler, and a handle to discard the rest; `None` if the body is empty.
-    pub(super) fn of(body: Body) -> (Body, Option<Self>) {
+    pub(super) fn wrap(body: Body) -> (Body, Option<Self>) {
         if body.is_end_stream() {
             return (body, None);
         }
@@ -35,7 +35,7 @@ impl UnreadBody {
     }
 
     /// Reads and discards the rest, unless the handler's response still uses the body.
-    pub(super) async fn drop_rest(self) {
+    pub(super) async fn discard(self) {
         let Some(body) = Arc::into_inner(self.0) else { return };
         let mut body = body.into_inner().unwrap_or_else(PoisonError::into_inner);
         let reading = async {
@@ -96,12 +96,12 @@ mod tests {
 
     #[tokio::test]
     async fn request_body_discard_has_size_and_time_limits() {
-        assert!(UnreadBody::of(Body::empty()).1.is_none());
+        assert!(UnreadBody::wrap(Body::empty()).1.is_none());
         for (kilobytes, expected) in [(10, 10), (10_000, 257)] {
             let (body, read) = endless(kilobytes);
-            let (body, unread) = UnreadBody::of(body);
+            let (body, unread) = UnreadBody::wrap(body);
             drop(body);
-            unread.unwrap().drop_rest().await;
+            unread.unwrap().discard().await;
             assert_eq!(*read.lock().unwrap(), expected);
         }
     }
@@ -109,8 +109,8 @@ mod tests {
     #[tokio::test]
     async fn request_body_still_in_use_is_not_discarded() {
         let (body, read) = endless(1);
-        let (body, unread) = UnreadBody::of(body);
-        unread.unwrap().drop_rest().await;
+        let (body, unread) = UnreadBody::wrap(body);
+        unread.unwrap().discard().await;
         assert_eq!(*read.lock().unwrap(), 0);
         let first = body.into_data_stream().next().await.unwrap().unwrap();
         assert_eq!(first.len(), 1024);
