@@ -48,7 +48,10 @@ pub(crate) fn serves_grpc(server: &Server, has_tls: bool) -> bool {
     let is_unix = |url: &Url| url.socket_path().is_some();
     let is_local_only =
         listen_client_urls.iter().all(is_unix) && !listen_peer_urls.iter().all(is_unix);
-    server.local.version.minor < 6 && !has_tls && !needs_certificate && !is_local_only
+    server.local.version.serves_grpc_on_peer_port()
+        && !has_tls
+        && !needs_certificate
+        && !is_local_only
 }
 
 /// Builds the router for these paths.
@@ -137,7 +140,7 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
     if hash.hashed.compact_revision != 0 {
         answer["compact_revision"] = json!(hash.hashed.compact_revision);
     }
-    if server.local.version.minor >= 6 {
+    if server.local.version.has_hash_revision() {
         answer["hash_revision"] = json!(hash.hashed.revision);
     }
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];

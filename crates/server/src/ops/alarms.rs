@@ -20,7 +20,10 @@ pub(crate) async fn execute(
     let action =
         AlarmAction::try_from(request.action).map_err(|_| MaintenanceError::UnknownAlarmAction)?;
     let is_known = AlarmType::try_from(request.alarm).is_ok();
-    if !is_known && action == AlarmAction::Activate && server.local.version.minor < 6 {
+    if !is_known
+        && action == AlarmAction::Activate
+        && !server.local.version.accepts_unknown_alarms()
+    {
         return Err(MaintenanceError::UnknownAlarmType);
     }
     let answer = server.raft.propose(Proposal::of_client(credentials, Op::Alarm(request))).await?;
@@ -46,7 +49,7 @@ pub(crate) fn format(alarm: &AlarmMember, version: Version) -> String {
     if alarm.alarm != i32::from(AlarmType::None) {
         text.push_str(&format!("alarm:{} ", machine::alarm_name(alarm.alarm)));
     }
-    if version.minor >= 7 {
+    if version.has_protobuf_v2_text() {
         text.truncate(text.trim_end().len());
     }
     text

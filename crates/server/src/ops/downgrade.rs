@@ -32,7 +32,7 @@ pub(crate) enum DowngradeError {
 /// Checks that a downgrade to `target` may begin. Returns the cluster version.
 pub(crate) async fn validate(server: &Server, target: &str) -> Result<Version, DowngradeError> {
     let target = parse_target(target).ok_or(DowngradeError::MalformedTarget)?;
-    if server.local.version.minor >= 6 {
+    if server.local.version.downgrade_checks_version_first() {
         cluster_version(server)?;
     }
     server.raft.linearizable().await?;

@@ -136,9 +136,9 @@ pub(crate) async fn renew_as_leader(
         if !catch_up(server).await? {
             return Ok(LeaseLookup::NotPrimary);
         }
-    } else if server.local.version.minor < 7 {
-        // Since 3.7, the renewal of a known lease does not wait (feature gate FastLeaseKeepAlive, on by default). Before, it sees a
-        // committed revocation. But it must not fail or come late because the disk is slow: the lease would expire.
+    } else if !server.local.version.has_fast_lease_keep_alive() {
+        // The renewal should see a committed revocation. But it must not fail or come late because the disk is slow: the lease
+        // would expire.
         let status = &server.raft.status;
         let _ = timeout(server.config.heartbeat, status.wait_applied(status.commit())).await;
     }

@@ -68,7 +68,7 @@ pub(crate) fn status(server: &Server) -> StatusResponse {
         errors,
         ..StatusResponse::default()
     };
-    if version.minor >= 6 {
+    if version.has_extended_status() {
         let downgrade = known.membership.downgrade();
         status.storage_version = storage_version(&server.storage.backend).unwrap_or_default();
         status.db_size_quota = match server.config.quota_backend_bytes {

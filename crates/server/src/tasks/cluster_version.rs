@@ -94,7 +94,7 @@ fn decide(
     let lowest = lowest.map(Version::of_cluster);
     let Some(current) = current else { return Some(lowest.unwrap_or(UNDECIDED)) };
     let lowest = lowest?;
-    if own.minor >= 6 && downgrade.enabled {
+    if own.lowers_cluster_version_first() && downgrade.enabled {
         let target = Version::parse(&downgrade.target_version)?;
         // Members that run the older version already do not prevent this.
         let may_follow = lowest == target || lowest.one_below() == target;
@@ -102,7 +102,7 @@ fn decide(
     }
     // A 3.5 leader lowers the cluster version after a member has been downgraded, even if no downgrade is enabled. A 3.6
     // leader lowers it before that.
-    let is_lowered = own.minor < 6 && lowest == current.one_below();
+    let is_lowered = !own.lowers_cluster_version_first() && lowest == current.one_below();
     (lowest.major == current.major && lowest > current || is_lowered).then_some(lowest)
 }
 

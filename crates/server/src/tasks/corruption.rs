@@ -303,7 +303,7 @@ fn verdict(own_id: u64, own: RevisionHash, peers: &[Peer]) -> Verdict {
 async fn raise_corrupt_alarm(server: &Server, member_id: u64) {
     let suspect = format!("{member_id:x}");
     tracing::error!(suspect, "raising the alarm CORRUPT");
-    let member_id = if server.local.version.minor >= 6 { member_id } else { 0 };
+    let member_id = if server.local.version.names_corrupt_member() { member_id } else { 0 };
     if let Err(error) = alarms::raise(server, member_id, AlarmType::Corrupt).await {
         // The next check finds it again.
         tracing::warn!(error = %error, "failed to raise an alarm");
