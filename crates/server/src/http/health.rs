@@ -11,12 +11,13 @@
 //! Upstream: server/etcdserver/api/etcdhttp/health.go (3.5.30). Differs: the lines of `?verbose` have an order. etcd has
 //! no check `disk`; `/readyz?verbose` lists it only when it fails.
 
+use address::percent;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use proto::etcdserverpb::{AlarmType, RangeRequest};
 use serde_json::json;
 
-use super::{error, method_not_allowed, not_found, v2};
+use super::{error, method_not_allowed, not_found};
 use crate::grpc;
 use crate::ops::alarms;
 use crate::state::Server;
@@ -184,9 +185,7 @@ async fn run(
 /// Returns the decoded values of a key in a query, in order. Like Go's `URL.Query`, it skips malformed pairs.
 fn values(query: &str, name: &str) -> impl Iterator<Item = String> {
     let decode = |text: &str| {
-        let mut bytes = Vec::new();
-        v2::unescape(text.as_bytes(), &mut bytes).ok()?;
-        Some(String::from_utf8_lossy(&bytes).into_owned())
+        Some(String::from_utf8_lossy(&percent::decode_query(text.as_bytes()).ok()?).into_owned())
     };
     query.split('&').filter(|pair| !pair.contains(';')).filter_map(move |pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -1,5 +1,6 @@
 //! URL paths as Go's net/http treats them: escaping, cleaning, and redirects.
 
+use address::percent;
 use axum::extract::Request;
 use axum::http::uri::PathAndQuery;
 use axum::http::{Method, StatusCode, header};
@@ -7,30 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 
 /// Decodes the escapes in a path; `None` if an escape is malformed. Invalid UTF-8 is replaced, since no path here contains it.
 pub(super) fn unescape(path: &str) -> Option<String> {
-    let mut parts = path.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        let is_escape = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-        bytes.push(u8::from_str_radix(digits, 16).ok().filter(|_| is_escape)?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    Some(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-/// Escapes a path for use in a URL.
-fn escape(path: &str) -> String {
-    let mut escaped = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        match byte {
-            b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => escaped.push(char::from(byte)),
-            b'/' | b'-' | b'_' | b'.' | b'~' | b'$' | b'&' | b'+' | b':' | b'=' | b'@' => {
-                escaped.push(char::from(byte));
-            }
-            _ => escaped.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    escaped
+    Some(String::from_utf8_lossy(&percent::decode(path.as_bytes()).ok()?).into_owned())
 }
 
 /// Removes empty, `.` and `..` parts from a path; `None` if there are none.
@@ -55,7 +33,7 @@ pub(super) fn clean(path: &str) -> Option<String> {
 
 /// Redirects the client to another path, with the same method and body.
 pub(super) fn redirect(path: &str, request: &Request) -> Response {
-    let path = escape(path);
+    let path = percent::encode(path.as_bytes(), b"/$&+:=@");
     let location = match request.uri().path_and_query().and_then(PathAndQuery::query) {
         Some(query) => format!("{path}?{query}"),
         None => path,

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `ParseForm` and `url.ParseQuery` of Go.
 
+use address::percent;
 use axum::extract::Request;
 use axum::http::{Method, header};
 use bytes::Bytes;
@@ -55,18 +56,19 @@ impl Form {
     }
 
     fn add(&mut self, text: &[u8]) -> Result<(), String> {
-        let mut buffer = Vec::new();
         for part in text.split(|byte| *byte == b'&').filter(|part| !part.is_empty()) {
             if part.contains(&b';') {
                 return Err("invalid semicolon separator in query".to_owned());
             }
             let mut halves = part.splitn(2, |byte| *byte == b'=');
-            unescape(halves.next().unwrap_or_default(), &mut buffer)?;
-            let place = NAMES.iter().position(|name| name.as_bytes() == buffer);
-            unescape(halves.next().unwrap_or_default(), &mut buffer)?;
-            if let Some(place) = place {
+            let mut decode_next = || {
+                let half = halves.next().unwrap_or_default();
+                percent::decode_query(half).map_err(|error| error.to_string())
+            };
+            let (name, value) = (decode_next()?, decode_next()?);
+            if let Some(place) = NAMES.iter().position(|known| known.as_bytes() == &*name) {
                 self.values[place]
-                    .get_or_insert_with(|| String::from_utf8_lossy(&buffer).into_owned());
+                    .get_or_insert_with(|| String::from_utf8_lossy(&value).into_owned());
             }
         }
         Ok(())
@@ -99,34 +101,7 @@ fn place_of(name: &str) -> usize {
 
 /// Whether the path of a request is UTF-8 after unescaping. The handlers get it with U+FFFD in place of other bytes.
 pub(super) fn has_utf8_path(request: &Request) -> bool {
-    let mut bytes = Vec::new();
-    unescape(request.uri().path().as_bytes(), &mut bytes).is_ok() && str::from_utf8(&bytes).is_ok()
-}
-
-/// Replaces the content of `bytes` by the unescaped text.
-pub(in crate::http) fn unescape(text: &[u8], bytes: &mut Vec<u8>) -> Result<(), String> {
-    bytes.clear();
-    bytes.reserve(text.len());
-    let mut rest = text;
-    while let [first, after @ ..] = rest {
-        rest = after;
-        match first {
-            b'+' => bytes.push(b' '),
-            b'%' => {
-                let digits = after.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
-                let digits =
-                    digits.filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
-                let Some(byte) = digits.and_then(|text| u8::from_str_radix(text, 16).ok()) else {
-                    let wrong = [b"%", after.get(..2).unwrap_or(after)].concat();
-                    return Err(format!("invalid URL escape {}", strconv::quote(&wrong)));
-                };
-                bytes.push(byte);
-                rest = after.get(2..).unwrap_or_default();
-            }
-            byte => bytes.push(*byte),
-        }
-    }
-    Ok(())
+    percent::decode(request.uri().path().as_bytes()).is_ok_and(|path| str::from_utf8(&path).is_ok())
 }
 
 #[cfg(test)]

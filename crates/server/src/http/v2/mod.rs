@@ -44,7 +44,6 @@ use crate::state::Server;
 use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
 use body::BodyError;
-pub(super) use form::unescape;
 pub(super) use over_v3::OverV3;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
