@@ -9,6 +9,8 @@
 
 use std::path::PathBuf;
 
+use address::percent;
+
 /// Whether an endpoint asks for TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
@@ -81,7 +83,10 @@ impl Endpoint {
             "https://" => (Scheme::Tls, host),
             _ => (Scheme::None, text.clone()),
         };
-        let user = user.map(|(name, password)| (unescape(name), unescape(password)));
+        let decode = |text: &str| {
+            String::from_utf8_lossy(&percent::decode_lenient(text.as_bytes())).into_owned()
+        };
+        let user = user.map(|(name, password)| (decode(name), decode(password)));
         Self { text, scheme, address: Address::Tcp(address), user }
     }
 
@@ -118,24 +123,6 @@ impl Endpoint {
 /// Parses the path of a Unix socket. Both `unix:path` and `unix://path` are in use; a third slash begins an absolute path.
 fn unix(rest: &str) -> Address {
     Address::Unix(PathBuf::from(rest.strip_prefix("//").unwrap_or(rest)))
-}
-
-/// Replaces the escapes of a URL, such as `%40` for `@`. A `%` without two hexadecimal digits stands for itself.
-fn unescape(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, tail)) = rest.split_first() {
-        let escaped =
-            tail.split_at_checked(2).filter(|_| first == b'%').and_then(|(digits, tail)| {
-                let digits =
-                    str::from_utf8(digits).ok().filter(|digits| !digits.starts_with('+'))?;
-                Some((u8::from_str_radix(digits, 16).ok()?, tail))
-            });
-        let (byte, tail) = escaped.unwrap_or((first, tail));
-        bytes.push(byte);
-        rest = tail;
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]

@@ -31,5 +31,8 @@ mod resolver;
 mod tests;
 
 pub use connect::{DialError, connect, connect_from};
-pub use proxy::{Protocol, Proxies, ProxyFailure, Route, Target, Unreachable, on_proxy_warning};
+pub use proxy::{
+    Protocol, Proxies, ProxyFailure, Route, Target, Unreachable, basic_authorization,
+    on_proxy_warning,
+};
 pub use resolver::{LookupError, Service, names, resolve, resolve_blocking, services};

@@ -31,6 +31,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 pub use route::Route;
+pub use settings::basic_authorization;
 use settings::{Proxy, Settings};
 
 /// Longest time for which only the preferred route is tried: a quarter of etcdctl's dial timeout.

@@ -9,6 +9,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use address::percent;
 use tonic::metadata::{Ascii, MetadataKey, MetadataMap, MetadataValue};
 
 /// Default timeout for the collector's response.
@@ -162,23 +163,7 @@ fn resource(text: &str) -> Vec<(String, String)> {
 
 /// Decodes `%`-escapes; `None` if one is malformed, or the result is not UTF-8.
 fn unescape(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        rest = after;
-        if first != b'%' {
-            bytes.push(first);
-            continue;
-        }
-        let (digits, after) = rest.split_at_checked(2)?;
-        // Only digits: `from_str_radix` would accept a sign.
-        let digits = std::str::from_utf8(digits)
-            .ok()
-            .filter(|_| digits.iter().all(u8::is_ascii_hexdigit))?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        rest = after;
-    }
-    String::from_utf8(bytes).ok()
+    String::from_utf8(percent::decode(text.as_bytes()).ok()?.into_owned()).ok()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use address::percent;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
@@ -82,11 +83,7 @@ impl Proxy {
         let (host, port) = split_port(rest.split('/').next().unwrap_or_default())
             .filter(|(host, _)| !host.is_empty())
             .ok_or("the value is not a valid URL")?;
-        let authorization = login.map(|login| {
-            let (user, password) = login.split_once(':').unwrap_or((login, ""));
-            let login = [unescape(user), unescape(password)].join(&b':');
-            format!("Basic {}", STANDARD.encode(login))
-        });
+        let authorization = login.map(basic_authorization);
         Ok(Arc::new(Self { host: host.to_owned(), port: port.unwrap_or(80), authorization }))
     }
 }
@@ -101,19 +98,12 @@ fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
     Some((host.trim_start_matches('[').trim_end_matches(']'), port))
 }
 
-/// Decodes escapes such as `%40`. An incomplete escape stays as it is.
-fn unescape(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let escape = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'));
-        let decoded =
-            escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
-        let (byte, rest) = decoded.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend(rest.as_bytes());
-    }
-    bytes
+/// Converts the `user[:password]` of a URL to the value of an `Authorization` or `Proxy-Authorization` header.
+#[must_use]
+pub fn basic_authorization(login: &str) -> String {
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let login = [user, password].map(|part| percent::decode_lenient(part.as_bytes())).join(&b':');
+    format!("Basic {}", STANDARD.encode(login))
 }
 
 /// An entry of `NO_PROXY`.

@@ -14,6 +14,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use address::percent;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{HttpConnection, HttpError, HttpRequest, Scheme, send_http1};
@@ -24,7 +25,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Failure;
 use super::settings::Settings;
 use super::syntax::Values;
-use super::url::{Origin, clean_path, escape_path};
+use super::url::{Origin, clean_path};
 use crate::terminal;
 
 /// Largest response that is read: all keys of a store.
@@ -248,7 +249,7 @@ impl Cluster {
     ) -> Result<Reply, CallError> {
         let path = clean_path(&[first.path.as_bytes(), &call.path].concat());
         let query = if call.query.is_empty() { "" } else { "?" };
-        let mut target = format!("{}{query}{}", escape_path(&path), call.query);
+        let mut target = format!("{}{query}{}", percent::encode_path(&path), call.query);
         let mut origin = first.clone();
         for _ in 0..=REDIRECTS_MAX {
             let (reply, location) = self.exchange(&origin, first, &target, call, deadline).await?;

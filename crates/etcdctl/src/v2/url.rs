@@ -1,5 +1,6 @@
 //! URLs of endpoints, and the paths and forms of requests.
 
+use address::percent;
 use client::Endpoint;
 use gotext::strconv;
 
@@ -98,30 +99,12 @@ pub(super) fn clean_path(path: &[u8]) -> Vec<u8> {
     clean
 }
 
-/// Escapes a path for a request.
-pub(super) fn escape_path(path: &[u8]) -> String {
-    escape(path, b"-_.~$&+,/:;=@")
-}
-
 /// Encodes the fields of a query or a form, sorted by name.
 pub(super) fn encode_form(mut fields: Vec<(&str, Vec<u8>)>) -> String {
     fields.sort_by_key(|(name, _)| *name);
-    let encode = |(name, value): (&str, Vec<u8>)| {
-        format!("{name}={}", escape(&value, b"-_.~ ").replace(' ', "+"))
-    };
+    let encode =
+        |(name, value): (&str, Vec<u8>)| format!("{name}={}", percent::encode_query(&value));
     fields.into_iter().map(encode).collect::<Vec<_>>().join("&")
-}
-
-fn escape(bytes: &[u8], plain: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for byte in bytes {
-        if byte.is_ascii_alphanumeric() || plain.contains(byte) {
-            text.push(char::from(*byte));
-        } else {
-            text.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    text
 }
 
 #[cfg(test)]
@@ -154,7 +137,7 @@ mod tests {
         {
             assert_eq!(String::from_utf8(clean_path(path.as_bytes())).unwrap(), clean, "{path}");
         }
-        assert_eq!(escape_path("/ü?x y%:".as_bytes()), "/%C3%BC%3Fx%20y%25:");
+        assert_eq!(percent::encode_path("/ü?x y%:".as_bytes()), "/%C3%BC%3Fx%20y%25:");
         let fields = vec![("value", b"a b+<".to_vec()), ("ttl", b"5".to_vec())];
         assert_eq!(encode_form(fields), "ttl=5&value=a+b%2B%3C");
     }

@@ -8,6 +8,8 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version, header, response};
 use http2::Encoder;
 
+use super::http1::escape_of;
+
 /// Converts the heads of requests. Clients repeat them, so the last one is kept.
 #[derive(Debug, Default)]
 pub(super) struct RequestHeads {
@@ -76,10 +78,7 @@ fn convert(head: &http2::Request) -> Option<Converted> {
 fn escape_target(target: &[u8]) -> Bytes {
     let mut escaped = Vec::with_capacity(target.len());
     for byte in target {
-        match byte {
-            b'"' | b'<' | b'>' | b'`' => escaped.extend(format!("%{byte:02X}").bytes()),
-            _ => escaped.push(*byte),
-        }
+        escaped.extend(escape_of(*byte).unwrap_or(std::slice::from_ref(byte)));
     }
     escaped.into()
 }

@@ -31,6 +31,7 @@ use tokio::time::sleep_until;
 use super::{Reply, RequestBody, RequestHandler, stopped};
 pub use body::Http1Body;
 use socket::{Ahead, Socket};
+pub(super) use target::escape_of;
 
 /// Time for the head of a request, and until it begins.
 pub(super) const HEAD_LIMIT: Duration = Duration::from_secs(30);

@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use address::percent;
 
 /// A parsed `http` or `https` URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,10 +113,7 @@ impl HttpUrl {
 
     /// Name and password as the value of a header, if the URL has them.
     pub(super) fn basic(&self) -> Option<String> {
-        let login = self.login.as_ref()?;
-        let (name, password) = login.split_once(':').unwrap_or((login, ""));
-        let login = [unescaped(name), b":".to_vec(), unescaped(password)].concat();
-        Some(format!("Basic {}", STANDARD.encode(login)))
+        self.login.as_deref().map(dial::basic_authorization)
     }
 }
 
@@ -128,38 +124,9 @@ impl fmt::Display for HttpUrl {
     }
 }
 
-/// Decodes escapes such as `%41` for `A`. An incomplete escape stays as it is.
-fn unescaped(text: &str) -> Vec<u8> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        rest = after;
-        if let (b'%', [high, low, behind @ ..]) = (first, after)
-            && let (Some(high), Some(low)) = (digit(*high), digit(*low))
-        {
-            bytes.push(high * 16 + low);
-            rest = behind;
-        } else {
-            bytes.push(first);
-        }
-    }
-    bytes
-}
-
 /// Encodes a field of a form for the body of a request.
 pub(super) fn form(name: &str, value: &str) -> String {
-    let mut text = format!("{name}=");
-    for byte in value.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                text.push(char::from(byte));
-            }
-            b' ' => text.push('+'),
-            _ => text.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    text
+    format!("{name}={}", percent::encode_query(value.as_bytes()))
 }
 
 #[cfg(test)]

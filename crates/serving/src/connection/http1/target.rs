@@ -144,7 +144,8 @@ impl Escaper {
     }
 }
 
-const fn escape_of(byte: u8) -> Option<&'static [u8]> {
+/// Returns the escape for a byte of a request target, if it needs one.
+pub(in crate::connection) const fn escape_of(byte: u8) -> Option<&'static [u8]> {
     match byte {
         b'"' => Some(b"%22"),
         b'<' => Some(b"%3C"),
