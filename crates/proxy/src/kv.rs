@@ -34,7 +34,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::auth_probe::AuthProbe;
 use crate::cache::{Cache, Interval};
 use crate::leasing::Leasing;
-use crate::metrics::{Metrics, count};
+use crate::metrics::Metrics;
 use crate::namespace::Namespace;
 use crate::upstream::{Caller, Upstream};
 
@@ -153,7 +153,8 @@ impl Service {
         } else {
             auth_probe.is_auth_off().await
         };
-        count(if is_hit { &metrics.cache_hits } else { &metrics.cache_misses });
+        let counter = if is_hit { &metrics.cache_hits } else { &metrics.cache_misses };
+        counter.count();
         Ok(if is_hit { found? } else { None })
     }
 
@@ -190,7 +191,7 @@ impl Service {
 
     fn publish_size(&self) {
         let size = i64::try_from(self.shared.cache.len()).unwrap_or(i64::MAX);
-        self.shared.metrics.cache_keys.store(size, Ordering::Relaxed);
+        self.shared.metrics.cache_keys.set(size);
     }
 }
 

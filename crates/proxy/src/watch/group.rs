@@ -15,7 +15,6 @@
 //! would make it miss events.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use client::Client;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
@@ -227,7 +226,7 @@ impl Group {
             broadcast.is_current |= last.is_none() || served >= broadcast.known_revision;
             let others = broadcast.watchers.len().saturating_sub(1);
             let others = u64::try_from(others).unwrap_or(u64::MAX);
-            self.watch_groups.metrics.events_coalescing.fetch_add(others, Ordering::Relaxed);
+            self.watch_groups.metrics.events_coalescing.add(others);
         }
         let mut staying = Vec::with_capacity(broadcast.watchers.len());
         for mut watcher in std::mem::take(&mut broadcast.watchers) {
@@ -267,7 +266,7 @@ impl Group {
         let sharing = i64::try_from(sharing).unwrap_or(i64::MAX);
         let change = sharing - self.sharing;
         self.sharing = sharing;
-        self.watch_groups.metrics.watchers_coalescing.fetch_add(change, Ordering::Relaxed);
+        self.watch_groups.metrics.watchers_coalescing.add(change);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Kinds of metrics: counters, gauges and histograms.
+//! Counters, gauges and histograms that any thread can update. The binary that exports them gives them their names.
 //!
 //! All accesses are relaxed, because no other memory depends on these numbers. A histogram's buckets and sum are read one
 //! after another, so values recorded in between may appear only in the next scrape.
@@ -43,6 +43,11 @@ impl Gauge {
         self.0.store(value, Ordering::Relaxed);
     }
 
+    /// Adds a number, which may be negative.
+    pub fn add(&self, change: i64) {
+        self.0.fetch_add(change, Ordering::Relaxed);
+    }
+
     /// Returns the value.
     pub fn get(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
@@ -50,7 +55,7 @@ impl Gauge {
 
     /// Adds one, until the guard is dropped.
     pub fn enter(&self) -> GaugeGuard<'_> {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.add(1);
         GaugeGuard(self)
     }
 }
@@ -61,7 +66,7 @@ pub struct GaugeGuard<'a>(&'a Gauge);
 
 impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
+        self.0.add(-1);
     }
 }
 

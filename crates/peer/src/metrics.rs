@@ -1,14 +1,12 @@
-//! Metrics of the traffic with other members, by member, and the kinds of metrics that the server uses too.
+//! Metrics of the traffic with other members, by member.
 //!
 //! A member's channels hold its [`PeerFigures`]. They stay when the member is removed, like counters in Go.
-
-mod kinds;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use kinds::{Buckets, Counter, Gauge, GaugeGuard, Histogram, MILLISECOND, SECOND};
+pub use metrics::{Buckets, Counter, Gauge, GaugeGuard, Histogram, MILLISECOND, SECOND};
 
 /// Snapshots in a single direction.
 #[derive(Debug)]
