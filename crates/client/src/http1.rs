@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dial::{Protocol, Proxies, Route, Target};
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
-use tls::{Connector, Socket, Stream};
-use tokio::net::UnixStream;
+use dial::Proxies;
+use http_body_util::Full;
+use httpclient::{
+    BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, Probe, Proxy, ResponseBody,
+    SendError, Server, read_body,
+};
+use tls::Connector;
 
 use crate::endpoint::{Address, Endpoint};
 
@@ -32,9 +32,7 @@ pub struct HttpRequest {
 /// The head of a response. Its body is still to be read.
 #[derive(Debug)]
 pub struct HttpResponse {
-    response: http::Response<Incoming>,
-    /// Keeps the connection open.
-    _sender: SendRequest<Full<Bytes>>,
+    response: http::Response<ResponseBody>,
 }
 
 /// Why a request failed.
@@ -72,26 +70,25 @@ pub async fn send_http1(
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let authority = endpoint.authority();
-    let (stream, route) = connect(endpoint, &authority, connection).await?;
-    let target = route.as_ref().map(|route| route.request_target(&request.target));
+    let dialled = connect(endpoint, &authority, connection).await?;
     let mut builder = http::Request::builder()
         .method(request.method)
-        .uri(target.unwrap_or(request.target))
+        .uri(request.target)
         .header(http::header::HOST, authority.as_str());
-    if let Some(login) = route.as_ref().and_then(Route::proxy_authorization) {
-        builder = builder.header(http::header::PROXY_AUTHORIZATION, login);
-    }
     for (name, value) in request.headers {
         builder = builder.header(name, value);
     }
     let request = builder
         .body(Full::new(Bytes::from(request.body)))
         .map_err(|error| HttpError::Invalid(error.to_string()))?;
-    let (mut sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    // An error of the connection also fails the request, which reports it.
-    tokio::spawn(driver);
-    let response = sender.send_request(request).await.map_err(broken)?;
-    Ok(HttpResponse { response, _sender: sender })
+    let connection = Connection::start(dialled, HeaderCase::Lower).await.map_err(broken)?;
+    match connection.send(request).await {
+        Ok(response) => Ok(HttpResponse { response }),
+        Err(SendError::Http(error)) => Err(broken(error)),
+        Err(error @ (SendError::Request(_) | SendError::Closed)) => {
+            Err(HttpError::Invalid(error.to_string()))
+        }
+    }
 }
 
 impl HttpResponse {
@@ -112,86 +109,45 @@ impl HttpResponse {
     /// # Errors
     /// The connection breaks, or the body is longer than `bytes_max`.
     pub async fn body(self, bytes_max: usize) -> Result<Bytes, HttpError> {
-        let body = Limited::new(self.response.into_body(), bytes_max).collect().await;
-        let body = body.map_err(|error| {
-            if error.is::<LengthLimitError>() {
-                return HttpError::TooLong(bytes_max);
-            }
-            match error.downcast::<hyper::Error>() {
-                Ok(error) => broken(*error),
-                Err(error) => HttpError::Invalid(error.to_string()),
-            }
-        })?;
-        Ok(body.to_bytes())
+        read_body(self.response.into_body(), bytes_max).await.map_err(|error| match error {
+            BodyError::TooLong => HttpError::TooLong(bytes_max),
+            BodyError::Http(error) => broken(error),
+        })
     }
 }
 
-/// Returns the route too, unless the endpoint is a Unix socket.
 async fn connect(
     endpoint: &Endpoint,
     authority: &http::uri::Authority,
     connection: HttpConnection<'_>,
-) -> Result<(Stream, Option<Route>), HttpError> {
+) -> Result<Dialled, HttpError> {
     let host = authority.host().trim_matches(['[', ']']);
-    let port = match &endpoint.address {
-        Address::Unix(path) => {
-            let socket = UnixStream::connect(path).await.map_err(|error| {
-                let (path, reason) = (path.display(), gotext::system_error(&error));
-                HttpError::Connection(format!("dial unix {path}: connect: {reason}"))
-            })?;
-            return Ok((secure(socket.into(), host, connection).await?, None));
+    let address = match (&endpoint.address, authority.port_u16()) {
+        (Address::Unix(path), _) => httpclient::Address::Unix(path),
+        (Address::Tcp(_), Some(port)) => httpclient::Address::Tcp(host, port),
+        (Address::Tcp(address), None) => {
+            return Err(HttpError::Invalid(format!("no port in {address:?}")));
         }
-        Address::Tcp(address) => authority
-            .port_u16()
-            .ok_or_else(|| HttpError::Invalid(format!("no port in {address:?}")))?,
     };
-    let protocol = if connection.tls.is_some() { Protocol::Https } else { Protocol::Http };
-    let attempt = |route: Route| async move {
-        if route.has_alternative() {
-            let probe = async {
-                let stream = open(&route, host, connection).await?;
-                route.probe(stream, PROBE_TIMEOUT).await.map_err(unreachable)
-            };
-            // The TLS handshake has no limit of its own.
-            let probed =
-                tokio::time::timeout(connection.timeout.saturating_add(PROBE_TIMEOUT), probe).await;
-            probed.map_err(|_| unreachable("i/o timeout"))??;
-        }
-        Ok((open(&route, host, connection).await?, Some(route)))
+    let tls_name = connection.tls.map(|_| connection.server_name.unwrap_or(host));
+    let total_timeout = Some(connection.timeout.saturating_add(PROBE_TIMEOUT));
+    let probe = Probe { response_timeout: PROBE_TIMEOUT, total_timeout };
+    let dialler = Dialler {
+        proxy: Proxy::Environment(Proxies::from_environment(), Some(probe)),
+        ..Dialler::new(connection.timeout, connection.tls.cloned())
     };
-    let target = Target { protocol, host: host.to_owned(), port };
-    let dialled = Proxies::from_environment().dial(target, connection.timeout, attempt).await;
-    dialled.map_err(|failed: dial::Unreachable<HttpError>| match failed.proxy {
-        Some(_) => unreachable(failed),
+    let dialled = dialler.dial(Server { address, tls_name }, dial_error).await;
+    dialled.map_err(|failed| match failed.proxy {
+        Some(_) => HttpError::Connection(failed.to_string()),
         None => failed.direct,
     })
 }
 
-fn unreachable(error: impl ToString) -> HttpError {
-    HttpError::Connection(error.to_string())
-}
-
-async fn open(
-    route: &Route,
-    host: &str,
-    connection: HttpConnection<'_>,
-) -> Result<Stream, HttpError> {
-    let socket = route.connect(None, connection.timeout).await.map_err(unreachable)?;
-    secure(socket.into(), host, connection).await
-}
-
-async fn secure(
-    socket: Socket,
-    host: &str,
-    connection: HttpConnection<'_>,
-) -> Result<Stream, HttpError> {
-    match connection.tls {
-        None => Ok(Stream::Plain(socket)),
-        Some(connector) => connector
-            .connect(socket, connection.server_name.unwrap_or(host))
-            .await
-            .map_err(|error| HttpError::Invalid(gotext::system_error(&error))),
+fn dial_error(error: DialError) -> HttpError {
+    if let DialError::Handshake(source) = &error {
+        return HttpError::Invalid(gotext::system_error(source));
     }
+    HttpError::Connection(error.to_string())
 }
 
 /// Sorts an error of the HTTP library, and gives it Go's text if the server closed the connection.

@@ -27,12 +27,13 @@ mod hosts;
 mod network;
 mod proxy;
 mod resolver;
+pub mod socket;
 #[cfg(test)]
 mod tests;
 
 pub use connect::{DialError, connect, connect_from};
 pub use proxy::{
     Protocol, Proxies, ProxyFailure, Route, Target, Unreachable, basic_authorization,
-    on_proxy_warning,
+    on_proxy_warning, request_tunnel,
 };
 pub use resolver::{LookupError, Service, names, resolve, resolve_blocking, services};

@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-pub use route::Route;
+pub use route::{Route, request_tunnel};
 pub use settings::basic_authorization;
 use settings::{Proxy, Settings};
 

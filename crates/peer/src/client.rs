@@ -12,11 +12,11 @@ use bytes::Bytes;
 use dial::{Protocol, Target};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use httpclient::{BodyError, SendError, read_body};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use tokio::time::timeout;
 
-use super::dial::{Broken, Connection, DialError, Dialler, address_of};
+use super::dial::{Connection, DialError, Dialler, address_of, is_refusal};
 use super::{Url, UrlError};
 
 /// Largest accepted response. Responses are small: a list of members, or a status.
@@ -118,11 +118,12 @@ pub enum CallError {
     TimedOut(Duration),
 }
 
-impl From<Broken> for CallError {
-    fn from(broken: Broken) -> Self {
-        match broken {
-            Broken::Error(error) => Self::Http(error),
-            Broken::Closed => Self::Closed,
+impl From<SendError> for CallError {
+    fn from(error: SendError) -> Self {
+        match error {
+            SendError::Request(error) => Self::Request(error),
+            SendError::Http(error) => Self::Http(error),
+            SendError::Closed => Self::Closed,
         }
     }
 }
@@ -188,23 +189,20 @@ impl PeerClient {
             let is_kept = kept.is_some();
             let mut connection = match kept {
                 Some(connection) => connection,
-                None => Connection::open(url, &self.dialler).await?,
+                None => self.dialler.connect(url).await?,
             };
-            match connection.sender.ready().await {
-                Ok(()) => {}
-                Err(_) if is_kept => continue,
-                Err(error) => return Err(connection.cause(error).await.into()),
-            }
-            connection.forwarding.prepare(&mut request)?;
-            match connection.sender.try_send_request(request).await {
+            match connection.try_send(request).await {
                 Ok(response) => {
-                    connection.is_reusable = !connection.forwarding.is_refusal(&response);
+                    if is_refusal(connection.forwarding(), &response) {
+                        // The next request chooses its route again.
+                        connection.retire();
+                    }
                     return Ok((response, connection));
                 }
                 // The peer had closed the idle connection and nothing was written, so try another connection.
-                Err(mut refused) => match refused.take_message() {
+                Err(failed) => match failed.unsent {
                     Some(unsent) if is_kept => request = unsent,
-                    _ => return Err(connection.cause(refused.into_error()).await.into()),
+                    _ => return Err(connection.cause(failed.error).await.into()),
                 },
             }
         }
@@ -218,14 +216,14 @@ impl PeerClient {
         connection: Connection,
     ) -> Result<Answer, CallError> {
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(|error| {
-            CallError::Answer(match error.downcast_ref::<LengthLimitError>() {
-                Some(_) => format!("it is longer than {ANSWER_BYTES_MAX} bytes"),
-                None => error.to_string(),
+        let body = read_body(body, ANSWER_BYTES_MAX).await.map_err(|error| {
+            CallError::Answer(match error {
+                BodyError::TooLong => format!("it is longer than {ANSWER_BYTES_MAX} bytes"),
+                BodyError::Http(error) => error.to_string(),
             })
         })?;
         self.keep(url, connection);
-        Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
+        Ok(Answer { status: head.status, headers: head.headers, body })
     }
 
     /// Closes all idle connections.
@@ -247,7 +245,7 @@ impl PeerClient {
         let kept = idle.get_mut(url)?;
         // Most recently used first, since that connection is least likely to be closed.
         while let Some((since, connection)) = kept.pop() {
-            if since.elapsed() < IDLE_FOR && !connection.sender.is_closed() {
+            if since.elapsed() < IDLE_FOR && connection.is_reusable() {
                 return Some(connection);
             }
         }
@@ -255,13 +253,13 @@ impl PeerClient {
     }
 
     fn keep(&self, url: &Url, connection: Connection) {
-        if connection.sender.is_closed() || !connection.is_reusable {
+        if !connection.is_reusable() {
             return;
         }
         let mut idle = self.lock();
         for kept in idle.values_mut() {
             kept.retain(|(since, connection)| {
-                since.elapsed() < IDLE_FOR && !connection.sender.is_closed()
+                since.elapsed() < IDLE_FOR && connection.is_reusable()
             });
         }
         idle.retain(|_, kept| !kept.is_empty());

@@ -1,33 +1,24 @@
 //! Dials other members. All connections to them are made here.
 //!
 //! If the environment names a proxy for a member, each new connection is preceded by a probe of its route (`dial::Proxies`).
-//! A proxy that passes the probe may still reject or buffer other requests. The caller reports that through `Forwarding`.
+//! A proxy that passes the probe may still reject or buffer other requests. [`is_refusal`] and [`Dialler::head_timeout`] detect that.
 
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::body::Body;
-use dial::{Protocol, Proxies, ProxyFailure, Route, Target, Unreachable};
-use http::{HeaderValue, Request, Response, header};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use serving::socket;
+use dial::{Proxies, ProxyFailure, Unreachable};
+use http::Response;
+use httpclient::{Address, Dialled, Forwarding, HeaderCase, Probe, Proxy, Server};
 use tls::Connector;
-use tokio::net::UnixStream;
-use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 use super::{Timeouts, Url, UrlError};
 
-/// How long to wait for a closed connection to report why it ended. An orderly shutdown takes a moment.
-const CAUSE_LIMIT: Duration = Duration::from_secs(1);
+/// Requests between members look like etcd's.
+pub(crate) const HEADER_CASE: HeaderCase = HeaderCase::Title;
 
-/// The connection below HTTP, with or without TLS.
-pub(crate) type Socket = tls::Stream;
-
-/// Must be polled for requests to make progress.
-pub(crate) type Driver = http1::Connection<TokioIo<Socket>, Body>;
+/// A connection to a member that is used for several requests in turn.
+pub(crate) type Connection = httpclient::Connection<axum::body::Body>;
 
 /// Reasons why there is no connection.
 #[derive(Debug, thiserror::Error)]
@@ -35,17 +26,9 @@ pub enum DialError {
     /// The URL cannot be dialled.
     #[error(transparent)]
     Url(#[from] UrlError),
-    /// The host's name cannot be resolved, or no address of the host can be reached.
+    /// The host's name cannot be resolved, or its socket cannot be reached.
     #[error(transparent)]
-    Tcp(#[from] dial::DialError),
-    /// The Unix socket cannot be reached.
-    #[error("dial unix {path}: connect: {}", gotext::system_error(source))]
-    Unix {
-        /// Path of the socket.
-        path: String,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Connect(httpclient::DialError),
     /// The TLS handshake failed.
     #[error("dial tcp {address}: TLS handshake: {source}")]
     Handshake {
@@ -73,6 +56,19 @@ pub enum DialError {
         /// The failure of the proxy.
         proxy: ProxyFailure,
     },
+}
+
+impl DialError {
+    fn new(error: httpclient::DialError, url: &Url) -> Self {
+        use httpclient::DialError as Cause;
+        match error {
+            Cause::Handshake(source) => Self::Handshake { address: address_of(url), source },
+            Cause::NoConnector => Self::NotSecured { address: address_of(url) },
+            Cause::Tcp(_) | Cause::Unix { .. } | Cause::Tunnel(_) | Cause::ProbeTimedOut => {
+                Self::Connect(error)
+            }
+        }
+    }
 }
 
 /// Returns `host:port` of a URL, with brackets around an IPv6 address.
@@ -119,22 +115,19 @@ impl Dialler {
         Self { timeouts, ..self }
     }
 
-    pub(crate) async fn dial(&self, url: &Url) -> Result<(Socket, Forwarding), DialError> {
-        if let Some(path) = url.socket_path() {
-            let failed = |source| DialError::Unix { path: path.display().to_string(), source };
-            let socket = UnixStream::connect(path).await.map_err(failed)?;
-            return Ok((self.secure(socket.into(), url).await?, Forwarding(None)));
-        }
-        let protocol = if url.is_secure() { Protocol::Https } else { Protocol::Http };
-        let target = Target { protocol, host: url.host().to_owned(), port: url.port() };
-        let attempt = |route: Route| async move {
-            if route.has_alternative() {
-                route.probe(self.open(&route, url).await?, self.timeouts.read).await?;
-            }
-            let socket = self.open(&route, url).await?;
-            Ok::<_, DialError>((socket, Forwarding(route.is_forwarded().then_some(route))))
+    pub(crate) async fn dial(&self, url: &Url) -> Result<Dialled, DialError> {
+        let probe = Probe { response_timeout: self.timeouts.read, total_timeout: None };
+        let dialler = httpclient::Dialler {
+            connect_timeout: self.limit,
+            tls: self.tls.clone(),
+            tls_timeout: Some(self.timeouts.read),
+            from: self.from,
+            proxy: Proxy::Environment(self.proxies.clone(), Some(probe)),
         };
-        self.proxies.dial(target, self.limit, attempt).await.map_err(|failed| match failed {
+        let address = url.socket_path().map_or(Address::Tcp(url.host(), url.port()), Address::Unix);
+        let server = Server { address, tls_name: url.is_secure().then(|| url.tls_name()) };
+        let dialled = dialler.dial(server, |error| DialError::new(error, url)).await;
+        dialled.map_err(|failed| match failed {
             Unreachable { direct, proxy: None } => direct,
             Unreachable { direct, proxy: Some(proxy) } => {
                 DialError::Proxy { direct: Box::new(direct), proxy }
@@ -142,159 +135,34 @@ impl Dialler {
         })
     }
 
-    async fn open(&self, route: &Route, url: &Url) -> Result<Socket, DialError> {
-        let socket = route.connect(self.from, self.limit).await?;
-        socket::set_up(&socket);
-        self.secure(socket.into(), url).await
-    }
-
-    /// Performs the TLS handshake if the URL requires it.
-    async fn secure(&self, socket: tls::Socket, url: &Url) -> Result<Socket, DialError> {
-        if !url.is_secure() {
-            return Ok(Socket::Plain(socket));
-        }
-        let Some(connector) = &self.tls else {
-            return Err(DialError::NotSecured { address: address_of(url) });
-        };
-        timeout(self.timeouts.read, connector.connect(socket, url.tls_name()))
-            .await
-            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")))
-            .map_err(|source| DialError::Handshake { address: address_of(url), source })
-    }
-
-    /// Connects and starts HTTP/1.1. The caller must poll the driver.
-    pub(crate) async fn connect(
-        &self,
-        url: &Url,
-    ) -> Result<(http1::SendRequest<Body>, Driver, Forwarding), DialError> {
-        let (socket, forwarding) = self.dial(url).await?;
-        let (sender, driver) = start_http(socket).await?;
-        Ok((sender, driver, forwarding))
-    }
-}
-
-/// Starts HTTP/1.1 on a dialled connection.
-pub(crate) async fn start_http(
-    socket: Socket,
-) -> Result<(http1::SendRequest<Body>, Driver), DialError> {
-    Ok(http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(socket)).await?)
-}
-
-/// The proxy that reads and forwards the requests of a connection, if there is one. A tunnel does not count.
-#[derive(Debug)]
-pub(crate) struct Forwarding(Option<Route>);
-
-impl Forwarding {
-    /// Gives a request the form that this connection needs. The request may have been prepared for another connection before.
-    pub(crate) fn prepare(&self, request: &mut Request<Body>) -> Result<(), http::Error> {
-        if self.0.is_none() && request.uri().scheme().is_none() {
-            return Ok(());
-        }
-        let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-        let target =
-            self.0.as_ref().map_or_else(|| path.to_owned(), |route| route.request_target(path));
-        *request.uri_mut() = target.parse()?;
-        request.headers_mut().remove(header::PROXY_AUTHORIZATION);
-        if let Some(login) = self.0.as_ref().and_then(Route::proxy_authorization) {
-            let mut login = HeaderValue::from_str(login)?;
-            login.set_sensitive(true);
-            request.headers_mut().insert(header::PROXY_AUTHORIZATION, login);
-        }
-        Ok(())
-    }
-
-    /// Returns true, and reports the proxy, if a response is the proxy's own error.
-    pub(crate) fn is_refusal<B>(&self, response: &Response<B>) -> bool {
-        let status = response.status().as_u16();
-        let is_refusal = self.0.is_some()
-            && matches!(status, 403 | 405 | 407 | 411 | 413 | 501..=504)
-            && !response.headers().contains_key("x-etcd-cluster-id");
-        if is_refusal {
-            self.report_failure(&format!("status {status}"));
-        }
-        is_refusal
+    /// Connects and starts HTTP/1.1.
+    pub(crate) async fn connect(&self, url: &Url) -> Result<Connection, DialError> {
+        Ok(Connection::start(self.dial(url).await?, HEADER_CASE).await?)
     }
 
     /// Returns how long to wait for the head of a stream. A proxy that buffers responses never sends it, and the member's messages
     /// are lost meanwhile. So a proxy only gets the dial timeout.
-    pub(crate) fn head_timeout(&self, dialler: &Dialler) -> Duration {
-        let read = dialler.timeouts.read;
-        if self.0.is_some() { read.min(dialler.limit) } else { read }
-    }
-
-    /// Makes the next connection to this member prefer the direct route.
-    pub(crate) fn report_failure(&self, reason: &str) {
-        if let Some(route) = &self.0 {
-            route.report_failure(reason);
-        }
+    pub(crate) fn head_timeout(&self, forwarding: &Forwarding) -> Duration {
+        let read = self.timeouts.read;
+        if forwarding.has_proxy() { read.min(self.limit) } else { read }
     }
 }
 
-/// A connection that is used for several requests in turn.
-#[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) sender: http1::SendRequest<Body>,
-    pub(crate) forwarding: Forwarding,
-    /// False after an error response of the proxy, so that the next request chooses its route again.
-    pub(crate) is_reusable: bool,
-    /// Task that drives the connection until this is dropped. `None` after [`Connection::cause`] has used it.
-    driver: Option<JoinHandle<Result<(), hyper::Error>>>,
-}
-
-/// Reasons why a request on a connection failed.
-#[derive(Debug)]
-pub(crate) enum Broken {
-    /// An error on the connection.
-    Error(hyper::Error),
-    /// The peer closed the connection.
-    Closed,
-}
-
-/// Returns true if a request's error only says that the connection has ended, not why.
-pub(crate) fn hides_cause(error: &hyper::Error) -> bool {
-    error.is_canceled() || error.is_closed()
-}
-
-impl Connection {
-    /// Connects to a member.
-    pub(crate) async fn open(url: &Url, dialler: &Dialler) -> Result<Self, DialError> {
-        let (sender, driver, forwarding) = dialler.connect(url).await?;
-        Ok(Self { sender, forwarding, is_reusable: true, driver: Some(tokio::spawn(driver)) })
+/// Returns true, and reports the proxy, if a response is the proxy's own error.
+pub(crate) fn is_refusal<B>(forwarding: &Forwarding, response: &Response<B>) -> bool {
+    let status = response.status().as_u16();
+    let is_refusal = forwarding.has_proxy()
+        && matches!(status, 403 | 405 | 407 | 411 | 413 | 501..=504)
+        && !response.headers().contains_key("x-etcd-cluster-id");
+    if is_refusal {
+        forwarding.report_failure(&format!("status {status}"));
     }
-
-    /// Finds out why a request failed. If the connection ended before the request, only its driver knows the reason.
-    pub(crate) async fn cause(&mut self, told: hyper::Error) -> Broken {
-        if !hides_cause(&told) {
-            return Broken::Error(told);
-        }
-        let Some(driver) = self.driver.take() else { return Broken::Error(told) };
-        let stopping = driver.abort_handle();
-        match timeout(CAUSE_LIMIT, driver).await {
-            // If the connection is closed before the first response, hyper reports an incomplete message.
-            Ok(Ok(Err(cause))) if cause.is_incomplete_message() => Broken::Closed,
-            Ok(Ok(Ok(()))) => Broken::Closed,
-            Ok(Ok(Err(cause))) => Broken::Error(cause),
-            Ok(Err(_)) => Broken::Error(told),
-            Err(_) => {
-                stopping.abort();
-                Broken::Error(told)
-            }
-        }
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        if let Some(driver) = &self.driver {
-            driver.abort();
-        }
-    }
+    is_refusal
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::CallError;
 
     #[tokio::test]
     async fn peer_connection_uses_the_configured_local_address() {
@@ -310,32 +178,10 @@ mod tests {
         // An IPv4 address cannot be reached from an IPv6 address.
         let dialler = Dialler::new(Duration::from_secs(10), None)
             .coming_from(Some(std::net::Ipv6Addr::LOCALHOST.into()));
-        assert!(matches!(dialler.dial(&url).await, Err(DialError::Tcp(_))));
-    }
-    #[tokio::test]
-    async fn peer_request_reports_why_its_connection_ended() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
-        let dialler = Dialler::new(Duration::from_secs(10), None);
-        for (resets, expected) in [(true, "Connection reset by peer"), (false, "EOF")] {
-            let (opened, accepted) =
-                tokio::join!(Connection::open(&url, &dialler), listener.accept());
-            let accepted = accepted.unwrap().0;
-            if resets {
-                accepted.set_zero_linger().unwrap();
-            }
-            drop(accepted);
-            let mut connection = opened.unwrap();
-            let told = loop {
-                match connection.sender.ready().await {
-                    Ok(()) => tokio::task::yield_now().await,
-                    Err(told) => break told,
-                }
-            };
-            assert!(hides_cause(&told), "{told:?}");
-            let cause = CallError::from(connection.cause(told).await).to_string();
-            assert!(cause.starts_with(expected), "{cause}");
-        }
+        assert!(matches!(
+            dialler.dial(&url).await,
+            Err(DialError::Connect(httpclient::DialError::Tcp(_)))
+        ));
     }
 
     #[tokio::test]
@@ -353,6 +199,6 @@ mod tests {
         let url = Url::parse(&format!("unixs://{}", path.display())).unwrap();
         let accepting = async { acceptor.accept(listener.accept().await.unwrap().0).await };
         let (dialled, accepted) = tokio::join!(dialler.dial(&url), accepting);
-        assert!(dialled.unwrap().0.is_secure() && accepted.is_ok());
+        assert!(dialled.unwrap().stream.is_secure() && accepted.is_ok());
     }
 }

@@ -9,13 +9,14 @@ use std::time::Duration;
 use axum::body::Body as RequestBody;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use httpclient::{Dialled, Driver, Forwarding, handshake, hides_cause};
 use hyper::body::{Body as _, Incoming};
 use raft::NodeId;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::codec::{Decoder, StreamError, StreamKind};
-use super::dial::{DialError, Driver, Forwarding, hides_cause, start_http};
+use super::dial::{DialError, HEADER_CASE, is_refusal};
 use super::headers::RAFT_TO;
 use super::status::{LogThrottle, Status};
 use super::urls::Urls;
@@ -152,9 +153,9 @@ impl StreamReader {
         }
         let mut request = client::request(Method::GET, url, &path, headers, RequestBody::empty())?;
         let dialler = &self.shared.options.dialler;
-        let (socket, forwarding) = dialler.dial(url).await?;
+        let Dialled { stream: socket, forwarding } = dialler.dial(url).await?;
         self.shared.callers.record_dialled(self.peer.0, dialler, &socket);
-        let (mut sender, mut driver) = start_http(socket).await?;
+        let (mut sender, mut driver) = handshake(socket, HEADER_CASE).await?;
         forwarding.prepare(&mut request)?;
         let answer = async {
             let mut answer = pin!(sender.send_request(request));
@@ -174,11 +175,11 @@ impl StreamReader {
             .await
         };
         let read_timeout = self.shared.options.dialler.timeouts.read;
-        let answered = timeout(forwarding.head_timeout(&self.shared.options.dialler), answer).await;
+        let answered = timeout(dialler.head_timeout(&forwarding), answer).await;
         let response = answered.unwrap_or(Err(AskError::TimedOut)).inspect_err(|error| {
             forwarding.report_failure(&format!("no response to a stream request: {error}"));
         })?;
-        if forwarding.is_refusal(&response) {
+        if is_refusal(&forwarding, &response) {
             return Err(AskError::Status(response.status()));
         }
         // Checked after the request, because the peer may be waiting for a request of this member in the same way.
@@ -257,7 +258,7 @@ impl StreamReader {
 
 /// The response body, with the connection that it is read from and a limit on silence.
 struct Stream {
-    driver: Option<Driver>,
+    driver: Option<Driver<RequestBody>>,
     body: Incoming,
     forwarding: Forwarding,
     /// Whether any data has arrived.
@@ -270,7 +271,12 @@ struct Stream {
 }
 
 impl Stream {
-    fn new(driver: Driver, body: Incoming, forwarding: Forwarding, read_timeout: Duration) -> Self {
+    fn new(
+        driver: Driver<RequestBody>,
+        body: Incoming,
+        forwarding: Forwarding,
+        read_timeout: Duration,
+    ) -> Self {
         Self {
             driver: Some(driver),
             body,

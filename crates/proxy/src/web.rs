@@ -19,12 +19,12 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use client::{Client, Endpoint, Scheme};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::Empty;
+use httpclient::{Address, Connection, Dialler, HeaderCase, Server, read_body};
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use rpc::errors::Error;
 use serde_json::json;
-use serving::{metrics_response, profile, socket};
+use serving::{metrics_response, profile};
 use tls::{Connector, Settings};
 use tokio::time::timeout;
 
@@ -176,54 +176,33 @@ impl Web {
     async fn metrics_of(&self, endpoint: &str) -> Result<Bytes, String> {
         let endpoint = Endpoint::parse(endpoint);
         let address = endpoint.target();
-        let text = |error: std::io::Error| error.to_string();
         let (host, port) = listen::split_host_port(&address).ok_or("no port")?;
         let port = port.parse().map_err(|_| "invalid port")?;
-        let connecting = dial::connect(host, port, METRICS_LIMIT);
-        let stream = connecting.await.map_err(|error| error.to_string())?;
-        socket::set_up(&stream);
         let is_secure = match endpoint.scheme {
             Scheme::Tls => true,
             Scheme::Plain => false,
             Scheme::None => self.shared.is_secure,
         };
-        let stream = match (is_secure, &self.shared.connector) {
-            (false, _) => tls::Stream::Plain(stream.into()),
-            (true, Some(connector)) => connector.connect(stream, host).await.map_err(text)?,
-            (true, None) => return Err("no certificates".to_owned()),
-        };
-        get(stream, &address, "/metrics").await
-    }
-}
-
-/// Sends a GET request over HTTP/1.1, and returns the body of the response.
-async fn get(stream: tls::Stream, host: &str, path: &str) -> Result<Bytes, String> {
-    let text = |error: hyper::Error| error.to_string();
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
-    let request = http::Request::get(path)
-        .header(header::HOST, host)
-        .header(header::CONNECTION, "close")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
-    // Runs beside `connection`, which moves the bytes.
-    let exchange = async {
-        let response = sender.send_request(request).await.map_err(text)?;
+        let server =
+            Server { address: Address::Tcp(host, port), tls_name: is_secure.then_some(host) };
+        let dialler = Dialler::new(METRICS_LIMIT, self.shared.connector.clone());
+        let dialled = dialler.dial(server, text).await.map_err(text)?;
+        let request = http::Request::get("/metrics")
+            .header(header::HOST, &address)
+            .header(header::CONNECTION, "close")
+            .body(Empty::<Bytes>::new())
+            .map_err(text)?;
+        let connection = Connection::start(dialled, HeaderCase::Lower).await.map_err(text)?;
+        let response = connection.send(request).await.map_err(text)?;
         if response.status() != StatusCode::OK {
             return Err(format!("status {}", response.status()));
         }
-        let body = Limited::new(response.into_body(), METRICS_BYTES_MAX).collect().await;
-        Ok(body.map_err(|error| error.to_string())?.to_bytes())
-    };
-    tokio::pin!(connection, exchange);
-    tokio::select! {
-        outcome = &mut exchange => outcome,
-        ended = &mut connection => match ended {
-            // The connection may end before the exchange has read the last bytes.
-            Ok(()) => exchange.await,
-            Err(error) => Err(error.to_string()),
-        },
+        read_body(response.into_body(), METRICS_BYTES_MAX).await.map_err(text)
     }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
 }
 
 /// Whether a read failed only because authentication is on and the proxy has no user. Such a member is healthy.

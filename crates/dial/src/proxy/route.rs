@@ -16,6 +16,9 @@ use crate::{DialError, connect_from};
 /// Maximum length of the response to `CONNECT` or to a probe that is read.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 
+/// The empty line after the headers.
+const HEAD_END: &[u8] = b"\r\n\r\n";
+
 /// A route to a target, which [`Proxies::dial`] passes to an attempt.
 #[derive(Debug, Clone)]
 pub struct Route {
@@ -120,11 +123,12 @@ impl Route {
         let exchange = async {
             stream.write_all(request.as_bytes()).await?;
             stream.flush().await?;
-            let status = read_status(&mut stream).await?;
+            let status =
+                status_of(&read_through(&mut stream, HEAD_END, RESPONSE_BYTES_MAX).await?)?;
             if self.is_forwarded() {
                 require_success(status)?;
                 // Some proxies send their own page with status 200.
-                let found = read_through(&mut stream, b"etcdserver").await;
+                let found = read_through(&mut stream, b"etcdserver", RESPONSE_BYTES_MAX).await;
                 found.map_err(|_| io::Error::other("the response is not from etcd"))?;
             }
             Ok(())
@@ -147,10 +151,25 @@ fn checked(request: &'static str, outcome: Option<io::Result<()>>) -> Result<(),
 }
 
 async fn open_tunnel(stream: &mut TcpStream, proxy: &Proxy, target: &Target) -> io::Result<()> {
-    let login = authorization_line(proxy.authorization.as_deref());
+    let authorization = proxy.authorization.as_deref();
+    let head = request_tunnel(stream, target, authorization, RESPONSE_BYTES_MAX).await?;
+    require_success(status_of(&head)?)
+}
+
+/// Sends `CONNECT` to a proxy, and returns the head of its response. The bytes after the head stay in the stream.
+///
+/// # Errors
+/// The connection fails, or the head is longer than `bytes_max` ([`io::ErrorKind::InvalidData`]).
+pub async fn request_tunnel(
+    stream: &mut TcpStream,
+    target: &Target,
+    authorization: Option<&str>,
+    bytes_max: usize,
+) -> io::Result<Vec<u8>> {
+    let login = authorization_line(authorization);
     let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n");
     stream.write_all(request.as_bytes()).await?;
-    require_success(read_status(stream).await?)
+    read_through(stream, HEAD_END, bytes_max).await
 }
 
 fn authorization_line(value: Option<&str>) -> String {
@@ -164,20 +183,23 @@ fn require_success(status: u16) -> io::Result<()> {
     }
 }
 
-/// Reads the head of a response, and returns only its status code: the proxy's text may repeat the credentials.
-async fn read_status(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<u16> {
-    let head = read_through(stream, b"\r\n\r\n").await?;
-    let head = String::from_utf8_lossy(&head);
+/// Returns only the status code of a response: the proxy's text may repeat the credentials.
+fn status_of(head: &[u8]) -> io::Result<u16> {
+    let head = String::from_utf8_lossy(head);
     let status = head.strip_prefix("HTTP/1.").and_then(|rest| rest.split_whitespace().nth(1));
     status.and_then(|code| code.parse().ok()).ok_or_else(|| io::Error::other("malformed response"))
 }
 
 /// Reads up to and including `end`. Reads byte by byte, since the following bytes belong to the tunnel.
-async fn read_through(stream: &mut (impl AsyncRead + Unpin), end: &[u8]) -> io::Result<Vec<u8>> {
+async fn read_through(
+    stream: &mut (impl AsyncRead + Unpin),
+    end: &[u8],
+    bytes_max: usize,
+) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while !bytes.ends_with(end) {
-        if bytes.len() == RESPONSE_BYTES_MAX {
-            return Err(io::Error::other("the response is too long"));
+        if bytes.len() == bytes_max {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the response is too long"));
         }
         bytes.push(stream.read_u8().await?);
     }

@@ -131,13 +131,13 @@ async fn peer_stream_is_replaced_by_a_newer_one() {
         let request = client::request(Method::GET, &url, path, headers.clone(), body).unwrap();
         shared.client.send(&url, request).await.unwrap()
     };
-    let (old, mut old_connection) = ask().await;
+    let (old, old_connection) = ask().await;
     assert_eq!(old.status(), 200);
     let (new, _new_connection) = ask().await;
     let ended = client_body(old.into_body(), usize::MAX).await;
     assert!(ended.len() < 200, "it ends after heartbeats at most");
     let closed = async {
-        while old_connection.sender.ready().await.is_ok() {
+        while old_connection.is_reusable() {
             sleep(Duration::from_millis(2)).await
         }
     };

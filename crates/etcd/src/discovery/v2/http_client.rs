@@ -1,4 +1,4 @@
-//! An HTTP client that opens a connection for each request, since discovery makes only a few.
+//! The HTTP requests of v2 discovery. Each has its own connection, since there are only a few.
 //!
 //! ```text
 //! request ──► connection to the host ──────────────────────► TLS, if https ──► answer, read as a whole
@@ -11,25 +11,22 @@
 //!
 //! Upstream: `client/v2/client.go` (3.5.30), which uses Go's HTTP library.
 
+use std::convert::identity;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tls::{Connector, Settings, Stream};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use http_body_util::Full;
+use httpclient::{
+    Address, BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, Proxy, Server, Tunnel,
+    read_body,
+};
+use tls::{Connector, Settings};
 
 use super::url::HttpUrl;
 
 /// Largest answer that is read: a directory of registrations.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// Largest head of a proxy's answer to `CONNECT`.
-const TUNNEL_HEAD_BYTES_MAX: usize = 8 * 1024;
 /// Time limit of connecting. Opening a tunnel afterwards has the same limit.
 const DIAL_LIMIT: Duration = Duration::from_secs(30);
 /// Redirects that are followed.
@@ -107,25 +104,16 @@ impl HttpClient {
 
     async fn exchange(&self, http_request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let request = self.request(http_request)?;
-        let stream = self.connect(&http_request.url).await?;
-        let (mut sender, driver) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
-        // Dropping the set stops the task when this call ends or is cancelled.
-        let mut tasks = JoinSet::new();
-        tasks.spawn(async move {
-            // An error of the connection also fails the request, which reports it.
-            let _ = driver.await;
-        });
-        let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
+        let dialled = self.connect(&http_request.url).await?;
+        let connection =
+            Connection::start(dialled, HeaderCase::Lower).await.map_err(|error| broken(&error))?;
+        let response = connection.send(request).await.map_err(|error| broken(&error))?;
         let (head, body) = response.into_parts();
-        let body =
-            Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(|error| {
-                match error.downcast_ref::<LengthLimitError>() {
-                    Some(_) => HttpError::TooLong,
-                    None => broken(error.as_ref()),
-                }
-            })?;
-        Ok(HttpResponse { status: head.status, headers: head.headers, body: body.to_bytes() })
+        let body = read_body(body, ANSWER_BYTES_MAX).await.map_err(|error| match error {
+            BodyError::TooLong => HttpError::TooLong,
+            BodyError::Http(error) => broken(&error),
+        })?;
+        Ok(HttpResponse { status: head.status, headers: head.headers, body })
     }
 
     fn request(&self, http_request: &HttpRequest) -> Result<Request<Full<Bytes>>, HttpError> {
@@ -152,36 +140,40 @@ impl HttpClient {
     }
 
     /// Opens the connection for requests to that URL.
-    async fn connect(&self, url: &HttpUrl) -> Result<Stream, HttpError> {
-        match &self.proxy {
-            None => self.secured(dial(url).await?, url).await,
-            Some(proxy) if !url.is_secure => self.secured(dial(proxy).await?, proxy).await,
-            Some(proxy) if proxy.is_secure => Err(HttpError::Broken(format!(
-                "the proxy {} has TLS: nothing else with TLS is asked through it",
-                proxy.origin()
-            ))),
-            Some(proxy) => {
-                let mut socket = dial(proxy).await?;
-                match timeout(DIAL_LIMIT, tunnel(&mut socket, proxy, url)).await {
-                    Ok(open) => open?,
-                    Err(_) => {
-                        let address = proxy.address();
-                        return Err(HttpError::Broken(format!(
-                            "proxyconnect tcp {address}: i/o timeout"
-                        )));
-                    }
-                }
-                self.secured(socket, url).await
+    async fn connect(&self, url: &HttpUrl) -> Result<Dialled, HttpError> {
+        let (url, proxy) = match &self.proxy {
+            None => (url, Proxy::None),
+            Some(proxy) if !url.is_secure => (proxy, Proxy::None),
+            Some(proxy) if proxy.is_secure => {
+                return Err(HttpError::Broken(format!(
+                    "the proxy {} has TLS: nothing else with TLS is asked through it",
+                    proxy.origin()
+                )));
             }
-        }
-    }
-
-    /// Sets up TLS on the connection if the URL is `https`.
-    async fn secured(&self, socket: TcpStream, url: &HttpUrl) -> Result<Stream, HttpError> {
-        match url.is_secure {
-            false => Ok(Stream::Plain(socket.into())),
-            true => self.connector.connect(socket, &url.host).await.map_err(|error| broken(&error)),
-        }
+            Some(proxy) => {
+                let authorization = proxy.basic().as_deref().map(secret).transpose()?;
+                (
+                    url,
+                    Proxy::Tunnel(Tunnel {
+                        host: proxy.host.clone(),
+                        port: proxy.port,
+                        authorization,
+                    }),
+                )
+            }
+        };
+        let dialler = Dialler { proxy, ..Dialler::new(DIAL_LIMIT, Some(self.connector.clone())) };
+        let tls_name = url.is_secure.then_some(url.host.as_str());
+        let server = Server { address: Address::Tcp(&url.host, url.port), tls_name };
+        dialler.dial(server, identity).await.map_err(|failed| match failed.direct {
+            // This text includes its cause already.
+            DialError::Tcp(error) => HttpError::Broken(error.to_string()),
+            error @ (DialError::Unix { .. }
+            | DialError::Tunnel(_)
+            | DialError::ProbeTimedOut
+            | DialError::Handshake(_)
+            | DialError::NoConnector) => broken(&error),
+        })
     }
 }
 
@@ -189,37 +181,4 @@ fn secret(login: &str) -> Result<HeaderValue, HttpError> {
     let mut value = HeaderValue::from_str(login).map_err(|error| broken(&error))?;
     value.set_sensitive(true);
     Ok(value)
-}
-
-async fn dial(url: &HttpUrl) -> Result<TcpStream, HttpError> {
-    let connected = dial::connect(&url.host, url.port, DIAL_LIMIT).await;
-    connected.map_err(|error| HttpError::Broken(error.to_string()))
-}
-
-/// Opens a tunnel to a host through a proxy. Reads byte by byte, and nothing after the answer's head: what follows belongs to
-/// TLS.
-async fn tunnel(socket: &mut TcpStream, proxy: &HttpUrl, url: &HttpUrl) -> Result<(), HttpError> {
-    let place = url.address();
-    let login = match proxy.basic() {
-        Some(login) => format!("Proxy-Authorization: {login}\r\n"),
-        None => String::new(),
-    };
-    let request = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n{login}\r\n");
-    socket.write_all(request.as_bytes()).await.map_err(|error| broken(&error))?;
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        if head.len() == TUNNEL_HEAD_BYTES_MAX {
-            return Err(HttpError::Broken("the proxy's answer to CONNECT has no end".to_owned()));
-        }
-        head.push(socket.read_u8().await.map_err(|error| broken(&error))?);
-    }
-    let head = String::from_utf8_lossy(&head);
-    let line = head.lines().next().unwrap_or_default();
-    let status = line.split_once(' ').map_or("", |(_, status)| status);
-    if line.starts_with("HTTP/1.") && status.starts_with('2') {
-        return Ok(());
-    }
-    // As in Go: the status without its number.
-    let reason = status.split_once(' ').map_or(status, |(_, reason)| reason);
-    Err(HttpError::Broken(reason.to_owned()))
 }

@@ -97,14 +97,6 @@ impl HttpUrl {
         &self.authority
     }
 
-    /// Host and port, for dialling and for a tunnel.
-    pub(super) fn address(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
-        }
-    }
-
     /// Scheme, host and port, for logs. Never holds a password.
     pub(super) fn origin(&self) -> String {
         let scheme = if self.is_secure { "https" } else { "http" };
@@ -137,7 +129,7 @@ mod tests {
     fn url_is_split_into_its_parts() {
         let url = HttpUrl::parse("http://me:s%3Acret@[::1]:4001/v2/keys//t/?q=1").unwrap();
         assert_eq!((url.host.as_str(), url.port, url.is_secure), ("::1", 4001, false));
-        assert_eq!((url.address().as_str(), url.authority()), ("[::1]:4001", "[::1]:4001"));
+        assert_eq!(url.authority(), "[::1]:4001");
         assert_eq!(url.origin(), "http://[::1]:4001");
         assert_eq!(url.path_below(&["_config", "size"]), "/v2/keys/t/_config/size");
         assert_eq!(url.with("/x", "a=b").target(), "/x?q=1&a=b");
