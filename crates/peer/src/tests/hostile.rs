@@ -227,6 +227,8 @@ async fn peer_port_closes_only_connections_that_send_garbage() {
             ended(bare).await;
             let answer = ended(dialled).await;
             assert!(!answer.starts_with("HTTP/1.1 2"), "{answer}");
+            // If the garbage ran into the head timeout, the idle connection is reaching it at this moment too.
+            port.client.close_idle();
         }
         port.serves().await;
     }
