@@ -33,15 +33,15 @@ const LAYERS: &[Layer] = &[
     // Only converts values to text and back.
     Layer { name: "gotext", uses: &[], kind: Kind::Pure },
     // Parses and compares URLs. Names are looked up by the caller.
-    Layer { name: "address", uses: &[], kind: Kind::Pure },
+    Layer { name: "address", uses: &["gotext"], kind: Kind::Pure },
     // Accesses files, but uses no network and no async runtime.
     Layer { name: "vfs", uses: &[], kind: Kind::Pure },
     // Separate from `proto`, since feature unification would otherwise make every user of the messages depend on tonic.
     Layer { name: "rpc", uses: &["proto"], kind: Kind::Shell },
     // Name lookups and outgoing TCP connections, for all programs.
-    Layer { name: "dial", uses: &["gotext"], kind: Kind::Shell },
+    Layer { name: "dial", uses: &["address", "gotext"], kind: Kind::Shell },
     // Sends spans to a collector, and knows nothing about their content.
-    Layer { name: "otlp", uses: &["dial"], kind: Kind::Shell },
+    Layer { name: "otlp", uses: &["address", "dial"], kind: Kind::Shell },
     Layer { name: "bolt", uses: &["vfs"], kind: Kind::Pure },
     Layer { name: "wal", uses: &["vfs", "proto"], kind: Kind::Pure },
     Layer { name: "backend", uses: &["bolt", "vfs", "proto"], kind: Kind::Pure },
@@ -77,6 +77,10 @@ const LAYERS: &[Layer] = &[
     Layer { name: "memory", uses: &[], kind: Kind::Shell },
     // TLS connections for servers and clients.
     Layer { name: "tls", uses: &["dial", "gotext"], kind: Kind::Shell },
+    // The HTTP/1.1 client. It does not know gRPC or the server, so that every binary can use it.
+    Layer { name: "httpclient", uses: &["dial", "tls", "gotext"], kind: Kind::Shell },
+    // Counters, gauges and histograms, without names or an output format.
+    Layer { name: "metrics", uses: &[], kind: Kind::Pure },
     // The common part of the server and the proxy: accepting connections.
     Layer { name: "serving", uses: &["dial", "http2", "memory", "tls"], kind: Kind::Shell },
     Layer { name: "http2", uses: &[], kind: Kind::Pure },
@@ -84,8 +88,19 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "peer",
         uses: &[
-            "address", "dial", "memory", "serving", "tls", "machine", "backend", "raft", "vfs",
-            "gotext", "proto",
+            "httpclient",
+            "metrics",
+            "address",
+            "dial",
+            "memory",
+            "serving",
+            "tls",
+            "machine",
+            "backend",
+            "raft",
+            "vfs",
+            "gotext",
+            "proto",
         ],
         kind: Kind::Shell,
     },
@@ -93,6 +108,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "server",
         uses: &[
+            "metrics",
             "bootstrap",
             "stages",
             "replica",
@@ -119,25 +135,51 @@ const LAYERS: &[Layer] = &[
         ],
         kind: Kind::Shell,
     },
-    Layer { name: "client", uses: &["dial", "rpc", "tls", "gotext", "proto"], kind: Kind::Shell },
+    Layer {
+        name: "client",
+        uses: &["address", "httpclient", "dial", "rpc", "tls", "gotext", "proto"],
+        kind: Kind::Shell,
+    },
     // Only turns arguments into values and error texts.
     Layer { name: "pflag", uses: &[], kind: Kind::Pure },
     // Runs in front of a cluster and uses it like any other client, so it does not use the server.
     Layer {
         name: "proxy",
-        uses: &["client", "dial", "memory", "rpc", "serving", "tls", "proto"],
+        uses: &[
+            "httpclient",
+            "metrics",
+            "client",
+            "dial",
+            "memory",
+            "rpc",
+            "serving",
+            "tls",
+            "proto",
+        ],
         kind: Kind::Shell,
     },
     // Uses `client` for v3 discovery, whose registry is another etcd cluster.
     Layer {
         name: "etcd",
-        uses: &["server", "proxy", "client", "dial", "memory", "tls", "gotext", "pflag", "proto"],
+        uses: &[
+            "address",
+            "httpclient",
+            "server",
+            "proxy",
+            "client",
+            "dial",
+            "memory",
+            "tls",
+            "gotext",
+            "pflag",
+            "proto",
+        ],
         kind: Kind::Shell,
     },
     // Uses `rpc` for the catalogue of errors, whose texts it prints, and `etcdutl` for the commands that both tools have.
     Layer {
         name: "etcdctl",
-        uses: &["client", "etcdutl", "rpc", "tls", "gotext", "pflag", "proto"],
+        uses: &["address", "client", "etcdutl", "rpc", "tls", "gotext", "pflag", "proto"],
         kind: Kind::Shell,
     },
     // Works on the files of members that do not run.
