@@ -96,6 +96,7 @@ const REFUSED_STREAM: u32 = 7;
 
 #[tokio::test]
 async fn call_is_repeated_if_the_server_declares_it_unprocessed() {
+    let _watchdog = testenv::watchdog();
     for reaction in [Reaction::GoAway, Reaction::Reset(REFUSED_STREAM)] {
         let (client, requests) = start(&[reaction, Reaction::Respond, reaction]).await;
         client.put("k", "v").await.unwrap();
@@ -106,6 +107,7 @@ async fn call_is_repeated_if_the_server_declares_it_unprocessed() {
 
 #[tokio::test]
 async fn write_is_not_repeated_if_the_server_may_have_processed_it() {
+    let _watchdog = testenv::watchdog();
     for reaction in [
         Reaction::GoAwayAfter(0),
         Reaction::GoAwayAfter(INTERNAL_ERROR),
@@ -122,6 +124,7 @@ async fn write_is_not_repeated_if_the_server_may_have_processed_it() {
 /// With a backoff after each short connection, the pauses would exceed the timeout of a call.
 #[tokio::test]
 async fn connection_that_has_served_a_call_is_replaced_without_backoff() {
+    let _watchdog = testenv::watchdog();
     let (client, requests) = start(&[Reaction::RespondAndGoAway; 16]).await;
     for _ in 0..16 {
         client.put("k", "v").await.unwrap();
@@ -131,6 +134,7 @@ async fn connection_that_has_served_a_call_is_replaced_without_backoff() {
 
 #[tokio::test]
 async fn large_put_is_sent_without_waiting_for_the_server() {
+    let _watchdog = testenv::watchdog();
     let (client, requests) = start(&[]).await;
     client.put("k", vec![0_u8; 1_400_000]).await.unwrap();
     assert_eq!(requests.load(Ordering::SeqCst), 1);

@@ -218,6 +218,7 @@ fn unavailable() -> Status {
 
 #[tokio::test]
 async fn retry_applies_to_reads_but_not_to_writes() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     let client = connect(&[fake.listen().await]).await;
     fake.with(|state| state.errors.extend([unavailable(), unavailable()]));
@@ -239,6 +240,7 @@ async fn retry_applies_to_reads_but_not_to_writes() {
 
 #[tokio::test]
 async fn endpoints_are_replaced_for_all_clones() {
+    let _watchdog = testenv::watchdog();
     let (first, second) = (Fake::default(), Fake::default());
     let addresses = [first.listen().await, second.listen().await].map(|a| a.to_string());
     let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
@@ -259,6 +261,7 @@ async fn endpoints_are_replaced_for_all_clones() {
 
 #[tokio::test]
 async fn metadata_has_client_api_version_and_hasleader() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     let client = connect(&[fake.listen().await]).await;
     let version = ("client-api-version".to_owned(), "3.5".to_owned());
@@ -271,6 +274,7 @@ async fn metadata_has_client_api_version_and_hasleader() {
 
 #[tokio::test]
 async fn token_is_sent_without_authentication() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     let endpoint = fake.listen().await.to_string();
     let connect = async |token: &str| {
@@ -288,6 +292,7 @@ async fn token_is_sent_without_authentication() {
 /// A certificate names the user of such a client. While others change users, the server refuses single calls.
 #[tokio::test]
 async fn auth_change_during_a_call_without_a_token_leads_to_another_attempt() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     let address = fake.listen().await;
     let outdated = || Status::invalid_argument("etcdserver: revision of auth store is old");
@@ -304,6 +309,7 @@ async fn auth_change_during_a_call_without_a_token_leads_to_another_attempt() {
 
 #[tokio::test]
 async fn response_above_the_size_limit_is_refused() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     let endpoint = fake.listen().await.to_string();
     let connect = async |response_bytes_max| {
@@ -322,6 +328,7 @@ async fn response_above_the_size_limit_is_refused() {
 
 #[tokio::test]
 async fn endpoints_are_balanced_round_robin() {
+    let _watchdog = testenv::watchdog();
     let fakes = [Fake::default(), Fake::default()];
     let addresses = [fakes[0].listen().await, fakes[1].listen().await];
     let client = connect(&addresses).await;
@@ -339,6 +346,7 @@ async fn endpoints_are_balanced_round_robin() {
 
 #[tokio::test]
 async fn endpoint_that_is_down_leads_to_an_expired_deadline() {
+    let _watchdog = testenv::watchdog();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -354,6 +362,7 @@ async fn endpoint_that_is_down_leads_to_an_expired_deadline() {
 
 #[tokio::test]
 async fn unary_call_waits_until_an_endpoint_is_ready() {
+    let _watchdog = testenv::watchdog();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -369,6 +378,7 @@ async fn unary_call_waits_until_an_endpoint_is_ready() {
 
 #[tokio::test]
 async fn connect_fails_with_invalid_tls_settings_or_without_endpoints() {
+    let _watchdog = testenv::watchdog();
     let options = Options::default;
     let absent =
         tls::Settings { trusted_ca: Some("/absent/ca.pem".into()), ..tls::Settings::default() };
@@ -383,6 +393,7 @@ async fn connect_fails_with_invalid_tls_settings_or_without_endpoints() {
 
 #[tokio::test]
 async fn request_above_the_size_limit_is_not_sent() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     let client = connect(&[fake.listen().await]).await;
     let error = client.put("key", vec![0; 2 << 20]).await.unwrap_err();
@@ -419,6 +430,7 @@ async fn next_revisions(watch: &mut client::Watch) -> Vec<i64> {
 
 #[tokio::test]
 async fn watch_resumes_after_a_broken_stream_without_gap_or_duplicate() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     let streams = [
         vec![
@@ -447,6 +459,7 @@ async fn watch_resumes_after_a_broken_stream_without_gap_or_duplicate() {
 
 #[tokio::test]
 async fn watch_without_events_resumes_after_the_revision_of_its_creation() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     fake.with(|state| {
         state.streams.extend([vec![created(10)], vec![created(12), events(&[11], false)]])
@@ -460,6 +473,7 @@ async fn watch_without_events_resumes_after_the_revision_of_its_creation() {
 
 #[tokio::test]
 async fn watch_resumes_after_its_last_progress_notification_and_pauses_before() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     let progress = pb::WatchResponse { header: header(15), ..pb::WatchResponse::default() };
     let last = vec![created(20), events(&[16], false)];
@@ -475,6 +489,7 @@ async fn watch_resumes_after_its_last_progress_notification_and_pauses_before() 
 
 #[tokio::test]
 async fn lease_keep_alive_survives_a_broken_stream_and_ends_with_the_lease() {
+    let _watchdog = testenv::watchdog();
     let fake = Fake::default();
     fake.with(|state| state.renewals_per_stream = 1);
     let client = connect(&[fake.listen().await]).await;

@@ -70,6 +70,7 @@ async fn first_failure(endpoint: &str, tls: Settings) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_refusal_of_a_client_certificate_is_named() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let (ours, other) = (authority(folder, "ours"), authority(folder, "other"));
@@ -107,6 +108,7 @@ async fn tls_refusal_of_a_client_certificate_is_named() {
 /// As in etcd, the certificate must be for the name of the socket's file without a port.
 #[tokio::test]
 async fn unixs_endpoint_uses_tls_over_a_unix_socket() {
+    let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let pair = Some(sign(&authority(folder, "ours"), folder, "localhost", 4096));
