@@ -117,6 +117,17 @@ impl Url {
         self.port.unwrap_or_default()
     }
 
+    /// Returns the URL with another port. The URL of a Unix socket has none, and stays as it is.
+    #[must_use]
+    pub fn with_port(&self, port: u16) -> Self {
+        match self.text.rsplit_once(':') {
+            Some((rest, _)) if self.socket_path().is_none() => {
+                Self { text: format!("{rest}:{port}"), port: Some(port), ..self.clone() }
+            }
+            Some(_) | None => self.clone(),
+        }
+    }
+
     /// Checks that a listener can bind the URL: its host must be an IP address or `localhost`.
     ///
     /// # Errors

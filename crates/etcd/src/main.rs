@@ -1,7 +1,8 @@
 //! `etcd`: one member of a cluster.
 //!
-//! This file reads the command line, starts the member ([`server::Member`]), and turns the outcome into output and an exit
-//! code. `etcd gateway` and `etcd grpc-proxy` are separate programs, with their own command line syntax.
+//! This file reads the command line, runs the member ([`server::Member`]), and turns the outcome into output and an exit code. It
+//! also owns the process: signals, systemd, the allocator, resource limits and the log.
+//! `etcd gateway` and `etcd grpc-proxy` are separate commands, with their own command line syntax.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -11,7 +12,8 @@ use etcd_program::discovery::Discovery;
 use etcd_program::flags::{self, Notice, Parsed, Stop};
 use etcd_program::log::print_stderr;
 use etcd_program::{descriptors, discovery, gateway, grpc_proxy, log, memory, os_text};
-use server::{V2ProxyOptions, version};
+use server::signal::StopSignals;
+use server::{BoundMember, V2ProxyOptions, systemd, version};
 
 /// Chosen because requests make many small allocations, which are often freed on other threads.
 #[global_allocator]
@@ -270,19 +272,45 @@ fn serve(
             let stopped = server::run_v2_proxy(config, options).await;
             return stopped.map(Some).map_err(|error| Failure::Start(error.into()));
         }
-        let member = match server::Member::start(config).await {
-            Ok(member) => member,
-            Err(server::StartError::Signal(signal)) => return Ok(Some(signal)),
-            Err(error) => return Err(Failure::Start(error.into())),
-        };
-        if log::Rotation::is_private_in(member.version()) {
-            log::make_private(new_log_files);
-        }
-        member.run_until_stopped().await.map_err(|error| Failure::Run(error.into()))
+        run_member(config, new_log_files).await
     });
     // The member has stopped. Do not wait for threads that ask the network.
     runtime.shutdown_background();
     ended
+}
+
+/// Takes the member through its life cycle. Returns the signal that stopped it, or `None` if it was removed from its cluster.
+async fn run_member(
+    config: server::Config,
+    new_log_files: &[PathBuf],
+) -> Result<Option<server::signal::Stop>, Failure> {
+    let not_started = |error: server::StartError| Failure::Start(error.into());
+    let failed = |error: server::Failure| Failure::Run(error.into());
+    let mut signals = StopSignals::listen().map_err(not_started)?;
+    let bound = BoundMember::bind(config).await.map_err(not_started)?;
+    let mut member = match signals.unless_received(bound.start()).await {
+        Ok(started) => started.map_err(not_started)?,
+        Err(signal) => return Ok(Some(signal)),
+    };
+    if log::Rotation::is_private_in(member.version()) {
+        log::make_private(new_log_files);
+    }
+    let serving = async {
+        if member.ready().await {
+            systemd::member_ready(&mut member);
+        }
+        member.stopped().await
+    };
+    let signal = match signals.unless_received(serving).await {
+        // After a failure, the process ends without waiting for a disk that may hang.
+        Ok(stopped) => stopped.map(|()| None).map_err(failed)?,
+        Err(signal) => {
+            signal.log_shutdown();
+            Some(signal)
+        }
+    };
+    member.shutdown().await.map_err(failed)?;
+    Ok(signal)
 }
 
 /// Finds the members by discovery. If the cluster is full, this process may become a v2 proxy.
@@ -446,4 +474,17 @@ fn report(notice: &Notice) {
 fn print_stdout(text: &str) {
     // If the pipe is closed, the reader wants no more.
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn library_has_the_defaults_of_the_flags() {
+        let mut of_flags = flags::read(&["--data-dir=d".to_owned()], &[]).unwrap().config;
+        // This list is only for the log and the metrics. The effects of the gates have fields of their own.
+        of_flags.features.clear();
+        assert_eq!(format!("{:#?}", server::Config::new("d")), format!("{of_flags:#?}"));
+    }
 }

@@ -44,5 +44,5 @@ pub use config::Config;
 pub use driver::Failure;
 pub use member::ask_peers::{Verdict, ask_peers};
 pub use member::bootstrap::StartError;
-pub use member::{Member, RunError, signal, systemd};
+pub use member::{BoundMember, Member, RunError, signal, systemd};
 pub use v2_proxy::{V2ProxyOptions, run_v2_proxy};

@@ -36,9 +36,9 @@ use crate::http::call_router::CallRouter;
 use crate::listen::{self, GrpcOptions, Traffic};
 use crate::member::bootstrap::StartError;
 use crate::member::joining;
-use crate::member::secure::Secured;
-use crate::member::signal::{Stop, Stops};
+use crate::member::signal::{Stop, StopSignals};
 use crate::member::systemd;
+use crate::member::tls_setup::MemberTls;
 
 /// Largest accepted request.
 const BODY_BYTES_MAX: usize = 10 * 1024 * 1024;
@@ -119,9 +119,9 @@ struct V2Proxy {
 /// The data directory or a listener cannot be opened, or the TLS settings are wrong.
 pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Stop, StartError> {
     let system = |what| move |source| StartError::System { what, source };
-    let mut signals = Stops::listen().map_err(system("listen to signals"))?;
+    let mut signals = StopSignals::listen()?;
     tracing::info!("v2 API proxy starting");
-    let secured = Secured::of(&config)?;
+    let member_tls = MemberTls::load(&config)?;
     let client_tls = if config.client_tls.has_pair() || config.client_tls.trusted_ca.is_some() {
         Some(Connector::new(&config.client_tls, &[])?)
     } else {
@@ -133,7 +133,7 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
     let proxy = Arc::new(V2Proxy {
         options,
         client: Arc::new(PeerClient::new(Dialler::new(options.dial_limit, client_tls))),
-        peers: PeerClient::new(secured.dialler.clone()),
+        peers: PeerClient::new(member_tls.dialler.clone()),
         cluster_file: config.v2_proxy_cluster_file(),
         endpoints: Mutex::default(),
     });
@@ -150,7 +150,7 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
     for listener in listen::bind(&config.listen_client_urls, config.socket_reuse_port).await? {
         tracing::info!(host = listener.address(), "v2 proxy started listening on client requests");
         let (router, stopping) = (router.clone(), stopping.subscribe());
-        let (tls, options) = (secured.clients.clone(), GrpcOptions::of(&config, &memory));
+        let (tls, options) = (member_tls.clients.clone(), GrpcOptions::of(&config, &memory));
         listeners.spawn(async move {
             listen::serve(listener, Traffic::Http, tls.as_ref(), router, options, stopping).await;
         });
@@ -165,10 +165,10 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
         }
     };
     let stop = tokio::select! {
-        signal = signals.next() => signal,
+        signal = signals.first() => signal,
         never = refreshing => never,
     };
-    tracing::info!(signal = stop.name(), "received signal; shutting down");
+    stop.log_shutdown();
     stopping.send_replace(true);
     // Long polls would keep the listeners until a key changes.
     listeners.shutdown().await;

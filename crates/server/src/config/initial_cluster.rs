@@ -84,7 +84,7 @@ mod tests {
                 initial_cluster: address::parse_initial_cluster("a=http://127.0.0.1:1").unwrap(),
                 initial_advertise_peer_urls: Url::parse_list("http://127.0.0.1:2").unwrap(),
                 initial_cluster_state: state,
-                ..crate::member::unconnected::config(std::path::Path::new("unused"))
+                ..Config::new("unused")
             }
             .check_initial_cluster()
         };

@@ -1,8 +1,9 @@
 //! Configuration of a member, already validated: names, URLs, directories, intervals and limits.
 //!
-//! The `etcd` program turns its flags into a [`Config`]; the server itself reads no flags. Units are in the types: intervals
+//! The `etcd` binary turns its flags into a [`Config`]; the server itself reads no flags. Units are in the types: intervals
 //! are [`Duration`]s, sizes are bytes.
 
+mod defaults;
 mod initial_cluster;
 
 use std::net::IpAddr;
@@ -14,6 +15,7 @@ use machine::Version;
 pub use address::{Url, UrlError, parse_initial_cluster};
 pub use otlp::PER_MILLION_MAX as TRACES_PER_MILLION_MAX;
 pub use peer::Timeouts as PeerTimeouts;
+pub use tls::{Pair as TlsPair, Settings as TlsSettings};
 
 /// Interval at which a leader checkpoints the remaining time of long leases, as in etcd.
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -344,7 +346,7 @@ mod tests {
             let config = Config {
                 binds_advertised_address: is_on,
                 initial_advertise_peer_urls: urls.iter().map(|u| Url::parse(u).unwrap()).collect(),
-                ..crate::member::unconnected::config(dir)
+                ..Config::new(dir)
             };
             config.local_address().map(|address| address.to_string())
         };

@@ -16,7 +16,7 @@
 //! ([`stages::node`] explains why). Messages to and from other members go through [`crate::pipeline::peers`]. Their
 //! streams are tasks on the node loop's thread.
 //!
-//! A stage that fails reports its error through [`Failures`] and ends. Then the member stops, because it can no longer trust
+//! A stage that fails or panics reports that through [`Failures`] and ends. Then the member stops, because it can no longer trust
 //! its state. The node loop is told too, and ends the other stages. This is also needed while the member is already
 //! stopping: otherwise a stage could wait for the failed one forever.
 //!
@@ -32,6 +32,8 @@ pub(crate) mod node_loop;
 pub(crate) mod response_memory;
 pub(crate) mod watching;
 
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::JoinHandle;
 
 use tokio::sync::mpsc;
@@ -39,7 +41,7 @@ use tokio::sync::mpsc;
 use crate::pipeline::Work;
 use crate::pipeline::mailbox::Sender;
 
-/// The failure of a stage, which ends the process.
+/// The failure or panic of a stage, which stops its member.
 #[derive(Debug, thiserror::Error)]
 #[error("{stage}: {cause}")]
 pub struct Failure {
@@ -49,7 +51,16 @@ pub struct Failure {
     pub cause: Box<dyn std::error::Error + Send + Sync>,
 }
 
-/// Reports failures of stages to the member and to the node loop.
+impl Failure {
+    pub(crate) fn from_panic(stage: &'static str, panic: &(dyn Any + Send)) -> Self {
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        Self { stage, cause: format!("panicked: {message}").into() }
+    }
+}
+
+/// Reports failures of stages to the member and to the node loop. Each stage's thread holds a clone, so the member's receiver is closed
+/// when all have ended.
 #[derive(Debug, Clone)]
 pub(crate) struct Failures {
     member: mpsc::UnboundedSender<Failure>,
@@ -71,11 +82,15 @@ impl Failures {
     ) -> std::io::Result<JoinHandle<()>> {
         let failures = self.clone();
         std::thread::Builder::new().name(stage.to_owned()).spawn(move || {
-            if let Err(cause) = run() {
-                // Without a receiver, the member has already ended for another reason.
-                let _ = failures.member.send(Failure { stage, cause: cause.into() });
-                failures.node.send_all([Work::StageFailed]);
-            }
+            // A panic may leave shared state inconsistent. That is safe here, because the member stops without committing it.
+            let failure = match catch_unwind(AssertUnwindSafe(run)) {
+                Ok(Ok(())) => return,
+                Ok(Err(cause)) => Failure { stage, cause: cause.into() },
+                Err(panic) => Failure::from_panic(stage, &*panic),
+            };
+            // Without a receiver, the member has already ended for another reason.
+            let _ = failures.member.send(failure);
+            failures.node.send_all([Work::Abort]);
         })
     }
 }

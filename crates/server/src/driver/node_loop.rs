@@ -129,7 +129,7 @@ impl NodeThread {
                 Work::Node(input) => self.node.take(input, &mut self.env),
                 // A caller that has gone needs no answer.
                 Work::Followers(reply) => drop(reply.send(self.node.replica().followers())),
-                Work::StageFailed => return Ok(ControlFlow::Break(())),
+                Work::Abort => return Ok(ControlFlow::Break(())),
             }
         }
         while self.node.step(&mut self.env, &mut self.effects)? {

@@ -173,7 +173,7 @@ impl Watching {
         self.inbox.send_all([Work::Stop]);
     }
 
-    /// Locks the stage. Ignores poisoning, because a panic ends the process.
+    /// Locks the stage. Ignores poisoning: [`Self::run`] checks for it, and stops the member.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -194,6 +194,7 @@ impl Watching {
                 return Ok(());
             }
             let mut state = self.lock();
+            assert!(!self.state.is_poisoned(), "another thread panicked in the watch stage");
             if let Some(failure) = state.failure.take() {
                 return Err(failure);
             }

@@ -68,6 +68,12 @@ impl Listener {
         }
     }
 
+    /// Returns the first URL, with the bound port in place of port 0.
+    pub(crate) fn bound_url(&self) -> Url {
+        let BoundSocket::Tcp(listener) = &self.socket else { return self.url.clone() };
+        listener.local_addr().map_or_else(|_| self.url.clone(), |at| self.url.with_port(at.port()))
+    }
+
     /// Returns the socket, and the TLS acceptor if any URL is secure. The peer port then requires TLS on all connections.
     pub(crate) fn into_parts(self, tls: Option<&Acceptor>) -> (BoundSocket, Option<Acceptor>) {
         let tls = tls.filter(|_| self.security != Security::Plain).cloned();

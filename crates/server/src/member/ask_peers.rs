@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::bootstrap::StartError;
-use super::secure::Secured;
+use super::tls_setup::MemberTls;
 use crate::config::Config;
 use crate::listen;
 
@@ -87,18 +87,18 @@ pub async fn ask_peers(config: &Config) -> Result<Verdict, StartError> {
         source: std::io::Error::other(format!("no member is named {}", config.name)),
     })?;
     // This reads files, but nothing is served yet.
-    let secured = Secured::of(config)?;
+    let member_tls = MemberTls::load(config)?;
     let (_stop, stopping) = watch::channel(false);
     let header = [(WAITING, format!("{:x}", own.cluster_id))];
     let routes = Router::new()
         .fallback(move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, header.clone())));
     let mut listeners = JoinSet::new();
     for listener in listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await? {
-        let (socket, tls) = listener.into_parts(secured.peers.as_ref());
+        let (socket, tls) = listener.into_parts(member_tls.peers.as_ref());
         listeners.spawn(peer::serve(socket, tls, routes.clone(), None, stopping.clone()));
     }
 
-    let (own, client) = (Arc::new(own), Arc::new(PeerClient::new(secured.dialler.clone())));
+    let (own, client) = (Arc::new(own), Arc::new(PeerClient::new(member_tls.dialler.clone())));
     let mut logged = BTreeMap::new();
     loop {
         let replies = ask_all(config, &own, &client).await;

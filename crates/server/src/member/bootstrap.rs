@@ -110,18 +110,20 @@ impl From<InitialCheckError> for StartError {
     }
 }
 
-/// Opens the data directory, or creates it. This reads whole files, so do not call it on an executor's thread.
+/// Opens the data directory, or creates it. This reads whole files, so do not call it on an executor's thread. If `is_cancelled`
+/// returns true, it stops waiting for the database lock.
 pub(crate) fn open(
     config: &Config,
     joining: Option<&Joining>,
     seed: u64,
     has_begun: bool,
+    is_cancelled: impl Fn() -> bool,
 ) -> Result<Member, StartError> {
     let options = options(config, joining, seed);
     let begun = Instant::now();
     let prepared = check_joining(joining, &options)
         .and_then(|()| open_dirs(config))
-        .and_then(|dirs| prepare_when_unlocked(&dirs, &options));
+        .and_then(|dirs| prepare_when_unlocked(&dirs, &options, is_cancelled));
     let asked = options.asked_version.unwrap_or(options.machine.version);
     // The version of an existing directory is only known after it is open.
     let version = prepared.as_ref().map_or(asked, Prepared::version);
@@ -150,10 +152,16 @@ pub(crate) fn open(
 }
 
 /// Reads and checks the member's files. Waits while another process has locked the database: a tool that reads it, or the previous member.
-fn prepare_when_unlocked(dirs: &Dirs, options: &Options) -> Result<Prepared, StartError> {
+fn prepare_when_unlocked(
+    dirs: &Dirs,
+    options: &Options,
+    is_cancelled: impl Fn() -> bool,
+) -> Result<Prepared, StartError> {
     loop {
         match ::bootstrap::prepare(dirs.clone(), options) {
-            Err(error) if error.is_database_locked() => std::thread::sleep(LOCK_PAUSE),
+            Err(error) if error.is_database_locked() && !is_cancelled() => {
+                std::thread::sleep(LOCK_PAUSE)
+            }
             prepared => return Ok(prepared?),
         }
     }
@@ -253,7 +261,7 @@ fn open_dirs(config: &Config) -> Result<Dirs, StartError> {
     Ok(Dirs { snap, wal_parent: make(&parent)?, wal_name })
 }
 
-/// Splits the path of the log's directory.
+/// Splits the path of the WAL directory.
 fn parent_and_name(path: &Path) -> Result<(PathBuf, String), StartError> {
     let failed = |source| StartError::Directory { path: path.to_owned(), source };
     // `.` and `..` have to be looked up.
@@ -263,7 +271,7 @@ fn parent_and_name(path: &Path) -> Result<(PathBuf, String), StartError> {
     };
     let parent = resolved.parent().filter(|path| !path.as_os_str().is_empty());
     let Some(name) = resolved.file_name().and_then(OsStr::to_str) else {
-        let why = "the directory of the log needs a name, in UTF-8";
+        let why = "the WAL directory needs a name, in UTF-8";
         return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, why)));
     };
     Ok((parent.unwrap_or(Path::new(".")).to_owned(), name.to_owned()))

@@ -67,9 +67,9 @@ pub enum JoinError {
         /// The version of this member.
         own: Version,
     },
-    /// The cluster version is newer than all versions that this program can emulate.
+    /// The cluster version is newer than all versions that retcd can emulate.
     #[error(
-        "incompatible with current running cluster: cluster version {cluster}, and this program knows 3.5, 3.6 and 3.7"
+        "incompatible with current running cluster: cluster version {cluster}, and retcd supports 3.5, 3.6 and 3.7"
     )]
     UnknownVersion {
         /// The cluster's version.
@@ -266,7 +266,7 @@ mod tests {
         check(&[v6, v6], false, None, Ok(V3_6));
         check(&[v5], false, Some(V3_6), Ok(V3_6));
         check(&[v5, v6], false, Some(V3_5), Err("cluster version 3.6.0, this member 3.5.37"));
-        check(&[Version::v3(8, 0)], false, None, Err("cluster version 3.8.0, and this program"));
+        check(&[Version::v3(8, 0)], false, None, Err("cluster version 3.8.0, and retcd supports"));
         check(&[], false, None, Err("no member reports"));
     }
 

@@ -15,7 +15,6 @@ use super::Member;
 use super::bootstrap::StartError;
 use super::first_election;
 use super::joining::Joining;
-use super::signal::Stops;
 use crate::access::{Access, Passwords, Tokens};
 use crate::config::{ClusterState, Config};
 use crate::driver::activity::Activities;
@@ -63,7 +62,6 @@ impl Member {
         parts: ::bootstrap::Member,
         joining: Option<Joining>,
         unix_ms: u64,
-        signals: Stops,
     ) -> Result<(Self, Arc<Watching>), StartError> {
         let ::bootstrap::Member {
             cluster_id,
@@ -192,7 +190,7 @@ impl Member {
         let streams = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|source| StartError::System { what: "make an executor", source })?;
+            .map_err(|source| StartError::System { what: "start a runtime", source })?;
         let transport = Transport::with_limits(
             Identity {
                 cluster_id,
@@ -270,7 +268,6 @@ impl Member {
         let committer = Committer::new(backend.clone(), dirs.snap, config.snapshot_catchup_entries);
         let hub = Arc::clone(&watching);
         let stages = vec![
-            failures.spawn("node", move || node.run(streams)).map_err(stage_error)?,
             failures
                 .spawn("preallocate", move || -> Result<(), Failure> {
                     preallocate(&preallocator, &preallocate_inbox);
@@ -283,6 +280,8 @@ impl Member {
                 })
                 .map_err(stage_error)?,
             failures.spawn("watch", move || hub.run(&watch_inbox)).map_err(stage_error)?,
+            // Last, because the others end without it if a thread cannot be started.
+            failures.spawn("node", move || node.run(streams)).map_err(stage_error)?,
         ];
         let mut tasks = JoinSet::new();
         tasks.spawn(lease_expiry::run(Arc::clone(&server)));
@@ -305,9 +304,10 @@ impl Member {
             tasks,
             stopping: Default::default(),
             listeners: JoinSet::new(),
-            signals,
+            failure: None,
+            client_listeners: None,
             exporter,
-            pending: None,
+            signals: None,
         };
         if has_no_peers {
             // There is no other member to wait for.

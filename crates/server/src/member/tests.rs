@@ -1,8 +1,13 @@
 //! Tests with a faulty or slow disk, and with a log that lost entries.
 
+mod drain;
+mod emulated_versions;
+mod one_way_join;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{
@@ -15,7 +20,9 @@ use tokio::io::AsyncReadExt as _;
 
 use super::faulty::{FaultyDisk, Step};
 use super::*;
-use crate::config::{ClusterState, Url};
+use crate::config::{ClusterState, Config, Url};
+use crate::http::call_router::CallRouter;
+use crate::ops;
 use crate::state::{Refusal, Server};
 
 /// Timeout for everything that must end. It is long enough for a slow machine, and costs nothing in a successful test.
@@ -244,6 +251,43 @@ async fn stage_failure_ends_the_other_stages() {
         });
         tokio::time::timeout(PATIENCE, joined).await.expect("a stage goes on").unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn panic_in_a_stage_is_reported_and_ends_all_stages() {
+    for (is_alone, file, stage) in
+        [(true, ".wal", "node"), (true, "db", "commit"), (false, ".wal", "wal")]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = FaultyDisk::new();
+        let (mut member, routes) = start(quiet_config(dir.path()), &disk, is_alone).await;
+        put(&routes, "before").await.unwrap();
+        let has_panicked = std::sync::atomic::AtomicBool::new(false);
+        disk.set_rule(move |step, name| {
+            let is_due = step == Step::Write && name.ends_with(file);
+            let is_first = is_due && !has_panicked.swap(true, std::sync::atomic::Ordering::SeqCst);
+            assert!(!is_first, "planted bug");
+            Ok(())
+        });
+        let failure = tokio::time::timeout(PATIENCE, outcome(&mut member, &routes)).await.unwrap();
+        assert_eq!(failure.unwrap().to_string(), format!("{stage}: panicked: planted bug"));
+        tokio::time::timeout(PATIENCE, member.abort()).await.expect("a stage goes on");
+
+        drop(routes);
+        let (member, _) = unconnected::start(quiet_config(dir.path())).await;
+        assert!(member.server.storage.store.current_revision() >= 2);
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn panic_in_a_background_task_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut member, _) = unconnected::start_without_leader(quiet_config(dir.path()));
+    member.tasks.spawn(async { panic!("planted bug") });
+    assert!(!tokio::time::timeout(PATIENCE, member.ready()).await.unwrap());
+    let failure = member.run_until_stopped().await.unwrap_err();
+    assert_eq!(failure.to_string(), "background task: panicked: planted bug");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -26,9 +26,8 @@ use super::bootstrap;
 #[cfg(test)]
 use super::faulty::FaultyDisk;
 use super::publish;
-use super::signal::Stops;
 use crate::access::Tokens;
-use crate::config::{AutoCompaction, ClusterState, Config, Url, V2Api};
+use crate::config::{Config, Url};
 use crate::driver::Failure;
 use crate::driver::watching::Watching;
 use crate::http::ClientRoutes;
@@ -38,89 +37,18 @@ use crate::state::Server;
 impl Member {
     /// Stops a member. Ignores failures of its stages.
     pub(crate) async fn stop(self) {
-        let _ = self.shut_down().await;
+        let _ = self.shutdown().await;
     }
 }
 
 /// Returns the configuration of a new cluster with one member, with etcd's defaults.
 pub(crate) fn config(data_dir: &Path) -> Config {
-    let peer_urls = vec![Url::parse("http://localhost:2380").unwrap()];
-    let client_urls = vec![Url::parse("http://localhost:2379").unwrap()];
     Config {
-        name: "default".to_owned(),
-        data_dir: data_dir.to_owned(),
-        wal_dir: None,
-        listen_peer_urls: peer_urls.clone(),
-        listen_client_urls: client_urls.clone(),
-        listen_client_http_urls: Vec::new(),
-        listen_metrics_urls: Vec::new(),
-        cors: vec!["*".to_owned()],
-        host_whitelist: vec!["*".to_owned()],
-        initial_advertise_peer_urls: peer_urls.clone(),
-        advertise_client_urls: client_urls,
-        initial_cluster: vec![("default".to_owned(), peer_urls)],
-        initial_cluster_state: ClusterState::New,
-        initial_cluster_token: "etcd-cluster".to_owned(),
-        emulated_version: None,
-        force_new_cluster: false,
-        max_learners: 1,
-        snapshot_count: None,
-        snapshot_catchup_entries: 5_000,
-        max_snapshots: 5,
-        max_wals: 5,
-        heartbeat: Duration::from_millis(100),
-        election: Duration::from_millis(1000),
-        initial_election_tick_advance: true,
-        strict_reconfig_check: true,
-        pre_vote: true,
-        lease_checkpoint_interval: None,
-        lease_checkpoint_persist: false,
-        v2: V2Api::Kept,
-        v2_is_optional: false,
-        v2_over_v3: None,
-        downgrade_check_interval: Duration::from_secs(5),
-        initial_corrupt_check: false,
-        corrupt_check_time: Duration::ZERO,
-        compact_hash_check_enabled: false,
-        compact_hash_check_time: Duration::from_secs(60),
-        auto_compaction: AutoCompaction::Off,
-        max_request_bytes: 1_572_864,
-        max_txn_ops: 128,
-        max_concurrent_streams: u32::MAX,
         memory_limit: 4 * 1024 * 1024 * 1024,
-        quota_backend_bytes: 0,
-        backend_batch_interval: Duration::from_millis(100),
-        backend_batch_limit: 10_000,
-        compaction_batch_limit: 1_000,
-        compaction_sleep: Duration::from_millis(10),
-        watch_progress_interval: Duration::from_secs(600),
         keepalive_interval: Duration::ZERO,
-        keepalive_timeout: Duration::from_secs(20),
-        client_tls: tls::Settings::default(),
-        peer_tls: tls::Settings::default(),
-        client_auto_tls: false,
-        peer_auto_tls: false,
-        self_signed_years: 1,
-        auth_token: "simple".to_owned(),
-        auth_token_ttl: Duration::from_secs(300),
         // The minimum, which makes tests fast.
         bcrypt_cost: 4,
-        enable_grpc_gateway: true,
-        metrics_extensive: false,
-        tracing: None,
-        enable_pprof: false,
-        command_line: Vec::new(),
-        peer_timeouts: peer::Timeouts::DEFAULT,
-        keepalive_min_time: Duration::from_secs(5),
-        warning_apply_duration: Duration::from_millis(100),
-        warning_unary_request_duration: Duration::from_millis(300),
-        bootstrap_defrag_threshold_mib: 0,
-        unsafe_no_fsync: false,
-        socket_reuse_port: false,
-        stops_grpc_on_defrag: false,
-        prioritizes_revocations: false,
-        binds_advertised_address: false,
-        features: Vec::new(),
+        ..Config::new(data_dir)
     }
 }
 
@@ -132,15 +60,14 @@ pub(crate) async fn start_with_watch_stage(config: Config) -> (Member, CallRoute
 }
 
 fn start_stages(config: Config) -> (Member, Arc<Watching>) {
-    let parts = bootstrap::open(&config, None, 1, false).unwrap();
+    let parts = bootstrap::open(&config, None, 1, false, || false).unwrap();
     start_parts(config, parts)
 }
 
 fn start_parts(config: Config, parts: ::bootstrap::Member) -> (Member, Arc<Watching>) {
-    let signals = Stops::listen().unwrap();
     let dialler = Dialler::new(config.peer_dial_limit(), None);
     let tokens = Tokens::of(&config.auth_token, config.auth_token_ttl).unwrap();
-    Member::start_stages(config, (&dialler, tokens), parts, None, 1, signals).unwrap()
+    Member::start_stages(config, (&dialler, tokens), parts, None, 1).unwrap()
 }
 
 /// Starts one of two members while the other one never runs, so there is no leader. Returns its client services too, which a
@@ -261,5 +188,5 @@ pub(crate) async fn failed(member: &mut Member) -> Failure {
 /// Stops a member as a signal does.
 #[cfg(test)]
 pub(crate) async fn shut_down(member: Member) -> Result<(), Failure> {
-    member.shut_down().await
+    member.shutdown().await
 }

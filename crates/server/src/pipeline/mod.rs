@@ -52,8 +52,8 @@ pub(crate) enum Work {
     Node(Input<Waiter>),
     /// Asks for the replication progress of all members. The answer is empty unless this member leads.
     Followers(oneshot::Sender<Vec<replica::Follower>>),
-    /// Another stage has failed: end at once. Do not wait for the apply stage, which may be waiting for the failed one.
-    StageFailed,
+    /// End at once, without the last commit. After a failure, the apply stage may be waiting for the stage that failed.
+    Abort,
 }
 
 impl Work {

@@ -11,6 +11,8 @@ use std::sync::atomic::AtomicBool;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::member::bootstrap::StartError;
+
 /// Signals that end a process by default, but are ignored by Go programs. Scripts that rotate logs send the first two.
 const IGNORED_SIGNALS: &[i32] = &[
     signal_hook::consts::SIGUSR1,
@@ -45,27 +47,61 @@ impl Stop {
             Self::Terminate => "terminated",
         }
     }
+
+    /// Logs that this signal starts a shutdown.
+    pub fn log_shutdown(self) {
+        tracing::info!(signal = self.name(), "received signal; shutting down");
+    }
 }
 
-/// Receives both signals, from its creation on.
-pub(crate) struct Stops {
+/// Receives SIGINT and SIGTERM from its creation on. They no longer end the process by themselves.
+#[derive(Debug)]
+pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
+    received: Option<Stop>,
 }
 
-impl Stops {
-    pub(crate) fn listen() -> std::io::Result<Self> {
+impl StopSignals {
+    /// Installs the signal handlers. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    /// A handler cannot be installed.
+    pub fn listen() -> Result<Self, StartError> {
+        Self::install().map_err(|source| StartError::System { what: "listen to signals", source })
+    }
+
+    fn install() -> std::io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
+            received: None,
         })
     }
 
-    pub(crate) async fn next(&mut self) -> Stop {
+    /// Runs `work` until it completes or a signal has arrived, now or earlier. If both hold, `work` wins: a member that has failed must
+    /// not end as if it had only been asked to stop.
+    ///
+    /// # Errors
+    /// The signal.
+    pub async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Stop> {
         tokio::select! {
-            _ = self.interrupt.recv() => Stop::Interrupt,
-            _ = self.terminate.recv() => Stop::Terminate,
+            biased;
+            output = work => Ok(output),
+            signal = self.first() => Err(signal),
         }
+    }
+
+    /// Waits for the first signal.
+    pub(crate) async fn first(&mut self) -> Stop {
+        let stop = match self.received {
+            Some(stop) => stop,
+            None => tokio::select! {
+                _ = self.interrupt.recv() => Stop::Interrupt,
+                _ = self.terminate.recv() => Stop::Terminate,
+            },
+        };
+        *self.received.insert(stop)
     }
 }
 
@@ -74,7 +110,7 @@ impl Stops {
 /// # Errors
 /// Signals cannot be listened to.
 pub async fn next() -> std::io::Result<Stop> {
-    Ok(Stops::listen()?.next().await)
+    Ok(StopSignals::install()?.first().await)
 }
 
 /// Ends the process by the signal, with its default effect. For process 1, signals have no default effect, so it exits instead.

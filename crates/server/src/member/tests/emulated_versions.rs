@@ -10,10 +10,10 @@ use proto::etcdserverpb::{
 };
 use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use super::Member;
-use super::unconnected::{config, start};
+use crate::Member;
 use crate::config::Config;
 use crate::http::call_router::CallRouter;
+use crate::member::unconnected::{config, start};
 use crate::ops;
 use crate::tasks::cluster_version;
 use crate::version::{Version, parse_emulated};
@@ -74,7 +74,8 @@ async fn emulated_version_stays_until_the_operator_changes_it() {
         member.stop().await;
     }
     let lowered =
-        crate::member::bootstrap::open(&config_of(dir.path(), "3.6"), None, 1, true).map(drop);
+        crate::member::bootstrap::open(&config_of(dir.path(), "3.6"), None, 1, true, || false)
+            .map(drop);
     let error = lowered.unwrap_err().to_string();
     assert!(error.contains("enable a downgrade first"), "{error}");
 }

@@ -4,18 +4,17 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::config::Url;
+use crate::listen::{self, Traffic};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_completes_a_put_in_progress() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { unsafe_no_fsync: true, ..unconnected::config(dir.path()) };
-    let secured = Secured::of(&config).unwrap();
     let (mut member, routes) = unconnected::start(config).await;
     let listeners =
         listen::bind(&[Url::parse("http://127.0.0.1:0").unwrap()], false).await.unwrap();
     let address = listeners[0].address();
-    member.listen(listeners, Traffic::All, &secured, &routes);
+    member.listen(listeners, Traffic::All, None, &routes);
 
     let body = r#"{"key":"YQ=="}"#;
     let head =
@@ -24,7 +23,7 @@ async fn stop_completes_a_put_in_progress() {
     client.write_all(head.as_bytes()).await.unwrap();
     // The call has started when the member asks for the body.
     client.read_exact(&mut [0; b"HTTP/1.1 100 Continue\r\n\r\n".len()]).await.unwrap();
-    let stop = tokio::spawn(member.shut_down());
+    let stop = tokio::spawn(member.shutdown());
     while TcpStream::connect(&address).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -21,7 +21,7 @@ const PEER_PROTOCOLS: &[&str] = &["http/1.1"];
 
 /// TLS settings for all connections of a member.
 #[derive(Debug, Clone)]
-pub(crate) struct Secured {
+pub(crate) struct MemberTls {
     /// For connections from clients; `None` if no URL asks for TLS.
     pub(crate) clients: Option<Acceptor>,
     /// For connections from other members; `None` if no URL asks for TLS.
@@ -46,9 +46,9 @@ impl Side {
     }
 }
 
-impl Secured {
+impl MemberTls {
     /// Reads the certificates, and generates self-signed ones if the configuration asks for them.
-    pub(crate) fn of(config: &Config) -> Result<Self, StartError> {
+    pub(crate) fn load(config: &Config) -> Result<Self, StartError> {
         let clients = complete_settings(config, Side::Clients)?;
         let peers = complete_settings(config, Side::Peers)?;
         let dials_securely = peers.has_pair()

@@ -12,7 +12,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::*;
-use crate::config::{ClusterState, Url};
 
 const LEADER: &str = "leader";
 const JOINER: &str = "joiner";
@@ -87,7 +86,7 @@ async fn forward_all_but_raft(listener: UnixListener, member: PathBuf) {
                 member.write_all(&begin).await?;
                 copy_bidirectional(&mut client, &mut member).await?;
             }
-            std::io::Result::Ok(())
+            io::Result::Ok(())
         });
     }
 }

@@ -8,7 +8,16 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::member::Member;
 use crate::state::Server;
+
+/// Notifies systemd that this member is ready, and from then on that it is alive, if systemd has a watchdog.
+pub fn member_ready(member: &mut Member) {
+    ready();
+    if let Some(interval) = watchdog_interval() {
+        member.tasks.spawn(watch(Arc::clone(&member.server), interval));
+    }
+}
 
 /// Notifies systemd that the member is ready. If systemd did not ask for that, this only writes to the log, as etcd does.
 pub fn ready() {
@@ -27,7 +36,7 @@ fn notify(message: &[u8]) -> io::Result<()> {
 }
 
 /// Returns the interval in which systemd expects to hear from this process (`WatchdogSec=`), if it does.
-pub(crate) fn watchdog_interval() -> Option<Duration> {
+fn watchdog_interval() -> Option<Duration> {
     let text = |name: &str| std::env::var(name).ok();
     text("NOTIFY_SOCKET")?;
     interval_of(&text("WATCHDOG_USEC")?, text("WATCHDOG_PID").as_deref(), std::process::id())
@@ -41,7 +50,7 @@ fn interval_of(micros: &str, pid: Option<&str>, own_pid: u32) -> Option<Duration
 }
 
 /// Notifies systemd twice in each interval, as long as the node loop ticks.
-pub(crate) async fn watch(server: Arc<Server>, interval: Duration) {
+async fn watch(server: Arc<Server>, interval: Duration) {
     loop {
         // If the node loop hangs, stay silent, so that the watchdog acts.
         if !server.raft.status.is_silent_for(interval)

@@ -1,0 +1,151 @@
+//! The start of a member: binds its sockets, opens its data directory, and starts its threads.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::bootstrap::{self, StartError};
+use super::serve::Listeners;
+use super::tls_setup::MemberTls;
+use super::{Member, joining};
+use crate::access::Tokens;
+use crate::config::{ClusterState, Config, Url};
+use crate::listen::{self, Listener};
+use crate::observe::{log_format, traces};
+use crate::tasks::corruption;
+
+/// A member that has bound its sockets, and has not opened its data directory yet.
+#[derive(Debug)]
+pub struct BoundMember {
+    config: Config,
+    tls: MemberTls,
+    tokens: Tokens,
+    listeners: Listeners,
+}
+
+impl BoundMember {
+    /// Loads keys and certificates, and binds all sockets. This comes first so that a port in use, for example, leaves no half-made
+    /// data directory behind.
+    ///
+    /// # Errors
+    /// The settings for tracing, tokens or TLS are invalid, or a socket cannot be bound.
+    pub async fn bind(config: Config) -> Result<Self, StartError> {
+        config.tracing.as_ref().map_or(Ok(()), traces::check)?;
+        let own_config = config.clone();
+        let (tls, tokens) = run_blocking(move || {
+            let tokens = Tokens::of(&own_config.auth_token, own_config.auth_token_ttl)?;
+            Ok((MemberTls::load(&own_config)?, tokens))
+        })
+        .await?;
+        tracing::info!(
+            memory_limit_bytes = memory::Limits::new(config.memory_limit).total_bytes,
+            "configuring memory limit"
+        );
+        tracing::info!(
+            listen_peer_urls = ?log_format::urls(&config.listen_peer_urls),
+            "configuring peer listeners"
+        );
+        let reuse_port = config.socket_reuse_port;
+        let peer = listen::bind(&config.listen_peer_urls, reuse_port).await?;
+        tracing::info!(
+            listen_client_urls = ?log_format::urls(&config.listen_client_urls),
+            "configuring client listeners"
+        );
+        let client = listen::bind(&config.listen_client_urls, reuse_port).await?;
+        let http = listen::bind(&config.listen_client_http_urls, reuse_port).await?;
+        let metrics = listen::bind(&config.listen_metrics_urls, reuse_port).await?;
+        Ok(Self { config, tls, tokens, listeners: Listeners { peer, client, http, metrics } })
+    }
+
+    /// Returns the URLs of the client listeners, with the bound ports in place of port 0.
+    #[must_use]
+    pub fn client_urls(&self) -> Vec<Url> {
+        self.listeners.client.iter().map(Listener::bound_url).collect()
+    }
+
+    /// Returns the URLs of the peer listeners, with the bound ports in place of port 0.
+    #[must_use]
+    pub fn peer_urls(&self) -> Vec<Url> {
+        self.listeners.peer.iter().map(Listener::bound_url).collect()
+    }
+
+    /// Returns the configuration, for settings that depend on the bound ports: the advertised URLs and the initial cluster.
+    pub fn config_mut(&mut self) -> &mut Config {
+        &mut self.config
+    }
+
+    /// Opens the data directory, starts the stages, and serves peers and metrics. Call [`Member::ready`] next.
+    ///
+    /// Nothing is served before this returns, so the process may end at any point, as in a crash.
+    ///
+    /// # Errors
+    /// The configuration, the data directory and the cluster do not fit together.
+    pub async fn start(self) -> Result<Member, StartError> {
+        let Self { config, tls, tokens, listeners } = self;
+        let unix_ms = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(0));
+        let (parts, joining) = open(&config, &tls.dialler, &listeners.peer, unix_ms).await?;
+        let (mut member, watching) =
+            Member::start_stages(config, (&tls.dialler, tokens), parts, joining, unix_ms)?;
+        member.serve(listeners, tls, watching);
+        Ok(member)
+    }
+}
+
+/// Opens the data directory. Before that, a new member asks the others about the cluster. Can take as long as another process has
+/// locked the database.
+///
+/// New members that start together ask each other. None of them can answer before it has opened its directory, so until then they
+/// turn each other away. Otherwise all would wait until their requests time out.
+async fn open(
+    config: &Config,
+    dialler: &peer::Dialler,
+    peer_listeners: &[Listener],
+    seed: u64,
+) -> Result<(::bootstrap::Member, Option<joining::Joining>), StartError> {
+    let own_config = config.clone();
+    let has_begun = run_blocking(move || bootstrap::has_begun(&own_config)).await?;
+    let opened = open_files(config, dialler, seed, has_begun);
+    if has_begun || config.initial_cluster_state == ClusterState::Existing {
+        return opened.await;
+    }
+    tokio::select! {
+        opened = opened => opened,
+        never = listen::turn_away(peer_listeners) => match never {},
+    }
+}
+
+async fn open_files(
+    config: &Config,
+    dialler: &peer::Dialler,
+    seed: u64,
+    has_begun: bool,
+) -> Result<(::bootstrap::Member, Option<joining::Joining>), StartError> {
+    let joining = if has_begun { None } else { joining::ask_members(config, dialler).await? };
+    let own_config = config.clone();
+    // Dropped with this future, which ends the thread's wait for the database lock.
+    let waiting = Arc::new(());
+    let waiter = Arc::downgrade(&waiting);
+    let opening = run_blocking(move || {
+        let is_cancelled = || waiter.strong_count() == 0;
+        let parts = bootstrap::open(&own_config, joining.as_ref(), seed, has_begun, is_cancelled)?;
+        Ok((parts, joining))
+    });
+    let opened = bootstrap::log_if_slow(opening, &config.db_path(), bootstrap::SLOW_OPEN).await;
+    let (parts, joining) = opened?;
+    if has_begun && config.initial_corrupt_check {
+        let checked = corruption::check_at_start(config, &parts, dialler).await;
+        checked.inspect_err(|error| tracing::error!(%error, "checkInitialHashKV failed"))?;
+    }
+    Ok((parts, joining))
+}
+
+/// Runs a function that reads and writes files on a thread that may block.
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
+) -> Result<T, StartError> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| StartError::System {
+        what: "open the data directory",
+        source: std::io::Error::other(error),
+    })?
+}
