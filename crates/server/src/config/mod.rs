@@ -275,7 +275,11 @@ impl Config {
     /// Returns the number of applied entries between two raft snapshots, for a member of this version.
     #[must_use]
     pub fn snapshot_count(&self, version: Version) -> u64 {
-        self.snapshot_count.unwrap_or(if version < Version::v3(6, 0) { 100_000 } else { 10_000 })
+        self.snapshot_count.unwrap_or(if version.has_low_snapshot_count() {
+            10_000
+        } else {
+            100_000
+        })
     }
 
     /// Returns the election timeout in ticks of the raft core.

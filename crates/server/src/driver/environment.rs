@@ -327,7 +327,7 @@ impl Environment for MemberEnvironment {
             compact_revision = revision,
             took = gotext::format_duration(took),
             // The fields are in etcd's order. This one exists from 3.7 on.
-            number_of_keys_compacted = (self.apply_log.version.minor >= 7).then_some(rows),
+            number_of_keys_compacted = self.apply_log.version.logs_compacted_keys().then_some(rows),
             hash = hash.map(|hash| hash.hash),
             current_db_size_bytes = sizes.total_bytes,
             current_db_size = gotext::format_bytes(sizes.total_bytes),
@@ -366,7 +366,8 @@ impl Environment for MemberEnvironment {
             local_member_applied_index = index,
             local_member_snapshot_index = last,
             local_member_snapshot_count = count,
-            snapshot_forced = (version.minor >= 6).then_some(index.saturating_sub(last) <= count),
+            snapshot_forced =
+                version.logs_forced_snapshots().then_some(index.saturating_sub(last) <= count),
             "triggering snapshot"
         );
     }
@@ -431,7 +432,7 @@ impl Environment for MemberEnvironment {
     }
 
     fn snapshot_saved(&mut self, index: LogIndex, compact: LogIndex) {
-        if self.apply_log.version.minor < 6 {
+        if !self.apply_log.version.logs_snapshot_to_disk() {
             tracing::info!(snapshot_index = index.0, "saved snapshot");
             tracing::info!(compact_index = compact.0, "compacted Raft logs");
         } else {

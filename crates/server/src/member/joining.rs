@@ -69,7 +69,8 @@ pub enum JoinError {
     },
     /// The cluster version is newer than all versions that retcd can emulate.
     #[error(
-        "incompatible with current running cluster: cluster version {cluster}, and retcd supports 3.5, 3.6 and 3.7"
+        "incompatible with current running cluster: cluster version {cluster}, and retcd supports {}",
+        Version::list_emulated("and")
     )]
     UnknownVersion {
         /// The cluster's version.

@@ -40,7 +40,10 @@ pub(crate) async fn publish(server: &Server) {
             log_format::urls(&server.config.advertise_client_urls).join(" ")
         ),
         // The path of the attributes in the v2 store.
-        request_path = (server.local.version.minor < 6)
+        request_path = server
+            .local
+            .version
+            .has_v2()
             .then(|| format!("/0/members/{:x}/attributes", server.local.member_id)),
         cluster_id = format!("{:x}", server.local.cluster_id),
         publish_timeout = gotext::format_duration(server.config.request_timeout()),
