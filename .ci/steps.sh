@@ -8,7 +8,8 @@ step_format() {
 
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
-    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test crates/testkit/tests/fixtures/released/add
+    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test tests/embedding/run \
+        crates/testkit/tests/fixtures/released/add
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
@@ -175,6 +176,13 @@ step_h2spec() {
 # Client libraries in Go, Python, JavaScript and Rust, against members that emulate the oldest and the newest version.
 step_clients() {
     CI=true tests/clients/run all --etcd "$bin/etcd" --emulate 3.5 --emulate 3.7 --folder "$tmpfs"
+}
+
+# The examples of the crate retcd, and a project outside the workspace that depends on it by git URL.
+step_embedding() {
+    timeout 120 "$bin/examples/single_member"
+    timeout 120 "$bin/examples/three_members"
+    tests/embedding/run
 }
 
 # Simulation
