@@ -16,9 +16,9 @@ use super::activity::Activities;
 use super::response_memory::ResponseMemory;
 use crate::access::{Access, Passwords};
 use crate::config::Config;
+use crate::observe::apply_log::{self, ApplyLog};
 use crate::observe::log_format;
 use crate::observe::metrics::Metrics;
-use crate::observe::tell::{self, ApplyLog};
 use crate::pipeline::cluster_view::ClusterView;
 use crate::pipeline::mailbox::Sender;
 use crate::pipeline::peers::Peers;
@@ -472,7 +472,7 @@ fn warn_slow_entry(
     outcome: Option<&machine::Outcome>,
 ) {
     // Conf changes are not requests of clients, and etcd does not log them here.
-    let Some(request) = tell::proposal(&entry.payload, form) else { return };
+    let Some(request) = apply_log::proposal(&entry.payload, form) else { return };
     match outcome {
         Some(Err(error)) => log_format::slow(took, limit, "", &request, "", Some(error)),
         Some(Ok(answer)) => log_format::slow(took, limit, "", &request, &answer_size(answer), None),

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::limits;
-use super::own::{self, Caller, LocalClient};
+use super::local_client::{self, Caller, LocalClient};
 use crate::state::Server;
 
 /// Capacity of the queue of proclamations for an observing client. Further ones stay in the watch.
@@ -57,16 +57,16 @@ impl Election for Service {
         let (caller, CampaignRequest { name, lease, value }) = self.own.caller(request);
         let caller = caller.authenticated(&self.server).await?;
         let lease = caller.lease(lease).await?;
-        let prefix = own::prefix_of(&name);
-        let key = own::key_of(&prefix, lease);
+        let prefix = local_client::prefix_of(&name);
+        let key = local_client::key_of(&prefix, lease);
         let own_key = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let request = TxnRequest {
-            compare: vec![own::created_at(key.clone(), 0)],
-            success: vec![own::put_op(key.clone(), value.clone(), lease)],
-            failure: vec![own::range_op(own_key)],
+            compare: vec![local_client::created_at(key.clone(), 0)],
+            success: vec![local_client::put_op(key.clone(), value.clone(), lease)],
+            failure: vec![local_client::range_op(own_key)],
         };
         let (joined, mut candidate) = caller.join(prefix, key.clone(), request).await?;
-        let earlier = own::found_by(&joined, 0).first();
+        let earlier = local_client::found_by(&joined, 0).first();
         let leader = LeaderKey { name, key, rev: candidate.revision, lease };
         if earlier.is_some_and(|kv| kv.value != value)
             && let Err(error) = proclaim(&caller, &leader, value).await
@@ -99,7 +99,7 @@ impl Election for Service {
     ) -> Result<Response<LeaderResponse>, Status> {
         self.admit(&request)?;
         let (caller, LeaderRequest { name }) = self.own.caller(request);
-        let found = caller.oldest(&own::prefix_of(&name)).await?;
+        let found = caller.oldest(&local_client::prefix_of(&name)).await?;
         let kv = found.kvs.into_iter().next();
         let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(LeaderResponse { header: found.header, kv: Some(kv) }))
@@ -120,7 +120,7 @@ impl Election for Service {
             let client = sender.clone();
             let observing = async {
                 let caller = caller.authenticated(&server).await?;
-                Observer { caller, prefix: own::prefix_of(&name), sender }.run().await
+                Observer { caller, prefix: local_client::prefix_of(&name), sender }.run().await
             };
             tokio::select! {
                 // The client has gone.
@@ -149,7 +149,8 @@ impl Election for Service {
             caller.lease(leader.lease).await?;
         }
         // A client that is not the leader may resign, which changes nothing.
-        let resigned = txn_if_leader(&caller, &leader, own::delete_op(leader.key.clone())).await?;
+        let resigned =
+            txn_if_leader(&caller, &leader, local_client::delete_op(leader.key.clone())).await?;
         Ok(Response::new(ResignResponse { header: resigned.header }))
     }
 }
@@ -163,7 +164,7 @@ async fn txn_if_leader(
     leader: &LeaderKey,
     op: proto::etcdserverpb::RequestOp,
 ) -> Result<TxnResponse, Status> {
-    let compare = vec![own::created_at(leader.key.clone(), leader.rev)];
+    let compare = vec![local_client::created_at(leader.key.clone(), leader.rev)];
     caller.txn(TxnRequest { compare, success: vec![op], failure: Vec::new() }).await
 }
 
@@ -172,7 +173,7 @@ async fn proclaim(
     leader: &LeaderKey,
     value: Bytes,
 ) -> Result<Option<ResponseHeader>, Status> {
-    let put = own::put_op(leader.key.clone(), value, leader.lease);
+    let put = local_client::put_op(leader.key.clone(), value, leader.lease);
     let put = txn_if_leader(caller, leader, put).await?;
     if !put.succeeded {
         return Err(Status::unknown("election: not leader"));
@@ -194,9 +195,9 @@ impl Observer {
             let found = self.caller.oldest(&self.prefix).await?;
             let (header, kv) = match found.kvs.into_iter().next() {
                 Some(kv) => (found.header, kv),
-                None => self.first_put(own::revision_of(found.header.as_ref())).await?,
+                None => self.first_put(local_client::revision_of(found.header.as_ref())).await?,
             };
-            let (key, next) = (kv.key.clone(), own::revision_of(header.as_ref()) + 1);
+            let (key, next) = (kv.key.clone(), local_client::revision_of(header.as_ref()) + 1);
             self.tell(header, kv).await?;
             self.follow(key, next).await?;
         }
@@ -208,7 +209,7 @@ impl Observer {
             .caller
             .watch(WatchCreateRequest {
                 key: self.prefix.clone(),
-                range_end: own::end_of(&self.prefix),
+                range_end: local_client::end_of(&self.prefix),
                 start_revision: since,
                 ..WatchCreateRequest::default()
             })

@@ -27,11 +27,11 @@ use tonic::{Request, Response, Status};
 
 use super::call::{self, CallBody, Called};
 use super::deadline::Deadline;
+use super::grpc_go_errors::{Generated, with_grpc_go_error};
 use super::large_reads::LargeReads;
 use super::limits::{self, LeaderGuard};
 use super::quota::QuotaCheck;
 use super::range_stream::{self, Pages};
-use super::wording::{Generated, with_grpc_go_error};
 use super::{receive, response, status, txn_ranges};
 use crate::access::Credentials;
 use crate::observe::slow;

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::quota::QuotaCheck;
 use super::stall_guard::StallGuard;
-use super::{limits, status, wording};
+use super::{grpc_go_errors, limits, status};
 use crate::access::{Credentials, Identity};
 use crate::observe::traces;
 use crate::ops::leases;
@@ -82,7 +82,7 @@ impl Lease for Service {
         let responses = requests.then(move |request| {
             let (server, credentials) = (Arc::clone(&server), credentials.clone());
             async move {
-                let id = LeaseId(request.map_err(wording::of_stream)?.id);
+                let id = LeaseId(request.map_err(grpc_go_errors::translate)?.id);
                 keep_alive(&server, &credentials, id).await
             }
         });

@@ -12,7 +12,7 @@ use rpc::v3lockpb::lock_server::Lock;
 use tonic::{Request, Response, Status};
 
 use super::limits;
-use super::own::{self, LocalClient};
+use super::local_client::{self, LocalClient};
 use crate::state::Server;
 
 /// Implements the generated `Lock` trait.
@@ -35,17 +35,20 @@ impl Lock for Service {
         let (caller, LockRequest { name, lease }) = self.own.caller(request);
         let caller = caller.authenticated(&self.server).await?;
         let lease = caller.lease(lease).await?;
-        let prefix = own::prefix_of(&name);
-        let key = own::key_of(&prefix, lease);
+        let prefix = local_client::prefix_of(&name);
+        let key = local_client::key_of(&prefix, lease);
         let own_key = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let owner = own::range_op(own::oldest_below(&prefix));
+        let owner = local_client::range_op(local_client::oldest_below(&prefix));
         let request = TxnRequest {
-            compare: vec![own::created_at(key.clone(), 0)],
-            success: vec![own::put_op(key.clone(), bytes::Bytes::new(), lease), owner.clone()],
-            failure: vec![own::range_op(own_key.clone()), owner],
+            compare: vec![local_client::created_at(key.clone(), 0)],
+            success: vec![
+                local_client::put_op(key.clone(), bytes::Bytes::new(), lease),
+                owner.clone(),
+            ],
+            failure: vec![local_client::range_op(own_key.clone()), owner],
         };
         let (joined, mut candidate) = caller.join(prefix, key.clone(), request).await?;
-        let oldest = own::found_by(&joined, 1).first();
+        let oldest = local_client::found_by(&joined, 1).first();
         if oldest.is_none_or(|owner| owner.create_revision == candidate.revision) {
             candidate.keep_key();
             return Ok(Response::new(LockResponse { header: joined.header, key }));

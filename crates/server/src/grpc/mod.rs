@@ -1,21 +1,22 @@
 //! The gRPC services. They validate a request, pass it to `Server`, and fill in the header of the response. The crates below
 //! (`machine`, `mvcc`, `lease`, `auth`) execute it.
 //!
-//! The lock and election services call KV, Lease and Watch within this process ([`own`]).
+//! The lock and election services call KV, Lease and Watch within this process ([`local_client`]).
 
 mod auth;
 mod call;
 mod cluster;
 pub(crate) mod deadline;
 mod election;
+mod grpc_go_errors;
 mod health;
 mod kv;
 mod large_reads;
 mod lease;
 mod limits;
+mod local_client;
 mod lock;
 mod maintenance;
-mod own;
 mod quota;
 mod range_stream;
 mod receive;
@@ -25,7 +26,6 @@ mod stall_guard;
 mod status;
 mod txn_ranges;
 mod watch;
-mod wording;
 
 pub(crate) use call::{Answer, CallBody, into_http};
 pub(crate) use kv::is_unary_kv;
@@ -46,7 +46,7 @@ use tonic::codec::CompressionEncoding;
 
 use crate::driver::watching::Watching;
 use crate::state::Server;
-use wording::Generated;
+use grpc_go_errors::Generated;
 
 /// Compression that clients may use for their requests.
 const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
@@ -66,7 +66,7 @@ pub(crate) fn services(server: &Arc<Server>, watching: &Arc<Watching>) -> Servic
     let watches = || Generated(watch::Watches::new(&server, watching, bytes_max));
     let leases = || served!(LeaseServer::new(lease::Service::new(server)));
     // Calls that the lock and election services make are not counted or logged as client calls.
-    let own = own::LocalClient::new(
+    let own = local_client::LocalClient::new(
         Services::for_own_calls().with(kv(false)).with(watches()).with(leases()),
     );
     Services::for_clients(&server)

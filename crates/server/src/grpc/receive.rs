@@ -19,7 +19,7 @@ use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
 
 use super::call::{self, CallBody};
-use super::{limits, status, wording};
+use super::{grpc_go_errors, limits, status};
 use crate::state::Server;
 
 /// Smaller requests are not counted.
@@ -76,7 +76,7 @@ async fn through_tonic(
     let mut grpc =
         Grpc::new(Undecoded).max_decoding_message_size(bytes_max).accept_compressed(super::GZIP);
     let refusal = grpc.unary(Capture(&mut received), request.map(Body::from)).await;
-    received.ok_or_else(|| Box::new(wording::with_grpc_go_error(None, refusal)))
+    received.ok_or_else(|| Box::new(grpc_go_errors::with_grpc_go_error(None, refusal)))
 }
 
 /// Receives a compressed body, and reserves the memory that decompressing it can take.
@@ -156,7 +156,7 @@ pub(crate) async fn reserve(pool: &Pool, bytes: usize) -> Result<Reservation, St
 }
 
 fn malformed(error: &prost::DecodeError) -> Status {
-    wording::of_stream(Status::internal(error.to_string()))
+    grpc_go_errors::translate(Status::internal(error.to_string()))
 }
 
 /// A codec that leaves requests encoded. It never encodes a response.

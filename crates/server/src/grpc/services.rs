@@ -14,7 +14,7 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 
 use super::call::{self, Answer, CallBody, Called};
-use super::wording::unknown_service;
+use super::grpc_go_errors::unknown_service;
 use crate::state::Server;
 
 /// The services by name.

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
 };
 use tonic::Code;
 
-use crate::listen::served::{Served, open_body};
+use crate::listen::test_server::{TestServer, open_body};
 
 /// Returns a gRPC frame that contains the message, compressed with gzip.
 fn packed(message: &impl Message) -> Bytes {
@@ -30,7 +30,7 @@ const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// etcd accepts gzip because OpenTelemetry's exporter registers it with grpc-go.
 #[tokio::test(flavor = "multi_thread")]
 async fn gzip_requests_are_accepted() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let put = PutRequest { key: "k".into(), value: vec![7; 100_000].into(), ..Default::default() };
     let answer = server.grpc(PUT, &PACKED, packed(&put).into()).await;
     assert_eq!(answer.status.code(), Code::Ok, "{:?}", answer.status);
@@ -56,7 +56,7 @@ async fn gzip_requests_are_accepted() {
 /// 256 MiB of zeros compress to a quarter of a megabyte.
 #[tokio::test(flavor = "multi_thread")]
 async fn gzip_request_too_large_after_decompression_is_refused() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let put = PutRequest { value: vec![0; 256 << 20].into(), ..Default::default() };
     let bomb = packed(&put);
     assert!(bomb.len() < 2 << 20);
@@ -76,7 +76,7 @@ async fn gzip_request_too_large_after_decompression_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compressed_request_errors_are_those_of_grpc_go() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let packed = packed(&RangeRequest::default());
     for (encoding, body, code, message) in [
         (

@@ -40,7 +40,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::limits::{self, LeaderGuard};
 use super::stall_guard::StallGuard;
-use super::{status, wording};
+use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
 use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES, Watching};
 use crate::observe::traces;
@@ -135,7 +135,7 @@ async fn read_requests(
                     "failed to receive watch request from gRPC stream"
                 );
                 // This fails only if the response stream has ended as well.
-                let _ = end.send(wording::of_stream(status));
+                let _ = end.send(grpc_go_errors::translate(status));
                 return;
             }
         }

@@ -343,6 +343,6 @@ async fn begins_tls(socket: &Socket) -> bool {
 }
 
 #[cfg(test)]
-pub(crate) mod served;
+pub(crate) mod test_server;
 #[cfg(test)]
 mod tests;

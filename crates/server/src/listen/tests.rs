@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixStream};
 use tonic::Code;
 
-use super::served::Served;
+use super::test_server::TestServer;
 use super::*;
 use crate::Member;
 use crate::member::unconnected;
@@ -97,7 +97,7 @@ async fn answer(connection: &mut (impl AsyncRead + AsyncWrite + Unpin), first: &
 /// `--listen-client-urls http://A,https://A`: the first byte of a connection tells whether it uses TLS.
 #[tokio::test(flavor = "multi_thread")]
 async fn listener_serves_http_and_https_on_one_port() {
-    let mut server = Served::without_listener(|_| {}).await;
+    let mut server = TestServer::without_listener(|_| {}).await;
     let certificates = Certificates::new(server.folder());
     server.listen_tcp(Security::Mixed, Some(&certificates.acceptor())).await;
     // A silent connection delays no other.
@@ -138,7 +138,7 @@ async fn listener_is_shared_by_urls_of_an_address() {
 /// `unixs://`: TLS over a Unix socket, even if a killed member left its file behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_works_over_a_unix_socket() {
-    let mut server = Served::without_listener(|_| {}).await;
+    let mut server = TestServer::without_listener(|_| {}).await;
     let certificates = Certificates::new(server.folder());
     let path = server.folder().join("socket");
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
@@ -163,7 +163,7 @@ async fn tls_works_over_a_unix_socket() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cve_2018_16886_the_gateway_takes_no_name_from_a_certificate() {
     let mut server =
-        Served::without_listener(|config| config.client_tls.client_cert_auth = true).await;
+        TestServer::without_listener(|config| config.client_tls.client_cert_auth = true).await;
     let certificates = Certificates::new(server.folder());
     server.listen_tcp(Security::Secured, Some(&certificates.acceptor())).await;
     let ask = async |name: &str, request: &str| {
@@ -194,7 +194,7 @@ async fn cve_2018_16886_the_gateway_takes_no_name_from_a_certificate() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_certificate_without_common_name_allows_calls_for_any_identity() {
     let mut server =
-        Served::without_listener(|config| config.client_tls.client_cert_auth = true).await;
+        TestServer::without_listener(|config| config.client_tls.client_cert_auth = true).await;
     let certificates = Certificates::new(server.folder());
     server.listen_tcp(Security::Secured, Some(&certificates.acceptor())).await;
     server.enable_auth().await;
@@ -228,7 +228,7 @@ async fn tls_certificate_without_common_name_allows_calls_for_any_identity() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http_request_needs_exactly_one_host_header() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     for (hosts, status) in [("", 400), ("Host: a\r\n", 200), ("Host: a\r\nHost: a\r\n", 400)] {
         let mut connection = server.connect().await;
         let request = format!("GET /version HTTP/1.1\r\n{hosts}Connection: close\r\n\r\n");
@@ -349,7 +349,7 @@ async fn call_oddly(
 /// Clients send as authority the text that names their endpoints: a URL, a list, or the path of a socket.
 #[tokio::test(flavor = "multi_thread")]
 async fn http2_authority_may_be_any_text() {
-    let mut server = Served::start(|_| {}).await;
+    let mut server = TestServer::start(|_| {}).await;
     let path = server.folder().join("socket");
     let url = Url::parse(&format!("unix://{}", path.display())).unwrap();
     server.listen(bind(&[url], false).await.unwrap().remove(0), None);
@@ -375,7 +375,7 @@ async fn http2_authority_may_be_any_text() {
 /// method.
 #[tokio::test(flavor = "multi_thread")]
 async fn cve_2026_33186_malformed_paths_bypass_no_permission_check() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let root = server.enable_auth().await;
     let code = async || {
         let nothing = Bytes::from_static(&[0; 5]);

@@ -6,12 +6,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
 
 use super::*;
-use crate::listen::served::{Served, framed, open_body};
+use crate::listen::test_server::{TestServer, framed, open_body};
 
 /// Uses a bare HTTP/2 client, because client libraries enforce deadlines themselves.
 #[tokio::test(flavor = "multi_thread")]
 async fn deadline_ends_every_kind_of_call() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let lock = || Sent::from(framed(&LockRequest { name: "l".into(), lease: 0 }));
     let held = server.grpc("/v3lockpb.Lock/Lock", &[], lock()).await;
     assert_eq!(held.status.code(), Code::Ok);
@@ -52,7 +52,7 @@ async fn deadline_ends_every_kind_of_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deadline_that_is_malformed_is_refused() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     for (text, http, code, message) in [
         (
             "1x",
@@ -72,7 +72,7 @@ async fn deadline_that_is_malformed_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deadline_of_a_gateway_call_gives_an_http_status() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let lock = Sent::from(framed(&LockRequest { name: "l".into(), lease: 0 }));
     assert_eq!(server.grpc("/v3lockpb.Lock/Lock", &[], lock).await.status.code(), Code::Ok);
     for _ in 0..3 {

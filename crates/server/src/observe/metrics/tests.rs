@@ -6,12 +6,12 @@ use rpc::health::{HealthCheckResponse, HealthListRequest, HealthListResponse};
 use tokio::io::AsyncWriteExt as _;
 use tonic::Code;
 
-use crate::listen::served::{Served, framed};
+use crate::listen::test_server::{TestServer, framed};
 
 /// The expected figures are those that etcd shows after the same calls.
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_count_calls_as_etcd_does() {
-    let server = Served::start(|config| config.metrics_extensive = true).await;
+    let server = TestServer::start(|config| config.metrics_extensive = true).await;
     // Every method has a duration from the start, except those that etcd registers late.
     server
         .until_metrics(|page| {
@@ -53,7 +53,7 @@ async fn metrics_count_calls_as_etcd_does() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_list_returns_the_servers_status() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let list = framed(&HealthListRequest {});
     let answer = server.grpc("/grpc.health.v1.Health/List", &[], list.into()).await;
     let serving = HealthCheckResponse { status: 1 };
@@ -64,7 +64,7 @@ async fn health_list_returns_the_servers_status() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_count_refused_calls_cancelled_watches_and_background_work() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let put = PutRequest { key: "k".into(), ..PutRequest::default() };
     let compact = CompactionRequest { revision: 2, physical: true };
     for (path, body) in [

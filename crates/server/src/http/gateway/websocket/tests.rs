@@ -5,7 +5,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
 use super::*;
-use crate::listen::served::Served;
+use crate::listen::test_server::TestServer;
 use crate::version::parse_emulated;
 
 /// The key from RFC 6455, section 1.3, and the response to it.
@@ -84,7 +84,7 @@ fn websocket_line_in_many_pieces_is_searched_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_over_websocket_ends_with_its_client() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let mut watch = open(server.connect().await, "/v3/watch", "").await;
     say(&mut watch, &json!({ "create_request": { "key": FOO } })).await;
     assert_eq!(hear(&mut watch).await.unwrap()["result"]["created"], true);
@@ -109,7 +109,7 @@ async fn watch_over_websocket_ends_with_its_client() {
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_messages_form_a_single_json_stream() {
     let server =
-        Served::start(|config| config.emulated_version = Some(parse_emulated("3.6").unwrap()))
+        TestServer::start(|config| config.emulated_version = Some(parse_emulated("3.6").unwrap()))
             .await;
     let mut alive = open(server.connect().await, "/v3beta/lease/keepalive", "").await;
     let piece = |text: &'static str, kind, is_last| {
@@ -139,7 +139,7 @@ async fn websocket_messages_form_a_single_json_stream() {
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_bearer_tokens() {
     let server =
-        Served::start(|config| config.emulated_version = Some(parse_emulated("3.6").unwrap()))
+        TestServer::start(|config| config.emulated_version = Some(parse_emulated("3.6").unwrap()))
             .await;
     let token = server.enable_auth().await;
     let empty = "etcdserver: user name is empty";
@@ -163,7 +163,7 @@ async fn websocket_bearer_tokens() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_invalid_handshakes_are_refused() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let good = request("/v3/watch", "");
     for (bad, status) in [
         (good.replace("GET", "POST"), 405),
@@ -198,7 +198,7 @@ async fn websocket_invalid_handshakes_are_refused() {
 /// Invalid frames get a close frame with the reason. Other connections are not affected.
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_invalid_frames_are_refused() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let mut bystander = open(server.connect().await, "/v3/watch", "").await;
     let huge = [&[0x81, 0xff][..], &u64::MAX.to_be_bytes(), &[0; 4]].concat();
     let large = [&[0x81, 0xff][..], &(1_u64 << 33).to_be_bytes(), &[0; 4]].concat();
@@ -242,7 +242,7 @@ async fn websocket_invalid_frames_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_response_arrives_as_one_websocket_message() {
-    let server = Served::start(|_| {}).await;
+    let server = TestServer::start(|_| {}).await;
     let value = "abcd".repeat(FRAGMENT_BYTES * 2);
     let mut put = open(server.connect().await, "/v3/kv/put", "").await;
     say(&mut put, &json!({ "key": FOO, "value": value })).await;

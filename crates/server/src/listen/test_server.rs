@@ -43,7 +43,7 @@ pub(crate) fn open_body(first: Bytes) -> Body {
 }
 
 /// A member with client listeners.
-pub(crate) struct Served {
+pub(crate) struct TestServer {
     member: Member,
     routes: CallRouter,
     address: SocketAddr,
@@ -53,7 +53,7 @@ pub(crate) struct Served {
     data_dir: tempfile::TempDir,
 }
 
-impl Served {
+impl TestServer {
     /// Starts a member that listens on a free port without TLS.
     pub(crate) async fn start(change: impl FnOnce(&mut Config)) -> Self {
         let mut served = Self::without_listener(change).await;
@@ -110,7 +110,7 @@ impl Served {
         self.grpc_over(self.connect().await, path, headers, body).await
     }
 
-    /// Like [`Served::grpc`], on the given connection.
+    /// Like [`TestServer::grpc`], on the given connection.
     pub(super) async fn grpc_over(
         &self,
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,

@@ -65,7 +65,7 @@ pub(super) fn with_grpc_go_error(
 }
 
 /// Gives an error from a client's request stream the text of grpc-go.
-pub(crate) fn of_stream(status: Status) -> Status {
+pub(crate) fn translate(status: Status) -> Status {
     reworded(&status).unwrap_or(status)
 }
 
@@ -96,7 +96,7 @@ mod tests {
             "Error, decoded message length too large: found 3000000 bytes, the limit is: 2097152 bytes",
         );
         check(
-            &of_stream(status),
+            &translate(status),
             Code::ResourceExhausted,
             "grpc: received message larger than max (3000000 vs. 2097152)",
         );
@@ -105,11 +105,11 @@ mod tests {
     #[test]
     fn grpc_go_error_replaces_no_error_of_etcd() {
         check(
-            &of_stream(rpc::errors::Error::Compacted.into()),
+            &translate(rpc::errors::Error::Compacted.into()),
             Code::OutOfRange,
             "etcdserver: mvcc: required revision has been compacted",
         );
-        check(&of_stream(Status::internal("else")), Code::Internal, "else");
+        check(&translate(Status::internal("else")), Code::Internal, "else");
     }
 
     #[test]
@@ -117,7 +117,7 @@ mod tests {
         let error =
             <proto::etcdserverpb::PutRequest as prost::Message>::decode(&b"\x0a\x09short"[..])
                 .unwrap_err();
-        let status = of_stream(Status::internal(error.to_string()));
+        let status = translate(Status::internal(error.to_string()));
         assert!(status.message().starts_with("grpc: error unmarshalling request: "), "{status:?}");
     }
 
@@ -128,7 +128,7 @@ mod tests {
         )
         .unwrap_err();
         check(
-            &of_stream(Status::internal(error.to_string())),
+            &translate(Status::internal(error.to_string())),
             Code::Internal,
             "grpc: error unmarshalling request: string field contains invalid UTF-8",
         );
