@@ -105,7 +105,7 @@ impl Es512 {
         {
             return None;
         }
-        Some(Identity { user: claimed.username, revision: whole_revision(claimed.revision) })
+        Some(Identity { user: claimed.username.into(), revision: whole_revision(claimed.revision) })
     }
 }
 

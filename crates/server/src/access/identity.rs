@@ -1,7 +1,7 @@
 //! The credentials of a call, and the identity of its user.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use tonic::Extensions;
@@ -38,13 +38,14 @@ pub(super) struct Given {
     pub(super) token: Option<String>,
     pub(super) common_name: Option<Arc<str>>,
     pub(super) authenticated: Option<Authenticated>,
+    /// The user, once a check has identified it.
+    pub(super) user: OnceLock<Arc<str>>,
 }
 
-/// A user whose token was valid when its call arrived. As an extension of a request it replaces the token, so a call that waits
-/// does not fail when the token expires meanwhile.
-#[derive(Clone)]
+/// A user whose token was valid when its call arrived. It replaces the token ([`Credentials::replace_token`]), so a call that
+/// waits does not fail when the token expires meanwhile.
 pub(crate) struct Authenticated {
-    pub(super) user: String,
+    pub(super) user: Arc<str>,
     /// Hash of the user's password at that time; `None` if the user has no password. A change ends the authentication, as it
     /// ends the user's tokens.
     pub(super) password_hash: Option<Bytes>,
@@ -69,13 +70,27 @@ impl Credentials {
             Some(_) => None,
             None => extensions.get::<ConnectionInfo>().and_then(|info| info.common_name.clone()),
         };
-        let authenticated = extensions.get::<Authenticated>().cloned();
-        Self { given: Some(Arc::new(Given { token, common_name, authenticated })), span: None }
+        let given = Given { token, common_name, authenticated: None, user: OnceLock::new() };
+        Self { given: Some(Arc::new(given)), span: None }
     }
 
-    /// Adds the span of a traced call.
-    pub(crate) fn within(self, span: &otlp::Parent) -> Self {
-        Self { span: Some(span.clone()), ..self }
+    /// Returns these credentials. If they have no more than a span, the rest is taken from the metadata and the connection.
+    pub(crate) fn or_read(&self, metadata: &MetadataMap, extensions: &Extensions) -> Self {
+        let given = self.given.clone().or_else(|| Self::of(metadata, extensions).given);
+        Self { given, span: self.span.clone() }
+    }
+
+    /// Replaces the token with the user for whom it was verified.
+    pub(crate) fn replace_token(&mut self, user: Authenticated) {
+        let token = self.token().map(str::to_owned);
+        let given =
+            Given { token, common_name: None, authenticated: Some(user), user: OnceLock::new() };
+        self.given = Some(Arc::new(given));
+    }
+
+    /// Returns the user, if a check has identified it by these credentials or by a clone of them.
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.given()?.user.get().map(Arc::as_ref)
     }
 
     /// Returns the call's token, for forwarding the call to the leader.
@@ -89,11 +104,11 @@ impl Credentials {
 }
 
 /// The user who makes a call.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
     /// Name of the user. Only the permission check finds out whether the user exists. The name is empty for a certificate
     /// without a common name: as in etcd, that is enough for calls that require no more than an identity.
-    pub(crate) user: String,
+    pub(crate) user: Arc<str>,
     /// Auth revision at which the identity was established.
     pub(crate) revision: u64,
 }

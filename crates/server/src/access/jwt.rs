@@ -146,7 +146,7 @@ impl Jwt {
             .map_err(|error| tracing::warn!(error = %error, "failed to parse a JWT token"))
             .ok()?
             .claims;
-        Some(Identity { user: claimed.username, revision: whole_revision(claimed.revision) })
+        Some(Identity { user: claimed.username.into(), revision: whole_revision(claimed.revision) })
     }
 }
 

@@ -173,12 +173,20 @@ impl Access {
             return Ok(None);
         }
         let Some(given) = credentials.given() else { return Ok(None) };
+        let identity = self.verify(given).await?;
+        if let Some(identity) = &identity {
+            given.user.get_or_init(|| Arc::clone(&identity.user));
+        }
+        Ok(identity)
+    }
+
+    async fn verify(&self, given: &identity::Given) -> Result<Option<Identity>, auth::Error> {
         if let Some(Authenticated { user, password_hash }) = &given.authenticated {
             let rights = self.rights();
             if password_hash_of(&rights, user) != *password_hash {
                 return Err(auth::Error::InvalidAuthToken);
             }
-            return Ok(Some(Identity { user: user.clone(), revision: rights.revision() }));
+            return Ok(Some(Identity { user: Arc::clone(user), revision: rights.revision() }));
         }
         let Some(token) = &given.token else {
             let revision = self.rights().revision();
@@ -186,7 +194,7 @@ impl Access {
                 .common_name
                 .as_ref()
                 .filter(|_| self.trusts_certificates)
-                .map(|user| Identity { user: user.to_string(), revision }));
+                .map(|user| Identity { user: Arc::clone(user), revision }));
         };
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         let found = self
@@ -224,10 +232,8 @@ impl Access {
 
     /// The identity for requests that the member itself proposes: root; `None` while authentication is off.
     pub(crate) fn own_identity(&self) -> Option<Identity> {
-        self.is_enabled().then(|| Identity {
-            user: auth::ROOT_USER.to_owned(),
-            revision: self.rights().revision(),
-        })
+        self.is_enabled()
+            .then(|| Identity { user: auth::ROOT_USER.into(), revision: self.rights().revision() })
     }
 
     /// Returns the first part of a new simple token; empty for other kinds of tokens.

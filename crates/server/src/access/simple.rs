@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use raft::LogIndex;
@@ -35,7 +35,7 @@ struct State {
 }
 
 struct Holder {
-    user: String,
+    user: Arc<str>,
     ends_at: Instant,
 }
 
@@ -82,12 +82,12 @@ impl SimpleTokens {
             state.swept_at = now;
             state.by_token.retain(|_, holder| holder.ends_at >= now);
         }
-        let holder = Holder { user: user.to_owned(), ends_at: now + self.ttl };
+        let holder = Holder { user: user.into(), ends_at: now + self.ttl };
         state.by_token.insert(Self::text(prefix, index.0), holder);
     }
 
     /// Returns the token's user, and restarts the token's lifetime.
-    pub(super) fn user_of(&self, token: &str, now: Instant) -> Option<String> {
+    pub(super) fn user_of(&self, token: &str, now: Instant) -> Option<Arc<str>> {
         let mut state = self.lock();
         let holder = state.by_token.get_mut(token)?;
         if holder.ends_at < now {
@@ -95,11 +95,11 @@ impl SimpleTokens {
             return None;
         }
         holder.ends_at = now + self.ttl;
-        Some(holder.user.clone())
+        Some(Arc::clone(&holder.user))
     }
 
     pub(super) fn void_user(&self, user: &str) {
-        self.lock().by_token.retain(|_, holder| holder.user != user);
+        self.lock().by_token.retain(|_, holder| *holder.user != *user);
     }
 
     pub(super) fn void_all(&self) {

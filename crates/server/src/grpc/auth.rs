@@ -4,8 +4,6 @@
 //! login: that is compared with the hash that this member knows. If users or roles have changed by the time the login is
 //! applied, the comparison is repeated.
 
-use std::sync::Arc;
-
 use auth::Answer;
 use backend::schema::auth::NAME_BYTES_MAX;
 use machine::Response as Applied;
@@ -24,102 +22,74 @@ use proto::etcdserverpb::{
     InternalAuthenticateRequest, ResponseHeader,
 };
 use rpc::errors::Error;
-use rpc::etcdserverpb::auth_server::Auth;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 
-use super::{limits, status};
-use crate::access::{Credentials, PasswordError, Passwords, TokenError};
+use super::call::Call;
+use super::status;
+use crate::access::{PasswordError, Passwords, TokenError};
 use crate::state::{Proposal, Server};
 
-/// Implements the generated `Auth` trait.
-#[derive(Debug)]
-pub(crate) struct Service {
-    server: Arc<Server>,
+/// Proposes a client's request, and returns the header of the response and the state machine's answer.
+async fn propose(call: &Call, op: Op) -> Result<(Option<ResponseHeader>, Answer), Status> {
+    let proposed = call.server().raft.propose(Proposal::of_client(call.credentials(), op)).await;
+    let answer = proposed.map_err(|refusal| status::of(&refusal))?;
+    let Applied::Auth(found) = answer.response else { return Err(status::wrong_response()) };
+    Ok((Some(call.server().header(answer.revision)), found))
 }
 
-impl Service {
-    pub(crate) fn new(server: &Arc<Server>) -> Self {
-        Self { server: Arc::clone(server) }
-    }
+/// Hashes a password. While authentication is on, the caller must have an identity: hashing is slow, and not for
+/// anonymous callers.
+async fn hash(call: &Call, password: String) -> Result<String, Status> {
+    Passwords::check(&password).map_err(|error| of_password(&error))?;
+    call.server().access.require_identity(call.credentials()).await.map_err(status::of_auth)?;
+    call.server().access.passwords.hash(password).await.map_err(|error| of_password(&error))
+}
 
-    /// Proposes a client's request, and returns the header of the response and the state machine's answer.
-    async fn propose_request<T>(
-        &self,
-        request: Request<T>,
-        op: impl FnOnce(T) -> Op,
-    ) -> Result<(Option<ResponseHeader>, Answer), Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.propose_op(&credentials, op(request.into_inner())).await
-    }
-
-    async fn propose_op(
-        &self,
-        credentials: &Credentials,
-        op: Op,
-    ) -> Result<(Option<ResponseHeader>, Answer), Status> {
-        let answer = self
-            .server
-            .raft
-            .propose(Proposal::of_client(credentials, op))
-            .await
-            .map_err(|refusal| status::of(&refusal))?;
-        let Applied::Auth(found) = answer.response else { return Err(unexpected()) };
-        Ok((Some(self.server.header(answer.revision)), found))
-    }
-
-    /// Hashes a password. While authentication is on, the caller must have an identity: hashing is slow, and not for
-    /// anonymous callers.
-    async fn hash(&self, credentials: &Credentials, password: String) -> Result<String, Status> {
-        Passwords::check(&password).map_err(|error| of_password(&error))?;
-        self.server.access.require_identity(credentials).await.map_err(status::of_auth)?;
-        self.server.access.passwords.hash(password).await.map_err(|error| of_password(&error))
-    }
-
-    /// Checks the password, proposes the login, and returns the user's token.
-    async fn log_in(&self, request: &AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
-        let server = &self.server;
-        loop {
-            let login = server.access.rights().login(&request.name);
-            let login = login.map_err(|refused| refuse_login(&request.name, refused))?;
-            if !server.access.passwords.verify(request.password.clone(), &login).await {
-                tracing::info!(user_name = request.name, "invalid password");
-                return Err(refuse_login(&request.name, auth::Error::AuthFailed));
-            }
-            let prefix = server.access.token_prefix();
-            let op = Op::Authenticate(InternalAuthenticateRequest {
-                name: request.name.clone(),
-                password: String::new(),
-                simple_token: prefix.clone(),
-            });
-            let answer =
-                server.raft.propose(op.into()).await.map_err(|refusal| status::of(&refusal))?;
-            let Applied::Auth(Answer::Authenticated { revision, index }) = answer.response else {
-                return Err(unexpected());
-            };
-            if revision != login.revision {
-                tracing::info!("revision when password checked became stale; retrying");
-                continue;
-            }
-            let token = server.access.token(&request.name, &prefix, index, revision);
-            let token = token.map_err(|error| match error {
-                TokenError::VerifyOnly => Error::VerifyOnlyKey.into(),
-                TokenError::None => Status::from(Error::AuthFailed),
-                TokenError::Failed => Status::new(Code::Unknown, error.to_string()),
-            })?;
-            tracing::debug!(
-                user_name = request.name,
-                token_fingerprint = crate::access::fingerprint(&token),
-                "authenticated a user"
-            );
-            let header = Some(server.header(answer.revision));
-            return Ok(AuthenticateResponse { header, token });
+/// Checks the password, proposes the login, and returns the user's token.
+async fn log_in(
+    server: &Server,
+    request: &AuthenticateRequest,
+) -> Result<AuthenticateResponse, Status> {
+    loop {
+        let login = server.access.rights().login(&request.name);
+        let login = login.map_err(|refused| refuse_login(&request.name, refused))?;
+        if !server.access.passwords.verify(request.password.clone(), &login).await {
+            tracing::info!(user_name = request.name, "invalid password");
+            return Err(refuse_login(&request.name, auth::Error::AuthFailed));
         }
+        let prefix = server.access.token_prefix();
+        let op = Op::Authenticate(InternalAuthenticateRequest {
+            name: request.name.clone(),
+            password: String::new(),
+            simple_token: prefix.clone(),
+        });
+        let answer =
+            server.raft.propose(op.into()).await.map_err(|refusal| status::of(&refusal))?;
+        let Applied::Auth(Answer::Authenticated { revision, index }) = answer.response else {
+            return Err(status::wrong_response());
+        };
+        if revision != login.revision {
+            tracing::info!("revision when password checked became stale; retrying");
+            continue;
+        }
+        let token = server.access.token(&request.name, &prefix, index, revision);
+        let token = token.map_err(|error| match error {
+            TokenError::VerifyOnly => Error::VerifyOnlyKey.into(),
+            TokenError::None => Status::from(Error::AuthFailed),
+            TokenError::Failed => Status::new(Code::Unknown, error.to_string()),
+        })?;
+        tracing::debug!(
+            user_name = request.name,
+            token_fingerprint = crate::access::fingerprint(&token),
+            "authenticated a user"
+        );
+        let header = Some(server.header(answer.revision));
+        return Ok(AuthenticateResponse { header, token });
     }
 }
 
 /// Refuses a new name that is too long for a key of the database. Go members would stop when they apply the request.
-fn check_name(kind: &str, name: &str) -> Result<(), Status> {
+pub(super) fn check_name(kind: &str, name: &str) -> Result<(), Status> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Status::invalid_argument(format!(
             "etcdserver: {kind} name is too long ({} bytes, the limit is {NAME_BYTES_MAX})",
@@ -140,174 +110,156 @@ fn of_password(error: &PasswordError) -> Status {
     Status::new(Code::Unknown, error.to_string())
 }
 
-/// The state machine returned a response of the wrong type. That is a bug in this program, so the client gets an internal
-/// error.
-fn unexpected() -> Status {
-    Status::internal("the state machine answered another request")
+pub(super) async fn authenticate(
+    call: &Call,
+    request: AuthenticateRequest,
+) -> Result<AuthenticateResponse, Status> {
+    call.server().raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+    log_in(call.server(), &request).await
 }
 
-#[tonic::async_trait]
-impl Auth for Service {
-    async fn authenticate(
-        &self,
-        request: Request<AuthenticateRequest>,
-    ) -> Result<Response<AuthenticateResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        self.server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
-        self.log_in(request.get_ref()).await.map(Response::new)
-    }
+pub(super) async fn user_add(
+    call: &Call,
+    mut user: AuthUserAddRequest,
+) -> Result<AuthUserAddResponse, Status> {
+    let password = std::mem::take(&mut user.password);
+    user.hashed_password = match user.options {
+        Some(options) if options.no_password => String::new(),
+        _ => hash(call, password).await?,
+    };
+    let (header, _) = propose(call, Op::AuthUserAdd(user)).await?;
+    Ok(AuthUserAddResponse { header })
+}
 
-    async fn user_add(
-        &self,
-        request: Request<AuthUserAddRequest>,
-    ) -> Result<Response<AuthUserAddResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        let mut user = request.into_inner();
-        check_name("user", &user.name)?;
-        let password = std::mem::take(&mut user.password);
-        user.hashed_password = match user.options {
-            Some(options) if options.no_password => String::new(),
-            _ => self.hash(&credentials, password).await?,
-        };
-        let (header, _) = self.propose_op(&credentials, Op::AuthUserAdd(user)).await?;
-        Ok(Response::new(AuthUserAddResponse { header }))
+pub(super) async fn user_change_password(
+    call: &Call,
+    mut user: AuthUserChangePasswordRequest,
+) -> Result<AuthUserChangePasswordResponse, Status> {
+    let password = std::mem::take(&mut user.password);
+    if !password.is_empty() {
+        user.hashed_password = hash(call, password).await?;
     }
+    let (header, _) = propose(call, Op::AuthUserChangePassword(user)).await?;
+    Ok(AuthUserChangePasswordResponse { header })
+}
 
-    async fn user_change_password(
-        &self,
-        request: Request<AuthUserChangePasswordRequest>,
-    ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        let mut user = request.into_inner();
-        let password = std::mem::take(&mut user.password);
-        if !password.is_empty() {
-            user.hashed_password = self.hash(&credentials, password).await?;
-        }
-        let (header, _) = self.propose_op(&credentials, Op::AuthUserChangePassword(user)).await?;
-        Ok(Response::new(AuthUserChangePasswordResponse { header }))
-    }
+pub(super) async fn auth_enable(
+    call: &Call,
+    request: AuthEnableRequest,
+) -> Result<AuthEnableResponse, Status> {
+    let (header, _) = propose(call, Op::AuthEnable(request)).await?;
+    Ok(AuthEnableResponse { header })
+}
 
-    async fn auth_enable(
-        &self,
-        request: Request<AuthEnableRequest>,
-    ) -> Result<Response<AuthEnableResponse>, Status> {
-        let (header, _) = self.propose_request(request, Op::AuthEnable).await?;
-        Ok(Response::new(AuthEnableResponse { header }))
-    }
+pub(super) async fn auth_disable(
+    call: &Call,
+    request: AuthDisableRequest,
+) -> Result<AuthDisableResponse, Status> {
+    let (header, _) = propose(call, Op::AuthDisable(request)).await?;
+    Ok(AuthDisableResponse { header })
+}
 
-    async fn auth_disable(
-        &self,
-        request: Request<AuthDisableRequest>,
-    ) -> Result<Response<AuthDisableResponse>, Status> {
-        let (header, _) = self.propose_request(request, Op::AuthDisable).await?;
-        Ok(Response::new(AuthDisableResponse { header }))
-    }
+pub(super) async fn user_delete(
+    call: &Call,
+    request: AuthUserDeleteRequest,
+) -> Result<AuthUserDeleteResponse, Status> {
+    let (header, _) = propose(call, Op::AuthUserDelete(request)).await?;
+    Ok(AuthUserDeleteResponse { header })
+}
 
-    async fn user_delete(
-        &self,
-        request: Request<AuthUserDeleteRequest>,
-    ) -> Result<Response<AuthUserDeleteResponse>, Status> {
-        let (header, _) = self.propose_request(request, Op::AuthUserDelete).await?;
-        Ok(Response::new(AuthUserDeleteResponse { header }))
-    }
+pub(super) async fn user_grant_role(
+    call: &Call,
+    request: AuthUserGrantRoleRequest,
+) -> Result<AuthUserGrantRoleResponse, Status> {
+    let (header, _) = propose(call, Op::AuthUserGrantRole(request)).await?;
+    Ok(AuthUserGrantRoleResponse { header })
+}
 
-    async fn user_grant_role(
-        &self,
-        request: Request<AuthUserGrantRoleRequest>,
-    ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
-        let (header, _) = self.propose_request(request, Op::AuthUserGrantRole).await?;
-        Ok(Response::new(AuthUserGrantRoleResponse { header }))
-    }
+pub(super) async fn user_revoke_role(
+    call: &Call,
+    request: AuthUserRevokeRoleRequest,
+) -> Result<AuthUserRevokeRoleResponse, Status> {
+    let (header, _) = propose(call, Op::AuthUserRevokeRole(request)).await?;
+    Ok(AuthUserRevokeRoleResponse { header })
+}
 
-    async fn user_revoke_role(
-        &self,
-        request: Request<AuthUserRevokeRoleRequest>,
-    ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
-        let (header, _) = self.propose_request(request, Op::AuthUserRevokeRole).await?;
-        Ok(Response::new(AuthUserRevokeRoleResponse { header }))
-    }
+pub(super) async fn role_add(
+    call: &Call,
+    request: AuthRoleAddRequest,
+) -> Result<AuthRoleAddResponse, Status> {
+    let (header, _) = propose(call, Op::AuthRoleAdd(request)).await?;
+    Ok(AuthRoleAddResponse { header })
+}
 
-    async fn role_add(
-        &self,
-        request: Request<AuthRoleAddRequest>,
-    ) -> Result<Response<AuthRoleAddResponse>, Status> {
-        check_name("role", &request.get_ref().name)?;
-        let (header, _) = self.propose_request(request, Op::AuthRoleAdd).await?;
-        Ok(Response::new(AuthRoleAddResponse { header }))
-    }
+pub(super) async fn role_delete(
+    call: &Call,
+    request: AuthRoleDeleteRequest,
+) -> Result<AuthRoleDeleteResponse, Status> {
+    let (header, _) = propose(call, Op::AuthRoleDelete(request)).await?;
+    Ok(AuthRoleDeleteResponse { header })
+}
 
-    async fn role_delete(
-        &self,
-        request: Request<AuthRoleDeleteRequest>,
-    ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
-        let (header, _) = self.propose_request(request, Op::AuthRoleDelete).await?;
-        Ok(Response::new(AuthRoleDeleteResponse { header }))
-    }
+pub(super) async fn role_grant_permission(
+    call: &Call,
+    request: AuthRoleGrantPermissionRequest,
+) -> Result<AuthRoleGrantPermissionResponse, Status> {
+    let (header, _) = propose(call, Op::AuthRoleGrantPermission(request)).await?;
+    Ok(AuthRoleGrantPermissionResponse { header })
+}
 
-    async fn role_grant_permission(
-        &self,
-        request: Request<AuthRoleGrantPermissionRequest>,
-    ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
-        let (header, _) = self.propose_request(request, Op::AuthRoleGrantPermission).await?;
-        Ok(Response::new(AuthRoleGrantPermissionResponse { header }))
-    }
+pub(super) async fn role_revoke_permission(
+    call: &Call,
+    request: AuthRoleRevokePermissionRequest,
+) -> Result<AuthRoleRevokePermissionResponse, Status> {
+    let (header, _) = propose(call, Op::AuthRoleRevokePermission(request)).await?;
+    Ok(AuthRoleRevokePermissionResponse { header })
+}
 
-    async fn role_revoke_permission(
-        &self,
-        request: Request<AuthRoleRevokePermissionRequest>,
-    ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
-        let (header, _) = self.propose_request(request, Op::AuthRoleRevokePermission).await?;
-        Ok(Response::new(AuthRoleRevokePermissionResponse { header }))
-    }
+pub(super) async fn auth_status(
+    call: &Call,
+    request: AuthStatusRequest,
+) -> Result<AuthStatusResponse, Status> {
+    let (header, answer) = propose(call, Op::AuthStatus(request)).await?;
+    let Answer::Status { is_enabled: enabled, revision: auth_revision } = answer else {
+        return Err(status::wrong_response());
+    };
+    Ok(AuthStatusResponse { header, enabled, auth_revision })
+}
 
-    async fn auth_status(
-        &self,
-        request: Request<AuthStatusRequest>,
-    ) -> Result<Response<AuthStatusResponse>, Status> {
-        let (header, answer) = self.propose_request(request, Op::AuthStatus).await?;
-        let Answer::Status { is_enabled: enabled, revision: auth_revision } = answer else {
-            return Err(unexpected());
-        };
-        Ok(Response::new(AuthStatusResponse { header, enabled, auth_revision }))
-    }
+pub(super) async fn user_get(
+    call: &Call,
+    request: AuthUserGetRequest,
+) -> Result<AuthUserGetResponse, Status> {
+    let (header, answer) = propose(call, Op::AuthUserGet(request)).await?;
+    let Answer::Roles(roles) = answer else { return Err(status::wrong_response()) };
+    Ok(AuthUserGetResponse { header, roles })
+}
 
-    async fn user_get(
-        &self,
-        request: Request<AuthUserGetRequest>,
-    ) -> Result<Response<AuthUserGetResponse>, Status> {
-        let (header, answer) = self.propose_request(request, Op::AuthUserGet).await?;
-        let Answer::Roles(roles) = answer else { return Err(unexpected()) };
-        Ok(Response::new(AuthUserGetResponse { header, roles }))
-    }
+pub(super) async fn user_list(
+    call: &Call,
+    request: AuthUserListRequest,
+) -> Result<AuthUserListResponse, Status> {
+    let (header, answer) = propose(call, Op::AuthUserList(request)).await?;
+    let Answer::Users(users) = answer else { return Err(status::wrong_response()) };
+    Ok(AuthUserListResponse { header, users })
+}
 
-    async fn user_list(
-        &self,
-        request: Request<AuthUserListRequest>,
-    ) -> Result<Response<AuthUserListResponse>, Status> {
-        let (header, answer) = self.propose_request(request, Op::AuthUserList).await?;
-        let Answer::Users(users) = answer else { return Err(unexpected()) };
-        Ok(Response::new(AuthUserListResponse { header, users }))
-    }
+pub(super) async fn role_get(
+    call: &Call,
+    request: AuthRoleGetRequest,
+) -> Result<AuthRoleGetResponse, Status> {
+    let (header, answer) = propose(call, Op::AuthRoleGet(request)).await?;
+    let Answer::Permissions(perm) = answer else { return Err(status::wrong_response()) };
+    Ok(AuthRoleGetResponse { header, perm })
+}
 
-    async fn role_get(
-        &self,
-        request: Request<AuthRoleGetRequest>,
-    ) -> Result<Response<AuthRoleGetResponse>, Status> {
-        let (header, answer) = self.propose_request(request, Op::AuthRoleGet).await?;
-        let Answer::Permissions(perm) = answer else { return Err(unexpected()) };
-        Ok(Response::new(AuthRoleGetResponse { header, perm }))
-    }
-
-    async fn role_list(
-        &self,
-        request: Request<AuthRoleListRequest>,
-    ) -> Result<Response<AuthRoleListResponse>, Status> {
-        let (header, answer) = self.propose_request(request, Op::AuthRoleList).await?;
-        let Answer::Roles(roles) = answer else { return Err(unexpected()) };
-        Ok(Response::new(AuthRoleListResponse { header, roles }))
-    }
+pub(super) async fn role_list(
+    call: &Call,
+    request: AuthRoleListRequest,
+) -> Result<AuthRoleListResponse, Status> {
+    let (header, answer) = propose(call, Op::AuthRoleList(request)).await?;
+    let Answer::Roles(roles) = answer else { return Err(status::wrong_response()) };
+    Ok(AuthRoleListResponse { header, roles })
 }
 
 #[cfg(test)]

@@ -1,42 +1,53 @@
-//! The steps of a client's call, in order.
+//! The path of every gRPC call, whether it comes from a client port, the peer port, the JSON gateway or a WebSocket.
 //!
 //! ```text
-//!  1. deadline   the end of the call, from its headers
-//!  2. metrics    the call and its messages are counted; a span begins if it is traced
-//!  3. slow calls the clock for their log line starts
-//!  4. service    decodes the request, checks it, executes it, and encodes the response
-//!  5. log, metrics, span: the call ends, or its stream goes on until it does
+//!  Call::begin    the call is counted; its span and its deadline start
+//!  Call::accept   the request is received, decoded and admitted
+//!  the handler    executes it
+//!  Call::respond  a slow request is logged; the response is encoded
+//!  drop           the call has ended: its result goes to the metrics, the span and the log
 //! ```
 //!
-//! A call can be dropped at any step, because its client disconnects. Each step notices that by itself.
+//! A [`Call`] owns all that is known about a call: method, client address, user, deadline, key range, result and revision. It is
+//! dropped exactly once, however the call ends: with a response, at the end of its stream, at its deadline, or because its client
+//! disconnects. A check that applies to all calls belongs in [`super::admission`], and a record of all calls in that `drop`.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, StatusCode};
+use http::HeaderName;
 use http_body_util::Full;
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use memory::Reservation;
+use otlp::Span;
 use serving::connection::{Reply, RequestBody};
+use tokio_stream::Stream;
 use tonic::body::Body;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Status, Streaming};
 
 use super::deadline::{Deadline, deadline_error};
-use super::response;
-use crate::observe::slow::OtherCall;
+use super::leader_guard::{self, LeaderGuard};
+use super::messages::{Request, Response};
+use super::methods::{Kind, Method};
+use super::services::Services;
+use super::{admission, receive, response};
+use crate::access::{ConnectionInfo, Credentials};
+use crate::observe::log_format::shown_key;
+use crate::observe::metrics::calls::CallRecord;
+use crate::observe::slow::{self, Outcome, Timer};
+use crate::observe::traces::CallSpan;
 use crate::state::Server;
 
-/// Header with the compression of a request's messages.
-pub(super) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-/// Length of a message's prefix: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
+/// Metadata of a client that requires a leader.
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// The future of a response.
 pub(crate) type Answer = Pin<Box<dyn Future<Output = Reply<Body>> + Send + 'static>>;
-
-/// A service that can be called through a shared reference.
-pub(super) trait Called: Send + Sync {
-    fn call(&self, request: http::Request<CallBody>) -> Answer;
-}
 
 /// The messages of a request.
 #[derive(Debug)]
@@ -65,74 +76,346 @@ impl From<CallBody> for Body {
     }
 }
 
-/// Answers the call of a client.
-pub(super) async fn answer(
-    service: Arc<dyn Called>,
-    server: Arc<Server>,
-    mut request: http::Request<CallBody>,
-) -> Reply<Body> {
-    let deadline = match Deadline::of_call(request.headers()) {
-        Ok(deadline) => deadline,
-        Err(refusal) => {
-            let mut refusal: http::Response<Body> = refusal.into_http();
-            *refusal.status_mut() = StatusCode::BAD_REQUEST;
-            return Reply::Http(refusal);
-        }
-    };
-    if let Some(deadline) = deadline {
-        request.extensions_mut().insert(deadline);
-    }
+/// Request extension of a call that the lock or election service makes for a client's call.
+#[derive(Debug, Clone, Default)]
+pub(super) struct OnBehalfOf {
+    pub(super) credentials: Credentials,
+    /// Only for the log: the inner call is dropped when the client's call ends.
+    pub(super) deadline: Option<Deadline>,
+}
 
-    let mut record = server.metrics.calls.begin(request.uri().path(), request.headers());
-    if let Some(record) = &mut record {
-        record.span = server.traces.as_ref().and_then(|traces| traces.begin(&mut request));
-        request = request.map(|body| match body {
-            CallBody::Whole(bytes) => {
+/// The context of a call in progress.
+#[derive(Debug)]
+pub(super) struct Call {
+    services: Services,
+    method: &'static Method,
+    metadata: MetadataMap,
+    extensions: Extensions,
+    deadline: Option<Deadline>,
+    /// They also name the user, once any check has identified it.
+    credentials: Credentials,
+    /// Key and range end, once the request is decoded.
+    key_range: Option<(Bytes, Bytes)>,
+    /// Revision of the response; 0 without one.
+    revision: i64,
+    /// `None` until the call ends, and if it is cancelled.
+    result: Option<Result<(), Box<Status>>>,
+    /// The request's share of the memory budget.
+    reservation: Option<Reservation>,
+    /// Runs from the decoding of a unary request until its handler ends.
+    timer: Option<Timer>,
+    /// `None` for the calls of the lock and election services, which are not counted.
+    record: Option<CallRecord>,
+    /// `None` if the call is not traced.
+    span: Option<Box<CallSpan>>,
+    /// The span of the handler.
+    step_span: Span,
+}
+
+/// Serves a call to a method.
+pub(super) async fn serve(
+    services: Services,
+    route: usize,
+    deadline: Option<Deadline>,
+    request: http::Request<CallBody>,
+) -> Reply<Body> {
+    let (mut call, body) = Call::begin(services, route, deadline, request);
+    let handling = (call.method.handler)(&mut call, body);
+    let result = match deadline {
+        None => Some(handling.await),
+        Some(deadline) => deadline.limit(handling).await,
+    };
+    let status = match result {
+        Some(Ok(Reply::Message(message))) => {
+            call.send_headers();
+            if let Some(record) = &call.record {
+                record.count_message_sent(message.len());
+            }
+            call.result = Some(Ok(()));
+            return Reply::Message(message);
+        }
+        Some(Ok(Reply::Http(response))) => {
+            call.send_headers();
+            let response = match deadline {
+                None => response,
+                Some(deadline) => deadline.limit_body(response),
+            };
+            return Reply::Http(
+                response.map(|body| Body::new(ResponseBody { body, call: Some(call) })),
+            );
+        }
+        Some(Err(status)) => {
+            call.end_handler(Outcome::Failed(&status));
+            status
+        }
+        None => deadline_error(),
+    };
+    call.result = Some(Err(Box::new(status.clone())));
+    Reply::Http(status.into_http())
+}
+
+/// The steps of a call.
+impl Call {
+    fn begin(
+        services: Services,
+        route: usize,
+        mut deadline: Option<Deadline>,
+        request: http::Request<CallBody>,
+    ) -> (Self, CallBody) {
+        let (method, record) = services.begin(route, request.headers());
+        let traces = services.server().traces.as_ref().filter(|_| record.is_some());
+        let (mut head, body) = request.into_parts();
+        let span = traces.and_then(|traces| {
+            let connection = head.extensions.get::<ConnectionInfo>();
+            let (local, remote) = connection.map_or((None, None), |info| (info.local, info.remote));
+            traces.begin(method.path, &head.headers, local, remote)
+        });
+        let mut credentials = Credentials::default();
+        credentials.span = span.as_ref().and_then(|span| span.parent_of_steps.clone());
+        if services.is_internal()
+            && let Some(outer) = head.extensions.remove::<OnBehalfOf>()
+        {
+            (credentials, deadline) = (outer.credentials, outer.deadline);
+        }
+        let body = match (&record, body) {
+            (None, body) => body,
+            (Some(record), CallBody::Whole(bytes)) => {
                 record.count_received(&bytes);
                 CallBody::Whole(bytes)
             }
-            CallBody::Stream(body) => CallBody::Stream(record.counting_received(body)),
+            (Some(record), CallBody::Stream(body)) => {
+                CallBody::Stream(record.counting_received(body))
+            }
+        };
+        let call = Self {
+            services,
+            method,
+            metadata: MetadataMap::from_headers(head.headers),
+            extensions: head.extensions,
+            deadline,
+            credentials,
+            key_range: None,
+            revision: 0,
+            result: None,
+            reservation: None,
+            timer: None,
+            record,
+            span,
+            step_span: Span::NONE,
+        };
+        (call, body)
+    }
+
+    /// Receives, decodes and admits the only request of a call.
+    pub(super) async fn accept<R: Request>(&mut self, body: CallBody) -> Result<R, Status> {
+        let is_unary = self.method.kind == Kind::Unary;
+        let message = receive::message(self.server(), self.metadata.as_ref(), body).await?;
+        self.reservation = admission::reserve_memory(self, &message).await?;
+        // The log decodes a slow request again, so that fast ones need not be copied.
+        let encoded = R::KV_METHOD.map(|method| (method, message.clone()));
+        let request = R::decode_request(message)?;
+        self.timer = is_unary.then(|| Timer::start(encoded));
+        self.admit(&request).await?;
+        if is_unary {
+            self.step_span = request.step_span(&mut self.credentials.span);
+        }
+        Ok(request)
+    }
+
+    /// Admits a call whose client sends a stream of requests.
+    pub(super) async fn accept_stream<R: prost::Message + Default + 'static>(
+        &mut self,
+        body: CallBody,
+    ) -> Result<Streaming<R>, Status> {
+        let requests = receive::stream(self.server(), self.metadata.as_ref(), body).await?;
+        self.admit(&()).await?;
+        Ok(requests)
+    }
+
+    async fn admit(&mut self, request: &impl Request) -> Result<(), Status> {
+        self.key_range = request.key_range().map(|(key, end)| (key.clone(), end.clone()));
+        if self.server().access.is_enabled() {
+            self.credentials = self.lasting_credentials();
+        }
+        admission::check(self, request).await
+    }
+
+    /// Encodes the response of a unary call.
+    pub(super) async fn respond(&mut self, response: impl Response) -> Result<Reply<Body>, Status> {
+        self.revision = response.revision();
+        self.end_handler(response.outcome());
+        response.into_reply(&self.server().memory).await
+    }
+
+    /// Ends the span of a unary handler, and logs its request if it was slow. Later calls do nothing.
+    fn end_handler(&mut self, outcome: Outcome<'_>) {
+        self.step_span = Span::NONE;
+        let Some(timer) = self.timer.take() else { return };
+        let server = self.server();
+        timer.stop(&slow::Report {
+            config: &server.config,
+            version: server.local.version,
+            metrics: &server.metrics,
+            path: self.record.as_ref().map(|_| self.method.path),
+            remote: &|| self.remote(),
+            outcome,
+            revision: self.revision,
         });
     }
 
-    let slow = OtherCall::begin(&server, &request);
-    let reply = match deadline {
-        None => service.call(request).await,
-        Some(deadline) => match deadline.limit(|| service.call(request)).await {
-            Some(Reply::Http(response)) => Reply::Http(deadline.limit_body(response)),
-            Some(message) => message,
-            None => Reply::Http(deadline_error().into_http()),
-        },
-    };
-
-    slow.end(match &reply {
-        Reply::Http(response) => Some(response.headers()),
-        Reply::Message(_) => None,
-    });
-    match (record, reply) {
-        (None, reply) => reply,
-        (Some(record), Reply::Http(response)) => Reply::Http(record.respond(response)),
-        (Some(record), Reply::Message(message)) => {
-            record.send_message(message.len());
-            Reply::Message(message)
+    fn send_headers(&mut self) {
+        if let Some(span) = &mut self.span {
+            span.has_headers();
         }
     }
 }
 
-/// Returns the only message of a request, if it has arrived whole, is not compressed and is not too large. For other requests use
-/// [`super::receive::message`], which has the error texts.
-pub(super) fn plain_message(
-    headers: &HeaderMap,
-    body: &CallBody,
-    bytes_max: usize,
-) -> Option<Bytes> {
-    let CallBody::Whole(bytes) = body else { return None };
-    let (&[0, ref length @ ..], message) = bytes.split_first_chunk::<PREFIX_BYTES>()? else {
-        return None;
-    };
-    let is_whole = u32::from_be_bytes(*length) as usize == message.len();
-    (is_whole && message.len() <= bytes_max && !headers.contains_key(ENCODING))
-        .then(|| bytes.slice(PREFIX_BYTES..))
+/// The end of every call.
+impl Drop for Call {
+    fn drop(&mut self) {
+        if self.timer.is_some() {
+            let is_late = self.deadline.is_some_and(Deadline::has_passed);
+            let why = if is_late { "context deadline exceeded" } else { "context canceled" };
+            self.end_handler(Outcome::Abandoned(why));
+        }
+        let Some(record) = &self.record else { return };
+        let (code, error) = match &self.result {
+            Some(Ok(())) => (Code::Ok, None),
+            Some(Err(status)) => (status.code(), Some(status.message())),
+            None => (record.cancelled_code(), None),
+        };
+        record.end(code);
+        if let Some(span) = self.span.take() {
+            span.end(code, error.unwrap_or_default());
+        }
+        if let Some(error) = error {
+            let key_range = self.key_range.as_ref();
+            tracing::debug!(
+                method = self.method.path,
+                code = ?code,
+                error,
+                remote = self.remote().map(tracing::field::display),
+                user = self.credentials.user(),
+                key = key_range.map(|(key, _)| shown_key(key)),
+                range_end = key_range.map(|(_, end)| shown_key(end)),
+                "gRPC call failed"
+            );
+        }
+    }
+}
+
+/// The context, for admission and the handlers.
+impl Call {
+    pub(super) fn server(&self) -> &Arc<Server> {
+        self.services.server()
+    }
+
+    pub(super) const fn services(&self) -> &Services {
+        &self.services
+    }
+
+    pub(super) const fn method(&self) -> &'static Method {
+        self.method
+    }
+
+    pub(super) const fn metadata(&self) -> &MetadataMap {
+        &self.metadata
+    }
+
+    pub(super) const fn deadline(&self) -> Option<Deadline> {
+        self.deadline
+    }
+
+    /// Returns the client's address; `None` for a Unix socket.
+    fn remote(&self) -> Option<SocketAddr> {
+        self.extensions.get::<ConnectionInfo>()?.remote
+    }
+
+    /// Returns the credentials. If authentication was off at admission, they contain no more than the call's span.
+    pub(super) const fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// Returns credentials that also work if authentication is turned on later, for streams and for calls that wait.
+    pub(super) fn lasting_credentials(&self) -> Credentials {
+        self.credentials.or_read(&self.metadata, &self.extensions)
+    }
+
+    /// Returns the timer of a unary call, on which a read marks its steps.
+    pub(super) const fn timer(&mut self) -> Option<&mut Timer> {
+        self.timer.as_mut()
+    }
+
+    pub(super) fn requires_leader(&self) -> bool {
+        self.metadata.as_ref().get(HAS_LEADER).is_some_and(|value| value.as_bytes() == b"true")
+    }
+
+    /// Starts to watch the leader, if the client requires one.
+    pub(super) fn leader_guard(&self) -> Option<LeaderGuard> {
+        self.requires_leader().then(|| LeaderGuard::start(self.server()))
+    }
+
+    /// Returns the body for a stream of responses. If the client requires a leader, it ends with the status `end` when there has
+    /// been none for some time.
+    pub(super) fn stream_while_led<T: prost::Message + 'static>(
+        &self,
+        responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
+        end: Status,
+    ) -> Body {
+        response::of_stream(leader_guard::end_without_leader(self.leader_guard(), responses, end))
+    }
+}
+
+/// A response body that keeps its call until the trailers, and counts its messages.
+#[derive(Debug)]
+struct ResponseBody {
+    body: Body,
+    /// `None` after the end.
+    call: Option<Call>,
+}
+
+impl ResponseBody {
+    fn end(&mut self, status: Status) {
+        if let Some(mut call) = self.call.take() {
+            call.result = Some(if status.code() == Code::Ok { Ok(()) } else { Err(status.into()) });
+        }
+    }
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        match &frame {
+            Some(Ok(frame)) => {
+                if let Some(trailers) = frame.trailers_ref() {
+                    let status = Status::from_header_map(trailers);
+                    self.end(status.unwrap_or_else(|| Status::unknown("")));
+                } else if let Some(data) = frame.data_ref()
+                    && let Some(record) = self.call.as_mut().and_then(|call| call.record.as_mut())
+                {
+                    record.count_sent(data);
+                }
+            }
+            // The stream is reset, so the client gets no status.
+            Some(Err(error)) => self.end(Status::unknown(error.message())),
+            None => {}
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
 }
 
 /// Returns a reply as a response with headers and trailers, for callers in this process.
@@ -142,3 +425,6 @@ pub(crate) fn into_http(reply: Reply<Body>) -> http::Response<Body> {
         Reply::Message(message) => response::in_chunks(message.len(), std::iter::once(Ok(message))),
     }
 }
+
+#[cfg(test)]
+mod tests;

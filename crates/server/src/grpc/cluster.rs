@@ -1,97 +1,58 @@
 //! The Cluster service: lists, adds, removes, updates and promotes members. Its response headers have no revision.
 
-use std::sync::Arc;
-
 use proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
-use rpc::etcdserverpb::cluster_server::Cluster;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use super::{limits, status};
+use super::call::Call;
+use super::status;
 use crate::ops::membership::{self, PeerUrls};
-use crate::state::Server;
 
-/// Implements the generated `Cluster` trait.
-#[derive(Debug)]
-pub(super) struct Service {
-    server: Arc<Server>,
+pub(super) async fn member_add(
+    call: &Call,
+    request: MemberAddRequest,
+) -> Result<MemberAddResponse, Status> {
+    let peer_urls = PeerUrls::parse(&request.peer_urls)?;
+    let (member, members) = membership::add(call.server(), peer_urls, request.is_learner).await?;
+    let header = Some(call.server().bare_header());
+    Ok(MemberAddResponse { header, member, members })
 }
 
-impl Service {
-    pub(super) fn new(server: &Arc<Server>) -> Self {
-        Self { server: Arc::clone(server) }
-    }
+pub(super) async fn member_remove(
+    call: &Call,
+    request: MemberRemoveRequest,
+) -> Result<MemberRemoveResponse, Status> {
+    let members = membership::remove(call.server(), request.id).await?;
+    Ok(MemberRemoveResponse { header: Some(call.server().bare_header()), members })
 }
 
-#[tonic::async_trait]
-impl Cluster for Service {
-    async fn member_add(
-        &self,
-        request: Request<MemberAddRequest>,
-    ) -> Result<Response<MemberAddResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        let request = request.into_inner();
-        let peer_urls = PeerUrls::parse(&request.peer_urls)?;
-        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
-        let (member, members) =
-            membership::add(&self.server, peer_urls, request.is_learner).await?;
-        let header = Some(self.server.bare_header());
-        Ok(Response::new(MemberAddResponse { header, member, members }))
-    }
+pub(super) async fn member_update(
+    call: &Call,
+    request: MemberUpdateRequest,
+) -> Result<MemberUpdateResponse, Status> {
+    let members = membership::update(call.server(), request.id, &request.peer_urls).await?;
+    Ok(MemberUpdateResponse { header: Some(call.server().bare_header()), members })
+}
 
-    async fn member_remove(
-        &self,
-        request: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
-        let members = membership::remove(&self.server, request.get_ref().id).await?;
-        Ok(Response::new(MemberRemoveResponse { header: Some(self.server.bare_header()), members }))
+pub(super) async fn member_list(
+    call: &Call,
+    request: MemberListRequest,
+) -> Result<MemberListResponse, Status> {
+    if request.linearizable {
+        call.server().raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
     }
+    let members = membership::list(call.server());
+    Ok(MemberListResponse { header: Some(call.server().bare_header()), members })
+}
 
-    async fn member_update(
-        &self,
-        request: Request<MemberUpdateRequest>,
-    ) -> Result<Response<MemberUpdateResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
-        let request = request.into_inner();
-        let members = membership::update(&self.server, request.id, &request.peer_urls).await?;
-        Ok(Response::new(MemberUpdateResponse { header: Some(self.server.bare_header()), members }))
-    }
-
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
-        if request.get_ref().linearizable {
-            self.server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
-        }
-        let members = membership::list(&self.server);
-        Ok(Response::new(MemberListResponse { header: Some(self.server.bare_header()), members }))
-    }
-
-    async fn member_promote(
-        &self,
-        request: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
-        let id = request.get_ref().id;
-        let members = membership::promote(&self.server, id, credentials.token()).await?;
-        Ok(Response::new(MemberPromoteResponse {
-            header: Some(self.server.bare_header()),
-            members,
-        }))
-    }
+pub(super) async fn member_promote(
+    call: &Call,
+    request: MemberPromoteRequest,
+) -> Result<MemberPromoteResponse, Status> {
+    let id = request.id;
+    let members = membership::promote(call.server(), id, call.credentials().token()).await?;
+    Ok(MemberPromoteResponse { header: Some(call.server().bare_header()), members })
 }

@@ -17,9 +17,9 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
 
-/// End of a call. It is also stored as an extension of its request.
+/// End of a call.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Deadline(Instant);
+pub(super) struct Deadline(Instant);
 
 impl Deadline {
     /// Reads the headers of a call. Returns `None` if the call has no deadline, or one beyond the clock's range.
@@ -28,22 +28,17 @@ impl Deadline {
         Ok(timeout.and_then(|timeout| Instant::now().checked_add(timeout)).map(Self))
     }
 
-    /// Returns the deadline of a request, if it has one.
-    pub(crate) fn of(extensions: &http::Extensions) -> Option<Self> {
-        extensions.get().copied()
-    }
-
-    pub(crate) fn has_passed(self) -> bool {
+    pub(super) fn has_passed(self) -> bool {
         self.0 <= Instant::now()
     }
 
     /// Waits for a call until the deadline. Returns `None` if the deadline passes first. A call that arrives too late does not
     /// start.
-    pub(super) async fn limit<F: Future>(self, call: impl FnOnce() -> F) -> Option<F::Output> {
+    pub(super) async fn limit<F: Future>(self, call: F) -> Option<F::Output> {
         if self.has_passed() {
             return None;
         }
-        timeout_at(self.0, call()).await.ok()
+        timeout_at(self.0, call).await.ok()
     }
 
     /// Ends a response at the deadline.

@@ -3,9 +3,6 @@
 //!
 //! Upstream: `server/etcdserver/api/v3election`, `client/v3/concurrency/election.go` (3.5).
 
-use std::pin::Pin;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use proto::etcdserverpb::{
     RangeRequest, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
@@ -17,142 +14,104 @@ use proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use rpc::errors::Error;
-use rpc::v3electionpb::election_server::Election;
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
+use tonic::body::Body;
 
-use super::limits;
-use super::local_client::{self, Caller, LocalClient};
-use crate::state::Server;
+use super::call::Call;
+use super::local_client::{self, Caller};
 
 /// Capacity of the queue of proclamations for an observing client. Further ones stay in the watch.
 const OBSERVED_AHEAD: usize = 16;
 
-/// Implements the generated `Election` trait.
-#[derive(Debug)]
-pub(crate) struct Service {
-    server: Arc<Server>,
-    own: LocalClient,
+pub(super) async fn campaign(
+    call: &Call,
+    request: CampaignRequest,
+) -> Result<CampaignResponse, Status> {
+    let CampaignRequest { name, lease, value } = request;
+    let caller = Caller::new(call).authenticated().await?;
+    let lease = caller.lease(lease).await?;
+    let prefix = local_client::prefix_of(&name);
+    let key = local_client::key_of(&prefix, lease);
+    let own_key = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+    let request = TxnRequest {
+        compare: vec![local_client::created_at(key.clone(), 0)],
+        success: vec![local_client::put_op(key.clone(), value.clone(), lease)],
+        failure: vec![local_client::range_op(own_key)],
+    };
+    let (joined, mut candidate) = caller.join(prefix, key.clone(), request).await?;
+    let earlier = local_client::found_by(&joined, 0).first();
+    let leader = LeaderKey { name, key, rev: candidate.revision, lease };
+    if earlier.is_some_and(|kv| kv.value != value)
+        && let Err(error) = put_if_leader(&caller, &leader, value).await
+    {
+        candidate.delete_key();
+        return Err(error);
+    }
+    let turn = candidate.wait().await;
+    candidate.keep_key();
+    turn?;
+    // As in etcd, the header is from the time when the candidate joined, not when it won.
+    Ok(CampaignResponse { header: joined.header, leader: Some(leader) })
 }
 
-impl Service {
-    pub(super) fn new(server: &Arc<Server>, own: &LocalClient) -> Self {
-        Self { server: Arc::clone(server), own: own.clone() }
-    }
-
-    fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        limits::admit(&self.server, request.metadata())
-    }
+pub(super) async fn proclaim(
+    call: &Call,
+    request: ProclaimRequest,
+) -> Result<ProclaimResponse, Status> {
+    let ProclaimRequest { leader, value } = request;
+    let caller = Caller::new(call);
+    let mut leader = leader.ok_or_else(no_leader_given)?;
+    leader.lease = caller.lease(leader.lease).await?;
+    let header = put_if_leader(&caller, &leader, value).await?;
+    Ok(ProclaimResponse { header })
 }
 
-#[tonic::async_trait]
-impl Election for Service {
-    async fn campaign(
-        &self,
-        request: Request<CampaignRequest>,
-    ) -> Result<Response<CampaignResponse>, Status> {
-        self.admit(&request)?;
-        let (caller, CampaignRequest { name, lease, value }) = self.own.caller(request);
-        let caller = caller.authenticated(&self.server).await?;
-        let lease = caller.lease(lease).await?;
-        let prefix = local_client::prefix_of(&name);
-        let key = local_client::key_of(&prefix, lease);
-        let own_key = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let request = TxnRequest {
-            compare: vec![local_client::created_at(key.clone(), 0)],
-            success: vec![local_client::put_op(key.clone(), value.clone(), lease)],
-            failure: vec![local_client::range_op(own_key)],
+pub(super) async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderResponse, Status> {
+    let LeaderRequest { name } = request;
+    let caller = Caller::new(call);
+    let found = caller.oldest(&local_client::prefix_of(&name)).await?;
+    let kv = found.kvs.into_iter().next();
+    let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
+    Ok(LeaderResponse { header: found.header, kv: Some(kv) })
+}
+
+pub(super) async fn observe(call: &Call, request: LeaderRequest) -> Result<Body, Status> {
+    let LeaderRequest { name } = request;
+    let caller = Caller::new(call);
+    let (sender, receiver) = mpsc::channel(OBSERVED_AHEAD);
+    tokio::spawn(async move {
+        let client = sender.clone();
+        let observing = async {
+            let caller = caller.authenticated().await?;
+            Observer { caller, prefix: local_client::prefix_of(&name), sender }.run().await
         };
-        let (joined, mut candidate) = caller.join(prefix, key.clone(), request).await?;
-        let earlier = local_client::found_by(&joined, 0).first();
-        let leader = LeaderKey { name, key, rev: candidate.revision, lease };
-        if earlier.is_some_and(|kv| kv.value != value)
-            && let Err(error) = proclaim(&caller, &leader, value).await
-        {
-            candidate.delete_key();
-            return Err(error);
-        }
-        let turn = candidate.wait().await;
-        candidate.keep_key();
-        turn?;
-        // As in etcd, the header is from the time when the candidate joined, not when it won.
-        Ok(Response::new(CampaignResponse { header: joined.header, leader: Some(leader) }))
-    }
-
-    async fn proclaim(
-        &self,
-        request: Request<ProclaimRequest>,
-    ) -> Result<Response<ProclaimResponse>, Status> {
-        self.admit(&request)?;
-        let (caller, ProclaimRequest { leader, value }) = self.own.caller(request);
-        let mut leader = leader.ok_or_else(no_leader_given)?;
-        leader.lease = caller.lease(leader.lease).await?;
-        let header = proclaim(&caller, &leader, value).await?;
-        Ok(Response::new(ProclaimResponse { header }))
-    }
-
-    async fn leader(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<LeaderResponse>, Status> {
-        self.admit(&request)?;
-        let (caller, LeaderRequest { name }) = self.own.caller(request);
-        let found = caller.oldest(&local_client::prefix_of(&name)).await?;
-        let kv = found.kvs.into_iter().next();
-        let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(Response::new(LeaderResponse { header: found.header, kv: Some(kv) }))
-    }
-
-    type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
-
-    async fn observe(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
-        self.admit(&request)?;
-        let metadata = request.metadata().clone();
-        let (caller, LeaderRequest { name }) = self.own.caller(request);
-        let (sender, receiver) = mpsc::channel(OBSERVED_AHEAD);
-        let server = Arc::clone(&self.server);
-        tokio::spawn(async move {
-            let client = sender.clone();
-            let observing = async {
-                let caller = caller.authenticated(&server).await?;
-                Observer { caller, prefix: local_client::prefix_of(&name), sender }.run().await
-            };
-            tokio::select! {
-                // The client has gone.
-                () = client.closed() => {}
-                end = observing => {
-                    if let Err(error) = end {
-                        // As in etcd, the stream ends without an error.
-                        tracing::debug!(error = error.message(), "election observe stream failed");
-                    }
+        tokio::select! {
+            // The client has gone.
+            () = client.closed() => {}
+            end = observing => {
+                if let Err(error) = end {
+                    // As in etcd, the stream ends without an error.
+                    tracing::debug!(error = error.message(), "election observe stream failed");
                 }
             }
-        });
-        let found = ReceiverStream::new(receiver);
-        let end = Error::NoLeader.into();
-        Ok(Response::new(Box::pin(limits::end_without_leader(&self.server, &metadata, found, end))))
-    }
-
-    async fn resign(
-        &self,
-        request: Request<ResignRequest>,
-    ) -> Result<Response<ResignResponse>, Status> {
-        self.admit(&request)?;
-        let (caller, ResignRequest { leader }) = self.own.caller(request);
-        let leader = leader.ok_or_else(no_leader_given)?;
-        if leader.lease != 0 {
-            caller.lease(leader.lease).await?;
         }
-        // A client that is not the leader may resign, which changes nothing.
-        let resigned =
-            txn_if_leader(&caller, &leader, local_client::delete_op(leader.key.clone())).await?;
-        Ok(Response::new(ResignResponse { header: resigned.header }))
+    });
+    Ok(call.stream_while_led(ReceiverStream::new(receiver), Error::NoLeader.into()))
+}
+
+pub(super) async fn resign(call: &Call, request: ResignRequest) -> Result<ResignResponse, Status> {
+    let ResignRequest { leader } = request;
+    let caller = Caller::new(call);
+    let leader = leader.ok_or_else(no_leader_given)?;
+    if leader.lease != 0 {
+        caller.lease(leader.lease).await?;
     }
+    // A client that is not the leader may resign, which changes nothing.
+    let resigned =
+        txn_if_leader(&caller, &leader, local_client::delete_op(leader.key.clone())).await?;
+    Ok(ResignResponse { header: resigned.header })
 }
 
 fn no_leader_given() -> Status {
@@ -168,7 +127,7 @@ async fn txn_if_leader(
     caller.txn(TxnRequest { compare, success: vec![op], failure: Vec::new() }).await
 }
 
-async fn proclaim(
+async fn put_if_leader(
     caller: &Caller,
     leader: &LeaderKey,
     value: Bytes,
@@ -198,7 +157,7 @@ impl Observer {
                 None => self.first_put(local_client::revision_of(found.header.as_ref())).await?,
             };
             let (key, next) = (kv.key.clone(), local_client::revision_of(header.as_ref()) + 1);
-            self.tell(header, kv).await?;
+            self.send(header, kv).await?;
             self.follow(key, next).await?;
         }
     }
@@ -236,14 +195,14 @@ impl Observer {
                 if event.r#type() == EventType::Delete {
                     return Ok(());
                 }
-                self.tell(header, event.kv.unwrap_or_default()).await?;
+                self.send(header, event.kv.unwrap_or_default()).await?;
             }
         }
     }
 
-    async fn tell(&self, header: Option<ResponseHeader>, kv: KeyValue) -> Result<(), Status> {
-        let told = self.sender.send(Ok(LeaderResponse { header, kv: Some(kv) })).await;
-        told.map_err(|_| Status::cancelled("the client has gone"))
+    async fn send(&self, header: Option<ResponseHeader>, kv: KeyValue) -> Result<(), Status> {
+        let sent = self.sender.send(Ok(LeaderResponse { header, kv: Some(kv) })).await;
+        sent.map_err(|_| Status::cancelled("the client has gone"))
     }
 }
 

@@ -10,121 +10,78 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use lease::LeaseId;
-use machine::quota;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use rpc::errors::Error;
-use rpc::etcdserverpb::lease_server::Lease;
 use tokio_stream::{Stream, StreamExt as _};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::body::Body;
+use tonic::{Status, Streaming};
 
-use super::quota::QuotaCheck;
+use super::call::Call;
 use super::stall_guard::StallGuard;
-use super::{grpc_go_errors, limits, status};
+use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
 use crate::observe::traces;
 use crate::ops::leases;
 use crate::state::Server;
 
-/// Implements the generated `Lease` trait.
-#[derive(Debug)]
-pub(super) struct Service {
-    server: Arc<Server>,
-    quota: QuotaCheck,
+pub(super) async fn lease_grant(
+    call: &Call,
+    request: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Status> {
+    Ok(leases::grant(call.server(), call.credentials().clone(), request).await?)
 }
 
-impl Service {
-    pub(super) fn new(server: &Arc<Server>) -> Self {
-        Self { server: Arc::clone(server), quota: QuotaCheck::new(server) }
-    }
+pub(super) async fn lease_revoke(
+    call: &Call,
+    request: LeaseRevokeRequest,
+) -> Result<LeaseRevokeResponse, Status> {
+    let id = LeaseId(request.id);
+    Ok(leases::revoke(call.server(), call.credentials().clone(), id).await?)
 }
 
-#[tonic::async_trait]
-impl Lease for Service {
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.quota.check(quota::LEASE_COST_BYTES)?;
-        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
-        Ok(Response::new(leases::grant(&self.server, credentials, request.into_inner()).await?))
-    }
-
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
-        let id = LeaseId(request.get_ref().id);
-        Ok(Response::new(leases::revoke(&self.server, credentials, id).await?))
-    }
-
-    type LeaseKeepAliveStream =
-        Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
-
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let (metadata, extensions, requests) = request.into_parts();
-        // Also while authentication is off: it may be turned on while the stream is open.
-        let mut credentials = Credentials::of(&metadata, &extensions);
-        credentials.span = self.server.span(&extensions).cloned();
-        let server = Arc::clone(&self.server);
-        let responses = requests.then(move |request| {
-            let (server, credentials) = (Arc::clone(&server), credentials.clone());
-            async move {
-                let id = LeaseId(request.map_err(grpc_go_errors::translate)?.id);
-                keep_alive(&server, &credentials, id).await
-            }
-        });
-        let responses = UntilErrorOrStall {
-            responses: Some(Box::pin(responses)),
-            guard: StallGuard::start(&self.server),
-        };
-        let responses =
-            limits::end_without_leader(&self.server, &metadata, responses, Error::NoLeader.into());
-        Ok(Response::new(Box::pin(responses)))
-    }
-
-    async fn lease_time_to_live(
-        &self,
-        request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        let request = request.into_inner();
-        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
-        let header = Some(self.server.header(0));
-        let not_found = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
-        let response = leases::time_to_live(&self.server, request).await?.unwrap_or(not_found);
-        // Only the keys of the lease need read permission. The rest of the response does not.
-        if request.keys {
-            let allowed = check_listed_keys(&self.server, &credentials, &response).await;
-            allowed.map_err(status::of_auth)?;
+pub(super) fn lease_keep_alive(call: &Call, requests: Streaming<LeaseKeepAliveRequest>) -> Body {
+    let (server, credentials) = (Arc::clone(call.server()), call.lasting_credentials());
+    let responses = requests.then(move |request| {
+        let (server, credentials) = (Arc::clone(&server), credentials.clone());
+        async move {
+            let id = LeaseId(request.map_err(grpc_go_errors::translate)?.id);
+            keep_alive(&server, &credentials, id).await
         }
-        Ok(Response::new(LeaseTimeToLiveResponse { header, ..response }))
-    }
+    });
+    let responses = UntilErrorOrStall {
+        responses: Some(Box::pin(responses)),
+        guard: StallGuard::start(call.server()),
+    };
+    call.stream_while_led(responses, Error::NoLeader.into())
+}
 
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        let ids = leases::list(&self.server);
-        check_list(&self.server, &credentials, &ids).await.map_err(status::of_auth)?;
-        let leases = ids.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
-        Ok(Response::new(LeaseLeasesResponse { header: Some(self.server.header(0)), leases }))
+pub(super) async fn lease_time_to_live(
+    call: &Call,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Status> {
+    let header = Some(call.server().header(0));
+    let not_found = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
+    let response = leases::time_to_live(call.server(), request).await?.unwrap_or(not_found);
+    // Only the keys of the lease need read permission. The rest of the response does not.
+    if request.keys {
+        let allowed = check_listed_keys(call.server(), call.credentials(), &response).await;
+        allowed.map_err(status::of_auth)?;
     }
+    Ok(LeaseTimeToLiveResponse { header, ..response })
+}
+
+pub(super) async fn lease_leases(
+    call: &Call,
+    _: LeaseLeasesRequest,
+) -> Result<LeaseLeasesResponse, Status> {
+    let ids = leases::list(call.server());
+    check_list(call.server(), call.credentials(), &ids).await.map_err(status::of_auth)?;
+    let leases = ids.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
+    Ok(LeaseLeasesResponse { header: Some(call.server().header(0)), leases })
 }
 
 /// Handles one request of a keep-alive stream. A lease that does not exist has a TTL of 0.

@@ -1,6 +1,6 @@
 //! In-process client of this member's KV, Lease and Watch services. The lock and election services are built on it.
 //!
-//! The calls go through the same services as calls from the network, with the metadata and the connection information of the
+//! The calls go through the same services as calls from the network, with the metadata and the credentials of the
 //! client's own call. So a user without permission for a key cannot lock it either, and only ordinary keys and leases are
 //! replicated.
 //!
@@ -27,10 +27,9 @@ use rpc::etcdserverpb::watch_client::WatchClient;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status, Streaming};
 
+use super::call::{Call, OnBehalfOf};
 use super::services::Services;
 use super::status;
-use crate::access::Credentials;
-use crate::state::Server;
 
 /// Time to live, in seconds, of the lease that is created for a call without one. It is not kept alive.
 const LEASE_TTL_SECONDS: i64 = 60;
@@ -39,49 +38,40 @@ const LEASE_TTL_SECONDS: i64 = 60;
 const OF_THE_MESSAGE: &[&str] =
     &["content-length", "grpc-encoding", "grpc-accept-encoding", "grpc-timeout"];
 
-/// Makes a [`Caller`] for each call of a client.
-#[derive(Debug, Clone)]
-pub(super) struct LocalClient(Services);
-
-impl LocalClient {
-    pub(super) fn new(services: Services) -> Self {
-        Self(services)
-    }
-
-    /// Splits a client's call into the message and a [`Caller`] with the client's identity.
-    pub(super) fn caller<T>(&self, request: Request<T>) -> (Caller, T) {
-        let (metadata, extensions, message) = request.into_parts();
-        let mut headers = metadata.into_headers();
-        for name in OF_THE_MESSAGE {
-            headers.remove(*name);
-        }
-        let metadata = MetadataMap::from_headers(headers);
-        (Caller { services: self.0.clone(), metadata, extensions }, message)
-    }
-}
-
 /// Calls the services on behalf of one client. Errors have the form that etcd's in-process client gives them, see
 /// [`as_client_error`].
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     services: Services,
     metadata: MetadataMap,
-    extensions: Extensions,
+    client: OnBehalfOf,
 }
 
 impl Caller {
+    /// Takes the identity of a client's call.
+    pub(super) fn new(call: &Call) -> Self {
+        let mut metadata = call.metadata().clone();
+        for name in OF_THE_MESSAGE {
+            metadata.remove(*name);
+        }
+        let client =
+            OnBehalfOf { credentials: call.lasting_credentials(), deadline: call.deadline() };
+        Self { services: call.services().internal(), metadata, client }
+    }
+
     /// Checks the client's token now, for a call that may wait longer than the token is valid.
-    pub(super) async fn authenticated(mut self, server: &Server) -> Result<Self, Status> {
-        let credentials = Credentials::of(&self.metadata, &self.extensions);
-        let user = server.access.authenticate(&credentials).await;
+    pub(super) async fn authenticated(mut self) -> Result<Self, Status> {
+        let user = self.services.server().access.authenticate(&self.client.credentials).await;
         if let Some(user) = user.map_err(|error| as_client_error(status::of_auth(error)))? {
-            self.extensions.insert(user);
+            self.client.credentials.replace_token(user);
         }
         Ok(self)
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
-        Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
+        let mut extensions = Extensions::new();
+        extensions.insert(self.client.clone());
+        Request::from_parts(self.metadata.clone(), extensions, message)
     }
 
     /// Returns a KV client that accepts responses of any size.
@@ -127,7 +117,9 @@ impl Caller {
         // Do not wait for the renewal: if the lease does not exist, the put that uses it fails.
         let mut renewal = self.request(tokio_stream::once(LeaseKeepAliveRequest { id: given }));
         // In etcd a task of the session sends the renewal, so it does not belong to the call's trace.
-        renewal.extensions_mut().remove::<otlp::Parent>();
+        if let Some(outer) = renewal.extensions_mut().get_mut::<OnBehalfOf>() {
+            outer.credentials.span = None;
+        }
         tokio::spawn(async move {
             match client.lease_keep_alive(renewal).await {
                 Ok(mut answers) => drop(answers.get_mut().message().await),

@@ -1,11 +1,8 @@
 //! The Maintenance service: alarms, status, defragmentation, hashes, snapshots, leader transfer and downgrade.
 
-use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Instant;
 
 use machine::Version;
-use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
@@ -13,13 +10,13 @@ use proto::etcdserverpb::{
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use rpc::errors::Error;
-use rpc::etcdserverpb::maintenance_server::Maintenance;
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
+use tonic::body::Body;
 
-use super::{limits, status};
+use super::call::Call;
+use super::{response, status};
 use crate::observe::log_format::Transfer;
 use crate::ops::downgrade::{self, DowngradeError};
 use crate::ops::snapshot::{Chunk, Snapshot};
@@ -29,124 +26,63 @@ use crate::state::Server;
 /// Snapshot chunks that are read ahead of the client.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Implements the generated `Maintenance` trait.
-#[derive(Debug)]
-pub(super) struct Service {
-    server: Arc<Server>,
+pub(super) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    Ok(alarms::execute(call.server(), call.credentials(), request).await?)
 }
 
-impl Service {
-    pub(super) fn new(server: &Arc<Server>) -> Self {
-        Self { server: Arc::clone(server) }
-    }
-
-    /// Requires an administrator, for calls that affect or return the whole database.
-    async fn require_admin<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let allowed = self.server.access.require_admin(&self.server.credentials(request)).await;
-        allowed.map_err(|error| status::of_maintenance_auth(error, self.server.local.version.minor))
-    }
+pub(super) async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Status> {
+    Ok(maintenance::status(call.server()))
 }
 
-#[tonic::async_trait]
-impl Maintenance for Service {
-    async fn alarm(
-        &self,
-        request: Request<AlarmRequest>,
-    ) -> Result<Response<AlarmResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        let request = request.into_inner();
-        let allowed = if request.action == i32::from(AlarmAction::Get) {
-            self.server.access.require_identity(&credentials).await
-        } else {
-            self.server.access.require_admin(&credentials).await
-        };
-        allowed.map_err(status::of_auth)?;
-        Ok(Response::new(alarms::execute(&self.server, &credentials, request).await?))
-    }
+pub(super) async fn defragment(
+    call: &Call,
+    _: DefragmentRequest,
+) -> Result<DefragmentResponse, Status> {
+    maintenance::defragment(call.server()).await?;
+    Ok(DefragmentResponse { header: None })
+}
 
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
-        limits::check_metadata(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.server.access.require_identity(&credentials).await.map_err(status::of_auth)?;
-        Ok(Response::new(maintenance::status(&self.server)))
-    }
+pub(super) async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Status> {
+    Ok(maintenance::hash(call.server()).await?)
+}
 
-    async fn defragment(
-        &self,
-        request: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        self.require_admin(&request).await?;
-        maintenance::defragment(&self.server).await?;
-        Ok(Response::new(DefragmentResponse { header: None }))
-    }
+pub(super) async fn hash_kv(call: &Call, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+    let found = maintenance::hash_kv(call.server(), request.revision).await?;
+    let has_hash_revision = call.server().local.version.minor >= 6;
+    Ok(HashKvResponse {
+        header: Some(call.server().header(found.current_revision)),
+        hash: found.hashed.hash,
+        compact_revision: found.hashed.compact_revision,
+        hash_revision: if has_hash_revision { found.hashed.revision } else { 0 },
+    })
+}
 
-    async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        self.require_admin(&request).await?;
-        Ok(Response::new(maintenance::hash(&self.server).await?))
-    }
+pub(super) async fn snapshot(call: &Call, _: SnapshotRequest) -> Result<Body, Status> {
+    Ok(response::of_stream(stream_snapshot(Snapshot::take(call.server()).await?)))
+}
 
-    async fn hash_kv(
-        &self,
-        request: Request<HashKvRequest>,
-    ) -> Result<Response<HashKvResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        self.require_admin(&request).await?;
-        let found = maintenance::hash_kv(&self.server, request.get_ref().revision).await?;
-        let has_hash_revision = self.server.local.version.minor >= 6;
-        Ok(Response::new(HashKvResponse {
-            header: Some(self.server.header(found.current_revision)),
-            hash: found.hashed.hash,
-            compact_revision: found.hashed.compact_revision,
-            hash_revision: if has_hash_revision { found.hashed.revision } else { 0 },
-        }))
-    }
+pub(super) async fn move_leader(
+    call: &Call,
+    request: MoveLeaderRequest,
+) -> Result<MoveLeaderResponse, Status> {
+    maintenance::move_leader(call.server(), request.target_id).await?;
+    Ok(MoveLeaderResponse { header: None })
+}
 
-    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
-
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
-        limits::check_metadata(&self.server, request.metadata())?;
-        self.require_admin(&request).await?;
-        Ok(Response::new(Box::pin(stream_snapshot(Snapshot::take(&self.server).await?))))
-    }
-
-    async fn move_leader(
-        &self,
-        request: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
-        maintenance::move_leader(&self.server, request.get_ref().target_id).await?;
-        Ok(Response::new(MoveLeaderResponse { header: None }))
-    }
-
-    async fn downgrade(
-        &self,
-        request: Request<DowngradeRequest>,
-    ) -> Result<Response<DowngradeResponse>, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let credentials = self.server.credentials(&request);
-        self.server.access.require_admin(&credentials).await.map_err(status::of_auth)?;
-        let (request, own) = (request.into_inner(), self.server.local.version);
-        let action = DowngradeAction::try_from(request.action).map_err(|_| Error::UnknownMethod)?;
-        let cluster = execute_downgrade(&self.server, action, &request.version).await;
-        let cluster = cluster.map_err(|error| status::of_downgrade(error, own))?;
-        let version = if own.minor < 6 {
-            cluster.to_string()
-        } else {
-            format!("{}.{}", cluster.major, cluster.minor)
-        };
-        Ok(Response::new(DowngradeResponse { header: Some(self.server.header(0)), version }))
-    }
+pub(super) async fn downgrade(
+    call: &Call,
+    request: DowngradeRequest,
+) -> Result<DowngradeResponse, Status> {
+    let own = call.server().local.version;
+    let action = DowngradeAction::try_from(request.action).map_err(|_| Error::UnknownMethod)?;
+    let cluster = execute_downgrade(call.server(), action, &request.version).await;
+    let cluster = cluster.map_err(|error| status::of_downgrade(error, own))?;
+    let version = if own.minor < 6 {
+        cluster.to_string()
+    } else {
+        format!("{}.{}", cluster.major, cluster.minor)
+    };
+    Ok(DowngradeResponse { header: Some(call.server().header(0)), version })
 }
 
 /// Executes a downgrade action, and returns the cluster version.

@@ -26,10 +26,12 @@ use rpc::errors::Error;
 use rpc::raw::Reply;
 use tokio_stream::Stream;
 use tonic::Status;
+use tonic::body::Body;
 
-use super::limits::LeaderGuard;
-use super::status;
-use crate::access::{Credentials, Identity};
+use super::call::Call;
+use super::leader_guard::LeaderGuard;
+use super::{response, status};
+use crate::access::Identity;
 use crate::observe::traces;
 use crate::state::Server;
 
@@ -45,24 +47,10 @@ const FREE_BYTES: usize = 64 * 1024;
 /// `RangeStreamResponse.range_response`.
 const RANGE_RESPONSE: u32 = 1;
 
-/// Refuses the call if the emulated etcd version is older than 3.7.
-pub(super) fn check_version(server: &Server) -> Result<(), Status> {
-    match server.local.version.minor {
-        7.. => Ok(()),
-        _ => Err(Status::unimplemented("unknown method RangeStream for service etcdserverpb.KV")),
-    }
-}
-
-/// Checks the request and returns the stream of pages. The stream ends when `guard` reports that the leader is lost; without
-/// a guard it does not depend on the leader.
-pub(super) async fn start(
-    server: &Arc<Server>,
-    credentials: &Credentials,
-    request: RangeRequest,
-    mut guard: Option<LeaderGuard>,
-) -> Result<Pages, Status> {
-    mvcc::check::range(&request, mvcc::Rules::of_minor(server.local.version.minor))
-        .map_err(|error| Status::from(status::of_check(&error)))?;
+/// Checks the request and returns the stream of pages.
+pub(super) async fn start(call: &Call, request: RangeRequest) -> Result<Body, Status> {
+    let (server, credentials) = (call.server(), call.credentials());
+    let mut guard = call.leader_guard();
     let is_by_key = request.sort_target() == SortTarget::Key;
     match request.sort_order() {
         SortOrder::None => {}
@@ -82,7 +70,7 @@ pub(super) async fn start(
     if is_filtered {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
-    let span = traces::range_stream(credentials, &request);
+    let span = traces::range_stream(credentials.span.as_ref(), &request);
     if !request.serializable {
         let linearizable =
             async { server.raft.linearizable().await.map_err(|refusal| status::of(&refusal)) };
@@ -96,7 +84,7 @@ pub(super) async fn start(
     }
     let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
     let pages = Pages::new(server, identity.as_ref(), request).map_err(status::of_auth)?;
-    Ok(Pages { guard, _span: span, ..pages })
+    Ok(response::of_raw_stream(Pages { guard, _span: span, ..pages }))
 }
 
 /// The no-leader error as etcd sends it here: a whole gRPC status as text, because etcd does not recognise its own error at
@@ -107,7 +95,7 @@ fn no_leader_told() -> String {
 
 /// The pages of one response. A page is read when the stream is polled, which takes about as long as any other request.
 #[derive(Debug)]
-pub(crate) struct Pages {
+struct Pages {
     server: Arc<Server>,
     /// Auth revision of the permissions that allowed the read; `None` while authentication is off.
     rights_at: Option<u64>,

@@ -1,35 +1,31 @@
-//! Receives and decodes the request of a unary KV call, and counts a large one against the memory budget while it is executed.
+//! Receives the request messages of a call. A plain message that has arrived whole is taken as it is; tonic receives all others.
 
-use std::future::{Future, Ready, ready};
+use std::future::{Ready, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use futures_util::future::Either;
+use http::{HeaderMap, HeaderName};
 use http_body_util::BodyExt as _;
 use memory::{Pool, Reservation};
 use prost::Message;
-use proto::etcdserverpb::{RequestOp, ResponseOp, TxnRequest};
-use proto::nested::{Nested as _, NestedError, TxnShape};
-use rpc::errors::Error;
 use rpc::raw::{RawCodec, RawEncoder, Reply};
 use tonic::body::Body;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
-use tonic::metadata::MetadataMap;
-use tonic::server::{Grpc, UnaryService};
-use tonic::{Request, Response, Status};
+use tonic::codec::{BufferSettings, Codec, CompressionEncoding, DecodeBuf, Decoder};
+use tonic::server::{ClientStreamingService, Grpc, UnaryService};
+use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{self, CallBody};
-use super::{grpc_go_errors, limits, status};
+use super::call::CallBody;
+use super::{grpc_go_errors, status};
 use crate::state::Server;
 
-/// Smaller requests are not counted.
-const LARGE_BYTES: usize = 32 * 1024;
+/// Header with the compression of a request's messages.
+const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// A transaction with more compares and operations than this takes over half a megabyte when it is decoded.
-const MANY_ELEMENTS: usize = 2048;
+/// Length of a message's prefix: whether it is compressed, and its length.
+const PREFIX_BYTES: usize = 5;
 
-/// Memory for a compare or an operation: its place in a list that may be half empty, and its response.
-const ELEMENT_BYTES: usize = 2 * size_of::<RequestOp>() + size_of::<ResponseOp>();
+/// Smaller requests are not counted against the memory budget.
+pub(super) const LARGE_BYTES: usize = 32 * 1024;
 
 /// The most that gzip can compress.
 const GZIP_RATIO_MAX: usize = 1032;
@@ -37,46 +33,79 @@ const GZIP_RATIO_MAX: usize = 1032;
 /// Longest wait for memory. Longer than it takes to drop stalled clients.
 const WAIT_LIMIT: Duration = Duration::from_secs(6);
 
-/// The response to a request whose message cannot be received.
-type Refusal = Box<http::Response<Body>>;
-
-/// Returns the only message of a request, decompressed but not decoded, with the request's metadata and extensions.
-pub(super) fn message(
-    request: http::Request<CallBody>,
+/// Returns the only message of a request, decompressed but not decoded.
+pub(super) async fn message(
     server: &Server,
-    bytes_max: usize,
-) -> impl Future<Output = Result<Request<Bytes>, Refusal>> + Send + use<> {
-    match call::plain_message(request.headers(), request.body(), bytes_max) {
-        Some(message) => {
-            let (head, _) = request.into_parts();
-            let metadata = MetadataMap::from_headers(head.headers);
-            Either::Left(ready(Ok(Request::from_parts(metadata, head.extensions, message))))
-        }
+    headers: &HeaderMap,
+    body: CallBody,
+) -> Result<Bytes, Status> {
+    match plain_message(headers, &body, server.message_bytes_max()) {
+        Some(message) => Ok(message),
         // Boxed, so that ordinary calls do not pay for the size of this future.
-        None => Either::Right(Box::pin(through_tonic(
-            request,
-            server.memory.requests.clone(),
-            bytes_max,
-        ))),
+        None => Box::pin(through_tonic(server, headers, body)).await,
     }
+}
+
+/// Returns the only message of a request, if it has arrived whole, is not compressed and is not too large.
+fn plain_message(headers: &HeaderMap, body: &CallBody, bytes_max: usize) -> Option<Bytes> {
+    let CallBody::Whole(bytes) = body else { return None };
+    let (&[0, ref length @ ..], message) = bytes.split_first_chunk::<PREFIX_BYTES>()? else {
+        return None;
+    };
+    let is_whole = u32::from_be_bytes(*length) as usize == message.len();
+    (is_whole && message.len() <= bytes_max && !headers.contains_key(ENCODING))
+        .then(|| bytes.slice(PREFIX_BYTES..))
 }
 
 /// Receives a message that is compressed, large, or still arriving.
 async fn through_tonic(
-    mut request: http::Request<CallBody>,
-    pool: Pool,
-    bytes_max: usize,
-) -> Result<Request<Bytes>, Refusal> {
+    server: &Server,
+    headers: &HeaderMap,
+    mut body: CallBody,
+) -> Result<Bytes, Status> {
     let mut _reservation = None;
-    if request.headers().contains_key(call::ENCODING) {
-        let reserved = reserve_for_gzip(request.body_mut(), &pool, bytes_max).await;
-        _reservation = reserved.map_err(|status| Box::new(status.into_http()))?;
+    if headers.contains_key(ENCODING) {
+        let (pool, bytes_max) = (&server.memory.requests, server.message_bytes_max());
+        _reservation = reserve_for_gzip(&mut body, pool, bytes_max).await?;
     }
     let mut received = None;
-    let mut grpc =
-        Grpc::new(Undecoded).max_decoding_message_size(bytes_max).accept_compressed(super::GZIP);
-    let refusal = grpc.unary(Capture(&mut received), request.map(Body::from)).await;
-    received.ok_or_else(|| Box::new(grpc_go_errors::with_grpc_go_error(None, refusal)))
+    let mut grpc = receiver(server, Undecoded);
+    let response = grpc.unary(Capture(&mut received), tonic_request(headers, body)).await;
+    received.ok_or_else(|| error_of(&response))
+}
+
+/// Returns the stream of a call's decoded requests.
+pub(super) async fn stream<R: Message + Default + 'static>(
+    server: &Server,
+    headers: &HeaderMap,
+    body: CallBody,
+) -> Result<Streaming<R>, Status> {
+    let mut received = None;
+    let mut grpc = receiver(server, RawCodec::<Reply<()>, R>::default());
+    let request = tonic_request(headers, body);
+    let response = grpc.client_streaming(Capture(&mut received), request).await;
+    received.ok_or_else(|| error_of(&response))
+}
+
+/// Requests may use gzip, as in etcd, where it is registered with grpc-go.
+fn receiver<C: Codec>(server: &Server, codec: C) -> Grpc<C> {
+    Grpc::new(codec)
+        .max_decoding_message_size(server.message_bytes_max())
+        .accept_compressed(CompressionEncoding::Gzip)
+}
+
+fn tonic_request(headers: &HeaderMap, body: CallBody) -> http::Request<Body> {
+    let mut request = http::Request::new(Body::from(body));
+    if let Some(encoding) = headers.get(ENCODING) {
+        request.headers_mut().insert(ENCODING, encoding.clone());
+    }
+    request
+}
+
+/// Returns the error with which tonic refused a request.
+fn error_of(response: &http::Response<Body>) -> Status {
+    let status = Status::from_header_map(response.headers());
+    status.map_or_else(|| Status::internal("cannot receive the request"), grpc_go_errors::translate)
 }
 
 /// Receives a compressed body, and reserves the memory that decompressing it can take.
@@ -101,50 +130,6 @@ async fn reserve_for_gzip(
     reserve(pool, bytes).await.map(Some)
 }
 
-/// Counts a large message against the budget until the result is dropped. New requests wait while the pool is full.
-pub(super) fn count(server: &Server, message: &Bytes) -> Option<Reservation> {
-    (message.len() >= LARGE_BYTES).then(|| server.memory.requests.force(message.len()))
-}
-
-/// Decodes a message.
-pub(super) fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
-    let (metadata, extensions, message) = request.into_parts();
-    let message = M::decode(message).map_err(|error| malformed(&error))?;
-    Ok(Request::from_parts(metadata, extensions, message))
-}
-
-/// Decodes a transaction. One with very many operations is refused, or waits for memory, before it is decoded.
-pub(super) async fn decode_txn(
-    server: &Server,
-    request: Request<Bytes>,
-) -> Result<(Request<TxnRequest>, Option<Reservation>), Status> {
-    let (metadata, extensions, message) = request.into_parts();
-    // An element takes at least two bytes.
-    let shape = (message.len() > 2 * MANY_ELEMENTS).then(|| TxnShape::of(&message));
-    let reservation = match shape.filter(|shape| shape.elements > MANY_ELEMENTS) {
-        None => count(server, &message),
-        Some(shape) => {
-            limits::admit(server, &metadata)?;
-            if shape.longest_list > server.config.max_txn_ops as usize {
-                return Err(Error::TooManyOps.into());
-            }
-            Some(
-                Box::pin(reserve(
-                    &server.memory.requests,
-                    message.len() + shape.elements * ELEMENT_BYTES,
-                ))
-                .await?,
-            )
-        }
-    };
-    match TxnRequest::decode_nested(message) {
-        Ok(txn) => Ok((Request::from_parts(metadata, extensions, txn), reservation)),
-        // Each level counts as an operation.
-        Err(NestedError::TooDeep) => Err(Error::TooManyOps.into()),
-        Err(NestedError::Malformed(error)) => Err(malformed(&error)),
-    }
-}
-
 /// Reserves memory for a request, or fails with an error that names the limit.
 pub(crate) async fn reserve(pool: &Pool, bytes: usize) -> Result<Reservation, Status> {
     match tokio::time::timeout(WAIT_LIMIT, pool.reserve(bytes)).await {
@@ -153,10 +138,6 @@ pub(crate) async fn reserve(pool: &Pool, bytes: usize) -> Result<Reservation, St
             "etcdserver: other requests use all the memory that --memory-limit allows; try again",
         )),
     }
-}
-
-fn malformed(error: &prost::DecodeError) -> Status {
-    grpc_go_errors::translate(Status::internal(error.to_string()))
 }
 
 /// A codec that leaves requests encoded. It never encodes a response.
@@ -191,15 +172,32 @@ impl Decoder for Undecoded {
     }
 }
 
-/// A service that only stores its request. tonic has no other way to receive a message without sending the response too.
-struct Capture<'a>(&'a mut Option<Request<Bytes>>);
+/// A service that only stores its request. tonic has no other way to receive a request without sending the response too.
+struct Capture<'a, T>(&'a mut Option<T>);
 
-impl UnaryService<Bytes> for Capture<'_> {
-    type Response = Reply<()>;
-    type Future = Ready<Result<Response<Reply<()>>, Status>>;
+type Captured = Ready<Result<Response<Reply<()>>, Status>>;
 
-    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        *self.0 = Some(request);
+impl<T> Capture<'_, T> {
+    fn store(&mut self, request: Request<T>) -> Captured {
+        *self.0 = Some(request.into_inner());
         ready(Ok(Response::new(Reply::Message(()))))
+    }
+}
+
+impl UnaryService<Bytes> for Capture<'_, Bytes> {
+    type Response = Reply<()>;
+    type Future = Captured;
+
+    fn call(&mut self, request: Request<Bytes>) -> Captured {
+        self.store(request)
+    }
+}
+
+impl<R> ClientStreamingService<R> for Capture<'_, Streaming<R>> {
+    type Response = Reply<()>;
+    type Future = Captured;
+
+    fn call(&mut self, request: Request<Streaming<R>>) -> Captured {
+        self.store(request)
     }
 }

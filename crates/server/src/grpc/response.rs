@@ -1,4 +1,4 @@
-//! Turns the result of a unary KV call into a reply, so that a large one neither blocks a worker thread nor escapes the memory budget.
+//! Turns the result of a call into a reply, so that a large one neither blocks a worker thread nor escapes the memory budget.
 //!
 //! A small response is encoded at once. A large range is read in chunks as the client takes them. Any other large response is encoded
 //! on a blocking thread, and keeps its reservation until it is sent.
@@ -12,9 +12,12 @@ use http::{HeaderMap, HeaderValue, header};
 use hyper::body::Frame;
 use memory::{Budget, Reservation};
 use prost::Message;
+use rpc::raw::{self, EncodeReply, RawCodec};
 use serving::connection::Reply;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codec::{Codec as _, EncodeBody, SingleMessageCompressionOverride};
 
 use super::status;
 
@@ -62,6 +65,36 @@ pub(super) fn of_range(
         (Err(chunks), reservation) => RangeInProgress::new(chunks, reservation),
     };
     Ok(Reply::Http(in_chunks(bytes, chunks)))
+}
+
+/// Returns the body for a stream of responses.
+pub(super) fn of_stream<T: Message + 'static>(
+    responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
+) -> Body {
+    of_raw_stream(responses.map(|response| response.map(raw::Reply::Message)))
+}
+
+/// Returns the body for a stream of responses that encode themselves. Responses are not compressed: clients accept them
+/// uncompressed, and compression costs CPU time.
+pub(super) fn of_raw_stream<R: EncodeReply>(
+    responses: impl Stream<Item = Result<R, Status>> + Send + 'static,
+) -> Body {
+    let encoder = RawCodec::<R, ()>::default().encoder();
+    let compression = SingleMessageCompressionOverride::default();
+    Body::new(EncodeBody::new_server(encoder, responses, None, compression, None))
+}
+
+/// Returns the reply with a body of gRPC messages and trailers.
+pub(super) fn of_body(body: Body) -> Reply<Body> {
+    Reply::Http(with_headers(body))
+}
+
+fn with_headers(body: Body) -> http::Response<Body> {
+    let mut response = http::Response::new(body);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
 }
 
 /// Refuses a message whose length gRPC cannot express, with grpc-go's text.
@@ -120,11 +153,7 @@ pub(super) fn in_chunks(
     let [a, b, c, d] = u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
     // The first byte says that the message is not compressed.
     let prefix = Bytes::copy_from_slice(&[0, a, b, c, d]);
-    let mut response = http::Response::new(Body::new(MessageBody { prefix, chunks: Some(chunks) }));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    response
+    with_headers(Body::new(MessageBody { prefix, chunks: Some(chunks) }))
 }
 
 /// A body with one gRPC message and the trailers. An error resets the stream, since trailers cannot follow a part of a message.

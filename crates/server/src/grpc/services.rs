@@ -1,75 +1,125 @@
-//! Finds the gRPC service for a call by the service name in its path.
-//!
-//! There is no router: with nine services, comparing their names is cheaper than anything more general.
+//! Finds the method of a call by its path.
 
 use std::convert::Infallible;
-use std::fmt;
-use std::future::Future;
+use std::future::{Future, ready};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use http::{HeaderMap, StatusCode};
 use serving::connection::Reply;
 use tonic::body::Body;
-use tonic::server::NamedService;
 
-use super::call::{self, Answer, CallBody, Called};
-use super::grpc_go_errors::unknown_service;
+use super::call::{self, Answer, CallBody};
+use super::deadline::Deadline;
+use super::grpc_go_errors;
+use super::large_reads::LargeReads;
+use super::methods::{METHODS, Method};
+use crate::driver::watching::Watching;
+use crate::observe::metrics::calls::{self, CallRecord};
 use crate::state::Server;
 
-/// The services by name.
-#[derive(Clone)]
+/// The gRPC services of a member, as one kind of caller sees them.
+#[derive(Debug, Clone)]
 pub(crate) struct Services {
-    services: Arc<[(&'static str, Arc<dyn Called>)]>,
-    /// `None` for the calls that the lock and election services make: only the calls of clients are counted, logged and limited.
-    of_clients: Option<Arc<Server>>,
+    shared: Arc<Shared>,
+    origin: Origin,
 }
 
-impl fmt::Debug for Services {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.services.iter().map(|(name, _)| name)).finish()
-    }
+#[derive(Debug)]
+struct Shared {
+    server: Arc<Server>,
+    watching: Arc<Watching>,
+    /// The methods of the emulated etcd version, with their metrics.
+    routes: Vec<(&'static Method, Option<Arc<calls::Method>>)>,
+    large_reads: LargeReads,
+    /// Separate lanes, so that a lock does not wait behind the large reads of clients.
+    internal_large_reads: LargeReads,
+}
+
+/// The source of calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// A client port or the gateway.
+    Client,
+    PeerPort,
+    /// The lock and election services. Their calls are admitted like others, but not counted or logged.
+    Internal,
 }
 
 impl Services {
-    /// Creates services for clients.
-    pub(super) fn for_clients(server: &Arc<Server>) -> Self {
-        Self { services: Arc::default(), of_clients: Some(Arc::clone(server)) }
+    /// Creates the services for clients.
+    pub(crate) fn new(server: &Arc<Server>, watching: &Arc<Watching>) -> Self {
+        let methods = METHODS.iter().filter(|method| (method.exists_in)(server.local.version));
+        let shared = Shared {
+            server: Arc::clone(server),
+            watching: Arc::clone(watching),
+            routes: methods.map(|row| (row, server.metrics.calls.method(row.path))).collect(),
+            large_reads: LargeReads::new(&server.memory),
+            internal_large_reads: LargeReads::new(&server.memory),
+        };
+        Self { shared: Arc::new(shared), origin: Origin::Client }
     }
 
-    /// Creates services for the lock and election services.
-    pub(super) fn for_own_calls() -> Self {
-        Self { services: Arc::default(), of_clients: None }
+    /// Returns the services that etcd 3.5 has on its peer port, too.
+    pub(crate) fn for_peer_port(&self) -> Self {
+        Self { origin: Origin::PeerPort, ..self.clone() }
     }
 
-    /// Adds a service.
-    pub(super) fn with<S: Called + NamedService + 'static>(self, service: S) -> Self {
-        let added: (&'static str, Arc<dyn Called>) = (S::NAME, Arc::new(service));
-        let services = self.services.iter().cloned().chain([added]).collect();
-        Self { services, ..self }
+    /// Returns the services for calls of the lock and election services.
+    pub(super) fn internal(&self) -> Self {
+        Self { origin: Origin::Internal, ..self.clone() }
     }
 
-    /// Returns the services without those of these names.
-    pub(super) fn without(&self, names: &[&str]) -> Self {
-        let has_other_name = |(name, _): &&(&'static str, _)| !names.contains(name);
-        let services = self.services.iter().filter(has_other_name).cloned().collect();
-        Self { services, of_clients: self.of_clients.clone() }
-    }
-
-    /// Answers a call. A call to an unknown service gets grpc-go's error.
+    /// Answers a call. A call to an unknown method gets grpc-go's error.
     pub(crate) fn answer(&self, request: http::Request<CallBody>) -> Answer {
-        let path = request.uri().path();
-        // As in grpc-go, the method name is the part after the last slash.
-        let name = path.strip_prefix('/').and_then(|path| Some(path.rsplit_once('/')?.0));
-        let known = name.and_then(|name| self.services.iter().find(|(known, _)| *known == name));
-        match (known, &self.of_clients) {
-            (None, _) => {
-                Box::pin(std::future::ready(Reply::Http(unknown_service(path).into_http())))
+        let deadline = match Deadline::of_call(request.headers()) {
+            Ok(deadline) => deadline,
+            Err(status) => {
+                let mut refusal: http::Response<Body> = status.into_http();
+                *refusal.status_mut() = StatusCode::BAD_REQUEST;
+                return Box::pin(ready(Reply::Http(refusal)));
             }
-            (Some((_, service)), None) => service.call(request),
-            (Some((_, service)), Some(server)) => {
-                Box::pin(call::answer(Arc::clone(service), Arc::clone(server), request))
-            }
+        };
+        let (path, routes) = (request.uri().path(), &self.shared.routes);
+        let is_served = |row: &Method| row.is_on_peer_port || self.origin != Origin::PeerPort;
+        if let Some(route) = routes.iter().position(|(row, _)| row.path == path && is_served(row)) {
+            return Box::pin(call::serve(self.clone(), route, deadline, request));
+        }
+        let status = grpc_go_errors::unknown_path(path, |service| {
+            routes.iter().any(|(row, _)| row.service == service && is_served(row))
+        });
+        Box::pin(ready(Reply::Http(status.into_http())))
+    }
+
+    /// Returns the method of a route that [`Services::answer`] has found, and counts a client's call to it.
+    pub(super) fn begin(
+        &self,
+        route: usize,
+        headers: &HeaderMap,
+    ) -> (&'static Method, Option<CallRecord>) {
+        let (method, metrics) = &self.shared.routes[route];
+        let metrics = metrics.as_ref().filter(|_| !self.is_internal());
+        (method, metrics.map(|metrics| self.server().metrics.calls.begin(metrics, headers)))
+    }
+
+    pub(super) fn is_internal(&self) -> bool {
+        self.origin == Origin::Internal
+    }
+
+    pub(super) fn server(&self) -> &Arc<Server> {
+        &self.shared.server
+    }
+
+    pub(super) fn watching(&self) -> &Arc<Watching> {
+        &self.shared.watching
+    }
+
+    pub(super) fn large_reads(&self) -> &LargeReads {
+        if self.is_internal() {
+            &self.shared.internal_large_reads
+        } else {
+            &self.shared.large_reads
         }
     }
 }

@@ -2,8 +2,8 @@
 //! hub's messages to the client.
 //!
 //! The events of a message are encoded once, and shared by all watchers that receive them; only the head of each response is
-//! encoded here. So the stream does not use the generated server: tonic decodes the requests, and [`Responses`] is the body of
-//! the response, which it sends in chunks (`output`).
+//! encoded here. So the stream does not use tonic's encoder, which also copies each response into a buffer that never shrinks:
+//! [`Responses`] is the body of the response, which it sends in chunks (`output`).
 //!
 //! A stream gets no events that its user may no longer read. After each change of permissions, and before the next message,
 //! it checks the ranges of its watchers, and ends if one of them is refused. The official client ignores the reason of a
@@ -16,7 +16,6 @@
 mod output;
 
 use std::collections::{HashMap, VecDeque};
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -29,20 +28,18 @@ use hyper::body::Frame;
 use mvcc::watch::{Body, Message, RereadError};
 use otlp::Span;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use rpc::errors::Error;
-use rpc::raw::{RawCodec, Reply, WATCH_PATH};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tonic::metadata::MetadataMap;
-use tonic::server::{Grpc, NamedService, StreamingService};
-use tonic::{Extensions, Request, Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
-use super::limits::{self, LeaderGuard};
+use super::call::Call;
+use super::leader_guard::LeaderGuard;
 use super::stall_guard::StallGuard;
 use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
-use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES, Watching};
+use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES};
 use crate::observe::traces;
 use crate::state::Server;
 use output::Output;
@@ -58,52 +55,32 @@ const SOME_DENIED: &str =
 /// Ends a stream whose evicted events cannot be read. The client resumes its watches, and learns which ones are compacted.
 const EVENTS_LOST: &str = "etcdserver: unsent events exceeded --memory-limit and are no longer in history; resume the watches";
 
-/// Serves the `Watch` method without the generated server.
-#[derive(Debug, Clone)]
-pub(crate) struct Watches {
-    server: Arc<Server>,
-    watching: Arc<Watching>,
-    bytes_max: usize,
-}
-
-impl Watches {
-    pub(crate) fn new(server: &Arc<Server>, watching: &Arc<Watching>, bytes_max: usize) -> Self {
-        Self { server: Arc::clone(server), watching: Arc::clone(watching), bytes_max }
-    }
-
-    fn start(&self, request: Request<Streaming<WatchRequest>>) -> Result<Responses, Status> {
-        limits::admit(&self.server, request.metadata())?;
-        let guard = LeaderGuard::start(&self.server, request.metadata());
-        let stream = Arc::new(self.watching.open());
-        let (end, ended) = oneshot::channel();
-        let user = Arc::default();
-        let caller = Caller {
-            server: Arc::clone(&self.server),
-            metadata: request.metadata().clone(),
-            extensions: request.extensions().clone(),
-            user: Arc::clone(&user),
-        };
-        let is_recorded = self.server.span(request.extensions()).is_some();
-        let spans = is_recorded.then(|| Arc::new(Spans::default()));
-        let requests = request.into_inner();
-        let reader = Reader { stream: Arc::clone(&stream), caller, spans: spans.clone() };
-        let reading = tokio::spawn(read_requests(reader, requests, end));
-        Ok(Responses {
-            server: Arc::clone(&self.server),
-            user,
-            checked_revision: self.server.access.revision_in_force(),
-            stream,
-            fragment_bytes: self.bytes_max,
-            messages: VecDeque::new(),
-            output: Output::default(),
-            state: State::Open,
-            client_error: Some(ended),
-            spans,
-            reading: reading.abort_handle(),
-            guard,
-            stall: StallGuard::start(&self.server),
-        })
-    }
+/// Starts a stream.
+pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::body::Body {
+    let server = call.server();
+    let stream = Arc::new(call.services().watching().open());
+    let (end, ended) = oneshot::channel();
+    let user = Arc::default();
+    let credentials = call.lasting_credentials();
+    let spans = credentials.span.is_some().then(|| Arc::new(Spans::default()));
+    let caller = Caller { server: Arc::clone(server), credentials, user: Arc::clone(&user) };
+    let reader = Reader { stream: Arc::clone(&stream), caller, spans: spans.clone() };
+    let reading = tokio::spawn(read_requests(reader, requests, end));
+    tonic::body::Body::new(Responses {
+        server: Arc::clone(server),
+        user,
+        checked_revision: server.access.revision_in_force(),
+        stream,
+        fragment_bytes: server.message_bytes_max(),
+        messages: VecDeque::new(),
+        output: Output::default(),
+        state: State::Open,
+        client_error: Some(ended),
+        spans,
+        reading: reading.abort_handle(),
+        guard: call.leader_guard(),
+        stall: StallGuard::start(server),
+    })
 }
 
 /// Carries out the client's requests until the client closes its side of the stream. The watchers continue after that.
@@ -154,7 +131,7 @@ impl Reader {
         let mut checked = self.caller.check(create).await;
         if let Some(spans) = &self.spans {
             spans.asked(match checked {
-                Ok(_) => traces::watch(self.caller.server.span(&self.caller.extensions), create),
+                Ok(_) => traces::watch(self.caller.credentials.span.as_ref(), create),
                 Err(_) => Span::NONE,
             });
         }
@@ -224,11 +201,10 @@ impl Spans {
 /// The client that opened the stream. Its permissions are checked when a watcher is created, and after each change.
 struct Caller {
     server: Arc<Server>,
-    metadata: MetadataMap,
-    extensions: Extensions,
+    credentials: Credentials,
     /// Name of the user, from the first watcher that was created with authentication enabled. All requests of a stream have
     /// the same credentials.
-    user: Arc<OnceLock<String>>,
+    user: Arc<OnceLock<Arc<str>>>,
 }
 
 impl Caller {
@@ -240,8 +216,7 @@ impl Caller {
         if revision == 0 || create.start_revision < 0 {
             return Ok(revision);
         }
-        let credentials = Credentials::of(&self.metadata, &self.extensions);
-        let identity = server.access.identify(&credentials).await?;
+        let identity = server.access.identify(&self.credentials).await?;
         // An empty key stands for the first possible one. The range end is checked as the client gave it: one zero byte means
         // all keys from `key` on.
         let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
@@ -270,7 +245,7 @@ fn reason(refused: auth::Error) -> String {
 struct Responses {
     server: Arc<Server>,
     /// See [`Caller::user`].
-    user: Arc<OnceLock<String>>,
+    user: Arc<OnceLock<Arc<str>>>,
     /// Revision of the permissions at the last check of all watchers.
     checked_revision: u64,
     fragment_bytes: usize,
@@ -325,7 +300,7 @@ impl Responses {
             (0, _) => status::of_auth(auth::Error::PermissionDenied),
             _ => Status::unavailable(SOME_DENIED),
         };
-        tracing::info!(user, reason = status.message(), "ending a watch stream");
+        tracing::info!(user = &**user, reason = status.message(), "ending a watch stream");
         Some(status)
     }
 
@@ -443,60 +418,6 @@ impl hyper::body::Body for Responses {
 impl Drop for Responses {
     fn drop(&mut self) {
         self.reading.abort();
-    }
-}
-
-impl NamedService for Watches {
-    const NAME: &'static str = "etcdserverpb.Watch";
-}
-
-impl tower_service::Service<http::Request<tonic::body::Body>> for Watches {
-    type Response = http::Response<tonic::body::Body>;
-    type Error = Infallible;
-    type Future =
-        Pin<Box<dyn Future<Output = Result<http::Response<tonic::body::Body>, Infallible>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<tonic::body::Body>) -> Self::Future {
-        let service = self.clone();
-        Box::pin(async move {
-            if request.uri().path() != WATCH_PATH {
-                return Ok(Status::unimplemented("").into_http());
-            }
-            let codec = RawCodec::<Reply<WatchResponse>, WatchRequest>::default();
-            let mut grpc = Grpc::new(codec)
-                .max_decoding_message_size(service.bytes_max)
-                .accept_compressed(super::GZIP);
-            let mut responses = None;
-            let response =
-                grpc.streaming(WatchCall { service, responses: &mut responses }, request).await;
-            Ok(match responses {
-                Some(responses) => response.map(|_| tonic::body::Body::new(responses)),
-                None => response,
-            })
-        })
-    }
-}
-
-/// Starts a stream. tonic gets no responses, because its encoder copies each one into a buffer that never shrinks.
-struct WatchCall<'r> {
-    service: Watches,
-    responses: &'r mut Option<Responses>,
-}
-
-impl StreamingService<WatchRequest> for WatchCall<'_> {
-    type Response = Reply<WatchResponse>;
-    type ResponseStream = tokio_stream::Empty<Result<Self::Response, Status>>;
-    type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        std::future::ready(self.service.start(request).map(|responses| {
-            *self.responses = Some(responses);
-            Response::new(tokio_stream::empty())
-        }))
     }
 }
 

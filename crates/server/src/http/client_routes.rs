@@ -9,7 +9,7 @@ use super::call_router::CallRouter;
 use super::errors::{not_found, not_grpc};
 use super::routing::{HttpHandler, health_or_metrics};
 use crate::driver::watching::Watching;
-use crate::grpc::{self, Services};
+use crate::grpc::Services;
 use crate::state::Server;
 
 /// The gRPC services and the HTTP handler, which all client listeners share.
@@ -20,7 +20,7 @@ pub(crate) struct ClientRoutes {
 
 impl ClientRoutes {
     pub(crate) fn new(server: &Arc<Server>, watching: &Arc<Watching>) -> Self {
-        let services = grpc::services(server, watching);
+        let services = Services::new(server, watching);
         Self { handler: Arc::new(HttpHandler::new(server, watching, &services)), services }
     }
 
@@ -40,7 +40,7 @@ impl ClientRoutes {
 
     /// For gRPC clients that connect to a peer port.
     pub(crate) fn of_peer_port(&self) -> CallRouter {
-        grpc_only(&grpc::peer_port_services(&self.services))
+        grpc_only(&self.services.for_peer_port())
     }
 
     /// For listeners that serve only HTTP. gRPC calls are answered 404.

@@ -33,7 +33,6 @@ use tokio_stream::{Stream, StreamExt as _};
 
 use crate::config::{Config, Url};
 use crate::http::call_router::{CallRouter, ConnectionRouter};
-use crate::member::bootstrap::StartError;
 
 /// First byte of a TLS handshake.
 const TLS_RECORD: u8 = 22;
@@ -143,8 +142,16 @@ impl GrpcOptions {
 /// Pause after a failed `accept`. The usual cause is too many open files, and an immediate retry would only waste CPU time.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// A URL cannot be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("listen on {url}")]
+pub(crate) struct BindError {
+    pub(crate) url: String,
+    pub(crate) source: io::Error,
+}
+
 /// Binds all URLs. URLs with the same address share a listener.
-pub(crate) async fn bind(urls: &[Url], reuse_port: bool) -> Result<Vec<Listener>, StartError> {
+pub(crate) async fn bind(urls: &[Url], reuse_port: bool) -> Result<Vec<Listener>, BindError> {
     let mut listeners: Vec<Listener> = Vec::new();
     for url in urls {
         let security = if url.is_secure() { Security::Secured } else { Security::Plain };
@@ -160,7 +167,7 @@ pub(crate) async fn bind(urls: &[Url], reuse_port: bool) -> Result<Vec<Listener>
             continue;
         }
         let options = ListenOptions { reuse_port, ipv4_only: has_ipv6_url(urls, url.port()) };
-        let socket = bind_one(url, options).await.map_err(|error| StartError::Listen {
+        let socket = bind_one(url, options).await.map_err(|error| BindError {
             url: url.to_string(),
             source: io::Error::new(error.kind(), bind_error(&error)),
         })?;

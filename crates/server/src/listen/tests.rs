@@ -249,7 +249,7 @@ async fn socket_reuse_port_allows_a_second_listener() {
     let taken = Url::parse_list(&format!("http://{address}")).unwrap();
     assert_eq!(bind(&taken, true).await.unwrap().len(), 1);
     let refused = bind(&taken, false).await.unwrap_err();
-    let StartError::Listen { source, .. } = refused else { panic!("{refused}") };
+    let source = refused.source;
     assert_eq!(source.to_string(), "bind: address already in use");
 }
 

@@ -101,6 +101,22 @@ pub enum StartError {
     },
 }
 
+impl From<crate::listen::BindError> for StartError {
+    fn from(error: crate::listen::BindError) -> Self {
+        Self::Listen { url: error.url, source: error.source }
+    }
+}
+
+impl From<crate::observe::traces::SetupError> for StartError {
+    fn from(error: crate::observe::traces::SetupError) -> Self {
+        use crate::observe::traces::SetupError;
+        match error {
+            SetupError::Address(error) => error.into(),
+            SetupError::Encryption(error) => error.into(),
+        }
+    }
+}
+
 impl From<InitialCheckError> for StartError {
     fn from(error: InitialCheckError) -> Self {
         match error {

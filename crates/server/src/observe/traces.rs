@@ -1,9 +1,9 @@
 //! OpenTelemetry spans of gRPC calls, as etcd exports them.
 //!
 //! ```text
-//!  metrics::calls ─► Traces::begin ─► CallSpan ─── end, with the status ─► collector
-//!                        └─► extension of the request ─► step ("put", "range", …), from 3.7 on
-//!                                                          └─► Credentials ─► Requests: "Send raft proposal", …
+//!  grpc::call ─► Traces::begin ─► CallSpan ─── end, with the status ─► collector
+//!                                    └─► step ("put", "range", …), from 3.7 on
+//!                                          └─► Credentials ─► RaftNode: "Send raft proposal", …
 //! ```
 //!
 //! Names and attributes of spans depend on the emulated etcd version, because dashboards search for them. From 3.7 on, the
@@ -20,19 +20,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::HeaderMap;
-use machine::{Answer, Version};
+use machine::Version;
 use otlp::{Parent, Scope, Span, Value};
 use proto::etcdserverpb::request_op::Request as TxnOp;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, TxnRequest,
     WatchCreateRequest,
 };
-use tonic::Status;
+use tonic::Code;
 
-use crate::access::{ConnectionInfo, Credentials};
 use crate::config::Tracing;
-use crate::member::bootstrap::StartError;
-use crate::state::Refusal;
 
 /// Time to export the remaining spans when the member stops.
 pub(crate) const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
@@ -75,8 +72,17 @@ enum Edition {
     V37,
 }
 
+/// Why spans cannot be exported.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetupError {
+    #[error(transparent)]
+    Address(#[from] otlp::AddressError),
+    #[error(transparent)]
+    Encryption(#[from] otlp::EncryptionError),
+}
+
 /// Refuses settings with which spans could not be exported. Does not connect to the collector.
-pub(crate) fn check(config: &Tracing) -> Result<(), StartError> {
+pub(crate) fn check(config: &Tracing) -> Result<(), SetupError> {
     otlp::check_address(&config.address)?;
     environment()?;
     Ok(())
@@ -100,7 +106,7 @@ impl Traces {
     pub(crate) fn start(
         config: &Tracing,
         version: Version,
-    ) -> Result<(Self, otlp::Exporter), StartError> {
+    ) -> Result<(Self, otlp::Exporter), SetupError> {
         let mut resource = vec![("service.name", config.service_name.clone())];
         if !config.instance_id.is_empty() {
             resource.push(("service.instance.id", config.instance_id.clone()));
@@ -128,15 +134,17 @@ impl Traces {
         Ok((Self { tracer, edition, scope: Scope { name: OF_CALLS, version: library } }, exporter))
     }
 
-    /// Starts the span of a call, and stores it in the request for the steps of the call. Returns `None` if the call is not
-    /// recorded.
-    pub(crate) fn begin<B>(&self, request: &mut http::Request<B>) -> Option<Box<CallSpan>> {
-        let path = request.uri().path();
+    /// Starts the span of a call on a connection with these addresses. Returns `None` if the call is not recorded.
+    pub(crate) fn begin(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+        local: Option<SocketAddr>,
+        remote: Option<SocketAddr>,
+    ) -> Option<Box<CallSpan>> {
         let name = path.strip_prefix('/').unwrap_or(path);
-        let mut span =
-            self.tracer.serve(self.scope, || Cow::Owned(name.to_owned()), request.headers());
+        let mut span = self.tracer.serve(self.scope, || Cow::Owned(name.to_owned()), headers);
         let parent = span.parent()?;
-        let connection = request.extensions().get::<ConnectionInfo>();
         match self.edition {
             Edition::V35 | Edition::V36 => {
                 let (service, method) = name.rsplit_once('/').unwrap_or_default();
@@ -147,18 +155,14 @@ impl Traces {
             Edition::V37 => {
                 span.set("rpc.method", Value::of_text(name));
                 span.set("rpc.system.name", "grpc");
-                let local = connection.and_then(|connection| connection.local);
                 place(&mut span, "server.address", "server.port", local);
             }
         }
-        let remote = connection.and_then(|connection| connection.remote);
         if self.edition == Edition::V35 {
             place(&mut span, "net.sock.peer.addr", "net.sock.peer.port", remote);
         }
-        if self.edition == Edition::V37 {
-            request.extensions_mut().insert(parent);
-        }
-        Some(Box::new(CallSpan { span, edition: self.edition, remote }))
+        let parent_of_steps = (self.edition == Edition::V37).then_some(parent);
+        Some(Box::new(CallSpan { span, edition: self.edition, remote, parent_of_steps }))
     }
 }
 
@@ -180,6 +184,8 @@ pub(crate) struct CallSpan {
     span: Span,
     edition: Edition,
     remote: Option<SocketAddr>,
+    /// `None` if the emulated version does not record the steps of a call.
+    pub(crate) parent_of_steps: Option<Parent>,
 }
 
 impl CallSpan {
@@ -190,11 +196,11 @@ impl CallSpan {
         }
     }
 
-    /// Ends the span with this code. `headers` are the response's headers or trailers, which have the error text.
-    pub(crate) fn end(mut self, code: usize, headers: Option<&HeaderMap>) {
+    /// Ends the span with the call's code and error text.
+    pub(crate) fn end(mut self, code: Code, error: &str) {
+        let code = code as usize;
         if FAULTS.contains(&code) {
-            let status = headers.and_then(Status::from_header_map);
-            self.span.fail(status.as_ref().map_or("", Status::message));
+            self.span.fail(error);
         }
         match self.edition {
             Edition::V35 | Edition::V36 => {
@@ -215,27 +221,30 @@ pub(crate) fn proposed(span: Option<&Parent>) {
     }
 }
 
-/// Records the state machine's response, or why there is none.
-pub(crate) fn answered(span: Option<&Parent>, answer: &Result<Answer, Refusal>) {
-    let Some(span) = span else { return };
-    match answer {
-        Ok(_) | Err(Refusal::Request(_)) => span.event("Receive raft result"),
-        Err(refusal) => {
-            let message = Value::of_text(&refusal.to_string());
-            span.event_with("exception", vec![("exception.message", message)]);
-        }
+/// Records that the state machine has responded.
+pub(crate) fn applied(span: Option<&Parent>) {
+    if let Some(span) = span {
+        span.event("Receive raft result");
     }
 }
 
-/// Starts a span for a step of a call. Later events of the call are recorded in it.
+/// Records why there is no response of the state machine.
+pub(crate) fn not_applied(span: Option<&Parent>, error: &dyn std::fmt::Display) {
+    if let Some(span) = span {
+        let message = Value::of_text(&error.to_string());
+        span.event_with("exception", vec![("exception.message", message)]);
+    }
+}
+
+/// Starts a span for a step of a call. It replaces `parent`, so later events of the call are recorded in it.
 fn step<const N: usize>(
-    credentials: &mut Credentials,
+    parent: &mut Option<Parent>,
     name: &'static str,
     attributes: impl FnOnce() -> [(&'static str, Value); N],
 ) -> Span {
-    let step = begin(credentials.span.as_ref(), name, attributes);
+    let step = begin(parent.as_ref(), name, attributes);
     if step.is_recording() {
-        credentials.span = step.parent();
+        *parent = step.parent();
     }
     step
 }
@@ -253,8 +262,8 @@ fn begin<const N: usize>(
     step
 }
 
-pub(crate) fn range(credentials: &mut Credentials, request: &RangeRequest) -> Span {
-    step(credentials, "range", || {
+pub(crate) fn range(parent: &mut Option<Parent>, request: &RangeRequest) -> Span {
+    step(parent, "range", || {
         [
             ("range_begin", Value::of_bytes(&request.key)),
             ("range_end", Value::of_bytes(&request.range_end)),
@@ -266,8 +275,8 @@ pub(crate) fn range(credentials: &mut Credentials, request: &RangeRequest) -> Sp
     })
 }
 
-pub(crate) fn range_stream(credentials: &Credentials, request: &RangeRequest) -> Span {
-    begin(credentials.span.as_ref(), "range_streaming", || {
+pub(crate) fn range_stream(call: Option<&Parent>, request: &RangeRequest) -> Span {
+    begin(call, "range_streaming", || {
         [
             ("range_begin", Value::of_bytes(&request.key)),
             ("range_end", Value::of_bytes(&request.range_end)),
@@ -278,12 +287,12 @@ pub(crate) fn range_stream(credentials: &Credentials, request: &RangeRequest) ->
     })
 }
 
-pub(crate) fn put(credentials: &mut Credentials, request: &PutRequest) -> Span {
-    step(credentials, "put", || [("key", Value::of_bytes(&request.key))])
+pub(crate) fn put(parent: &mut Option<Parent>, request: &PutRequest) -> Span {
+    step(parent, "put", || [("key", Value::of_bytes(&request.key))])
 }
 
-pub(crate) fn delete_range(credentials: &mut Credentials, request: &DeleteRangeRequest) -> Span {
-    step(credentials, "delete_range", || {
+pub(crate) fn delete_range(parent: &mut Option<Parent>, request: &DeleteRangeRequest) -> Span {
+    step(parent, "delete_range", || {
         [
             ("range_begin", Value::of_bytes(&request.key)),
             ("range_end", Value::of_bytes(&request.range_end)),
@@ -291,8 +300,12 @@ pub(crate) fn delete_range(credentials: &mut Credentials, request: &DeleteRangeR
     })
 }
 
-pub(crate) fn txn(credentials: &mut Credentials, request: &TxnRequest, is_read_only: bool) -> Span {
-    step(credentials, "txn", || {
+pub(crate) fn txn(
+    parent: &mut Option<Parent>,
+    request: &TxnRequest,
+    is_read_only: impl FnOnce() -> bool,
+) -> Span {
+    step(parent, "txn", || {
         let compared = request.compare.first().map_or(&[][..], |compare| &compare.key);
         let first = request.success.first().and_then(|op| op.request.as_ref());
         let (key, kind, lease): (&[u8], &'static str, i64) = match first {
@@ -311,23 +324,23 @@ pub(crate) fn txn(credentials: &mut Credentials, request: &TxnRequest, is_read_o
             ("compare_len", len(request.compare.len())),
             ("success_len", len(request.success.len())),
             ("failure_len", len(request.failure.len())),
-            ("read_only", is_read_only.into()),
+            ("read_only", is_read_only().into()),
         ]
     })
 }
 
-pub(crate) fn compact(credentials: &mut Credentials, request: &CompactionRequest) -> Span {
-    step(credentials, "compact", || {
+pub(crate) fn compact(parent: &mut Option<Parent>, request: &CompactionRequest) -> Span {
+    step(parent, "compact", || {
         [("is_physical", request.physical.into()), ("rev", request.revision.into())]
     })
 }
 
-pub(crate) fn lease_grant(credentials: &mut Credentials, request: &LeaseGrantRequest) -> Span {
-    step(credentials, "lease_grant", || [("id", request.id.into()), ("ttl", request.ttl.into())])
+pub(crate) fn lease_grant(parent: &mut Option<Parent>, request: &LeaseGrantRequest) -> Span {
+    step(parent, "lease_grant", || [("id", request.id.into()), ("ttl", request.ttl.into())])
 }
 
-pub(crate) fn lease_revoke(credentials: &mut Credentials, id: i64) -> Span {
-    step(credentials, "lease_revoke", || [("id", id.into())])
+pub(crate) fn lease_revoke(parent: &mut Option<Parent>, id: i64) -> Span {
+    step(parent, "lease_revoke", || [("id", id.into())])
 }
 
 pub(crate) fn lease_renew(call: Option<&Parent>, id: i64) -> Span {

@@ -63,7 +63,7 @@ pub(crate) async fn grant(
         // The generated ID is positive, and never 0.
         request.id = i64::try_from(server.pipeline.ids.next() & 0x7fff_ffff_ffff_ffff).unwrap_or(0);
     }
-    let _span = traces::lease_grant(&mut credentials, &request);
+    let _span = traces::lease_grant(&mut credentials.span, &request);
     let proposal = Proposal::of_client(&credentials, Op::LeaseGrant(request));
     let answer = server.raft.propose(proposal).await?;
     let machine::Response::LeaseGrant(response) = answer.response else {
@@ -78,7 +78,7 @@ pub(crate) async fn revoke(
     mut credentials: Credentials,
     id: LeaseId,
 ) -> Result<LeaseRevokeResponse, LeaseError> {
-    let _span = traces::lease_revoke(&mut credentials, id.0);
+    let _span = traces::lease_revoke(&mut credentials.span, id.0);
     let op = Op::LeaseRevoke(LeaseRevokeRequest { id: id.0 });
     let answer = server.raft.propose(Proposal::of_client(&credentials, op)).await?;
     Ok(LeaseRevokeResponse { header: Some(server.header(answer.revision)) })

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 pub(crate) use raft_node::{Proposal, RaftNode};
 pub(crate) use refusal::Refusal;
 
-use crate::access::{Access, Credentials};
+use crate::access::Access;
 use crate::config::{Config, GRPC_OVERHEAD_BYTES};
 use crate::observe::metrics::Metrics;
 use crate::observe::traces::Traces;
@@ -97,23 +97,5 @@ impl Server {
     /// Returns the maximum size of a message from a client.
     pub(crate) fn message_bytes_max(&self) -> usize {
         usize::try_from(self.config.max_request_bytes + GRPC_OVERHEAD_BYTES).unwrap_or(usize::MAX)
-    }
-
-    /// Returns the credentials of a call. While authentication is off, they contain no more than the call's span.
-    pub(crate) fn credentials<T>(&self, request: &tonic::Request<T>) -> Credentials {
-        let credentials = if self.access.is_enabled() {
-            Credentials::of(request.metadata(), request.extensions())
-        } else {
-            Credentials::default()
-        };
-        match self.span(request.extensions()) {
-            None => credentials,
-            Some(span) => credentials.within(span),
-        }
-    }
-
-    /// Returns the span in which a call is recorded, if tracing is on.
-    pub(crate) fn span<'a>(&self, extensions: &'a tonic::Extensions) -> Option<&'a otlp::Parent> {
-        self.traces.as_ref().and_then(|_| extensions.get())
     }
 }

@@ -37,7 +37,6 @@ pub(crate) struct Proposal<'a> {
     proposer: Proposer<'a>,
     /// The client's user, if its credentials have been verified already.
     identity: Option<Identity>,
-    proposed: Option<&'a mut Option<Arc<InternalRaftRequest>>>,
 }
 
 /// Who proposes a request. Its entry says so, and permissions are checked accordingly.
@@ -54,18 +53,12 @@ enum Proposer<'a> {
 impl<'a> Proposal<'a> {
     /// A request of a client.
     pub(crate) fn of_client(credentials: &'a Credentials, op: Op) -> Self {
-        Self { op, proposer: Proposer::Client(credentials), identity: None, proposed: None }
+        Self { op, proposer: Proposer::Client(credentials), identity: None }
     }
 
     /// A request that only a leader may make, such as the revocation of a lease that ran out on its clock.
     pub(crate) fn of_leader(op: Op) -> Self {
-        Self { op, proposer: Proposer::Leader, identity: None, proposed: None }
-    }
-
-    /// Also stores the request in `proposed` when it is proposed. There the caller can find it, for a log line, if it drops the future
-    /// before the outcome.
-    pub(crate) fn stored_in(self, proposed: &'a mut Option<Arc<InternalRaftRequest>>) -> Self {
-        Self { proposed: Some(proposed), ..self }
+        Self { op, proposer: Proposer::Leader, identity: None }
     }
 
     /// Uses the result of an earlier [`Access::identify`], if there is one. Verifying a signed token is slow.
@@ -84,7 +77,7 @@ impl<'a> Proposal<'a> {
 impl From<Op> for Proposal<'_> {
     /// A request of the member itself, which needs no permission.
     fn from(op: Op) -> Self {
-        Self { op, proposer: Proposer::Member, identity: None, proposed: None }
+        Self { op, proposer: Proposer::Member, identity: None }
     }
 }
 
@@ -154,7 +147,10 @@ impl RaftNode {
             answer
         }
         .await;
-        traces::answered(span, &answer);
+        match &answer {
+            Ok(_) | Err(Refusal::Request(_)) => traces::applied(span),
+            Err(refusal) => traces::not_applied(span, refusal),
+        }
         answer
     }
 
@@ -204,13 +200,10 @@ impl RaftNode {
     ) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let is_for_leader = matches!(proposal.proposer, Proposer::Leader);
-        let Proposal { op, proposed, .. } = proposal;
+        let op = proposal.op;
         let _permit = self.hold_back(&op, self.config.request_timeout()).await?;
         let request_id = self.pipeline.ids.next();
         let (request, data) = self.encode(request_id, identity, op)?;
-        if let Some(proposed) = proposed {
-            *proposed = Some(Arc::clone(&request));
-        }
         // As in etcd, a proposal also counts as failed if its client goes away before the outcome.
         let failure_guard = FailureGuard { metrics: Some(&self.metrics) };
         traces::proposed(span);
@@ -353,7 +346,9 @@ impl RaftNode {
         } else {
             None
         };
-        let Identity { user: username, revision: auth_revision } = identity.unwrap_or_default();
+        let (username, auth_revision) = identity
+            .map(|Identity { user, revision }| (String::from(&*user), revision))
+            .unwrap_or_default();
         let header = RequestHeader { id: request_id, username, auth_revision };
         let request = InternalRaftRequest {
             header: Some(header),

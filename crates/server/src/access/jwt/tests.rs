@@ -50,7 +50,7 @@ const METHODS: [(&str, &str); 4] =
 #[test]
 fn jwt_is_accepted_by_members_with_the_matching_key() {
     let keys = Keys::new();
-    let known = Some(Identity { user: "u1".to_owned(), revision: 28 });
+    let known = Some(Identity { user: "u1".into(), revision: 28 });
     for (method, kind) in METHODS {
         let with = |what: &str| keys.jwt(&format!("jwt,sign-method={method},{what}"));
         let private = with(&format!("priv-key=@{kind}-a.key"));
@@ -95,11 +95,7 @@ fn jwt_public_key_may_be_a_certificate() {
             let both = with(&format!("pub-key=@certificate,priv-key=@{kind}-a.key"));
             let token = both.unwrap().token("u1", "", 0, 28).unwrap();
             let identity = identify(&with("pub-key=@certificate").unwrap(), &token);
-            assert_eq!(
-                identity,
-                Some(Identity { user: "u1".to_owned(), revision: 28 }),
-                "{method}"
-            );
+            assert_eq!(identity, Some(Identity { user: "u1".into(), revision: 28 }), "{method}");
             let mismatch = with(&format!("pub-key=@certificate,priv-key=@{kind}-b.key"));
             assert!(matches!(mismatch, Err(TokenOptionsError::KeyMismatch)), "{method}");
         }
@@ -135,7 +131,7 @@ fn jwt_es512_is_signed_and_verified() {
     let private = with("priv-key=@p521-a.key,ttl=1m");
     let public = with("pub-key=@p521-a.pub");
     let token = private.token("u1", "", 0, 28).unwrap();
-    let known = Some(Identity { user: "u1".to_owned(), revision: 28 });
+    let known = Some(Identity { user: "u1".into(), revision: 28 });
     for tokens in [&private, &public, &with("pub-key=@p521-a.pub,priv-key=@p521-a.key")] {
         assert_eq!(identify(tokens, &token), known);
     }
@@ -177,7 +173,7 @@ fn jwt_key_in_an_ec_private_key_block_is_accepted() {
     let signing = keys.jwt("jwt,sign-method=ES256,priv-key=@sec1.key");
     let token = signing.sign("u1", 28).unwrap();
     let verifying = keys.jwt("jwt,sign-method=ES256,pub-key=@sec1.pub");
-    assert_eq!(verifying.identify(&token), Some(Identity { user: "u1".to_owned(), revision: 28 }));
+    assert_eq!(verifying.identify(&token), Some(Identity { user: "u1".into(), revision: 28 }));
     // ES384 needs a key on another curve.
     assert!(keys.tokens("jwt,sign-method=ES384,priv-key=@sec1.key").is_err());
 }

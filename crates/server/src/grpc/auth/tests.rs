@@ -2,6 +2,7 @@ use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use rpc::etcdserverpb::auth_client::AuthClient;
 
 use super::*;
+use crate::access::Credentials;
 use crate::config::Config;
 use crate::member::unconnected;
 

@@ -1,12 +1,19 @@
+use std::time::Duration;
+
+use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message as _;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use rpc::etcdserverpb::kv_client::KvClient;
+use rpc::raw::{RANGE_PATH, TXN_PATH};
 use tonic::Code;
+use tonic::body::Body;
 use tower_service::Service as _;
 
 use super::*;
+use crate::access::Credentials;
 use crate::config::Config;
+use crate::grpc::large_reads::LargeReads;
 use crate::http::call_router::CallRouter;
 use crate::member::unconnected;
 
@@ -134,7 +141,7 @@ async fn txn_with_very_many_operations_is_refused_before_it_is_decoded() {
 async fn compressed_request_waits_for_the_memory_to_decompress_it() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _, client) = start(dir.path()).await;
-    let mut client = client.send_compressed(crate::grpc::GZIP);
+    let mut client = client.send_compressed(tonic::codec::CompressionEncoding::Gzip);
     let pool = &unconnected::server(&member).memory.requests;
     let others = pool.force(pool.capacity());
     client.put(put("small", 1)).await.unwrap();
@@ -205,6 +212,11 @@ async fn write_txn_whose_range_fails_never_enters_the_log() {
     member.stop().await;
 }
 
+fn credentials_with(token: &str) -> Credentials {
+    let request = unconnected::by(token, ());
+    Credentials::of(request.metadata(), request.extensions())
+}
+
 fn get_at(revision: i64) -> TxnOp {
     TxnOp::RequestRange(RangeRequest { key: "a".into(), revision, ..RangeRequest::default() })
 }
@@ -215,17 +227,13 @@ async fn write_txn_with_a_valid_range_leaves_a_missing_lease_to_apply() {
     let dir = tempfile::tempdir().unwrap();
     let (member, router) = unconnected::start(unconnected::config(dir.path())).await;
     let mut client = KvClient::new(router);
-    let service = Service::new(unconnected::server(&member), true);
+    let server = unconnected::server(&member);
+    let large_reads = LargeReads::new(&server.memory);
     for (revision, is_proposed) in [(1, true), (99, false)] {
         let leased = TxnOp::RequestPut(PutRequest { lease: 7, ..put("b", 1) });
         let request = txn([leased, get_at(revision)]);
-        let checked = txn_ranges::check(
-            &service.server,
-            &service.large_reads,
-            &Credentials::default(),
-            &request,
-        )
-        .await;
+        let checked =
+            txn_ranges::check(server, &large_reads, &Credentials::default(), &request).await;
         assert_eq!(checked.is_ok(), is_proposed, "{checked:?}");
         let refusal = client.txn(request).await.unwrap_err();
         assert_eq!(refusal.message(), "etcdserver: requested lease not found");
@@ -238,14 +246,14 @@ async fn write_txn_with_a_range_verifies_its_token_once() {
     let dir = tempfile::tempdir().unwrap();
     let (member, router) = unconnected::start(unconnected::config(dir.path())).await;
     let [root, _] = unconnected::guard(&router, &[]).await;
-    let service = Service::new(unconnected::server(&member), true);
+    let server = unconnected::server(&member);
+    let large_reads = LargeReads::new(&server.memory);
     let request = txn([TxnOp::RequestPut(put("b", 1)), get_at(0)]);
-    let credentials = service.server.credentials(&unconnected::by(&root, ()));
-    let checked =
-        txn_ranges::check(&service.server, &service.large_reads, &credentials, &request).await;
+    let credentials = credentials_with(&root);
+    let checked = txn_ranges::check(server, &large_reads, &credentials, &request).await;
     // A second verification would fail.
-    let invalid = service.server.credentials(&unconnected::by("invalid", ()));
+    let invalid = credentials_with("invalid");
     let proposal = Proposal::of_client(&invalid, Op::Txn(request)).identified_as(checked.unwrap());
-    assert_eq!(service.server.raft.propose(proposal).await.unwrap().revision, 2);
+    assert_eq!(server.raft.propose(proposal).await.unwrap().revision, 2);
     member.stop().await;
 }

@@ -164,8 +164,8 @@ async fn lock_call_that_is_cancelled_leaves_no_key() {
 async fn lock_candidate_dropped_after_its_wait_leaves_no_key() {
     let server = Server::start().await;
     let revision = revision_of(server.lock("n", 0x1234).await.unwrap().header.as_ref());
-    let (caller, ()) =
-        LocalClient::new(server.services.services().unwrap().clone()).caller(Request::new(()));
+    let services = server.services.services().unwrap().internal();
+    let caller = Caller { services, metadata: MetadataMap::new(), client: OnBehalfOf::default() };
     let candidate = || Candidate {
         caller: caller.clone(),
         prefix: prefix_of(b"n"),

@@ -1,8 +1,9 @@
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use http_body_util::BodyExt as _;
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use rpc::etcdserverpb::kv_client::KvClient;
 use rpc::etcdserverpb::maintenance_client::MaintenanceClient;

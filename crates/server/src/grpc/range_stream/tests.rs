@@ -185,7 +185,7 @@ async fn range_stream_needs_permission_until_its_last_page() {
     assert_eq!(keys, 20);
 
     let server = unconnected::server(&member);
-    let reader = Identity { user: "u1".to_owned(), revision: server.access.rights().revision() };
+    let reader = Identity { user: "u1".into(), revision: server.access.rights().revision() };
     let mut pages = Pages::new(server, Some(&reader), range("k", "k020")).unwrap();
     pages.page().unwrap();
     let revoke = AuthRoleRevokePermissionRequest {

@@ -6,11 +6,12 @@ use proto::authpb::permission::Type;
 use proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleRevokePermissionRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserRevokeRoleRequest,
-    CompactionRequest, PutRequest,
+    CompactionRequest, PutRequest, WatchResponse,
 };
 use rpc::etcdserverpb::auth_client::AuthClient;
 use rpc::etcdserverpb::kv_client::KvClient;
 use rpc::etcdserverpb::watch_client::WatchClient;
+use rpc::raw::WATCH_PATH;
 use tonic::Code;
 use tower_service::Service as _;
 

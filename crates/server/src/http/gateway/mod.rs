@@ -44,7 +44,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
+use axum::http::{HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use machine::Version;
@@ -61,6 +61,7 @@ pub(crate) use websocket::is_asked_for as is_websocket_asked_for;
 
 use crate::state::websocket_tasks::WebSocketTasks;
 
+use crate::access::ConnectionInfo;
 use crate::config::Config;
 use crate::grpc::{CallBody, Services};
 use crate::http;
@@ -160,7 +161,7 @@ impl Gateway {
             &self.budget.requests,
         );
         if call.streams_answers {
-            let opened = until(deadline, self.open(call, headers, requests));
+            let opened = until(deadline, self.open(call, head, requests));
             let opened = tokio::select! {
                 opened = opened => opened?,
                 never = &mut rest => match never {},
@@ -168,7 +169,7 @@ impl Gateway {
             Ok(self.stream(opened, deadline, rest))
         } else {
             tokio::select! {
-                answered = until(deadline, self.forward_one(call, headers, requests)) => answered,
+                answered = until(deadline, self.forward_one(call, head, requests)) => answered,
                 never = rest => match never {},
             }
         }
@@ -177,27 +178,25 @@ impl Gateway {
     async fn forward_one(
         &self,
         call: &Call,
-        headers: &HeaderMap,
+        head: &Parts,
         requests: Requests,
     ) -> Result<Response, Status> {
         let request = CallBody::Whole(framed(&first_message(requests).await?));
         let _permit = self.permits.acquire().await.map_err(|_| stopped_error())?;
-        let json = self.call(call, headers, request).await?.into_single().await?;
+        let json = self.call(call, head, request).await?.into_single().await?;
         Ok(([(CONTENT_TYPE, "application/json"), ANSWERED], json).into_response())
     }
 
     /// Calls a service, and waits until its response begins.
-    async fn call(
-        &self,
-        call: &Call,
-        headers: &HeaderMap,
-        body: CallBody,
-    ) -> Result<Responses, Status> {
+    async fn call(&self, call: &Call, head: &Parts, body: CallBody) -> Result<Responses, Status> {
         let mut request = axum::http::Request::new(body);
         *request.method_mut() = Method::POST;
         *request.version_mut() = axum::http::Version::HTTP_2;
         *request.uri_mut() = call.grpc_path.clone().into();
-        *request.headers_mut() = headers::of_call(headers);
+        *request.headers_mut() = headers::of_call(&head.headers);
+        // Only the address is passed on: as in etcd, a certificate does not identify a user of the gateway.
+        let remote = head.extensions.get::<ConnectionInfo>().and_then(|info| info.remote);
+        request.extensions_mut().insert(ConnectionInfo { remote, ..ConnectionInfo::default() });
         Responses::new(self.services.answer(request).await, &call.response, &self.budget.responses)
     }
 
@@ -206,7 +205,7 @@ impl Gateway {
     async fn open(
         &self,
         call: &Call,
-        headers: &HeaderMap,
+        head: &Parts,
         mut requests: Requests,
     ) -> Result<Opened, Status> {
         let body = if call.streams_requests {
@@ -223,7 +222,7 @@ impl Gateway {
         };
         let permit =
             Arc::clone(&self.permits).acquire_owned().await.map_err(|_| stopped_error())?;
-        let mut responses = self.call(call, headers, body).await?;
+        let mut responses = self.call(call, head, body).await?;
         let first = responses.next_line().await;
         Ok(Opened { first, responses, permit })
     }

@@ -25,7 +25,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::header::{self, HeaderName};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
+use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -95,14 +95,20 @@ impl Gateway {
         self.websocket_tasks.spawn(async move {
             // Fails if the client has disconnected.
             if let Ok(socket) = socket.await {
-                gateway.converse(TokioIo::new(socket), &path, headers).await;
+                gateway.converse(TokioIo::new(socket), &path, headers, head.extensions).await;
             }
         });
         answer
     }
 
     /// Passes messages to a call, and its responses back, until either side ends.
-    async fn converse(&self, socket: Socket, path: &str, headers: HeaderMap) {
+    async fn converse(
+        &self,
+        socket: Socket,
+        path: &str,
+        headers: HeaderMap,
+        extensions: Extensions,
+    ) {
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
             .write_buffer_size(0)
@@ -114,6 +120,7 @@ impl Gateway {
         let mut request = Request::new(Body::from_stream(ReceiverStream::new(body)));
         *request.method_mut() = Method::POST;
         *request.headers_mut() = headers;
+        *request.extensions_mut() = extensions;
         let answering = async {
             let answer = self.answer(path, request).await;
             send_lines(answer.into_body(), &mut outgoing).await

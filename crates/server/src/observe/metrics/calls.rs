@@ -1,7 +1,6 @@
 //! Metrics of gRPC calls: how many were started for each method, how they ended, and their messages and bytes.
 //!
-//! Each call has a [`CallRecord`], so a service needs no code of its own to be counted. It counts gRPC frames as bodies pass
-//! through, and reads the status from the trailers. If a response is dropped before its trailers, the call was cancelled.
+//! Each call of a client has a [`CallRecord`], so a handler needs no code of its own to be counted.
 //!
 //! Upstream: go-grpc-prometheus, and server/etcdserver/api/v3rpc (3.5.30).
 
@@ -12,15 +11,15 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use machine::Version;
 use peer::metrics::{Buckets, Counter, Histogram, MILLISECOND};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
-use crate::grpc::CLIENT_API_VERSION;
-use crate::observe::traces::CallSpan;
+/// Metadata with the client's API version.
+pub(crate) const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// Names of the gRPC codes, by number.
 pub(crate) const CODES: [&str; 17] = [
@@ -42,15 +41,6 @@ pub(crate) const CODES: [&str; 17] = [
     "DataLoss",
     "Unauthenticated",
 ];
-
-/// Code of a call whose client has disconnected.
-const CANCELED: usize = 1;
-/// Code for an invalid status.
-const UNKNOWN: usize = 2;
-/// Code for a revision that is compacted or in the future.
-const OUT_OF_RANGE: usize = 11;
-/// Code of a lease renewal whose client has disconnected, before 3.7.
-const UNAVAILABLE: usize = 14;
 
 /// Label for clients that do not send a version.
 const UNKNOWN_VERSION: &str = "unknown";
@@ -103,7 +93,7 @@ pub(crate) struct Method {
     /// The same for calls that asked for a revision that is not available.
     failed_work: Option<Arc<Histogram>>,
     /// Code to record when the client disconnects.
-    gone: usize,
+    cancelled_code: Code,
     bytes: Arc<MessageBytes>,
 }
 
@@ -172,12 +162,12 @@ impl Calls {
         };
         // Before 3.7, etcd ends this stream with the error for a missing leader, whatever the reason.
         let is_renewal = path == "/etcdserverpb.Lease/LeaseKeepAlive";
-        let gone = match is_renewal && version < Version::v3(7, 0) {
-            true => UNAVAILABLE,
-            false => CANCELED,
+        let cancelled_code = match is_renewal && version < Version::v3(7, 0) {
+            true => Code::Unavailable,
+            false => Code::Cancelled,
         };
         let method = Method {
-            gone,
+            cancelled_code,
             service,
             name,
             kind,
@@ -209,17 +199,18 @@ impl Calls {
         clients
     }
 
-    pub(crate) fn begin(&self, path: &str, headers: &HeaderMap) -> Option<CallRecord> {
-        let method = Arc::clone(self.methods.get(path)?);
+    /// Returns the metrics of the method with this path.
+    pub(crate) fn method(&self, path: &str) -> Option<Arc<Method>> {
+        self.methods.get(path).cloned()
+    }
+
+    /// Counts the start of a call.
+    pub(crate) fn begin(&self, method: &Arc<Method>, headers: &HeaderMap) -> CallRecord {
         method.started.count();
         self.count_client(headers, method.kind != "unary");
         let is_timed = method.handling.is_some() || method.work.is_some();
-        Some(CallRecord {
-            method,
-            start: is_timed.then(Instant::now),
-            span: None,
-            has_ended: false,
-        })
+        let start = is_timed.then(Instant::now);
+        CallRecord { method: Arc::clone(method), start, sent: Frames::default() }
     }
 
     fn count_client(&self, headers: &HeaderMap, is_stream: bool) {
@@ -270,15 +261,13 @@ fn served(version: Version) -> Vec<(String, String, &'static str)> {
     served
 }
 
-/// A call in progress. If it is dropped before its end, it counts as cancelled.
+/// The metrics of a call in progress.
 #[derive(Debug)]
 pub(crate) struct CallRecord {
     method: Arc<Method>,
     /// `None` if no metric needs the duration.
     start: Option<Instant>,
-    /// `None` if the call is not traced.
-    pub(crate) span: Option<Box<CallSpan>>,
-    has_ended: bool,
+    sent: Frames,
 }
 
 impl CallRecord {
@@ -295,71 +284,37 @@ impl CallRecord {
         Body::new(Received { body, method, frames: Frames::default() })
     }
 
-    /// Ends a successful call whose response is one message of this length.
-    pub(crate) fn send_message(mut self, bytes: usize) {
-        if let Some(span) = &mut self.span {
-            span.has_headers();
-        }
+    /// Counts a response that is a single message of this length.
+    pub(crate) fn count_message_sent(&self, bytes: usize) {
         self.method.sent.add(1);
         self.method.bytes.sent.add(bytes as u64);
-        self.end_with(0);
     }
 
-    /// Ends the call if its response is an error; otherwise it ends with its trailers.
-    pub(crate) fn respond(mut self, response: http::Response<Body>) -> http::Response<Body> {
-        // An error before the first message has its status in the headers.
-        if response.headers().contains_key(Status::GRPC_STATUS) {
-            self.end(response.headers());
-            return response;
-        }
-        if let Some(span) = &mut self.span {
-            span.has_headers();
-        }
-        let frames = Frames::default();
-        response.map(|body| Body::new(Sent { body, call: self, frames }))
+    /// Counts the next bytes of a response body.
+    pub(crate) fn count_sent(&mut self, data: &[u8]) {
+        let (messages, bytes) = self.sent.take(data);
+        self.method.sent.add(messages);
+        self.method.bytes.sent.add(bytes);
     }
 
-    /// Ends the call with the status in these headers or trailers.
-    fn end(&mut self, headers: &HeaderMap) {
-        let code = headers
-            .get(Status::GRPC_STATUS)
-            .and_then(|value| value.to_str().ok()?.parse::<usize>().ok())
-            .filter(|code| *code < CODES.len())
-            .unwrap_or(UNKNOWN);
-        if let Some(span) = self.span.take() {
-            span.end(code, Some(headers));
-        }
-        self.end_with(code);
+    /// Returns the code to record if the client disconnects.
+    pub(crate) fn cancelled_code(&self) -> Code {
+        self.method.cancelled_code
     }
 
-    fn end_with(&mut self, code: usize) {
-        if std::mem::replace(&mut self.has_ended, true) {
-            return;
-        }
-        if let Some(counter) = self.method.handled.get(code) {
+    /// Counts the end of the call.
+    pub(crate) fn end(&self, code: Code) {
+        let method = &self.method;
+        if let Some(counter) = method.handled.get(code as usize) {
             counter.count();
         }
-        if let Some(span) = self.span.take() {
-            span.end(code, None);
-        }
         let Some(took) = self.start.map(|start| start.elapsed()) else { return };
-        if let Some(handling) = &self.method.handling {
-            handling.observe(took);
+        let work = method.work.as_deref().filter(|_| code == Code::Ok);
+        // This is the code for a revision that is compacted or in the future.
+        let failed_work = method.failed_work.as_deref().filter(|_| code == Code::OutOfRange);
+        for histogram in [method.handling.as_ref(), work, failed_work].into_iter().flatten() {
+            histogram.observe(took);
         }
-        let work = match code {
-            0 => &self.method.work,
-            OUT_OF_RANGE => &self.method.failed_work,
-            _ => &None,
-        };
-        if let Some(work) = work {
-            work.observe(took);
-        }
-    }
-}
-
-impl Drop for CallRecord {
-    fn drop(&mut self) {
-        self.end_with(self.method.gone);
     }
 }
 
@@ -423,49 +378,6 @@ impl HttpBody for Received {
             let (messages, bytes) = this.frames.take(data);
             this.method.received.add(messages);
             this.method.bytes.received.add(bytes);
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// The body of a response, whose messages are counted.
-#[derive(Debug)]
-struct Sent {
-    body: Body,
-    call: CallRecord,
-    frames: Frames,
-}
-
-impl HttpBody for Sent {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = &mut *self;
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-        match &frame {
-            Some(Ok(frame)) => {
-                if let Some(data) = frame.data_ref() {
-                    let (messages, bytes) = this.frames.take(data);
-                    this.call.method.sent.add(messages);
-                    this.call.method.bytes.sent.add(bytes);
-                } else if let Some(trailers) = frame.trailers_ref() {
-                    this.call.end(trailers);
-                }
-            }
-            Some(Err(_)) => this.call.end_with(UNKNOWN),
-            None => {}
         }
         Poll::Ready(frame)
     }

@@ -1,54 +1,18 @@
-//! Checks before every request: whether this member may serve it now.
+//! Ends the streams of clients that require a leader when the member has had none for some time.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use http::HeaderName;
-use rpc::errors::Error;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_stream::Stream;
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 use crate::state::Server;
 
-/// Metadata with the client's API version.
-pub(crate) const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
-/// Metadata of a client that requires a leader.
-const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
-
 /// Election timeouts without a leader after which a stream ends, if its client requires a leader.
 const LEADERLESS_TIMEOUTS: u32 = 3;
-
-/// Refuses every request on a learner, and the requests that [`check_metadata`] refuses.
-pub(crate) fn admit(server: &Server, metadata: &MetadataMap) -> Result<(), Status> {
-    if server.raft.status.is_learner() {
-        return Err(Error::NotSupportedForLearner.status(server.local.version.minor));
-    }
-    check_metadata(server, metadata)
-}
-
-/// Refuses a request whose client version is not valid text, and a request that requires a leader while there is none.
-/// Requests that learners serve too are checked with this function alone.
-pub(crate) fn check_metadata(server: &Server, metadata: &MetadataMap) -> Result<(), Status> {
-    if server.local.version.checks_client_version()
-        && let Some(version) = metadata.as_ref().get(CLIENT_API_VERSION)
-        && std::str::from_utf8(version.as_bytes()).is_err()
-    {
-        return Err(Error::InvalidClientAPIVersion.into());
-    }
-    if needs_leader(metadata) && server.raft.status.leader() == raft::NodeId::NONE {
-        return Err(Error::NoLeader.into());
-    }
-    Ok(())
-}
-
-/// Returns true if the client requires a leader.
-fn needs_leader(metadata: &MetadataMap) -> bool {
-    metadata.as_ref().get(HAS_LEADER).is_some_and(|value| value.as_bytes() == b"true")
-}
 
 /// Returns when there has been no leader for [`LEADERLESS_TIMEOUTS`] election timeouts.
 async fn leader_lost(server: &Server) {
@@ -74,20 +38,17 @@ async fn leader_lost(server: &Server) {
 /// Completes when there has been no leader for some time. It watches the leader in a task of its own, because a stream is not
 /// polled while its client reads slowly.
 #[derive(Debug)]
-pub(crate) struct LeaderGuard {
+pub(super) struct LeaderGuard {
     /// `None` once the task has ended.
     watching: Option<JoinHandle<()>>,
     is_lost: bool,
 }
 
 impl LeaderGuard {
-    /// Starts to watch the leader, if the client requires one.
-    pub(crate) fn start(server: &Arc<Server>, metadata: &MetadataMap) -> Option<Self> {
-        needs_leader(metadata).then(|| {
-            let server = Arc::clone(server);
-            let watching = tokio::spawn(async move { leader_lost(&server).await });
-            Self { watching: Some(watching), is_lost: false }
-        })
+    pub(super) fn start(server: &Arc<Server>) -> Self {
+        let server = Arc::clone(server);
+        let watching = tokio::spawn(async move { leader_lost(&server).await });
+        Self { watching: Some(watching), is_lost: false }
     }
 }
 
@@ -114,11 +75,9 @@ impl Drop for LeaderGuard {
     }
 }
 
-/// Wraps a stream so that it ends with the status `end` when there has been no leader for some time. Changes nothing for
-/// clients that do not require a leader.
-pub(crate) fn end_without_leader<T, S>(
-    server: &Arc<Server>,
-    metadata: &MetadataMap,
+/// Wraps a stream so that it ends with the status `end` when `guard` completes.
+pub(super) fn end_without_leader<T, S>(
+    guard: Option<LeaderGuard>,
     answers: S,
     end: Status,
 ) -> impl Stream<Item = Result<T, Status>> + Send + use<T, S>
@@ -126,7 +85,6 @@ where
     S: Stream<Item = Result<T, Status>> + Send,
     T: Send,
 {
-    let guard = LeaderGuard::start(server, metadata);
     EndWithoutLeader { answers: Box::pin(answers), guard, end: Some(end) }
 }
 
@@ -160,6 +118,3 @@ where
         Poll::Pending
     }
 }
-
-#[cfg(test)]
-mod tests;

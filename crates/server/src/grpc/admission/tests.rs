@@ -12,12 +12,13 @@ use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use rpc::health::HealthCheckRequest;
 use rpc::health::health_check_response::ServingStatus;
 use rpc::health::health_client::HealthClient;
+use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
-use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request};
 
 use super::*;
 use crate::config::Config;
+use crate::grpc::leader_guard::{LeaderGuard, end_without_leader};
 use crate::member::{Member, unconnected};
 use crate::version::parse_emulated;
 
@@ -91,12 +92,11 @@ async fn require_leader_ends_streams_without_a_leader() {
     let (member, _) = leaderless(dir.path(), "3.6");
     let server = unconnected::server(&member);
     let silent = tokio_stream::pending::<Result<(), Status>>;
-    let mut metadata = MetadataMap::new();
     let patience = Duration::from_secs(1);
-    let mut patient = end_without_leader(server, &metadata, silent(), Error::NoLeader.into());
+    let mut patient = end_without_leader(None, silent(), Error::NoLeader.into());
     assert!(timeout(patience, patient.next()).await.is_err(), "nobody asked for it");
-    metadata.insert("hasleader", MetadataValue::<Ascii>::from_static("true"));
-    let mut stream = end_without_leader(server, &metadata, silent(), Error::NoLeader.into());
+    let mut stream =
+        end_without_leader(Some(LeaderGuard::start(server)), silent(), Error::NoLeader.into());
     let last = stream.next().await.unwrap().unwrap_err();
     assert_eq!((last.code(), last.message()), (Code::Unavailable, "etcdserver: no leader"));
     assert!(stream.next().await.is_none());

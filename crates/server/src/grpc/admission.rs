@@ -1,0 +1,136 @@
+//! The checks before a handler runs, as the method's row in [`super::methods::METHODS`] asks for them.
+//!
+//! The first check that fails gives the error, so their order is part of etcd's API:
+//!
+//! ```text
+//!  memory ─► (decoding) ─► learner ─► client version ─► leader ─► quota ─► validation ─► permission
+//! ```
+//!
+//! The limits on pending proposals are in [`crate::state::RaftNode`], because they also apply to the v2 API and to the member's own
+//! requests.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use memory::Reservation;
+use proto::etcdserverpb::{AlarmType, RequestOp, ResponseOp};
+use proto::nested::TxnShape;
+use rpc::errors::Error;
+use tonic::Status;
+
+use super::call::Call;
+use super::messages::Request;
+use super::methods::{Learner, Memory, Permission};
+use super::receive::{self, LARGE_BYTES};
+use super::status;
+use crate::observe::log_format;
+use crate::observe::metrics::calls::CLIENT_API_VERSION;
+use crate::ops::alarms;
+use crate::state::Server;
+
+/// A transaction with more compares and operations than this takes over half a megabyte when it is decoded.
+const MANY_ELEMENTS: usize = 2048;
+
+/// Memory for a compare or an operation: its place in a list that may be half empty, and its response.
+const ELEMENT_BYTES: usize = 2 * size_of::<RequestOp>() + size_of::<ResponseOp>();
+
+/// Counts a large request against the memory budget until the result is dropped. New requests wait while the pool is full. A
+/// transaction with very many operations is refused, or waits for memory, before it is decoded.
+pub(super) async fn reserve_memory(
+    call: &Call,
+    message: &Bytes,
+) -> Result<Option<Reservation>, Status> {
+    let server = call.server();
+    let pool = &server.memory.requests;
+    let shape = match call.method().memory {
+        Memory::Uncounted => return Ok(None),
+        Memory::Message => None,
+        // An element takes at least two bytes.
+        Memory::Operations => (message.len() > 2 * MANY_ELEMENTS).then(|| TxnShape::of(message)),
+    };
+    let Some(shape) = shape.filter(|shape| shape.elements > MANY_ELEMENTS) else {
+        return Ok((message.len() >= LARGE_BYTES).then(|| pool.force(message.len())));
+    };
+    check_member(call, false)?;
+    if shape.longest_list > server.config.max_txn_ops as usize {
+        return Err(Error::TooManyOps.into());
+    }
+    // Boxed, so that other requests do not pay for the size of this future.
+    Box::pin(receive::reserve(pool, message.len() + shape.elements * ELEMENT_BYTES)).await.map(Some)
+}
+
+/// Makes all checks that follow decoding.
+pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Status> {
+    let (server, method) = (call.server(), call.method());
+    check_member(call, request.is_serializable())?;
+    if method.checks_quota {
+        check_quota(server, request.cost_bytes())?;
+    }
+    request.validate(server)?;
+    let (access, credentials) = (&server.access, call.credentials());
+    let allowed = match method.permission {
+        Permission::Anyone | Permission::Keys | Permission::OnApply => return Ok(()),
+        Permission::User => access.require_identity(credentials).await,
+        Permission::RootToChange if request.only_lists() => {
+            access.require_identity(credentials).await
+        }
+        Permission::Root | Permission::RootRawErrors | Permission::RootToChange => {
+            access.require_admin(credentials).await
+        }
+    };
+    allowed.map_err(|error| {
+        if method.permission == Permission::RootRawErrors {
+            status::of_maintenance_auth(error, server.local.version.minor)
+        } else {
+            status::of_auth(error)
+        }
+    })
+}
+
+/// Checks that this member may serve the call now.
+fn check_member(call: &Call, is_serializable: bool) -> Result<(), Status> {
+    let server = call.server();
+    let learner_serves = match call.method().learner {
+        Learner::Never => false,
+        Learner::Serializable => is_serializable,
+        Learner::Always => true,
+    };
+    if !learner_serves && server.raft.status.is_learner() {
+        return Err(Error::NotSupportedForLearner.status(server.local.version.minor));
+    }
+    if server.local.version.checks_client_version()
+        && let Some(version) = call.metadata().as_ref().get(CLIENT_API_VERSION)
+        && std::str::from_utf8(version.as_bytes()).is_err()
+    {
+        return Err(Error::InvalidClientAPIVersion.into());
+    }
+    if call.requires_leader() && server.raft.status.leader() == raft::NodeId::NONE {
+        return Err(Error::NoLeader.into());
+    }
+    Ok(())
+}
+
+/// Refuses a request for which the database has no room, and raises the NOSPACE alarm. An alarm that is active already is not
+/// raised again, so clients that keep trying add nothing to the log.
+fn check_quota(server: &Arc<Server>, cost_bytes: u64) -> Result<(), Status> {
+    let storage = &server.storage;
+    if cost_bytes == 0 || storage.quota.has_room(storage.backend.size_when_committed(), cost_bytes)
+    {
+        return Ok(());
+    }
+    let (member_id, kind) = (server.local.member_id, AlarmType::Nospace);
+    let active = server.cluster.get().alarms.list(kind.into());
+    if !active.iter().any(|alarm| alarm.member_id == member_id) {
+        log_format::over_quota(&server.config);
+        let server = Arc::clone(server);
+        tokio::spawn(async move {
+            if let Err(error) = alarms::raise(&server, member_id, kind).await {
+                tracing::warn!(error = %error, "failed to raise alarm");
+            }
+        });
+    }
+    Err(Error::NoSpace.into())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,228 @@
+//! The table of all gRPC methods. A row names a method's handler and the checks that [`super::admission`] makes before the
+//! handler runs. A method without a row does not exist for clients.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use machine::Version;
+use rpc::raw::{DELETE_RANGE_PATH, PUT_PATH, RANGE_PATH, TXN_PATH};
+use serving::connection::Reply;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::call::{Call, CallBody};
+use super::{auth, cluster, election, health, kv, lease, lock, maintenance, range_stream, watch};
+
+/// A row of [`METHODS`].
+#[derive(Debug)]
+pub(super) struct Method {
+    pub(super) path: &'static str,
+    pub(super) service: &'static str,
+    pub(super) kind: Kind,
+    pub(super) learner: Learner,
+    pub(super) permission: Permission,
+    pub(super) memory: Memory,
+    /// Whether the database must have room for the request.
+    pub(super) checks_quota: bool,
+    /// Whether an emulated etcd version has the method.
+    pub(super) exists_in: fn(Version) -> bool,
+    /// Whether the peer port serves the method, if it serves gRPC at all.
+    pub(super) is_on_peer_port: bool,
+    pub(super) handler: Handler,
+}
+
+/// Receives a call's request, admits it, executes it, and encodes the response.
+pub(super) type Handler =
+    for<'a> fn(
+        &'a mut Call,
+        CallBody,
+    ) -> Pin<Box<dyn Future<Output = Result<Reply<Body>, Status>> + Send + 'a>>;
+
+/// The sides of a call that are streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Unary,
+    ServerStream,
+    BidiStream,
+}
+
+/// The requests that a learner serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Learner {
+    Never,
+    Serializable,
+    Always,
+}
+
+/// The permission that a call needs while authentication is on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Permission {
+    /// No credentials are needed.
+    Anyone,
+    /// Any authenticated user.
+    User,
+    /// The root role.
+    Root,
+    /// The root role. etcd 3.5 does not convert the errors of this check to its statuses.
+    RootRawErrors,
+    /// The root role, or any user if the request only lists.
+    RootToChange,
+    /// Permission for the request's keys. It is checked against the state that the request reads or changes, so not on admission.
+    Keys,
+    /// Every member checks it when it applies the entry.
+    OnApply,
+}
+
+/// The memory of a request that counts against `--memory-limit` while the request is executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Memory {
+    Uncounted,
+    /// The encoded message.
+    Message,
+    /// The encoded transaction and its decoded operations.
+    Operations,
+}
+
+/// Makes the [`Handler`] of a function that takes the call and its decoded request.
+macro_rules! handler {
+    (Unary, $function:path) => {
+        |call, body| {
+            Box::pin(async move {
+                let request = call.accept(body).await?;
+                let response = $function(call, request).await?;
+                call.respond(response).await
+            })
+        }
+    };
+    (ServerStream, $function:path) => {
+        |call, body| {
+            Box::pin(async move {
+                let request = call.accept(body).await?;
+                $function(call, request).await.map(super::response::of_body)
+            })
+        }
+    };
+    (BidiStream, $function:path) => {
+        |call, body| {
+            Box::pin(async move {
+                let requests = call.accept_stream(body).await?;
+                Ok(super::response::of_body($function(call, requests)))
+            })
+        }
+    };
+}
+
+/// Expands the table. A row ends with the fields that differ from [`DEFAULTS`].
+macro_rules! methods {
+    ($($service:literal { $(
+        $name:ident $kind:ident $learner:ident $permission:ident $function:path $(, $field:ident: $value:expr)*;
+    )* })*) => {
+        &[$($(Method {
+            path: concat!("/", $service, "/", stringify!($name)),
+            service: $service,
+            kind: Kind::$kind,
+            learner: Learner::$learner,
+            permission: Permission::$permission,
+            handler: handler!($kind, $function),
+            $($field: $value,)*
+            ..DEFAULTS
+        },)*)*]
+    };
+}
+
+const DEFAULTS: Method = Method {
+    path: "",
+    service: "",
+    kind: Kind::Unary,
+    learner: Learner::Never,
+    permission: Permission::Root,
+    memory: Memory::Uncounted,
+    checks_quota: false,
+    exists_in: |_| true,
+    is_on_peer_port: true,
+    handler: |_, _| Box::pin(std::future::ready(Err(Status::unimplemented("no handler")))),
+};
+
+/// All methods. A call searches the rows in order, so the most frequent methods come first.
+pub(super) static METHODS: &[Method] = methods! {
+    // Method                kind          on a learner  permission     handler, other columns
+    "etcdserverpb.KV" {
+        Range                Unary         Serializable  Keys           kv::range;
+        Put                  Unary         Never         Keys           kv::put, memory: Memory::Message, checks_quota: true;
+        Txn                  Unary         Never         Keys           kv::txn, memory: Memory::Operations, checks_quota: true;
+        DeleteRange          Unary         Never         Keys           kv::delete_range, memory: Memory::Message;
+        Compact              Unary         Never         Root           kv::compact;
+        RangeStream          ServerStream  Never         Keys           range_stream::start, exists_in: |version| version.minor >= 7;
+    }
+    "etcdserverpb.Lease" {
+        LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true;
+        LeaseRevoke          Unary         Never         User           lease::lease_revoke;
+        LeaseKeepAlive       BidiStream    Never         Keys           lease::lease_keep_alive;
+        LeaseTimeToLive      Unary         Never         User           lease::lease_time_to_live;
+        LeaseLeases          Unary         Never         Keys           lease::lease_leases;
+    }
+    "etcdserverpb.Watch" {
+        Watch                BidiStream    Never         Keys           watch::start;
+    }
+    "etcdserverpb.Cluster" {
+        MemberList           Unary         Never         User           cluster::member_list;
+        MemberAdd            Unary         Never         Root           cluster::member_add;
+        MemberRemove         Unary         Never         Root           cluster::member_remove;
+        MemberUpdate         Unary         Never         Root           cluster::member_update;
+        MemberPromote        Unary         Never         Root           cluster::member_promote;
+    }
+    "etcdserverpb.Maintenance" {
+        Status               Unary         Always        User           maintenance::status;
+        Alarm                Unary         Never         RootToChange   maintenance::alarm;
+        Defragment           Unary         Never         RootRawErrors  maintenance::defragment;
+        Hash                 Unary         Never         RootRawErrors  maintenance::hash;
+        HashKV               Unary         Never         RootRawErrors  maintenance::hash_kv;
+        Snapshot             ServerStream  Always        RootRawErrors  maintenance::snapshot;
+        MoveLeader           Unary         Never         Root           maintenance::move_leader;
+        Downgrade            Unary         Never         Root           maintenance::downgrade;
+    }
+    "etcdserverpb.Auth" {
+        Authenticate         Unary         Never         Anyone         auth::authenticate;
+        AuthEnable           Unary         Never         OnApply        auth::auth_enable;
+        AuthDisable          Unary         Never         OnApply        auth::auth_disable;
+        AuthStatus           Unary         Never         OnApply        auth::auth_status;
+        UserAdd              Unary         Never         OnApply        auth::user_add;
+        UserGet              Unary         Never         OnApply        auth::user_get;
+        UserList             Unary         Never         OnApply        auth::user_list;
+        UserDelete           Unary         Never         OnApply        auth::user_delete;
+        UserChangePassword   Unary         Never         OnApply        auth::user_change_password;
+        UserGrantRole        Unary         Never         OnApply        auth::user_grant_role;
+        UserRevokeRole       Unary         Never         OnApply        auth::user_revoke_role;
+        RoleAdd              Unary         Never         OnApply        auth::role_add;
+        RoleGet              Unary         Never         OnApply        auth::role_get;
+        RoleList             Unary         Never         OnApply        auth::role_list;
+        RoleDelete           Unary         Never         OnApply        auth::role_delete;
+        RoleGrantPermission  Unary         Never         OnApply        auth::role_grant_permission;
+        RoleRevokePermission Unary         Never         OnApply        auth::role_revoke_permission;
+    }
+    "v3lockpb.Lock" {
+        Lock                 Unary         Never         Keys           lock::lock, is_on_peer_port: false;
+        Unlock               Unary         Never         Keys           lock::unlock, is_on_peer_port: false;
+    }
+    "v3electionpb.Election" {
+        Campaign             Unary         Never         Keys           election::campaign, is_on_peer_port: false;
+        Proclaim             Unary         Never         Keys           election::proclaim, is_on_peer_port: false;
+        Leader               Unary         Never         Keys           election::leader, is_on_peer_port: false;
+        Observe              ServerStream  Never         Keys           election::observe, is_on_peer_port: false;
+        Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false;
+    }
+    "grpc.health.v1.Health" {
+        Check                Unary         Never         Anyone         health::check;
+        List                 Unary         Never         Anyone         health::list;
+        Watch                ServerStream  Never         Anyone         health::watch;
+    }
+};
+
+/// Returns true for the paths of ranges, puts, deletions and transactions. They are nearly all calls, so a connection receives
+/// their whole request before it starts them.
+pub(crate) fn is_unary_kv(path: &[u8]) -> bool {
+    [RANGE_PATH, PUT_PATH, TXN_PATH, DELETE_RANGE_PATH].iter().any(|known| known.as_bytes() == path)
+}
+
+#[cfg(test)]
+mod tests;
