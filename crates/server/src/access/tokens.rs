@@ -113,7 +113,7 @@ impl Tokens {
     /// because the version is known only when the member's files are open.
     pub(crate) fn check_version(&self, version: Version) -> Result<(), TokenOptionsError> {
         match self {
-            Self::Jwt(jwt) if jwt.is_eddsa() && version < Version::v3(6, 0) => {
+            Self::Jwt(jwt) if jwt.is_eddsa() && !version.has_eddsa_tokens() => {
                 Err(TokenOptionsError::Unsupported("Ed25519"))
             }
             Self::Simple(_) | Self::Jwt(_) | Self::Es512(_) | Self::None => Ok(()),

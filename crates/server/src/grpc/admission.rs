@@ -80,7 +80,7 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
     };
     allowed.map_err(|error| {
         if method.permission == Permission::RootRawErrors {
-            status::of_maintenance_auth(error, server.local.version.minor)
+            status::of_maintenance_auth(error, server.local.version)
         } else {
             status::of_auth(error)
         }
@@ -96,7 +96,8 @@ fn check_member(call: &Call, is_serializable: bool) -> Result<(), Status> {
         Learner::Always => true,
     };
     if !learner_serves && server.raft.status.is_learner() {
-        return Err(Error::NotSupportedForLearner.status(server.local.version.minor));
+        let has_precondition_codes = server.local.version.has_precondition_codes();
+        return Err(Error::NotSupportedForLearner.status_with(has_precondition_codes));
     }
     if server.local.version.checks_client_version()
         && let Some(version) = call.metadata().as_ref().get(CLIENT_API_VERSION)

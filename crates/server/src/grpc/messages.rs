@@ -65,10 +65,6 @@ pub(super) trait Request: Message + Default + 'static {
 /// The range end of a single key.
 static NO_END: Bytes = Bytes::new();
 
-fn rules(server: &Server) -> mvcc::Rules {
-    mvcc::Rules::of_minor(server.local.version.minor)
-}
-
 fn invalid(error: mvcc::check::CheckError) -> Status {
     status::of_check(&error).into()
 }
@@ -85,7 +81,7 @@ impl Request for pb::RangeRequest {
     }
 
     fn validate(&self, server: &Server) -> Result<(), Status> {
-        mvcc::check::range(self, rules(server)).map_err(invalid)
+        mvcc::check::range(self, server.local.version.mvcc_rules()).map_err(invalid)
     }
 
     fn step_span(&self, parent: &mut Option<Parent>) -> Span {
@@ -159,7 +155,7 @@ impl Request for pb::TxnRequest {
 
     fn validate(&self, server: &Server) -> Result<(), Status> {
         let ops_max = usize::try_from(server.config.max_txn_ops).unwrap_or(usize::MAX);
-        mvcc::check::txn(self, ops_max, rules(server)).map_err(invalid)
+        mvcc::check::txn(self, ops_max, server.local.version.mvcc_rules()).map_err(invalid)
     }
 
     fn step_span(&self, parent: &mut Option<Parent>) -> Span {

@@ -152,7 +152,7 @@ pub(super) static METHODS: &[Method] = methods! {
         Txn                  Unary         Never         Keys           kv::txn, memory: Memory::Operations, checks_quota: true;
         DeleteRange          Unary         Never         Keys           kv::delete_range, memory: Memory::Message;
         Compact              Unary         Never         Root           kv::compact;
-        RangeStream          ServerStream  Never         Keys           range_stream::start, exists_in: |version| version.minor >= 7;
+        RangeStream          ServerStream  Never         Keys           range_stream::start, exists_in: Version::has_range_stream;
     }
     "etcdserverpb.Lease" {
         LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true;

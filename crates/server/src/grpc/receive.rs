@@ -1,7 +1,6 @@
 //! Receives the request messages of a call. A plain message that has arrived whole is taken as it is; tonic receives all others.
 
 use std::future::{Ready, ready};
-use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use http::{HeaderMap, HeaderName};
@@ -9,6 +8,7 @@ use http_body_util::BodyExt as _;
 use memory::{Pool, Reservation};
 use prost::Message;
 use rpc::raw::{RawCodec, RawEncoder, Reply};
+use serving::connection::MEMORY_WAIT_LIMIT;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, Codec, CompressionEncoding, DecodeBuf, Decoder};
 use tonic::server::{ClientStreamingService, Grpc, UnaryService};
@@ -29,9 +29,6 @@ pub(super) const LARGE_BYTES: usize = 32 * 1024;
 
 /// The most that gzip can compress.
 const GZIP_RATIO_MAX: usize = 1032;
-
-/// Longest wait for memory. Longer than it takes to drop stalled clients.
-const WAIT_LIMIT: Duration = Duration::from_secs(6);
 
 /// Returns the only message of a request, decompressed but not decoded.
 pub(super) async fn message(
@@ -132,7 +129,7 @@ async fn reserve_for_gzip(
 
 /// Reserves memory for a request, or fails with an error that names the limit.
 pub(crate) async fn reserve(pool: &Pool, bytes: usize) -> Result<Reservation, Status> {
-    match tokio::time::timeout(WAIT_LIMIT, pool.reserve(bytes)).await {
+    match tokio::time::timeout(MEMORY_WAIT_LIMIT, pool.reserve(bytes)).await {
         Ok(reserved) => reserved.map_err(status::of_too_large),
         Err(_) => Err(Status::unavailable(
             "etcdserver: other requests use all the memory that --memory-limit allows; try again",

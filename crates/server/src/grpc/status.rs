@@ -86,13 +86,13 @@ pub(crate) fn of_auth(error: auth::Error) -> Status {
 }
 
 /// Like [`of_auth`], for the maintenance calls in which 3.5 does not convert errors to etcd's statuses.
-pub(crate) fn of_maintenance_auth(error: auth::Error, minor: u32) -> Status {
+pub(crate) fn of_maintenance_auth(error: auth::Error, version: machine::Version) -> Status {
     const UNTRANSLATED: [(auth::Error, Error); 3] = [
         (auth::Error::UserEmpty, Error::MaintenanceUserEmpty),
         (auth::Error::InvalidAuthToken, Error::MaintenanceInvalidAuthToken),
         (auth::Error::PermissionDenied, Error::MaintenancePermissionDenied),
     ];
-    if minor >= 6 {
+    if version.converts_maintenance_auth_errors() {
         return of_auth(error);
     }
     match UNTRANSLATED.into_iter().find(|(known, _)| *known == error) {

@@ -47,7 +47,7 @@ impl ApplyLog {
     /// Logs a change of the cluster version.
     pub(crate) fn cluster_version(self, old: Option<Version>, new: Version) {
         let (cluster_id, local_member_id) = self.ids();
-        let cluster_version = format!("{}.{}", new.major, new.minor);
+        let cluster_version = new.major_minor();
         match old {
             None => tracing::info!(
                 cluster_id,
@@ -58,7 +58,7 @@ impl ApplyLog {
             Some(from) => tracing::info!(
                 cluster_id,
                 local_member_id,
-                from = format!("{}.{}", from.major, from.minor),
+                from = from.major_minor(),
                 to = cluster_version,
                 "updated cluster version"
             ),
@@ -98,7 +98,7 @@ impl ApplyLog {
                 local_member_id,
                 updated_remote_peer_id = peer_id,
                 updated_remote_peer_urls = ?log_format::url_texts(&is.peer_urls),
-                updated_remote_peer_is_learner = (self.version.minor >= 6).then_some(is.is_learner),
+                updated_remote_peer_is_learner = self.version.logs_learner_on_update().then_some(is.is_learner),
                 "updated member"
             ),
             (_, Some(was), Some(is)) if was.is_learner && !is.is_learner => tracing::info!(
@@ -160,7 +160,7 @@ impl ApplyLog {
                 let kind = Permission::try_from(permission.perm_type);
                 let permission_name = kind.map_or("", |kind| kind.as_str_name());
                 // etcd calls the role a user here. Before 3.6 it does not log the key range.
-                if self.version.minor < 6 {
+                if !self.version.logs_permission_range() {
                     tracing::info!(
                         user_name = grant.name,
                         permission_name,

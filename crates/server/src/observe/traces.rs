@@ -125,10 +125,12 @@ impl Traces {
             sampling_rate = config.rate_per_million,
             "distributed tracing enabled"
         );
-        let (edition, library) = match version.minor {
-            ..=5 => (Edition::V35, "0.46.0"),
-            6 => (Edition::V36, "0.59.0"),
-            7.. => (Edition::V37, "0.68.0"),
+        let (edition, library) = if version.traces_request_steps() {
+            (Edition::V37, "0.68.0")
+        } else if version.traces_peer_with_headers() {
+            (Edition::V36, "0.59.0")
+        } else {
+            (Edition::V35, "0.46.0")
         };
         tracing::info!("distributed tracing setup enabled");
         Ok((Self { tracer, edition, scope: Scope { name: OF_CALLS, version: library } }, exporter))

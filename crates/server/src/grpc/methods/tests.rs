@@ -70,7 +70,7 @@ async fn every_method_checks_decoding_then_learner_then_leader() {
     let dir = tempfile::tempdir().unwrap();
     let (member, services) = start_learner(dir.path()).await;
     let needs_leader = [("hasleader", "true")];
-    let on_learner = Error::NotSupportedForLearner.status(7);
+    let on_learner = Error::NotSupportedForLearner.status_with(true);
     for method in METHODS {
         let path = method.path;
         if method.kind != Kind::BidiStream {

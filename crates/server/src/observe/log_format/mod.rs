@@ -171,13 +171,12 @@ pub(crate) fn start(config: &Config, version: Version, has_begun: bool) {
         ("max-concurrent-streams", config.max_concurrent_streams.into()),
         ("pre-vote", config.pre_vote.into()),
     ];
-    let is_old = version.minor < 6;
-    if !is_old {
+    if version.has_feature_gates() {
         fields.push(("feature-gates", features(&config.features).into()));
     }
     fields.push(("initial-corrupt-check", config.initial_corrupt_check.into()));
     fields.push(("corrupt-check-time-interval", format_duration(config.corrupt_check_time).into()));
-    if is_old {
+    if !version.has_feature_gates() {
         // A feature gate from 3.6 on.
         fields.push(("compact-check-time-enabled", config.compact_hash_check_enabled.into()));
     }
@@ -188,7 +187,7 @@ pub(crate) fn start(config: &Config, version: Version, has_begun: bool) {
         ("auto-compaction-interval", retention),
         ("downgrade-check-interval", format_duration(config.downgrade_check_interval).into()),
     ]);
-    if !is_old {
+    if version.has_learners_max() {
         fields.push(("max-learners", config.max_learners.into()));
         // The stage that is in effect, whatever was configured.
         fields.push(("v2-deprecation", "write-only".into()));

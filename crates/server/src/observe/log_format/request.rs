@@ -36,7 +36,7 @@ pub(crate) enum Form {
 impl Form {
     /// Returns the form that an etcd version uses.
     pub(crate) fn of(version: Version) -> Self {
-        if version.minor < 7 { Self::Angular } else { Self::Curly }
+        if version.has_protobuf_v2_text() { Self::Curly } else { Self::Angular }
     }
 
     /// Formats a field that holds a message.

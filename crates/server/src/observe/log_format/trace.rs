@@ -29,7 +29,7 @@ impl Trace<'_> {
         let id = rand::random::<u32>() >> 1;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let mut fields = Vec::new();
-        let is_old = version.minor < 7;
+        let is_old = !version.logs_trace_fields();
         if !is_old {
             fields.push(("trace_id", Value::from(id)));
             fields.push(("operation", self.operation.into()));

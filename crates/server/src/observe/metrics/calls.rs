@@ -136,7 +136,7 @@ impl Calls {
             })),
             range: Arc::new(Histogram::of_seconds(RANGE_BUCKETS)),
             failed_range: Arc::new(Histogram::of_seconds(RANGE_BUCKETS)),
-            times_ranges: version >= Version::v3(6, 0),
+            times_ranges: version.times_ranges(),
         };
         for (service, name, kind) in served(version) {
             calls.add(version, service, name, kind, is_extensive);
@@ -162,7 +162,7 @@ impl Calls {
         };
         // Before 3.7, etcd ends this stream with the error for a missing leader, whatever the reason.
         let is_renewal = path == "/etcdserverpb.Lease/LeaseKeepAlive";
-        let cancelled_code = match is_renewal && version < Version::v3(7, 0) {
+        let cancelled_code = match is_renewal && !version.counts_keep_alive_as_canceled() {
             true => Code::Unavailable,
             false => Code::Cancelled,
         };
@@ -251,7 +251,7 @@ fn served(version: Version) -> Vec<(String, String, &'static str)> {
             };
             (method.parent_service().full_name().to_owned(), method.name().to_owned(), kind)
         })
-        .filter(|(_, name, _)| name != "RangeStream" || version >= Version::v3(7, 0))
+        .filter(|(_, name, _)| name != "RangeStream" || version.has_range_stream())
         .collect();
     // The descriptor of the health service is not part of etcd's.
     let health = "grpc.health.v1.Health";
