@@ -48,7 +48,7 @@ pub(super) async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, St
 
 pub(super) async fn hash_kv(call: &Call, request: HashKvRequest) -> Result<HashKvResponse, Status> {
     let found = maintenance::hash_kv(call.server(), request.revision).await?;
-    let has_hash_revision = call.server().local.version.minor >= 6;
+    let has_hash_revision = call.server().local.version.has_hash_revision();
     Ok(HashKvResponse {
         header: Some(call.server().header(found.current_revision)),
         hash: found.hashed.hash,
@@ -77,11 +77,8 @@ pub(super) async fn downgrade(
     let action = DowngradeAction::try_from(request.action).map_err(|_| Error::UnknownMethod)?;
     let cluster = execute_downgrade(call.server(), action, &request.version).await;
     let cluster = cluster.map_err(|error| status::of_downgrade(error, own))?;
-    let version = if own.minor < 6 {
-        cluster.to_string()
-    } else {
-        format!("{}.{}", cluster.major, cluster.minor)
-    };
+    let version =
+        if own.downgrade_omits_patch() { cluster.major_minor() } else { cluster.to_string() };
     Ok(DowngradeResponse { header: Some(call.server().header(0)), version })
 }
 
@@ -98,7 +95,9 @@ async fn execute_downgrade(
         DowngradeAction::Enable => downgrade::enable(server, target).await?,
         DowngradeAction::Cancel => match downgrade::cancel(server).await {
             Ok(()) => {}
-            Err(error) if server.local.version.minor < 6 => return Err(error),
+            Err(error) if !server.local.version.downgrade_ignores_cancel_errors() => {
+                return Err(error);
+            }
             Err(error) => tracing::warn!(%error, "failed to cancel downgrade"),
         },
     }

@@ -17,7 +17,6 @@ use super::{auth, cluster, election, health, kv, lease, lock, maintenance, range
 #[derive(Debug)]
 pub(super) struct Method {
     pub(super) path: &'static str,
-    pub(super) service: &'static str,
     pub(super) kind: Kind,
     pub(super) learner: Learner,
     pub(super) permission: Permission,
@@ -29,6 +28,33 @@ pub(super) struct Method {
     /// Whether the peer port serves the method, if it serves gRPC at all.
     pub(super) is_on_peer_port: bool,
     pub(super) handler: Handler,
+}
+
+impl Method {
+    /// Returns the row of a unary method that all versions have, and that needs neither memory nor quota.
+    const fn new(
+        path: &'static str,
+        learner: Learner,
+        permission: Permission,
+        handler: Handler,
+    ) -> Self {
+        Self {
+            path,
+            kind: Kind::Unary,
+            learner,
+            permission,
+            memory: Memory::Uncounted,
+            checks_quota: false,
+            exists_in: |_| true,
+            is_on_peer_port: true,
+            handler,
+        }
+    }
+
+    /// Returns the full name of the method's service.
+    pub(super) fn service(&self) -> &'static str {
+        self.path.split('/').nth(1).unwrap_or_default()
+    }
 }
 
 /// Receives a call's request, admits it, executes it, and encodes the response.
@@ -112,36 +138,23 @@ macro_rules! handler {
     };
 }
 
-/// Expands the table. A row ends with the fields that differ from [`DEFAULTS`].
+/// Expands the table. A row ends with the fields that differ from those of [`Method::new`].
 macro_rules! methods {
     ($($service:literal { $(
         $name:ident $kind:ident $learner:ident $permission:ident $function:path $(, $field:ident: $value:expr)*;
     )* })*) => {
         &[$($(Method {
-            path: concat!("/", $service, "/", stringify!($name)),
-            service: $service,
             kind: Kind::$kind,
-            learner: Learner::$learner,
-            permission: Permission::$permission,
-            handler: handler!($kind, $function),
             $($field: $value,)*
-            ..DEFAULTS
+            ..Method::new(
+                concat!("/", $service, "/", stringify!($name)),
+                Learner::$learner,
+                Permission::$permission,
+                handler!($kind, $function),
+            )
         },)*)*]
     };
 }
-
-const DEFAULTS: Method = Method {
-    path: "",
-    service: "",
-    kind: Kind::Unary,
-    learner: Learner::Never,
-    permission: Permission::Root,
-    memory: Memory::Uncounted,
-    checks_quota: false,
-    exists_in: |_| true,
-    is_on_peer_port: true,
-    handler: |_, _| Box::pin(std::future::ready(Err(Status::unimplemented("no handler")))),
-};
 
 /// All methods. A call searches the rows in order, so the most frequent methods come first.
 pub(super) static METHODS: &[Method] = methods! {

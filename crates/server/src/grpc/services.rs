@@ -87,7 +87,7 @@ impl Services {
             return Box::pin(call::serve(self.clone(), route, deadline, request));
         }
         let status = grpc_go_errors::unknown_path(path, |service| {
-            routes.iter().any(|(row, _)| row.service == service && is_served(row))
+            routes.iter().any(|(row, _)| row.service() == service && is_served(row))
         });
         Box::pin(ready(Reply::Http(status.into_http())))
     }

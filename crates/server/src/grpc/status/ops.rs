@@ -73,7 +73,7 @@ pub(crate) fn of_downgrade(error: DowngradeError, version: Version) -> Status {
         DowngradeError::InProgress => Error::DowngradeInProcess,
         DowngradeError::NotInProgress => Error::NoInflightDowngrade,
     }
-    .status(version.minor)
+    .status_with(version.has_precondition_codes())
 }
 
 fn of_forward(error: ForwardError) -> Error {

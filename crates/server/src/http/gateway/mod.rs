@@ -117,7 +117,7 @@ impl Gateway {
         let streams = usize::try_from(config.max_concurrent_streams).unwrap_or(usize::MAX);
         Self {
             calls: routes::calls(),
-            dialect: if version < Version::v3(6, 0) { Dialect::V1 } else { Dialect::V2 },
+            dialect: if version.has_grpc_gateway_v2() { Dialect::V2 } else { Dialect::V1 },
             services: services.clone(),
             // Base64 adds a third to a message's size, and the rest of the JSON is small in comparison where messages are
             // large. The service itself checks the size of the message.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use machine::Version;
-use peer::metrics::{Buckets, Counter, Histogram, MILLISECOND};
+use metrics::{Buckets, Counter, Histogram, MILLISECOND};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
