@@ -255,7 +255,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let metadata = Metadata::read(root)?;
     let workspace = metadata.workspace();
     let layers: BTreeMap<&str, &Layer> = LAYERS.iter().map(|layer| (layer.name, layer)).collect();
-    let mut complaints = Vec::new();
+    let mut complaints = crate::server_layers::check(&root.join("crates/server/src"))?;
     let mut graph: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
 
     for (&name, package) in &workspace {

@@ -8,6 +8,7 @@ mod codegen;
 mod dist;
 mod layers;
 mod metadata;
+mod server_layers;
 mod tidy;
 
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ usage: cargo xtask <task>
   dist [--target TRIPLE] [--programs FOLDER | --pgo FILE]
                       build the packages that users install, in target/packages; with --programs: from existing binaries
                       instead of an optimised build; with --pgo: with profile-guided optimisation
-  layers              check the dependencies between crates
+  layers              check the dependencies between crates, and between the modules of the server
   pgo                 record a PGO profile of etcd under load, in target/etcd.profdata
   tidy                check licences, versions and sources of dependencies, and our manifests, doc comments and links
 ";
