@@ -26,9 +26,20 @@ pub enum DialError {
     /// The URL cannot be dialled.
     #[error(transparent)]
     Url(#[from] UrlError),
-    /// The host's name cannot be resolved, or its socket cannot be reached.
+    /// The host's name cannot be resolved, or no address of the host can be reached.
     #[error(transparent)]
-    Connect(httpclient::DialError),
+    Tcp(#[from] dial::DialError),
+    /// The Unix socket cannot be reached.
+    #[error("dial unix {path}: connect: {}", gotext::system_error(source))]
+    Unix {
+        /// Path of the socket.
+        path: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The connection through a proxy failed or timed out.
+    #[error(transparent)]
+    Tunnel(httpclient::DialError),
     /// The TLS handshake failed.
     #[error("dial tcp {address}: TLS handshake: {source}")]
     Handshake {
@@ -64,9 +75,9 @@ impl DialError {
         match error {
             Cause::Handshake(source) => Self::Handshake { address: address_of(url), source },
             Cause::NoConnector => Self::NotSecured { address: address_of(url) },
-            Cause::Tcp(_) | Cause::Unix { .. } | Cause::Tunnel(_) | Cause::ProbeTimedOut => {
-                Self::Connect(error)
-            }
+            Cause::Tcp(error) => Self::Tcp(error),
+            Cause::Unix { path, source } => Self::Unix { path: path.display().to_string(), source },
+            Cause::Tunnel(_) | Cause::ProbeTimedOut => Self::Tunnel(error),
         }
     }
 }
@@ -178,10 +189,7 @@ mod tests {
         // An IPv4 address cannot be reached from an IPv6 address.
         let dialler = Dialler::new(Duration::from_secs(10), None)
             .coming_from(Some(std::net::Ipv6Addr::LOCALHOST.into()));
-        assert!(matches!(
-            dialler.dial(&url).await,
-            Err(DialError::Connect(httpclient::DialError::Tcp(_)))
-        ));
+        assert!(matches!(dialler.dial(&url).await, Err(DialError::Tcp(_))));
     }
 
     #[tokio::test]
