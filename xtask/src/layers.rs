@@ -158,6 +158,8 @@ const LAYERS: &[Layer] = &[
         ],
         kind: Kind::Shell,
     },
+    // The library for embedding: a small, stable API over `server` and `client`.
+    Layer { name: "retcd", uses: &["server", "client", "proto"], kind: Kind::Shell },
     // Uses `client` for v3 discovery, whose registry is another etcd cluster.
     Layer {
         name: "etcd",

@@ -32,7 +32,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 use tower_service::Service as _;
 
-use crate::Member;
+use crate::member::Member;
 use crate::config::Config;
 use crate::http::gateway;
 use crate::member::publish;

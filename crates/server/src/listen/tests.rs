@@ -97,6 +97,7 @@ async fn answer(connection: &mut (impl AsyncRead + AsyncWrite + Unpin), first: &
 /// `--listen-client-urls http://A,https://A`: the first byte of a connection tells whether it uses TLS.
 #[tokio::test(flavor = "multi_thread")]
 async fn listener_serves_http_and_https_on_one_port() {
+    let _watchdog = testenv::watchdog();
     let mut server = TestServer::without_listener(|_| {}).await;
     let certificates = Certificates::new(server.folder());
     server.listen_tcp(Security::Mixed, Some(&certificates.acceptor())).await;
@@ -116,6 +117,7 @@ async fn listener_serves_http_and_https_on_one_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn listener_is_shared_by_urls_of_an_address() {
+    let _watchdog = testenv::watchdog();
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket");
@@ -138,6 +140,7 @@ async fn listener_is_shared_by_urls_of_an_address() {
 /// `unixs://`: TLS over a Unix socket, even if a killed member left its file behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_works_over_a_unix_socket() {
+    let _watchdog = testenv::watchdog();
     let mut server = TestServer::without_listener(|_| {}).await;
     let certificates = Certificates::new(server.folder());
     let path = server.folder().join("socket");
@@ -162,6 +165,7 @@ async fn tls_works_over_a_unix_socket() {
 /// client notices.
 #[tokio::test(flavor = "multi_thread")]
 async fn cve_2018_16886_the_gateway_takes_no_name_from_a_certificate() {
+    let _watchdog = testenv::watchdog();
     let mut server =
         TestServer::without_listener(|config| config.client_tls.client_cert_auth = true).await;
     let certificates = Certificates::new(server.folder());
@@ -193,6 +197,7 @@ async fn cve_2018_16886_the_gateway_takes_no_name_from_a_certificate() {
 /// A certificate without a common name belongs to no user, but allows everything that any identified client may do.
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_certificate_without_common_name_allows_calls_for_any_identity() {
+    let _watchdog = testenv::watchdog();
     let mut server =
         TestServer::without_listener(|config| config.client_tls.client_cert_auth = true).await;
     let certificates = Certificates::new(server.folder());
@@ -228,6 +233,7 @@ async fn tls_certificate_without_common_name_allows_calls_for_any_identity() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http_request_needs_exactly_one_host_header() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     for (hosts, status) in [("", 400), ("Host: a\r\n", 200), ("Host: a\r\nHost: a\r\n", 400)] {
         let mut connection = server.connect().await;
@@ -242,6 +248,7 @@ async fn http_request_needs_exactly_one_host_header() {
 
 #[tokio::test]
 async fn socket_reuse_port_allows_a_second_listener() {
+    let _watchdog = testenv::watchdog();
     let free = Url::parse_list("http://127.0.0.1:0").unwrap();
     let first = bind(&free, true).await.unwrap();
     let BoundSocket::Tcp(socket) = &first[0].socket else { panic!("a port") };
@@ -261,6 +268,7 @@ const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// GHSA-3wh4-j44w-pg92: with separate ports for HTTP and gRPC, the gRPC port did not check the revocation list.
 #[tokio::test(flavor = "multi_thread")]
 async fn ghsa_3wh4_j44w_pg92_every_listener_refuses_revoked_certificates() {
+    let _watchdog = testenv::watchdog();
     for has_own_http in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let certificates = Certificates::new(folder.path());
@@ -349,6 +357,7 @@ async fn call_oddly(
 /// Clients send as authority the text that names their endpoints: a URL, a list, or the path of a socket.
 #[tokio::test(flavor = "multi_thread")]
 async fn http2_authority_may_be_any_text() {
+    let _watchdog = testenv::watchdog();
     let mut server = TestServer::start(|_| {}).await;
     let path = server.folder().join("socket");
     let url = Url::parse(&format!("unix://{}", path.display())).unwrap();
@@ -375,6 +384,7 @@ async fn http2_authority_may_be_any_text() {
 /// method.
 #[tokio::test(flavor = "multi_thread")]
 async fn cve_2026_33186_malformed_paths_bypass_no_permission_check() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     let root = server.enable_auth().await;
     let code = async || {

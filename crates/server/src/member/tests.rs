@@ -147,16 +147,19 @@ async fn fail_each_step(is_alone: bool, error: io::ErrorKind) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_failure_of_single_member_ends_it_or_commits_continue() {
+    let _watchdog = testenv::watchdog();
     fail_each_step(true, io::ErrorKind::TimedOut).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_failure_of_cluster_member_ends_it_or_commits_continue() {
+    let _watchdog = testenv::watchdog();
     fail_each_step(false, io::ErrorKind::TimedOut).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_full_ends_the_member_or_only_the_defragmentation() {
+    let _watchdog = testenv::watchdog();
     fail_each_step(true, io::ErrorKind::StorageFull).await;
 }
 
@@ -168,6 +171,7 @@ async fn failure_while_stopping(member: Member) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_reports_failure_of_the_last_commit() {
+    let _watchdog = testenv::watchdog();
     for is_alone in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::new();
@@ -190,6 +194,7 @@ async fn shutdown_reports_failure_of_the_last_commit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_completes_although_a_running_commit_fails() {
+    let _watchdog = testenv::watchdog();
     for is_alone in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::new();
@@ -224,6 +229,7 @@ async fn shutdown_completes_although_a_running_commit_fails() {
 /// A member that is alone has nothing left to write then.
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_of_cluster_member_reports_failure_to_close_the_wal() {
+    let _watchdog = testenv::watchdog();
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::new();
     let (member, routes) = start(quiet_config(dir.path()), &disk, false).await;
@@ -238,6 +244,7 @@ async fn shutdown_of_cluster_member_reports_failure_to_close_the_wal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stage_failure_ends_the_other_stages() {
+    let _watchdog = testenv::watchdog();
     for is_alone in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::new();
@@ -255,6 +262,7 @@ async fn stage_failure_ends_the_other_stages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_a_stage_is_reported_and_ends_all_stages() {
+    let _watchdog = testenv::watchdog();
     for (is_alone, file, stage) in
         [(true, ".wal", "node"), (true, "db", "commit"), (false, ".wal", "wal")]
     {
@@ -282,6 +290,7 @@ async fn panic_in_a_stage_is_reported_and_ends_all_stages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_a_background_task_is_reported() {
+    let _watchdog = testenv::watchdog();
     let dir = tempfile::tempdir().unwrap();
     let (mut member, _) = unconnected::start_without_leader(quiet_config(dir.path()));
     member.tasks.spawn(async { panic!("planted bug") });
@@ -292,6 +301,7 @@ async fn panic_in_a_background_task_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wal_without_acknowledged_entries_ends_the_member_with_advice() {
+    let _watchdog = testenv::watchdog();
     let dir = tempfile::tempdir().unwrap();
     let (mut member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
     let commit = raft::LogIndex(1000);
@@ -349,6 +359,7 @@ async fn put_bytes(server: &Server, key: &str, bytes: usize) -> Result<(), Refus
 
 #[tokio::test(flavor = "multi_thread")]
 async fn put_waits_while_too_much_is_uncommitted_and_leases_do_not() {
+    let _watchdog = testenv::watchdog();
     const VALUE_BYTES: usize = 32 << 20;
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::new();
@@ -384,6 +395,7 @@ async fn put_waits_while_too_much_is_uncommitted_and_leases_do_not() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quota_limits_puts_during_a_defragmentation() {
+    let _watchdog = testenv::watchdog();
     const VALUE_BYTES: usize = 1 << 20;
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::new();
@@ -416,6 +428,7 @@ async fn quota_limits_puts_during_a_defragmentation() {
 /// Here, each commit takes until new writes wait for the next one.
 #[tokio::test(flavor = "multi_thread")]
 async fn defrag_gets_its_turn_while_commits_are_always_due() {
+    let _watchdog = testenv::watchdog();
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::new();
     let config = Config { backend_batch_interval: Duration::ZERO, ..quiet_config(dir.path()) };
@@ -446,6 +459,7 @@ async fn defrag_gets_its_turn_while_commits_are_always_due() {
 /// New members that start together waited two seconds for each other's answers.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_member_turns_other_new_members_away_until_it_is_open() {
+    let _watchdog = testenv::watchdog();
     let dir = tempfile::tempdir().unwrap();
     let peer_urls =
         vec![Url::parse(&format!("unix://{}", dir.path().join("peers").display())).unwrap()];
@@ -498,6 +512,7 @@ fn copy_files(from: &std::path::Path, to: &std::path::Path) {
 /// The raft snapshot follows entries that write no rows, so only its own commit stores their index.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_without_fsync_starts_after_a_kill_and_removes_temporary_files() {
+    let _watchdog = testenv::watchdog();
     let (dir, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let config = Config { snapshot_count: Some(10), ..quiet_config(dir.path()) };
     let (member, routes) = unconnected::start(config).await;
@@ -525,6 +540,7 @@ async fn member_without_fsync_starts_after_a_kill_and_removes_temporary_files() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn force_new_cluster_removes_a_learner_of_the_log_or_the_snapshot() {
+    let _watchdog = testenv::watchdog();
     for snapshot_count in [1, 1000] {
         let dir = tempfile::tempdir().unwrap();
         let config = Config { snapshot_count: Some(snapshot_count), ..quiet_config(dir.path()) };
@@ -559,6 +575,7 @@ async fn force_new_cluster_removes_a_learner_of_the_log_or_the_snapshot() {
 /// A follower may apply a grant, and forward the first renewal, before the leader has applied the grant.
 #[tokio::test]
 async fn lease_renewal_waits_until_its_committed_grant_is_applied() {
+    let _watchdog = testenv::watchdog();
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
     let server = unconnected::server(&member);

@@ -11,6 +11,7 @@ use crate::listen::test_server::{TestServer, framed, open_body};
 /// Uses a bare HTTP/2 client, because client libraries enforce deadlines themselves.
 #[tokio::test(flavor = "multi_thread")]
 async fn deadline_ends_every_kind_of_call() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     let lock = || Sent::from(framed(&LockRequest { name: "l".into(), lease: 0 }));
     let held = server.grpc("/v3lockpb.Lock/Lock", &[], lock()).await;
@@ -52,6 +53,7 @@ async fn deadline_ends_every_kind_of_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deadline_that_is_malformed_is_refused() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     for (text, http, code, message) in [
         (
@@ -72,6 +74,7 @@ async fn deadline_that_is_malformed_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deadline_of_a_gateway_call_gives_an_http_status() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     let lock = Sent::from(framed(&LockRequest { name: "l".into(), lease: 0 }));
     assert_eq!(server.grpc("/v3lockpb.Lock/Lock", &[], lock).await.status.code(), Code::Ok);

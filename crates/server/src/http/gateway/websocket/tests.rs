@@ -84,6 +84,7 @@ fn websocket_line_in_many_pieces_is_searched_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_over_websocket_ends_with_its_client() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     let mut watch = open(server.connect().await, "/v3/watch", "").await;
     say(&mut watch, &json!({ "create_request": { "key": FOO } })).await;
@@ -108,6 +109,7 @@ async fn watch_over_websocket_ends_with_its_client() {
 /// Neither the kind and number of frames nor lines within a message matter: all data is a single stream of JSON.
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_messages_form_a_single_json_stream() {
+    let _watchdog = testenv::watchdog();
     let server =
         TestServer::start(|config| config.emulated_version = Some(parse_emulated("3.6").unwrap()))
             .await;
@@ -138,6 +140,7 @@ async fn websocket_messages_form_a_single_json_stream() {
 /// A token must come as a subprotocol or a cookie. As in etcd, the header that HTTP clients use is ignored.
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_bearer_tokens() {
+    let _watchdog = testenv::watchdog();
     let server =
         TestServer::start(|config| config.emulated_version = Some(parse_emulated("3.6").unwrap()))
             .await;
@@ -163,6 +166,7 @@ async fn websocket_bearer_tokens() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_invalid_handshakes_are_refused() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     let good = request("/v3/watch", "");
     for (bad, status) in [
@@ -198,6 +202,7 @@ async fn websocket_invalid_handshakes_are_refused() {
 /// Invalid frames get a close frame with the reason. Other connections are not affected.
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_invalid_frames_are_refused() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     let mut bystander = open(server.connect().await, "/v3/watch", "").await;
     let huge = [&[0x81, 0xff][..], &u64::MAX.to_be_bytes(), &[0; 4]].concat();
@@ -242,6 +247,7 @@ async fn websocket_invalid_frames_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_response_arrives_as_one_websocket_message() {
+    let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
     let value = "abcd".repeat(FRAGMENT_BYTES * 2);
     let mut put = open(server.connect().await, "/v3/kv/put", "").await;
