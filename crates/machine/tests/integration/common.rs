@@ -57,9 +57,10 @@ impl Fixture {
         let committed = Committed { index: self.index, term: self.term, payload };
         let mut applied = self.machine.apply(&committed, Duration::ZERO)?;
         for effect in std::mem::take(&mut applied.effects) {
-            match effect {
-                Effect::Compact(job) => job.run(self.machine.writer(), 1000)?,
-                other => applied.effects.push(other),
+            if let Effect::Compact(job) = effect {
+                job.run(self.machine.writer(), 1000)?;
+            } else {
+                applied.effects.push(effect);
             }
         }
         Ok(applied)

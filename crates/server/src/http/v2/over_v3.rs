@@ -169,7 +169,7 @@ impl OverV3 {
                     dir: true,
                     ..directory.map_or_else(NodeView::default, |row| self.node_of(&row))
                 };
-                Listing::new(self, &api.server, node, request.recursive, index).respond()?
+                Listing::new(self, api.server, node, request.recursive, index).respond()?
             }
         };
         Ok(api.with_indexes(response, index))
