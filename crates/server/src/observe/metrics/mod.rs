@@ -29,7 +29,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use machine::Version;
-use peer::metrics::{Buckets, Counter, Gauge, Histogram, MILLISECOND, PeerTable};
+use metrics::{Buckets, Counter, Gauge, Histogram, MILLISECOND};
+use peer::metrics::PeerTable;
 use proto::etcdserverpb::{ResponseOp, response_op};
 
 pub(crate) use process::{descriptor_limit, open_descriptors};

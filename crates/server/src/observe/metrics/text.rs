@@ -1,17 +1,14 @@
 //! Prometheus' text format (0.0.4), as its Go library writes it: sorted families, sorted labels, and numbers in Go's format.
 //!
-//! Callers pass labels sorted by name; their values are escaped here.
+//! A family has its label names, sorted. Each sample gives their values in that order; they are escaped here.
 
 use std::fmt::Write as _;
 
-use peer::metrics::{Counter, Histogram};
+use metrics::Histogram;
 
 /// Content type of the page.
 pub(crate) const CONTENT_TYPE: &str =
     "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
-
-/// A label's name and value.
-pub(crate) type Label<'a> = (&'a str, &'a str);
 
 /// Type of a family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +22,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Counter => "counter",
             Self::Gauge => "gauge",
@@ -46,31 +43,12 @@ impl Page {
         &mut self,
         kind: Kind,
         name: &'static str,
+        labels: &'static [&'static str],
         help: &'static str,
     ) -> Family<'_> {
         let text = format!("# HELP {name} {help}\n# TYPE {name} {}\n", kind.name());
         let bare_bytes = text.len();
-        Family { page: self, name, text, bare_bytes }
-    }
-
-    /// Adds a counter without labels.
-    pub(crate) fn counter(&mut self, name: &'static str, help: &'static str, counter: &Counter) {
-        self.family(Kind::Counter, name, help).value(&[], counter.get() as f64);
-    }
-
-    /// Adds a gauge without labels.
-    pub(crate) fn gauge(&mut self, name: &'static str, help: &'static str, value: f64) {
-        self.family(Kind::Gauge, name, help).value(&[], value);
-    }
-
-    /// Adds a histogram without labels.
-    pub(crate) fn histogram(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        histogram: &Histogram,
-    ) {
-        self.family(Kind::Histogram, name, help).histogram(&[], histogram);
+        Family { page: self, name, labels, text, bare_bytes }
     }
 
     /// Returns the text of the page.
@@ -85,6 +63,7 @@ impl Page {
 pub(crate) struct Family<'a> {
     page: &'a mut Page,
     name: &'static str,
+    labels: &'static [&'static str],
     text: String,
     /// Length of the text without samples.
     bare_bytes: usize,
@@ -92,13 +71,26 @@ pub(crate) struct Family<'a> {
 
 impl Family<'_> {
     /// Adds a sample.
-    pub(crate) fn value(&mut self, labels: &[Label<'_>], value: f64) -> &mut Self {
+    pub(crate) fn value(&mut self, labels: &[&str], value: f64) {
         self.sample("", labels, None, value);
-        self
+    }
+
+    /// Adds a sample unless the count is zero. In Go, a series with labels starts with its first event.
+    pub(crate) fn nonzero(&mut self, labels: &[&str], count: u64) {
+        if count > 0 {
+            self.value(labels, count as f64);
+        }
+    }
+
+    /// Adds a sample without labels if there is a value.
+    pub(crate) fn optional(&mut self, value: Option<f64>) {
+        if let Some(value) = value {
+            self.value(&[], value);
+        }
     }
 
     /// Adds a histogram.
-    pub(crate) fn histogram(&mut self, labels: &[Label<'_>], histogram: &Histogram) -> &mut Self {
+    pub(crate) fn histogram(&mut self, labels: &[&str], histogram: &Histogram) {
         let mut count = 0;
         for (bound, below) in histogram.buckets() {
             self.sample("_bucket", labels, Some(bound), below as f64);
@@ -106,15 +98,15 @@ impl Family<'_> {
         }
         self.sample("_sum", labels, None, histogram.sum());
         self.sample("_count", labels, None, count as f64);
-        self
     }
 
-    fn sample(&mut self, suffix: &str, labels: &[Label<'_>], bound: Option<f64>, value: f64) {
+    fn sample(&mut self, suffix: &str, labels: &[&str], bound: Option<f64>, value: f64) {
+        debug_assert_eq!(labels.len(), self.labels.len(), "labels of {}", self.name);
         let text = &mut self.text;
         text.push_str(self.name);
         text.push_str(suffix);
         let mut separator = '{';
-        for (name, value) in labels {
+        for (name, value) in self.labels.iter().zip(labels) {
             text.push(separator);
             text.push_str(name);
             text.push_str("=\"");
@@ -182,7 +174,7 @@ fn number(value: f64, into: &mut String) {
 mod tests {
     use std::time::Duration;
 
-    use peer::metrics::Buckets;
+    use metrics::Buckets;
 
     use super::*;
 
@@ -212,9 +204,9 @@ mod tests {
         let histogram = Histogram::of_seconds(Buckets::These(&[5_000_000]));
         histogram.observe(Duration::from_millis(5));
         let mut page = Page::default();
-        page.gauge("b", "Second.", 3.0);
-        page.family(Kind::Counter, "c", "Without samples.");
-        page.family(Kind::Histogram, "a", "First.").histogram(&[("x", "q\"\\\n")], &histogram);
+        page.family(Kind::Gauge, "b", &[], "Second.").value(&[], 3.0);
+        page.family(Kind::Counter, "c", &[], "Without samples.").nonzero(&[], 0);
+        page.family(Kind::Histogram, "a", &["x"], "First.").histogram(&["q\"\\\n"], &histogram);
         let expected = r#"# HELP a First.
 # TYPE a histogram
 a_bucket{x="q\"\\\n",le="0.005"} 1
