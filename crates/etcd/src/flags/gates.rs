@@ -18,7 +18,7 @@ pub(super) enum Stage {
 
 impl Stage {
     /// etcd's name of the stage.
-    const fn name(self) -> &'static str {
+    pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Alpha => "ALPHA",
             Self::Beta => "BETA",
@@ -34,33 +34,73 @@ pub(super) struct Gate {
     pub(super) stage: Stage,
     /// The flag of 3.5 and 3.6 that it replaces.
     flag: Option<&'static str>,
+    /// Its description in `--help` and in the manual.
+    pub(super) help: &'static str,
 }
 
-const fn gate(name: &'static str, default: bool, stage: Stage, flag: Option<&'static str>) -> Gate {
-    Gate { name, default, stage, flag }
+const fn gate(
+    name: &'static str,
+    default: bool,
+    stage: Stage,
+    flag: Option<&'static str>,
+    help: &'static str,
+) -> Gate {
+    Gate { name, default, stage, flag, help }
 }
 
 /// The gates of 3.6 and 3.7.
 pub(super) const GATES: &[Gate] = &[
-    gate("CompactHashCheck", false, Stage::Alpha, Some("experimental-compact-hash-check-enabled")),
+    gate(
+        "CompactHashCheck",
+        false,
+        Stage::Alpha,
+        Some("experimental-compact-hash-check-enabled"),
+        "Compare the members' compaction hashes periodically.",
+    ),
     // No effect here: the gate decides whether renewing a known lease waits until earlier entries are applied. Both ways are
     // correct.
-    gate("FastLeaseKeepAlive", true, Stage::Beta, None),
-    gate("InitialCorruptCheck", false, Stage::Alpha, Some("experimental-initial-corrupt-check")),
-    gate("LeaseCheckpoint", false, Stage::Alpha, Some("experimental-enable-lease-checkpoint")),
+    gate("FastLeaseKeepAlive", true, Stage::Beta, None, "No effect in retcd."),
+    gate(
+        "InitialCorruptCheck",
+        false,
+        Stage::Alpha,
+        Some("experimental-initial-corrupt-check"),
+        "Compare this member's hash with its peers' before it serves clients.",
+    ),
+    gate(
+        "LeaseCheckpoint",
+        false,
+        Stage::Alpha,
+        Some("experimental-enable-lease-checkpoint"),
+        "Preserve the remaining TTL of leases across leader changes.",
+    ),
     gate(
         "LeaseCheckpointPersist",
         false,
         Stage::Alpha,
         Some("experimental-enable-lease-checkpoint-persist"),
+        "Preserve lease checkpoints across restarts. Requires LeaseCheckpoint.",
     ),
-    gate("PriorityRequest", false, Stage::Alpha, None),
-    gate("SetMemberLocalAddr", false, Stage::Alpha, None),
+    gate(
+        "PriorityRequest",
+        false,
+        Stage::Alpha,
+        None,
+        "Still revoke leases while other writes fail with 'too many requests'.",
+    ),
+    gate(
+        "SetMemberLocalAddr",
+        false,
+        Stage::Alpha,
+        None,
+        "Connect to peers from the first non-loopback IP address in --initial-advertise-peer-urls.",
+    ),
     gate(
         "StopGRPCServiceOnDefrag",
         false,
         Stage::Alpha,
         Some("experimental-stop-grpc-service-on-defrag"),
+        "Report NOT_SERVING in the gRPC health service during a defragmentation.",
     ),
     // No effect here: the comparisons of a transaction read from a view that writers do not change.
     gate(
@@ -68,6 +108,7 @@ pub(super) const GATES: &[Gate] = &[
         true,
         Stage::Beta,
         Some("experimental-txn-mode-write-with-shared-buffer"),
+        "No effect in retcd.",
     ),
 ];
 

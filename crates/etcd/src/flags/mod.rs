@@ -375,4 +375,6 @@ fn ignored_by_config_file(values: &Values, environment: &[(String, String)]) -> 
 #[cfg(test)]
 mod every_flag;
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;

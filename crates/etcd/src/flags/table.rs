@@ -1,8 +1,8 @@
 //! Every flag of etcd 3.5 to 3.7: its kind, its default, its key in the configuration file, the versions that have it, and
-//! whether this program supports it.
+//! whether retcd supports it.
 //!
 //! Only this table lists all flags: the readers of the command line, the environment and the configuration file use it, and so
-//! does `--help`. The meaning of each flag is in `config`.
+//! do `--help` and `docs/flags.md`. The meaning of each flag is in `config`.
 
 use super::versions::Versions;
 
@@ -30,7 +30,7 @@ pub(super) enum Kind {
     OneOf(&'static [&'static str]),
 }
 
-/// Whether this program supports a flag.
+/// Whether retcd supports a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Support {
     /// Supported.
@@ -46,7 +46,7 @@ pub(super) struct Flag {
     pub(super) kind: Kind,
     pub(super) default: &'static str,
     pub(super) support: Support,
-    /// Its description in `--help`.
+    /// Its description in `--help` and in the manual.
     pub(super) help: &'static str,
     /// Its key in the configuration file, with a dot between a mapping and a key in it. `None` if the file cannot set it.
     pub(super) key: Option<&'static str>,
@@ -55,6 +55,8 @@ pub(super) struct Flag {
     pub(super) versions: Versions,
     /// The last minor version that reads the key, if the flag itself lived longer.
     key_until: Option<u32>,
+    /// No version of etcd has the flag.
+    pub(super) is_retcd_only: bool,
 }
 
 impl Flag {
@@ -80,6 +82,11 @@ impl Flag {
 
     const fn key_until(mut self, minor: u32) -> Self {
         self.key_until = Some(minor);
+        self
+    }
+
+    const fn retcd_only(mut self) -> Self {
+        self.is_retcd_only = true;
         self
     }
 
@@ -120,6 +127,7 @@ const fn flag(
         key: Some(name),
         versions: Versions::ALL,
         key_until: None,
+        is_retcd_only: false,
     }
 }
 
@@ -230,7 +238,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "auto",
         Full,
         "Memory limit that sizes the member's buffers, such as 512MiB (auto: the cgroup's limit, else the machine's memory).",
-    ),
+    )
+    .retcd_only(),
     flag(
         "backend-batch-interval",
         Duration,
@@ -302,7 +311,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Unsigned(64),
         "0",
         Full,
-        "Defragment at start when that frees at least this much.",
+        "Defragment at start if that frees at least this many megabytes (0: never).",
     )
     .since(6),
     flag("enable-grpc-gateway", Bool, "true", Full, "Serve the JSON gateway under /v3/."),
@@ -425,7 +434,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Text,
         "periodic",
         Full,
-        "What auto-compaction-retention counts: periodic (time) or revision.",
+        "Unit of auto-compaction-retention: periodic (time) or revision.",
     ),
     flag(
         "auto-compaction-retention",
@@ -447,8 +456,9 @@ pub(super) const FLAGS: &[Flag] = &[
         Text,
         "",
         Full,
-        "etcd version to emulate: 3.5, 3.6 or 3.7. Only retcd has this flag. Default: the cluster's; 3.5 for a new one.",
-    ),
+        "etcd version to emulate: 3.5, 3.6 or 3.7. Default: the cluster's; 3.5 for a new one.",
+    )
+    .retcd_only(),
     flag("enable-v2", Bool, "false", Full, "Serve the v2 API, up to 3.5.").until(5),
     flag("experimental-enable-v2v3", Text, "", Full, "Keep v2 keys in v3, below this prefix.")
         .until(5),
@@ -479,7 +489,8 @@ pub(super) const FLAGS: &[Flag] = &[
         Full,
         "Common names that client certificates may carry. etcd has this only in the configuration file.",
     )
-    .key("client-transport-security.allowed-cn"),
+    .key("client-transport-security.allowed-cn")
+    .retcd_only(),
     flag(
         "client-cert-allowed-hostname",
         List,
@@ -539,9 +550,9 @@ pub(super) const FLAGS: &[Flag] = &[
         Full,
         "Validity of self-signed certificates, in years.",
     ),
-    flag("cipher-suites", List, "", Full, "TLS cipher suites."),
-    flag("tls-min-version", Text, "TLS1.2", Full, "Minimum TLS version."),
-    flag("tls-max-version", Text, "", Full, "Maximum TLS version."),
+    flag("cipher-suites", List, "", Full, "Allowed TLS 1.2 cipher suites."),
+    flag("tls-min-version", Text, "TLS1.2", Full, "Minimum TLS version: TLS1.2 or TLS1.3."),
+    flag("tls-max-version", Text, "", Full, "Maximum TLS version: TLS1.2 or TLS1.3."),
     flag("cors", Text, "*", Full, "Allowed CORS origins."),
     flag("host-whitelist", Text, "*", Full, "Accepted host names of requests."),
     flag("auth-token", Text, "simple", Full, "Type of auth token: simple, or jwt with options."),
@@ -554,14 +565,14 @@ pub(super) const FLAGS: &[Flag] = &[
         List,
         "default",
         Full,
-        "default, stderr, stdout and files, with commas; or systemd/journal alone.",
+        "Log outputs: any of default, stderr, stdout and files; or systemd/journal alone.",
     ),
-    flag("log-level", Text, "info", Full, "debug, info, warn, error, dpanic, panic or fatal."),
-    flag("log-format", Text, "json", Full, "Log format.").since(6),
+    flag("log-level", Text, "info", Full, "Log level: debug, info, warn, error, dpanic, panic or fatal."),
+    flag("log-format", Text, "json", Full, "Log format: json or console.").since(6),
     flag("enable-log-rotation", Bool, "false", Full, "Rotate the log file."),
-    flag("log-rotation-config-json", Text, LOG_ROTATION, Full, "How to rotate the log file."),
-    flag("enable-pprof", Bool, "false", Full, "Profiling over HTTP."),
-    flag("metrics", Text, "basic", Full, "Detail of the metrics."),
+    flag("log-rotation-config-json", Text, LOG_ROTATION, Full, "Settings of the log rotation, as JSON."),
+    flag("enable-pprof", Bool, "false", Full, "Serve profiles at /debug/pprof/ on the client URLs."),
+    flag("metrics", Text, "basic", Full, "Detail of the metrics: basic, or extensive to add latency histograms of gRPC calls."),
     flag(
         "warning-apply-duration",
         Duration,
@@ -578,12 +589,12 @@ pub(super) const FLAGS: &[Flag] = &[
         "Log a warning if a unary request takes longer.",
     )
     .since(6),
-    flag("enable-distributed-tracing", Bool, "false", Full, "OpenTelemetry tracing.").since(6),
-    flag("distributed-tracing-address", Text, "localhost:4317", Full, "OpenTelemetry collector.")
+    flag("enable-distributed-tracing", Bool, "false", Full, "Export traces of gRPC calls to an OpenTelemetry collector.").since(6),
+    flag("distributed-tracing-address", Text, "localhost:4317", Full, "Address of the OpenTelemetry collector.")
         .since(6),
     flag("distributed-tracing-service-name", Text, "etcd", Full, "OpenTelemetry service name.")
         .since(6),
-    flag("distributed-tracing-instance-id", Text, "", Full, "OpenTelemetry instance.").since(6),
+    flag("distributed-tracing-instance-id", Text, "", Full, "OpenTelemetry service instance ID.").since(6),
     flag("distributed-tracing-sampling-rate", Signed, "0", Full, "Sampled traces per million requests.")
         .since(6),
     // Features and maintenance.
@@ -592,7 +603,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Duration,
         "0",
         Full,
-        "Time between two checks of the members' hashes.",
+        "Interval of the periodic corruption check, which compares the members' hashes (0: never).",
     )
     .since(6),
     flag(
@@ -600,7 +611,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Duration,
         "1m",
         Full,
-        "Time between two checks of compaction hashes.",
+        "Interval of the check of compaction hashes (feature gate CompactHashCheck).",
     )
     .since(6),
     flag(
@@ -693,9 +704,9 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("proxy-dial-timeout", Unsigned(64), "1000", Full, "Dial timeout of the v2 proxy (ms).").until(5),
     flag("proxy-write-timeout", Unsigned(64), "5000", Ignored, "Write timeout of the v2 proxy.").until(5),
     flag("proxy-read-timeout", Unsigned(64), "0", Ignored, "Read timeout of the v2 proxy.").until(5),
-    flag("feature-gates", Text, "", Full, "Features to turn on or off.").since(6),
+    flag("feature-gates", Text, "", Full, "Feature gates to enable or disable: A=true,B=false.").since(6),
     flag("unsafe-no-fsync", Bool, "false", Full, "Disable fsync; a power failure then loses data."),
-    flag("config-file", Text, "", Full, "Configuration file.").no_key(),
+    flag("config-file", Text, "", Full, "Configuration file. Other flags and variables are then ignored.").no_key(),
     flag("version", Bool, "false", Full, "Print the version and exit.").no_key(),
 ];
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::gates::{GATES, Stage};
+use super::gates::GATES;
 use super::table::{ALIASES, FLAGS, Support};
 use super::versions::Versions;
 
@@ -41,6 +41,7 @@ pub fn long_help() -> String {
         let _ = writeln!(text, "\n{title}:\n");
         for flag in FLAGS.iter().filter(|flag| flag.support == support) {
             let versions = match flag.versions {
+                _ if flag.is_retcd_only => " (retcd only)".to_owned(),
                 Versions::ALL => String::new(),
                 some => format!(" ({some})"),
             };
@@ -52,11 +53,8 @@ pub fn long_help() -> String {
     list("Accepted and ignored", Support::Ignored);
     let _ = writeln!(text, "\nFeature gates, for --feature-gates A=true,B=false:\n");
     for gate in GATES {
-        let stage = match gate.stage {
-            Stage::Alpha => "ALPHA",
-            Stage::Beta => "BETA",
-        };
-        let _ = writeln!(text, "  {}=true|false ({stage} - default={})", gate.name, gate.default);
+        let (name, stage, default, help) = (gate.name, gate.stage.name(), gate.default, gate.help);
+        let _ = writeln!(text, "  {name}=true|false ({stage} - default={default})\n    {help}");
     }
     let _ = writeln!(text, "\nOld names of flags above:\n");
     for alias in ALIASES {
