@@ -59,7 +59,7 @@ impl DefragJob {
         copied.renamed(&self.shared.dir, DB_FILE);
         let dir = &self.shared.dir;
         dir.sync()
-            .map_err(io_error("sync folder of", dir.path(), DB_FILE))
+            .map_err(io_error("sync directory of", dir.path(), DB_FILE))
             .inspect_err(|error| self.shared.poison(error))?;
         let fresh = copied.read();
         let after = size(&fresh);

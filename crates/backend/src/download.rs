@@ -65,7 +65,10 @@ impl Download {
     /// Makes the content durable. Call it after the last write.
     pub fn sync(&self) -> io::Result<()> {
         if self.len_bytes == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "no database came with it"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the snapshot came without a database",
+            ));
         }
         self.file.sync_all()
     }

@@ -71,7 +71,7 @@ pub enum Error {
     #[error("a commit or a defragmentation is running")]
     Busy,
     /// A commit failed, or the last step of a defragmentation. Applied entries are missing on disk and will not be written.
-    #[error("nothing more can be committed to the database: {cause}")]
+    #[error("the database accepts no further commits: {cause}")]
     Poisoned {
         /// The first failure.
         cause: String,

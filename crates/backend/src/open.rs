@@ -141,14 +141,15 @@ pub(crate) fn open_db(
     }
     // Make the file's name durable. An existing file needs this too: the process that created or renamed it may have
     // been killed before this step.
-    snap_dir.sync().map_err(io_error("sync folder of", snap_dir.path(), name))?;
+    snap_dir.sync().map_err(io_error("sync directory of", snap_dir.path(), name))?;
     Ok(db)
 }
 
 /// Removes the files of an interrupted defragmentation. The database must be open: until it is locked, another process may be
 /// defragmenting it.
 pub fn remove_leftovers(snap_dir: &Arc<dyn Dir>) -> Result<(), Error> {
-    let entries = snap_dir.list().map_err(io_error("list folder of", snap_dir.path(), DB_FILE))?;
+    let entries =
+        snap_dir.list().map_err(io_error("list directory of", snap_dir.path(), DB_FILE))?;
     for entry in entries {
         if entry.name.starts_with(TMP_PREFIX) && !entry.is_dir {
             tracing::info!(

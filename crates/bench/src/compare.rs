@@ -29,9 +29,9 @@ use crate::{RunArguments, in_runtime, load, report};
 /// Settings of a comparison.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CompareArguments {
-    /// The server to compare with: a program, `real` (Debian's etcd as fetched by testkit) or `ours`.
+    /// The server to compare with: a binary, `real` (Debian's etcd as fetched by testkit) or `ours`.
     reference: String,
-    /// The server under test: a program, `real` or `ours`.
+    /// The server under test: a binary, `real` or `ours`.
     subject: String,
     /// Members of each server. Connections are spread over them; CPU time, memory and disk writes are summed over them.
     #[arg(long, default_value_t = 1)]
@@ -45,13 +45,13 @@ pub(crate) struct CompareArguments {
     /// Seconds of warm-up before that, not measured.
     #[arg(long, default_value = "1", value_parser = load::parse_seconds)]
     warmup: Duration,
-    /// Only the rows with these names (comma-separated). A name that no row has stands for all rows whose names contain it.
+    /// Only the rows with these names (comma-separated). A name that no row has selects all rows whose names contain it.
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// List the rows and exit.
     #[arg(long)]
     list: bool,
-    /// Folder for the data directories; should be on a real disk.
+    /// Parent of the data directories; should be on a real disk.
     #[arg(long, default_value = ".")]
     folder: PathBuf,
     /// Keys in the restart and memory rows, each with a value of 256 bytes.
@@ -63,7 +63,7 @@ pub(crate) struct CompareArguments {
     /// Flags for both servers, as `--flag=--snapshot-count=10000`.
     #[arg(long = "flag", allow_hyphen_values = true)]
     flags: Vec<String>,
-    /// Print JSON (every round's figures too) instead of a table.
+    /// Print JSON (every round's results too) instead of a table.
     #[arg(long)]
     json: bool,
     /// Write the JSON to this file as well.
@@ -167,7 +167,7 @@ fn program(name: &str) -> Result<(String, PathBuf)> {
         "ours" => programs::ours()?,
         path => {
             let path = PathBuf::from(path);
-            ensure!(path.is_file(), "{} is no program", path.display());
+            ensure!(path.is_file(), "{} is not a binary", path.display());
             return Ok((name.to_owned(), path));
         }
     };

@@ -39,7 +39,7 @@ impl Gateway {
         self.sender.ready().await.context("wait for the connection")?;
         let response = self.sender.send_request(request).await.context("send a request")?;
         let status = response.status();
-        let body = response.into_body().collect().await.context("read an answer")?.to_bytes();
+        let body = response.into_body().collect().await.context("read a response")?.to_bytes();
         ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
         Ok(body)
     }

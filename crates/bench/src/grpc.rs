@@ -52,7 +52,7 @@ pub(crate) enum CallError {
     #[error("not sent: {0}")]
     NotSent(h2::Error),
     /// The response is not valid gRPC.
-    #[error("malformed answer: {0}")]
+    #[error("malformed response: {0}")]
     Malformed(&'static str),
 }
 
@@ -337,7 +337,7 @@ fn message_len(data: &[u8]) -> Option<usize> {
 fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
     let Some(status) = headers.get("grpc-status") else { return Ok(()) };
     let code = status.to_str().ok().and_then(|text| text.parse().ok());
-    let code: u16 = code.ok_or(CallError::Malformed("grpc-status is no number"))?;
+    let code: u16 = code.ok_or(CallError::Malformed("grpc-status is not a number"))?;
     if code == 0 {
         return Ok(());
     }

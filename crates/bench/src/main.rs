@@ -82,9 +82,9 @@ enum Run {
     Range(RunArguments),
     /// Ranges and puts.
     Mixed(RunArguments),
-    /// Grants of leases.
+    /// Lease grants.
     LeaseGrant(RunArguments),
-    /// Keep-alives of leases. Each client has a lease and a stream; with `--conns` as large as `--clients` also a
+    /// Lease keep-alives. Each client has a lease and a stream; with `--conns` as large as `--clients` also a
     /// connection, like a real client.
     LeaseKeepalive(RunArguments),
     /// Puts of one key with many watchers; counts delivered events.
@@ -134,7 +134,7 @@ struct RunArguments {
     /// Seconds of warm-up before that, not measured.
     #[arg(long, default_value = "1", value_parser = load::parse_seconds)]
     warmup: Duration,
-    /// Operations per second (open loop). Without it, each caller starts its next operation when the last one ends
+    /// Operations per second (open loop). Without it, each client starts its next operation when the last one ends
     /// (closed loop).
     #[arg(long, value_parser = load::parse_rate)]
     rate: Option<f64>,
@@ -229,7 +229,7 @@ fn wait_for_answer(address: &str, limit: Duration) -> Result<()> {
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        bail!("no answer from {address} in {limit:?}")
+        bail!("no response from {address} in {limit:?}")
     })
 }
 
@@ -246,7 +246,7 @@ fn in_folder<T>(parent: &Path, keep: bool, work: impl FnOnce(&Path) -> Result<T>
         .prefix("bench-data-")
         .disable_cleanup(keep)
         .tempdir_in(parent)
-        .context("make a folder")?;
+        .context("create a directory")?;
     work(folder.path()).map_err(|error| error.context(format!("kept {}", folder.keep().display())))
 }
 

@@ -58,7 +58,7 @@ pub(crate) struct Arguments {
     /// Watchers of all keys that do not read, each with a connection. Every second one starts at the first revision.
     #[arg(long, default_value_t = 1000)]
     watchers: u16,
-    /// Folder for the data directory.
+    /// Parent of the data directory.
     #[arg(long, default_value = ".")]
     folder: PathBuf,
 }

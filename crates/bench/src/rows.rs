@@ -76,7 +76,7 @@ impl Row {
     fn parse(name: &'static str, command: &'static str) -> Result<Self> {
         let words = std::iter::once("bench").chain(command.split_whitespace());
         let parsed = Arguments::try_parse_from(words).with_context(|| format!("row {name}"))?;
-        let Command::Run(run) = parsed.command else { bail!("row {name} is no workload") };
+        let Command::Run(run) = parsed.command else { bail!("row {name} is not a workload") };
         let (workload, arguments) = run.split();
         Ok(Self { name, command, workload, arguments })
     }

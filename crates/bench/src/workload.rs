@@ -40,9 +40,9 @@ pub(crate) enum Workload {
     Range,
     /// Ranges and puts.
     Mixed,
-    /// Grants of leases.
+    /// Lease grants.
     LeaseGrant,
-    /// Keep-alives, each caller with a lease and a stream of its own.
+    /// Keep-alives, each client with a lease and a stream of its own.
     LeaseKeepalive,
     /// Puts of one key that every watcher watches; an operation is an event delivered.
     WatchFanOut,
@@ -53,19 +53,19 @@ pub(crate) enum Workload {
     WatchBesideReads,
     /// Puts of a number of different keys, as fast as possible.
     Fill,
-    /// Puts through the JSON gateway, each caller with a connection of its own.
+    /// Puts through the JSON gateway, each client with a connection of its own.
     GatewayPut,
-    /// Gets of one key through the JSON gateway, each caller with a connection of its own.
+    /// Gets of one key through the JSON gateway, each client with a connection of its own.
     GatewayGet,
 }
 
 /// The sizes of a workload.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Shape {
-    /// TCP connections; the callers share them.
+    /// TCP connections; the clients share them.
     #[arg(long, default_value_t = 8)]
     pub(crate) conns: usize,
-    /// Callers. Each has one operation in progress at a time.
+    /// Concurrent clients. Each has one operation in progress at a time.
     #[arg(long, default_value_t = 64)]
     pub(crate) clients: usize,
     /// Bytes in a key.
@@ -170,7 +170,7 @@ impl Bench {
             }
             connections.push(connection);
         }
-        ensure!(!connections.is_empty(), "there is no server to speak to");
+        ensure!(!connections.is_empty(), "no endpoint is given");
         let mut random = Random::new(shape.seed);
         // Random bytes, so that compression would not help a server.
         let value = (0..shape.val_size)
@@ -318,7 +318,7 @@ async fn range(
                 ..Default::default()
             };
             let answer = bench.connection(caller).unary(&range, frame(&request)).await?;
-            ensure!(answer.len() >= bytes_min, "an answer of {} bytes lacks keys", answer.len());
+            ensure!(answer.len() >= bytes_min, "a response of {} bytes lacks keys", answer.len());
             Ok(())
         }
     })
@@ -351,7 +351,7 @@ async fn gateway(
             if is_reading {
                 let body = format!(r#"{{"key":"{key}"}}"#);
                 let answer = own.post("/v3/kv/range", body).await?;
-                ensure!(answer.len() > bench.shape.val_size, "an answer lacks its value");
+                ensure!(answer.len() > bench.shape.val_size, "a response lacks its value");
             } else {
                 let body = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
                 own.post("/v3/kv/put", body).await?;
@@ -411,7 +411,8 @@ async fn lease_keepalive(
             let mut own = kept.borrow_mut().take().context("the stream broke before")?;
             own.outgoing.send(own.request.clone())?;
             let answer = own.incoming.next().await?.context("the stream ended")?;
-            let answer = pb::LeaseKeepAliveResponse::decode(answer).context("decode the answer")?;
+            let answer =
+                pb::LeaseKeepAliveResponse::decode(answer).context("decode the response")?;
             ensure!(answer.ttl == LEASE_TTL, "the lease is gone");
             *kept.borrow_mut() = Some(own);
             Ok(())
@@ -459,7 +460,7 @@ async fn watch(
         for _ in &creates {
             let answer =
                 incoming.next().await.context("create a watch")?.context("the stream ended")?;
-            let answer = pb::WatchResponse::decode(answer).context("decode the answer")?;
+            let answer = pb::WatchResponse::decode(answer).context("decode the response")?;
             ensure!(
                 answer.created && !answer.canceled,
                 "a watch was refused: {}",

@@ -37,7 +37,7 @@ pub enum Error {
         what: String,
     },
     /// A write to a database that was opened for reading only.
-    #[error("{file} is opened for reading only")]
+    #[error("{file} is opened read-only")]
     ReadOnly {
         /// Path of the file.
         file: String,

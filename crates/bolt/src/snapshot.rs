@@ -104,7 +104,7 @@ impl View {
         let page = PageId(at.0 + (same.count() / page_size) as u64);
         Err(Damage::new(
             page,
-            "the memory map does not show what was written: the file system is not fit for a database",
+            "the memory map does not reflect writes: this file system cannot hold the database",
         ))
     }
 }

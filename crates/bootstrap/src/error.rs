@@ -23,7 +23,7 @@ pub enum Error {
     #[error("raft: {0}")]
     Raft(#[from] raft::ConfigError),
     /// The log's metadata, which has the ids of member and cluster, cannot be decoded.
-    #[error("{path}: the log's metadata cannot be read: {why}")]
+    #[error("{path}: the WAL's metadata cannot be read: {why}")]
     Metadata {
         /// The log's directory.
         path: PathBuf,
@@ -31,7 +31,7 @@ pub enum Error {
         why: String,
     },
     /// An entry of the log cannot be decoded.
-    #[error("{path}: entry of the log: {why}")]
+    #[error("{path}: WAL entry: {why}")]
     Entry {
         /// The log's directory.
         path: PathBuf,
@@ -39,16 +39,18 @@ pub enum Error {
         why: String,
     },
     /// There is a raft snapshot but no database.
-    #[error("{path}: database file of the backend is missing, although the log has been applied")]
+    #[error(
+        "{path}: database file of the backend is missing, although WAL entries have been applied"
+    )]
     DatabaseMissing {
         /// The directory where the database should be.
         path: PathBuf,
     },
     /// There is a database with applied entries but no log.
     #[error(
-        "{path}: there is no log here, and {database} has applied entry {applied} of one: name the log's directory with --wal-dir if \
-         it is elsewhere; if the database is a copy from a backup, restore the backup with 'etcdutl snapshot restore'; if the log is \
-         lost, remove this member from its cluster and add it again with an empty data directory"
+        "{path}: there is no WAL here, but {database} has applied entry {applied}: set --wal-dir to the WAL directory if it is \
+         elsewhere; if the database is a copy from a backup, restore the backup with 'etcdutl snapshot restore'; if the WAL is lost, \
+         remove this member from its cluster and add it again with an empty data directory"
     )]
     LogMissing {
         /// The directory where the log should be.
@@ -60,9 +62,9 @@ pub enum Error {
     },
     /// The log ends before the last entry applied to the database, although the log is written first.
     #[error(
-        "{path}: the log ends at entry {last}, and the database has applied entry {applied}: the log has lost what was \
-         acknowledged (a copy of a log that was cut off ends in .broken), or it does not belong to the database (another --wal-dir, \
-         a backup copied to its place); restore from a backup, with 'etcdutl snapshot restore'"
+        "{path}: the WAL ends at entry {last}, and the database has applied entry {applied}: the WAL has lost acknowledged entries (the \
+         copy of a truncated WAL file ends in .broken), or it does not belong to the database (another --wal-dir, a backup copied to its \
+         place); restore from a backup, with 'etcdutl snapshot restore'"
     )]
     LogBehindDatabase {
         /// The log's directory.
@@ -75,9 +77,9 @@ pub enum Error {
     /// `--force-new-cluster` with a database from the leader that has applied more entries than the log has. Nothing was
     /// changed, so the member can still start without the flag.
     #[error(
-        "{path}: the log ends at entry {last}, and the database that came from the leader has applied entry {applied}: without \
-         the leader the entries between them cannot be had, so --force-new-cluster cannot go on from here; use the directory of \
-         another member, or found a new cluster from this member's database file (etcdutl snapshot restore --skip-hash-check)"
+        "{path}: the WAL ends at entry {last}, and the database that came from the leader has applied entry {applied}: only the leader \
+         has the entries between them, so --force-new-cluster cannot continue; use the directory of another member, or bootstrap a new \
+         cluster from this member's database file (etcdutl snapshot restore --skip-hash-check)"
     )]
     ForcedWithoutEntries {
         /// The log's directory.
@@ -110,9 +112,9 @@ pub enum Error {
     },
     /// The last entry applied to the database is not the log's entry at that index.
     #[error(
-        "{database}: the last entry applied is {index} of term {applied_term}, and in the log {log} entry {index} has term \
-         {log_term}: the log lost that entry and got another, or the two files are not of one member; remove this member from the \
-         cluster and add it again with an empty data directory, or restore from a backup"
+        "{database}: the last entry applied is {index} of term {applied_term}, and in the WAL {log} entry {index} has term {log_term}: \
+         the WAL lost that entry and got another, or the two files belong to different members; remove this member from the cluster and \
+         add it again with an empty data directory, or restore from a backup"
     )]
     EntryReplaced {
         /// The database.
@@ -128,8 +130,8 @@ pub enum Error {
     },
     /// The database and the log have no member in common.
     #[error(
-        "{database}: this is the database of another cluster than that of the log {log}: its members are {}, and those in the log are \
-         {}; name the log's directory with --wal-dir if it is elsewhere, and put the database of this member back",
+        "{database}: this database and the WAL {log} belong to different clusters: its members are {}, and those in the WAL are {}; set \
+         --wal-dir to the WAL directory if it is elsewhere, and put the database of this member back",
         id_list(.stored),
         id_list(.logged)
     )]
@@ -156,7 +158,7 @@ pub enum Error {
     },
     /// The cluster has a version that this program cannot emulate.
     #[error(
-        "the cluster has version {cluster}, which this program does not know: it knows {}",
+        "the cluster has version {cluster}, which this binary does not support: it supports {}",
         Version::list_emulated("and")
     )]
     UnknownVersion {
@@ -165,8 +167,8 @@ pub enum Error {
     },
     /// The operator asked for an older version than that of the cluster, and no downgrade to it is enabled.
     #[error(
-        "the cluster has version {cluster}, and this member is to be {asked}: enable a downgrade first (etcdctl downgrade \
-         enable), or ask for no version"
+        "the cluster has version {cluster}, and this member would emulate {asked}: enable a downgrade first (etcdctl downgrade \
+         enable), or do not set --emulated-version"
     )]
     Lowered {
         /// The cluster's version.

@@ -104,7 +104,7 @@ pub enum RestoreError {
     },
     /// The file ends neither with a whole page nor with a hash.
     #[error(
-        "the file has {bytes} bytes after its last page, and a hash has {HASH_BYTES}: it was cut off"
+        "the file has {bytes} bytes after its last page, and a hash has {HASH_BYTES}: it is truncated"
     )]
     CutOff {
         /// Number of bytes after the last page.

@@ -43,8 +43,8 @@ fn wal_that_replaced_last_applied_entry_stops_start() {
         let error = open(dirs(&disk), &options(force_new_cluster)).map(drop).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "/sim/snap/db: the last entry applied is 8 of term 2, and in the log /sim/wal entry 8 has term 3: the log lost that entry and \
-             got another, or the two files are not of one member; remove this member from the cluster and add it again with an \
+            "/sim/snap/db: the last entry applied is 8 of term 2, and in the WAL /sim/wal entry 8 has term 3: the WAL lost that entry \
+             and got another, or the two files belong to different members; remove this member from the cluster and add it again with an \
              empty data directory, or restore from a backup"
         );
     }
@@ -186,7 +186,7 @@ fn wal_of_another_cluster_stops_start() {
     let error = open(dirs(&other), &options(false)).map(drop).unwrap_err();
     assert!(matches!(error, Error::OtherCluster { .. }), "{error}");
     assert!(
-        error.to_string().contains("its members are abc, and those in the log are "),
+        error.to_string().contains("its members are abc, and those in the WAL are "),
         "{error}"
     );
 }
@@ -344,7 +344,7 @@ fn etcd_22688_force_new_cluster_without_entries_that_the_database_has_changes_no
 
     let error = open(dirs(&disk), &options(true)).map(drop).unwrap_err().to_string();
     assert!(
-        error.starts_with("/sim/wal: the log ends at entry 10, and the database that came from"),
+        error.starts_with("/sim/wal: the WAL ends at entry 10, and the database that came from"),
         "{error}"
     );
     // The leader may be back: then it sends what is missing.

@@ -90,7 +90,7 @@ pub enum V2KeysError {
     Document(#[from] v2store::LoadError),
     /// The database lacks v3 requests of the log.
     #[error(
-        "the database lacks the last {count} v3 requests of the log, because the member was killed: start it once more with its own \
+        "the database lacks the last {count} v3 requests of the WAL, because the member was killed: start it once more with its own \
          version of etcd, and stop it with SIGTERM"
     )]
     BehindLog {

@@ -155,8 +155,7 @@ mod tests {
             None,
             Some(V3_5),
             Err(
-                "the cluster has version 3.6.0, and this member is to be 3.5.37: enable a downgrade first (etcdctl downgrade \
-                 enable), or ask for no version",
+                "the cluster has version 3.6.0, and this member would emulate 3.5.37: enable a downgrade first (etcdctl downgrade enable), or do not set --emulated-version",
             ),
         );
         check(cluster, Some(V3_5.of_cluster()), Some(V3_5), Ok(V3_5));
@@ -170,7 +169,7 @@ mod tests {
             None,
             None,
             Err(
-                "the cluster has version 3.8.0, which this program does not know: it knows 3.5, 3.6 and 3.7",
+                "the cluster has version 3.8.0, which this binary does not support: it supports 3.5, 3.6 and 3.7",
             ),
         );
     }

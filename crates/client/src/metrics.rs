@@ -24,7 +24,7 @@ pub(crate) async fn read(endpoint: &Endpoint, tls: Option<tls::Settings>) -> Res
         HttpRequest { method: "GET", target: "/metrics".to_owned(), ..HttpRequest::default() };
     let response = send_http1(endpoint, connection, request).await.map_err(failed)?;
     if response.status() != 200 {
-        return Err(failed(format!("the server answers with the status {}", response.status())));
+        return Err(failed(format!("the server responded with status {}", response.status())));
     }
     let body = response.body(METRICS_BYTES_MAX).await.map_err(failed)?;
     Ok(String::from_utf8_lossy(&body).into_owned())

@@ -305,7 +305,7 @@ impl Member {
             .context("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME")?;
         let path = Path::new(folder).join(name);
         if !path.is_file() {
-            bail!("the snapshot {} of ETCD_START_FROM_SNAPSHOT is not there", path.display());
+            bail!("the snapshot {} of ETCD_START_FROM_SNAPSHOT does not exist", path.display());
         }
         Ok(Some(path))
     }

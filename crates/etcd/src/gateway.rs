@@ -14,28 +14,18 @@ const COMMAND: Command = Command {
     name: "gateway",
     subject: "gateway",
     flags: &[
-        flag("discovery-srv", Kind::Text, "", "DNS domain whose SRV records name the endpoints"),
-        flag("discovery-srv-name", Kind::Text, "", "suffix of the service's name in SRV records"),
-        flag("endpoints", Kind::List, "127.0.0.1:2379", "endpoints of the cluster, with commas"),
+        flag("discovery-srv", Kind::Text, "", "domain to query for SRV records of the endpoints"),
+        flag("discovery-srv-name", Kind::Text, "", "suffix of the SRV service name"),
+        flag("endpoints", Kind::List, "127.0.0.1:2379", "comma-separated endpoints of the cluster"),
         flag(
             "insecure-discovery",
             Kind::Bool,
             "",
-            "take endpoints from SRV records that have no TLS or do not answer",
+            "accept SRV endpoints that do not use TLS or do not respond",
         ),
-        flag("listen-addr", Kind::Text, "127.0.0.1:23790", "address to accept connections on"),
-        flag(
-            "retry-delay",
-            Kind::Duration,
-            "1m0s",
-            "how long a failed endpoint is left out before it is dialled again",
-        ),
-        flag(
-            "trusted-ca-file",
-            Kind::Text,
-            "",
-            "no effect: certificates are checked by the clients",
-        ),
+        flag("listen-addr", Kind::Text, "127.0.0.1:23790", "listen address"),
+        flag("retry-delay", Kind::Duration, "1m0s", "delay before a failed endpoint is retried"),
+        flag("trusted-ca-file", Kind::Text, "", "no effect: the clients verify certificates"),
     ],
 };
 

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 /// Advice at the end of each error.
 const ADVICE: &str =
-    "is not UTF-8; for a path with such a name, give a link to it that has a name in UTF-8";
+    "is not UTF-8; for a path with such a name, use a symbolic link with a UTF-8 name";
 
 /// Returns the arguments as text.
 ///

@@ -124,8 +124,8 @@ mod tests {
         let root = spec::root();
         let alarm = root.commands.iter().find(|command| command.name == "alarm").unwrap();
         let text = help(&[&root, alarm]);
-        let start = "NAME:\n\talarm - Shows and clears alarms\n\nUSAGE:\n\tetcdctl alarm <subcommand> [flags]\n\n\
-                     API VERSION:\n\t3.5\n\n\nCOMMANDS:\n\tdisarm\tClears all alarms\n\tlist\tLists the alarms\n\nOPTIONS:\n";
+        let start = "NAME:\n\talarm - Lists and disarms alarms\n\nUSAGE:\n\tetcdctl alarm <subcommand> [flags]\n\n\
+                     API VERSION:\n\t3.5\n\n\nCOMMANDS:\n\tdisarm\tDisarms all alarms\n\tlist\tLists the alarms\n\nOPTIONS:\n";
         assert!(text.starts_with(start), "{text}");
     }
 }

@@ -145,40 +145,40 @@ pub const GLOBAL: &[Flag] = &[
         "",
         "token to send instead of authenticating; --user has no effect",
     ),
-    flag("cacert", Kind::Text, "", "CA bundle that servers' certificates are checked with"),
-    flag("cert", Kind::Text, "", "certificate file to present to servers; needs --key"),
+    flag("cacert", Kind::Text, "", "CA bundle that verifies server certificates"),
+    flag("cert", Kind::Text, "", "client certificate file to present to servers; needs --key"),
     flag(
         "command-timeout",
         Kind::Duration,
         "5s",
-        "time limit of short commands, without connecting",
+        "timeout of short commands, excluding the dial timeout",
     ),
-    switch("debug", "show settings and connections on standard error"),
-    flag("dial-timeout", Kind::Duration, "2s", "time limit of connecting"),
+    switch("debug", "log settings and connections to standard error"),
+    flag("dial-timeout", Kind::Duration, "2s", "dial timeout of connections"),
     Flag {
         name: "discovery-srv",
         short: Some('d'),
         kind: Kind::Text,
         default: "",
-        help: "domain whose SRV records name the endpoints",
+        help: "domain to query for SRV records of the endpoints",
     },
-    flag("discovery-srv-name", Kind::Text, "", "suffix of the service names in these records"),
+    flag("discovery-srv-name", Kind::Text, "", "suffix of the SRV service name"),
     flag("endpoints", Kind::List, "127.0.0.1:2379", "gRPC endpoints"),
     switch("hex", "show bytes as hex"),
     flag("insecure-discovery", Kind::Bool, "true", "accept SRV records of endpoints without TLS"),
-    switch("insecure-skip-tls-verify", "do not check servers' certificates (only for tests)"),
+    switch("insecure-skip-tls-verify", "skip verification of server certificates (for tests only)"),
     flag("insecure-transport", Kind::Bool, "true", "connect without TLS"),
-    flag("keepalive-time", Kind::Duration, "2s", "silence after which a connection is probed"),
-    flag("keepalive-timeout", Kind::Duration, "6s", "time a probe may go unanswered"),
+    flag("keepalive-time", Kind::Duration, "2s", "idle time before a keepalive ping"),
+    flag("keepalive-timeout", Kind::Duration, "6s", "timeout of keepalive pings"),
     flag("key", Kind::Text, "", "key file of the certificate in --cert"),
-    flag("max-recv-bytes", Kind::Int, "0", "largest response to accept, in bytes (0: any)"),
-    flag("max-request-bytes", Kind::Int, "0", "largest request to send, in bytes (0: 2 MiB)"),
+    flag("max-recv-bytes", Kind::Int, "0", "maximum response size, in bytes (0: no limit)"),
+    flag("max-request-bytes", Kind::Int, "0", "maximum request size, in bytes (0: 2 MiB)"),
     flag("password", Kind::Text, "", "password of the user; then --user must be the name alone"),
     flag(
         "user",
         Kind::Text,
         "",
-        "name[:password] to authenticate with; asks for a missing password",
+        "name[:password] to authenticate with; prompts for a missing password",
     ),
     Flag {
         name: "write-out",
@@ -193,14 +193,17 @@ pub const GLOBAL: &[Flag] = &[
 pub const USER_ADD: &[Flag] = &[
     INTERACTIVE,
     flag("new-user-password", Kind::Text, "", "password of the new user"),
-    switch("no-password", "a user who can only be named by a certificate"),
+    switch(
+        "no-password",
+        "create a user without a password, who authenticates by client certificate",
+    ),
 ];
 
 /// Flags of `user passwd`.
 pub const USER_PASSWD: &[Flag] = &[INTERACTIVE];
 
 /// Flags of `user get`.
-pub const USER_GET: &[Flag] = &[switch("detail", "show what the user's roles may do")];
+pub const USER_GET: &[Flag] = &[switch("detail", "show the permissions of the user's roles")];
 
 /// Flags of `role grant-permission` and `role revoke-permission`.
 pub const PERMISSION: &[Flag] = &[
@@ -208,8 +211,12 @@ pub const PERMISSION: &[Flag] = &[
     switch("prefix", "all keys with the given prefix"),
 ];
 
-const INTERACTIVE: Flag =
-    flag("interactive", Kind::Bool, "true", "ask for the password instead of reading it");
+const INTERACTIVE: Flag = flag(
+    "interactive",
+    Kind::Bool,
+    "true",
+    "prompt for the password instead of reading it from standard input",
+);
 
 const CONSISTENCY: Flag =
     flag("consistency", Kind::Choice(&["l", "s"]), "l", "linearizable (l) or serializable (s)");
@@ -220,7 +227,7 @@ pub const GET: &[Flag] = &[
     switch("count-only", "only count the keys"),
     switch("from-key", "all keys from the given one on, in byte order"),
     switch("keys-only", "only the keys, no values"),
-    flag("limit", Kind::Int, "0", "number of results at most"),
+    flag("limit", Kind::Int, "0", "maximum number of results"),
     flag(
         "max-create-rev",
         Kind::Int,
@@ -263,7 +270,7 @@ pub const PUT: &[Flag] = &[
     switch("ignore-lease", "keep the key's lease"),
     switch("ignore-value", "keep the key's value"),
     flag("lease", Kind::Text, "0", "lease to attach to the key, in hex"),
-    switch("prev-kv", "show the key as it was before"),
+    switch("prev-kv", "show the previous key-value pair"),
 ];
 
 /// Flags of `del`, also in transactions.
@@ -271,7 +278,7 @@ pub const DEL: &[Flag] = &[
     switch("from-key", "all keys from the given one on, in byte order"),
     switch("prefix", "all keys with the given prefix"),
     switch("prev-kv", "show the deleted keys"),
-    switch("range", "delete the range of keys without a notice"),
+    switch("range", "delete the range of keys without a warning"),
 ];
 
 /// Flags of `watch`, also in interactive lines.
@@ -284,20 +291,19 @@ pub const WATCH: &[Flag] = &[
         help: "read watch requests from standard input",
     },
     switch("prefix", "all keys with the given prefix"),
-    switch("prev-kv", "show keys as they were before"),
-    switch("progress-notify", "show the server's reports of progress"),
+    switch("prev-kv", "show the previous key-value pair of each event"),
+    switch("progress-notify", "show the server's progress notifications"),
     flag("rev", Kind::Int, "0", "revision to start from"),
 ];
 
-const LOCK: &[Flag] =
-    &[flag("ttl", Kind::Int, "10", "time to live of the lock's lease, in seconds")];
+const LOCK: &[Flag] = &[flag("ttl", Kind::Int, "10", "TTL of the lock's lease, in seconds")];
 
 const ELECT: &[Flag] = &[Flag {
     name: "listen",
     short: Some('l'),
     kind: Kind::Bool,
     default: "false",
-    help: "follow the election without taking part",
+    help: "observe the election without campaigning",
 }];
 
 const CLUSTER: &[Flag] = &[switch("cluster", "use every endpoint of the cluster's member list")];
@@ -320,13 +326,15 @@ const DEFRAG: &[Flag] = &[
 const PEER_URLS: Flag =
     flag("peer-urls", Kind::Text, "", "the member's peer URLs, separated by commas");
 
-const COMPACTION: &[Flag] = &[switch("physical", "wait until the history is gone from disk")];
+const COMPACTION: &[Flag] =
+    &[switch("physical", "wait until the old revisions are physically removed")];
 
 const TIME_TO_LIVE: &[Flag] = &[switch("keys", "show the lease's keys")];
 
 const KEEP_ALIVE: &[Flag] = &[switch("once", "renew once and exit")];
 
-const MEMBER_ADD: &[Flag] = &[switch("learner", "the member does not vote yet"), PEER_URLS];
+const MEMBER_ADD: &[Flag] =
+    &[switch("learner", "add the member as a learner, which does not vote"), PEER_URLS];
 
 const MEMBER_UPDATE: &[Flag] = &[PEER_URLS];
 
@@ -356,17 +364,23 @@ fn commands() -> Vec<Command> {
         leaf(
             "compaction",
             " [options] <revision>",
-            "Drops the history of keys before a revision",
+            "Compacts the key history before a revision",
             COMPACTION,
             Action::Compaction,
         ),
         alarm(),
-        leaf("defrag", "", "Gives the free space of members' storage back", DEFRAG, Action::Defrag),
+        leaf(
+            "defrag",
+            "",
+            "Defragments the members' databases to release free space",
+            DEFRAG,
+            Action::Defrag,
+        ),
         endpoint(),
         leaf(
             "move-leader",
             " <transferee-member-id>",
-            "Hands leadership to another member",
+            "Transfers leadership to another member",
             &[],
             Action::MoveLeader,
         ),
@@ -379,31 +393,37 @@ fn commands() -> Vec<Command> {
         leaf(
             "lock",
             " <lockname> [exec-command arg1 arg2 ...]",
-            "Holds a named lock",
+            "Acquires and holds a named lock",
             LOCK,
             Action::Lock,
         ),
         leaf(
             "elect",
             " <election-name> [proposal]",
-            "Takes part in an election or follows it",
+            "Campaigns in a leader election or observes it",
             ELECT,
             Action::Elect,
         ),
         group(
             "auth",
-            "Turns authentication on and off",
+            "Enables and disables authentication",
             vec![
-                leaf("enable", "", "Turns authentication on", &[], Action::AuthEnable),
-                leaf("disable", "", "Turns authentication off", &[], Action::AuthDisable),
-                leaf("status", "", "Shows whether authentication is on", &[], Action::AuthStatus),
+                leaf("enable", "", "Enables authentication", &[], Action::AuthEnable),
+                leaf("disable", "", "Disables authentication", &[], Action::AuthDisable),
+                leaf(
+                    "status",
+                    "",
+                    "Shows whether authentication is enabled",
+                    &[],
+                    Action::AuthStatus,
+                ),
             ],
         ),
         user(),
         role(),
         tools::check(),
         leaf("help", " [command]", "Shows help for a command", &[], Action::Help),
-        leaf("options", "", "Lists the flags that all commands have", &[], Action::Options),
+        leaf("options", "", "Lists the global flags", &[], Action::Options),
         completion(Action::Completion),
         downgrade(),
     ]
@@ -439,7 +459,7 @@ fn txn() -> Command {
                 short: Some('i'),
                 kind: Kind::Bool,
                 default: "false",
-                help: "say which part is read next",
+                help: "prompt for each part of the transaction",
             }],
             Action::Txn,
         )
@@ -450,7 +470,7 @@ fn watch() -> Command {
     leaf(
         "watch",
         " [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-        "Follows changes of keys",
+        "Watches keys for changes",
         WATCH,
         Action::Watch,
     )
@@ -459,9 +479,9 @@ fn watch() -> Command {
 fn alarm() -> Command {
     group(
         "alarm",
-        "Shows and clears alarms",
+        "Lists and disarms alarms",
         vec![
-            leaf("disarm", "", "Clears all alarms", &[], Action::AlarmDisarm),
+            leaf("disarm", "", "Disarms all alarms", &[], Action::AlarmDisarm),
             leaf("list", "", "Lists the alarms", &[], Action::AlarmList),
         ],
     )
@@ -470,19 +490,19 @@ fn alarm() -> Command {
 fn endpoint() -> Command {
     group(
         "endpoint",
-        "Shows the state of endpoints",
+        "Shows the health and status of endpoints",
         vec![
             leaf(
                 "health",
                 "",
-                "Checks that the endpoints can write",
+                "Checks the health of the endpoints",
                 CLUSTER,
                 Action::EndpointHealth,
             ),
             leaf(
                 "status",
                 "",
-                "Shows the state of the endpoints' members",
+                "Shows the status of the endpoints' members",
                 CLUSTER,
                 Action::EndpointStatus,
             ),
@@ -500,20 +520,20 @@ fn endpoint() -> Command {
 fn lease() -> Command {
     group(
         "lease",
-        "Handles leases",
+        "Manages leases",
         vec![
-            leaf("grant", " <ttl>", "Creates a lease", &[], Action::LeaseGrant),
+            leaf("grant", " <ttl>", "Grants a lease", &[], Action::LeaseGrant),
             leaf(
                 "revoke",
                 " <leaseID>",
-                "Ends a lease and deletes its keys",
+                "Revokes a lease and deletes its keys",
                 &[],
                 Action::LeaseRevoke,
             ),
             leaf(
                 "timetolive",
                 " <leaseID> [options]",
-                "Shows the remaining time of a lease",
+                "Shows the remaining TTL of a lease",
                 TIME_TO_LIVE,
                 Action::LeaseTimeToLive,
             ),
@@ -532,7 +552,7 @@ fn lease() -> Command {
 fn member() -> Command {
     group(
         "member",
-        "Changes and shows the membership",
+        "Manages the cluster's members",
         vec![
             leaf("add", " <memberName> [options]", "Adds a member", MEMBER_ADD, Action::MemberAdd),
             leaf("remove", " <memberID>", "Removes a member", &[], Action::MemberRemove),
@@ -544,10 +564,16 @@ fn member() -> Command {
                 Action::MemberUpdate,
             ),
             Command {
-                long: "The simple output has one line a member: ID, status, name, peer URLs, client URLs, is a learner.",
+                long: "The simple output has one line per member: ID, status, name, peer URLs, client URLs, is a learner.",
                 ..leaf("list", "", "Lists the members", &[CONSISTENCY], Action::MemberList)
             },
-            leaf("promote", " <memberID>", "Makes a learner a voter", &[], Action::MemberPromote),
+            leaf(
+                "promote",
+                " <memberID>",
+                "Promotes a learner to a voting member",
+                &[],
+                Action::MemberPromote,
+            ),
         ],
     )
 }
@@ -574,7 +600,7 @@ fn downgrade() -> Command {
             leaf(
                 "cancel",
                 "",
-                "Ends a downgrade that was enabled",
+                "Cancels an enabled downgrade",
                 &[],
                 Action::Downgrade(DowngradeAction::Cancel),
             ),
@@ -609,7 +635,7 @@ fn snapshot() -> Command {
 fn user() -> Command {
     group(
         "user",
-        "Handles users",
+        "Manages users",
         vec![
             leaf(
                 "add",
@@ -644,7 +670,7 @@ fn user() -> Command {
             leaf(
                 "revoke-role",
                 " <user name> <role name>",
-                "Takes a role from a user",
+                "Revokes a role from a user",
                 &[],
                 Action::UserRevokeRole,
             ),
@@ -655,7 +681,7 @@ fn user() -> Command {
 fn role() -> Command {
     group(
         "role",
-        "Handles roles",
+        "Manages roles",
         vec![
             leaf("add", " <role name>", "Adds a role", &[], Action::RoleAdd),
             leaf("delete", " <role name>", "Deletes a role", &[], Action::RoleDelete),
@@ -664,14 +690,14 @@ fn role() -> Command {
             leaf(
                 "grant-permission",
                 " [options] <role name> <permission type> <key> [endkey]",
-                "Grants a key range to a role",
+                "Grants a role permission for a key range",
                 PERMISSION,
                 Action::RoleGrantPermission,
             ),
             leaf(
                 "revoke-permission",
                 " [options] <role name> <key> [endkey]",
-                "Takes a key range from a role",
+                "Revokes a role's permission for a key range",
                 PERMISSION,
                 Action::RoleRevokePermission,
             ),

@@ -42,7 +42,7 @@ pub(crate) const DATA_FLAGS: &[Flag] = &[
         "0",
         "--quota-backend-bytes of the member (0: the default, 2 GiB)",
     ),
-    flag("wal-dir", FlagKind::Text, "", "directory of the log, if not in the data directory"),
+    flag("wal-dir", FlagKind::Text, "", "WAL directory, if not in the data directory"),
 ];
 
 /// The explanation above the help of `check data`.
@@ -52,13 +52,13 @@ not, why and what to do. Nothing is changed. A running member is not disturbed: 
 
 The exit code is that of the first problem. Problems that keep the member from starting come first.
    0  no problem                              17  snapshot: a raft snapshot file is damaged
-  10  in-use: a member uses the files         18  mismatch: log and database are not of the same moment
-  11  rights: owner or rights are wrong       19  foreign: log and database are of different members
+  10  in-use: a member uses the files         18  mismatch: WAL and database are from different points in time
+  11  rights: wrong owner or permissions      19  foreign: WAL and database belong to different members
   12  unreadable: the system cannot read      20  membership: the stores of the members differ, or the member
   13  missing: a file or directory is missing     was removed
-  14  log: the log is damaged                 21  version: too new or too old
-  15  torn-log: the log's end is incomplete   22  v2-data: keys or requests of the v2 API
-  16  database: the database is damaged       23  quota: more than nine tenths are used";
+  14  log: the WAL is damaged                 21  version: too new or too old
+  15  torn-log: the WAL's end is incomplete   22  v2-data: keys or requests of the v2 API
+  16  database: the database is damaged       23  quota: more than 90% is used";
 
 /// The exit code for a kind of problem.
 fn exit_code(kind: Kind) -> i32 {

@@ -40,10 +40,10 @@ pub(crate) const FLAGS: &[Flag] = &[
         "stream-decoder",
         Kind::Text,
         "",
-        "program that gets each entry's data as a line of hexadecimal digits, and answers with a line 'status|data'",
+        "command that reads each entry's data as a line of hex digits, and responds with a line 'status|data'",
     ),
-    flag("wal-dir", Kind::Text, "", "directory of the log, if not in the data directory"),
-    flag("whole-values", Kind::Bool, "false", "print long values whole"),
+    flag("wal-dir", Kind::Text, "", "WAL directory, if not in the data directory"),
+    flag("whole-values", Kind::Bool, "false", "do not truncate long values"),
 ];
 
 /// Names of `--entry-type`. Those of requests are `IRR` and the request's name.
@@ -179,7 +179,7 @@ fn load_snapshot(data: &Path, name: &str) -> Result<raftpb::SnapshotMetadata, Fa
 fn print_summary(lines: &mut Lines, summary: &wal::Summary) -> Outcome {
     let wal::Summary { metadata, hard_state, last_index, .. } = summary;
     let Metadata { node_id, cluster_id } = Metadata::decode(metadata.clone())
-        .map_err(|error| Failure::error(format!("the log's metadata cannot be read: {error}")))?;
+        .map_err(|error| Failure::error(format!("the WAL's metadata cannot be read: {error}")))?;
     let raftpb::HardState { term, vote, commit } = hard_state;
     lines.line(format_args!(
         "WAL metadata:\nnodeID={node_id:x} clusterID={cluster_id:x} term={term} commitIndex={commit} vote={vote:x}\n\

@@ -55,12 +55,11 @@ mod tests {
             usage(&[&root, snapshot]),
             "Usage:\n  etcdutl snapshot [command]\n\n\
              Available Commands:\n\
-             \x20 restore     Makes a member's data directory from a snapshot\n\
+             \x20 restore     Restores a snapshot into a new data directory\n\
              \x20 status      Shows hash, revision and size of a snapshot\n\n\
              Flags:\n  -h, --help   help for this command\n\n\
              Global Flags:\n\
-             \x20     --timeout duration   time to wait for a member that has the database open; 0 waits for ever (default: no \
-             waiting)\n\
+             \x20     --timeout duration   timeout for the lock of a database that a member has open; 0 waits forever (default: no waiting)\n\
              \x20 -w, --write-out string   output format: fields, json, simple or table (default \"simple\")\n\n\
              Use \"etcdutl snapshot [command] --help\" for more information about a command.\n"
         );

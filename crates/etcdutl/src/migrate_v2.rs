@@ -22,8 +22,8 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "data directory of a stopped member; required"),
     flag("dry-run", Kind::Bool, "false", "only list what would be moved"),
     flag("no-ttl", Kind::Bool, "false", "leave out keys that expire"),
-    flag("output", Kind::Text, "", "backup file to make; required without --dry-run"),
-    flag("wal-dir", Kind::Text, "", "directory of the member's log, if not in the data directory"),
+    flag("output", Kind::Text, "", "backup file to create; required without --dry-run"),
+    flag("wal-dir", Kind::Text, "", "the member's WAL directory, if not in the data directory"),
 ];
 
 pub(crate) fn migrate_v2(invocation: &Invocation<'_>) -> Outcome {

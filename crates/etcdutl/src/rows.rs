@@ -30,11 +30,11 @@ pub(crate) const FLAGS: &[Flag] = &[
         "false",
         "print the hash of all rows, as members of etcd 3.5 compute it",
     ),
-    flag("limit", Kind::Uint, "0", "most rows to print of each bucket (0: all)"),
+    flag("limit", Kind::Uint, "0", "maximum number of rows to print per bucket (0: all)"),
     flag("list-bucket", Kind::Bool, "false", "print the names of the buckets"),
     flag("password-hashes", Kind::Bool, "false", "print the hashes of passwords"),
     flag("start-revision", Kind::Uint, "0", "revision of the first row of keys to print"),
-    flag("whole-values", Kind::Bool, "false", "print long values whole"),
+    flag("whole-values", Kind::Bool, "false", "do not truncate long values"),
 ];
 
 pub(crate) fn db(invocation: &Invocation<'_>) -> Outcome {

@@ -85,7 +85,7 @@ const TIMEOUT: Flag = flag(
     "timeout",
     Kind::Duration,
     "0s",
-    "time to wait for a member that has the database open; 0 waits for ever (default: no waiting)",
+    "timeout for the lock of a database that a member has open; 0 waits forever (default: no waiting)",
 );
 
 /// Flags that all commands have, besides `--help`.
@@ -101,13 +101,13 @@ pub const RESTORE: &[Flag] = &[
         "data-dir",
         Kind::Text,
         "",
-        "data directory to make; etcdutl 3.5 requires it, otherwise NAME.etcd",
+        "data directory to create; etcdutl 3.5 requires it, otherwise NAME.etcd",
     ),
     flag(
         "initial-advertise-peer-urls",
         Kind::Text,
         "http://localhost:2380",
-        "this member's URLs for the other members",
+        "peer URLs that this member advertises",
     ),
     flag(
         "initial-cluster",
@@ -119,14 +119,14 @@ pub const RESTORE: &[Flag] = &[
         "initial-cluster-token",
         Kind::Text,
         "etcd-cluster",
-        "text that gives the new cluster ids of its own",
+        "token that gives the new cluster its own IDs",
     ),
     flag("initial-memory-map-size", Kind::Uint, "10737418240", "has no effect here"),
     flag(
         "mark-compacted",
         Kind::Bool,
         "false",
-        "count all revisions up to the new one as compacted; needs --bump-revision",
+        "mark all revisions up to the new one as compacted; needs --bump-revision",
     ),
     flag("name", Kind::Text, "default", "this member's name in --initial-cluster"),
     flag(
@@ -135,7 +135,7 @@ pub const RESTORE: &[Flag] = &[
         "false",
         "accept a file without a hash, such as a copy of a member's db file",
     ),
-    flag("wal-dir", Kind::Text, "", "directory of the log, if not in the data directory"),
+    flag("wal-dir", Kind::Text, "", "WAL directory, if not in the data directory"),
 ];
 
 const DEFRAG: &[Flag] =
@@ -145,15 +145,10 @@ const HASHKV: &[Flag] =
     &[flag("rev", Kind::Int, "0", "highest revision to hash (0: the last one)")];
 
 const BACKUP: &[Flag] = &[
-    flag("backup-dir", Kind::Text, "", "data directory to make; required"),
-    flag(
-        "backup-wal-dir",
-        Kind::Text,
-        "",
-        "directory of the new log, if not in the backup directory",
-    ),
+    flag("backup-dir", Kind::Text, "", "data directory to create; required"),
+    flag("backup-wal-dir", Kind::Text, "", "new WAL directory, if not in the backup directory"),
     flag("data-dir", Kind::Text, "", "data directory of a stopped member; required"),
-    flag("wal-dir", Kind::Text, "", "directory of the member's log, if not in the data directory"),
+    flag("wal-dir", Kind::Text, "", "the member's WAL directory, if not in the data directory"),
     flag(
         "with-v3",
         Kind::Bool,
@@ -164,7 +159,7 @@ const BACKUP: &[Flag] = &[
 
 const CHECK_V2STORE: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "data directory of a stopped member; required"),
-    flag("wal-dir", Kind::Text, "", "directory of the member's log, if not in the data directory"),
+    flag("wal-dir", Kind::Text, "", "the member's WAL directory, if not in the data directory"),
 ];
 
 const MIGRATE: &[Flag] = &[
@@ -181,7 +176,7 @@ const MIGRATE: &[Flag] = &[
         "",
         "etcd version that shall open the directory, such as 3.6; 3.5 or later; required",
     ),
-    flag("wal-dir", Kind::Text, "", "directory of the member's log, if not in the data directory"),
+    flag("wal-dir", Kind::Text, "", "the member's WAL directory, if not in the data directory"),
 ];
 
 /// The whole program. Commands are sorted by name.
@@ -190,7 +185,7 @@ pub(crate) fn root() -> Command {
         command(
             "restore",
             " <filename> --data-dir {output dir} [options]",
-            "Makes a member's data directory from a snapshot",
+            "Restores a snapshot into a new data directory",
             RESTORE,
             Action::SnapshotRestore,
         ),
@@ -242,7 +237,7 @@ pub(crate) fn root() -> Command {
         command(
             "defrag",
             "",
-            "Gives the free space of a stopped member's database back",
+            "Defragments a stopped member's database to release free space",
             DEFRAG,
             Action::Defrag,
         ),
@@ -256,8 +251,8 @@ pub(crate) fn root() -> Command {
         command("help", " [command]", "Shows help for a command", &[], Action::Help),
         command(
             "log",
-            " <data directory or log directory>",
-            "Prints the entries of a member's log",
+            " <data directory or WAL directory>",
+            "Prints the entries of a member's WAL",
             crate::entries::FLAGS,
             Action::Log,
         ),

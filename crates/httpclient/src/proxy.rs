@@ -62,7 +62,7 @@ impl Tunnel {
         let head = match timeout(limit, request).await {
             Ok(Ok(head)) => head,
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                return Err(failed("the proxy's answer to CONNECT has no end".to_owned()));
+                return Err(failed("the proxy's response to CONNECT is too long".to_owned()));
             }
             Ok(Err(error)) => return Err(DialError::Tunnel(error)),
             Err(_) => {

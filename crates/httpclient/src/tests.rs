@@ -179,7 +179,7 @@ async fn tunnel_fails_with_the_reason_of_the_proxy() {
     let endless = "a".repeat(9000);
     for (response, expected) in [
         ("HTTP/1.1 403 Not Here\r\n\r\n", "Not Here"),
-        (endless.as_str(), "the proxy's answer to CONNECT has no end"),
+        (endless.as_str(), "the proxy's response to CONNECT is too long"),
     ] {
         let (proxy, port) = listen().await;
         let dialler = Dialler { proxy: tunnel_at(port), ..Dialler::new(TIMEOUT, None) };

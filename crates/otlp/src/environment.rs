@@ -61,11 +61,7 @@ pub struct EncryptionError {
 
 impl fmt::Display for EncryptionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} is set, and connections to a collector of traces are not encrypted here",
-            self.variable
-        )
+        write!(f, "{} is set, and TLS to the trace collector is not supported", self.variable)
     }
 }
 

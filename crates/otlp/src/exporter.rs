@@ -133,7 +133,7 @@ impl Exporter {
             // The batch that was being sent is not counted, since it may have arrived.
             tracing::warn!(
                 spans = self.queue.len() as u64 + self.queue.take_dropped(),
-                "stopped before all spans were sent to the collector of traces"
+                "stopped before all spans were sent to the trace collector"
             );
         }
     }
@@ -228,7 +228,7 @@ impl Sender {
         };
         let answer = timeout(self.answer_limit, answered).await;
         let answer =
-            answer.map_err(|_| Status::deadline_exceeded("no answer in time"))??.into_inner();
+            answer.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner();
         let Some(partial) = answer.partial_success else { return Ok(0) };
         let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
         if rejected > 0 {

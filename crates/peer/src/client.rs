@@ -108,13 +108,13 @@ pub enum CallError {
     #[error("EOF")]
     Closed,
     /// The response body was cut off, or is too long.
-    #[error("reading the answer: {0}")]
+    #[error("reading the response: {0}")]
     Answer(String),
     /// The path or a header is not valid in HTTP.
     #[error("the request cannot be written: {0}")]
     Request(#[from] http::Error),
     /// No complete response within this time.
-    #[error("the request was not answered in {0:?}")]
+    #[error("the request timed out after {0:?}")]
     TimedOut(Duration),
 }
 

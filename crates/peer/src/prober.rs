@@ -121,7 +121,7 @@ enum ProbeError {
     Call(#[from] CallError),
     #[error("got unexpected HTTP status code {0}")]
     Status(StatusCode),
-    #[error("the answer cannot be read")]
+    #[error("the response cannot be read")]
     Unreadable,
 }
 

@@ -123,7 +123,7 @@ pub(crate) async fn serve_within(
                 waiting.keep_to(limits.waiting, number, task);
             }
             Err(error) => {
-                tracing::warn!(error = %error, "failed to accept a connection of a peer");
+                tracing::warn!(error = %error, "failed to accept a peer connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -338,7 +338,7 @@ async fn begins_http2(socket: &Socket) -> bool {
 /// Logged at debug level only, because peers close connections all the time and the streams log their own loss.
 fn tell_ended(ended: hyper::Result<()>) {
     if let Err(error) = ended {
-        tracing::debug!(error = %error, "connection of a peer ended");
+        tracing::debug!(error = %error, "peer connection ended");
     }
 }
 

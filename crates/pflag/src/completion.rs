@@ -35,7 +35,7 @@ pub enum Shell {
 }
 
 const FLAGS: &[Flag] =
-    &[flag("no-descriptions", Kind::Bool, "false", "propose words without their descriptions")];
+    &[flag("no-descriptions", Kind::Bool, "false", "disable completion descriptions")];
 
 /// Makes the command `completion`, with a subcommand for each shell.
 pub fn completion<A: Default>(action: impl Fn(Shell) -> A) -> Command<A> {

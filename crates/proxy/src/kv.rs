@@ -197,7 +197,7 @@ impl Service {
 
 /// Returns the error for a response whose type does not match the request.
 fn mismatch() -> Status {
-    Status::internal("a member's answer is of another kind than the request")
+    Status::internal("a member's response does not match the request type")
 }
 
 /// Collects the keys that a transaction compares, and those that it may write in either branch.

@@ -118,7 +118,7 @@ pub(crate) async fn serve(
             if let Err(error) = serve_connection(stream, handler, &options, &memory, stopping).await
             {
                 // Typical for clients that disconnect while a response is on its way.
-                tracing::debug!(error = %error, "connection of a client ended");
+                tracing::debug!(error = %error, "client connection ended");
             }
         });
     }

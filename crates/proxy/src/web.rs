@@ -167,7 +167,7 @@ impl Web {
                 Ok(Err(why)) => {
                     tracing::debug!(endpoint, why, "failed to fetch metrics");
                 }
-                Err(_) => tracing::debug!(endpoint, "fetching metrics takes too long"),
+                Err(_) => tracing::debug!(endpoint, "fetching metrics timed out"),
             }
         }
         error(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error")

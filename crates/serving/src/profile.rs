@@ -37,8 +37,8 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const IS_PPROF: HeaderName = HeaderName::from_static("x-go-pprof");
 
 const INDEX: &str = "<html><head><title>/debug/pprof/</title></head><body>\n\
-    <p><a href=\"profile?seconds=30\">profile</a>: processor time of each thread, for <code>go tool pprof</code>;\
-    takes as long as it says, 30 s by default</p>\n\
+    <p><a href=\"profile?seconds=30\">profile</a>: CPU time of each thread, for <code>go tool pprof</code>; \
+    runs for the given number of seconds, 30 by default</p>\n\
     <p><a href=\"cmdline\">cmdline</a>: the command line</p>\n\
     <p>For functions: <code>perf record -g -p PID</code></p>\n\
     </body></html>\n";
@@ -54,13 +54,13 @@ pub async fn answer(command_line: &[String], name: &str, query: &str) -> Respons
         }
         "profile" => profile(duration(query)).await,
         "heap" | "allocs" => refuse(
-            "the allocator keeps no record of who allocates; see process_resident_memory_bytes of /metrics",
+            "the allocator does not track allocations; see process_resident_memory_bytes in /metrics",
         ),
         "goroutine" => refuse("there are no goroutines; /debug/pprof/profile shows the threads"),
         "block" | "mutex" | "threadcreate" | "trace" => {
-            refuse("it is a record of Go's runtime, which this program does not have")
+            refuse("it comes from the Go runtime, which this binary does not have")
         }
-        "symbol" => refuse("profiles hold their names"),
+        "symbol" => refuse("profiles already contain their symbols"),
         _ => failure(StatusCode::NOT_FOUND, "Unknown profile"),
     }
 }
@@ -86,7 +86,7 @@ async fn profile(duration: Duration) -> Response {
         times = match looked {
             Ok(Ok(looked)) => looked,
             Ok(Err(error)) => {
-                let text = format!("the kernel tells nothing of threads: {error}");
+                let text = format!("cannot read thread statistics from the kernel: {error}");
                 return failure(StatusCode::INTERNAL_SERVER_ERROR, &text);
             }
             // The runtime is shutting down.

@@ -107,8 +107,8 @@ pub enum Failure {
     /// The leader counts on entries that this member acknowledged and does not have. Its vote or its next acknowledgement
     /// could undo a commit, and no message of the leader can repair the log.
     #[error(
-        "{0} This member acknowledged entries that its log does not hold: its data directory is new or an older copy, or the disk lost writes. \
-         Remove the member from the cluster, delete its data directory, and add it again as a new member"
+        "{0} This member acknowledged entries that are not in its WAL: its data directory is new or an older copy, or the disk lost \
+         writes. Remove the member from the cluster, delete its data directory, and add it again as a new member"
     )]
     LostEntries(StepError),
 }

@@ -20,7 +20,7 @@ pub(crate) struct Arguments {
     /// The seed; a new one by default.
     #[arg(long, global = true)]
     seed: Option<u64>,
-    /// Folder for the data directories. They are kept if the run fails.
+    /// Parent of the data directories. They are kept if the run fails.
     #[arg(long, global = true)]
     folder: Option<PathBuf>,
     /// Flags for all members, as `--flag=--snapshot-count=50`.
@@ -44,19 +44,19 @@ fn pairings(text: &str) -> Result<Vec<(Kind, Kind)>> {
 
 #[derive(Debug, Subcommand)]
 enum Run {
-    /// Replaces the programs of all members one by one, under load, and back.
+    /// Replaces the binaries of all members one by one, under load, and back.
     Roll {
-        /// The programs at the start: `real`, `ours`, `etcd-3.6`, `etcd-3.7`, `ours-3.6`, or paths.
+        /// The binaries at the start: `real`, `ours`, `etcd-3.6`, `etcd-3.7`, `ours-3.6`, or paths.
         #[arg(long, default_value = "real,real,real")]
         kinds: String,
-        /// The programs in between.
+        /// The binaries in between.
         #[arg(long, default_value = "ours,ours,ours")]
         to: String,
         /// Operations between two steps.
         #[arg(long, default_value_t = 500)]
         operations: usize,
     },
-    /// Mixed operations on clusters whose leader and followers are different programs.
+    /// Mixed operations on clusters whose leader and followers are different binaries.
     Pairs {
         /// Comma-separated pairings, each `leader:followers`.
         #[arg(long, default_value = PAIRINGS)]
@@ -74,7 +74,7 @@ enum Run {
         #[arg(long, default_value = "paused,stopped,compacted")]
         ways: String,
     },
-    /// Members join as learners, are promoted, and take the places of others.
+    /// Members join as learners, are promoted, and replace others.
     Learner {
         /// Comma-separated pairings, each `cluster:learner`.
         #[arg(long, default_value = PAIRINGS)]
@@ -82,13 +82,13 @@ enum Run {
     },
     /// Authentication: tokens of each member at each member, permissions, passwords.
     Tokens {
-        /// The programs of each cluster: members separated by commas, clusters by colons.
+        /// The binaries of each cluster: members separated by commas, clusters by colons.
         #[arg(long, default_value = "real,ours,ours:real,real,ours")]
         kinds: String,
     },
-    /// The v2 API: equal answers from all members, of which each is killed once.
+    /// The v2 API: equal responses from all members, of which each is killed once.
     V2 {
-        /// The programs of the members.
+        /// The binaries of the members.
         #[arg(long, default_value = "real,ours,ours")]
         kinds: String,
     },
@@ -100,22 +100,22 @@ enum Run {
     },
     /// The documented deployment, each member in a network namespace (needs root): without TLS, then with TLS.
     Deploy {
-        /// The programs of the three members.
+        /// The binaries of the three members.
         #[arg(long, default_value = "ours,ours,ours")]
         kinds: String,
         /// `http`, `https` or both.
         #[arg(long, default_value = "http,https")]
         schemes: String,
     },
-    /// Members that know each other by name, with addresses and a name server that do not answer (needs root).
+    /// Members that know each other by name, with addresses and a name server that do not respond (needs root).
     Names {
-        /// The program of the three members.
+        /// The binary of the three members.
         #[arg(long, default_value = "ours")]
         kind: String,
     },
     /// Kills the leader repeatedly. Writes must be accepted again within two election timeouts.
     Failover {
-        /// The programs: as for `roll`.
+        /// The binaries: as for `roll`.
         #[arg(long, default_value = "ours,ours,ours")]
         kinds: String,
         /// Number of kills.
@@ -124,7 +124,7 @@ enum Run {
     },
     /// Random faults under load, each cycle checked.
     Faults {
-        /// The programs: as for `roll`.
+        /// The binaries: as for `roll`.
         #[arg(long, default_value = "ours,ours,ours")]
         kinds: String,
         /// Number of faults.

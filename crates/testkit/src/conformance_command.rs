@@ -10,7 +10,7 @@ use testkit::programs::Programs;
 /// Arguments of `testkit conformance`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// VERSION=FOLDER: a checkout of etcd at a tag of that version, with the programs in its `bin`.
+    /// VERSION=FOLDER: a checkout of etcd at a tag of that version, with the binaries in its `bin`.
     #[arg(required = true)]
     suites: Vec<String>,
     /// `common`, `e2e`, or both.
@@ -25,19 +25,19 @@ pub(crate) struct Arguments {
     /// Tests whose name contains one of these run after all others, one at a time, because they measure time.
     #[arg(long, value_delimiter = ',', default_value = "TestWatchDelay")]
     alone: Vec<String>,
-    /// Time limit of a test, in seconds.
+    /// Timeout of a test, in seconds.
     #[arg(long, default_value_t = 300)]
     timeout: u64,
     /// A server to test instead of ours. A Go etcd shows which failures are not ours.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Folder with an etcdctl and an etcdutl to test too, in place of the suite's own.
+    /// Directory with an etcdctl and an etcdutl to test too, in place of the suite's own.
     #[arg(long)]
     tools: Option<PathBuf>,
     /// Files with the reasons why tests do not pass: lines `VERSIONS PACKAGE TEST REASON`.
     #[arg(long, value_delimiter = ',')]
     reasons: Vec<PathBuf>,
-    /// Folder for the output of each test.
+    /// Directory for the output of each test.
     #[arg(long, default_value = "target/conformance")]
     logs: PathBuf,
     /// File for the table, which also goes to standard output.

@@ -16,23 +16,23 @@ use testkit::differential::{self, Rules, Stop};
 use testkit::programs::Programs;
 use testkit::{canary, cli, crash, embed, fixtures, programs, random};
 
-/// Runs our programs beside real etcd.
+/// Runs our binaries beside real etcd.
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
-    /// Folder of the programs under test (default: those built with this program; `real`: real etcd).
+    /// Directory of the binaries under test (default: those built with testkit; `real`: real etcd).
     #[arg(long, global = true)]
     subject: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Fetches Debian's etcd packages into the target folder, touching nothing else.
+    /// Fetches Debian's etcd packages into the target directory, touching nothing else.
     FetchEtcd,
-    /// Builds members of newer etcd with Go into the target folder.
+    /// Builds members of newer etcd with Go into the target directory.
     BuildEtcd,
-    /// Prints which programs would be used.
+    /// Prints which binaries would be used.
     Programs,
     /// Compares the outputs of etcdctl against real etcd and the subject.
     Cli {
@@ -62,7 +62,7 @@ enum Command {
     },
     /// Starts the subject on data directories that real etcd wrote and compares its responses.
     Fixtures {
-        /// The folder with the archives.
+        /// The directory with the archives.
         folder: PathBuf,
     },
     /// Kills the subject under load repeatedly and checks that no acknowledged write is lost.
@@ -71,7 +71,7 @@ enum Command {
     Attack(attack_command::Arguments),
     /// Sends secrets to a member and searches for them where they do not belong.
     Canary,
-    /// Runs clusters of real processes: mixed programs, faults, checked load.
+    /// Runs clusters of real processes: mixed binaries, faults, checked load.
     Cluster(cluster_command::Arguments),
     /// Runs etcd's own tests against the subject and prints a table of the results.
     Conformance(conformance_command::Arguments),
@@ -100,7 +100,7 @@ struct DifferentialArguments {
     /// Longest ordinary value, in bytes.
     #[arg(long, default_value_t = 48)]
     value_bytes: usize,
-    /// Folder for the data directories (a memory file system makes the run faster).
+    /// Parent of the data directories (a tmpfs makes the run faster).
     #[arg(long)]
     folder: Option<PathBuf>,
     /// Enable authentication, and send requests of several users while their permissions change.
@@ -112,7 +112,7 @@ struct DifferentialArguments {
     /// Create watches in one of this many draws; 0 for none.
     #[arg(long, default_value_t = 1000)]
     watches_one_in: u64,
-    /// The two servers: `real`, `ours`, `etcd-3.7`, `ours-3.7` and the like, or the path of a program.
+    /// The two servers: `real`, `ours`, `etcd-3.7`, `ours-3.7` and the like, or the path of a binary.
     #[arg(long, default_value = "real:ours")]
     kinds: String,
     /// Flags for both servers, as `--flag=--snapshot-count=50`.
@@ -203,7 +203,7 @@ struct CrashArguments {
     /// Longest load before a kill, in milliseconds.
     #[arg(long, default_value_t = 1_000)]
     load_ms: u64,
-    /// Folder for the data directories.
+    /// Parent of the data directories.
     #[arg(long)]
     folder: Option<PathBuf>,
     /// Flags for the server, as `--flag=--snapshot-count=50`.

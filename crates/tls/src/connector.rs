@@ -98,7 +98,10 @@ impl Connector {
         // The zone of an IPv6 address is not part of a certificate.
         let name = name.split_once('%').map_or(name, |(address, _)| address);
         let name = ServerName::try_from(name.to_owned()).map_err(|_| {
-            io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is no name of a host"))
+            io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("{name:?} is not a valid host name"),
+            )
         })?;
         let config =
             self.config.get_or_last(|| config(&self.settings, &self.protocols, &self.rules));

@@ -57,7 +57,7 @@ fn certificates_with_settings(path: &Path) -> Result<Vec<WithSettings>, Error> {
     let bytes = std::fs::read(path).map_err(|source| Error::file(path, source))?;
     let all = parse_certificates(&bytes).map_err(|error| pem_error(path, &error))?;
     match all.is_empty() {
-        true => Err(Error::content(path, "it holds no certificate in PEM")),
+        true => Err(Error::content(path, "it contains no PEM certificate")),
         false => Ok(all),
     }
 }
@@ -142,7 +142,9 @@ pub fn public_key(pem: &[u8]) -> Option<Vec<u8>> {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest differs in its text alone")]
 fn pem_error(path: &Path, error: &PemError) -> Error {
     match error {
-        PemError::NoItemsFound => Error::content(path, "it holds nothing of this kind in PEM"),
+        PemError::NoItemsFound => {
+            Error::content(path, "it contains no PEM block of the expected type")
+        }
         other => Error::content(path, other.to_string()),
     }
 }

@@ -74,7 +74,7 @@ fn check_revoked<'a>(
         Err(_) => bytes,
     };
     let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| {
-        refuse(format!("{}: it is no list of revoked certificates", path.display()))
+        refuse(format!("{}: it is not a certificate revocation list (CRL)", path.display()))
     })?;
     for certificate in presented {
         let (_, parsed) = X509Certificate::from_der(certificate)

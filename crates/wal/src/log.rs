@@ -246,7 +246,7 @@ impl Wal {
             return Err(Error::Corrupt {
                 file: current.path,
                 offset,
-                what: "the log has no metadata record".to_owned(),
+                what: "the WAL has no metadata record".to_owned(),
             });
         };
 

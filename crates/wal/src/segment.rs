@@ -150,7 +150,7 @@ impl SegmentReader {
             return Ok(None);
         }
         let Some((length, padding)) = parse_length_word(word) else {
-            return Err(Damage::Corrupt(format!("{word:#018x} is no length of a record")));
+            return Err(Damage::Corrupt(format!("{word:#018x} is not a valid record length")));
         };
         let frame_bytes = WORD_BYTES as u64 + length + padding;
         if frame_bytes > left {

@@ -78,7 +78,7 @@ fn rename_to_db(received: &Shared, name: &str, backend: &Shared) -> Result<(), E
     dir.rename(name, DB_FILE).map_err(io_error("rename", dir.path(), name))?;
     received.lock().db.renamed(dir, DB_FILE);
     dir.sync()
-        .map_err(io_error("sync folder of", dir.path(), DB_FILE))
+        .map_err(io_error("sync directory of", dir.path(), DB_FILE))
         .inspect_err(|error| backend.poison(error))
 }
 

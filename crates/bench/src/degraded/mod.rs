@@ -47,10 +47,10 @@ struct Common {
     /// Only the conditions with these names (comma-separated). A name that no condition has selects all that contain it.
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
-    /// Runs at a time. Conditions with misbehaving clients always run alone.
+    /// Number of parallel runs. Conditions with misbehaving clients always run alone.
     #[arg(long, default_value = "6")]
     jobs: NonZeroUsize,
-    /// Folder for the data directories. On a tmpfs such as /dev/shm, the injected sync delays are the only ones.
+    /// Parent of the data directories. On a tmpfs such as /dev/shm, the injected sync delays are the only ones.
     #[arg(long, default_value = ".")]
     folder: PathBuf,
     /// Keep the data directories and logs of all runs, not only of those that fail.

@@ -33,6 +33,6 @@ fn commit_fails_if_memory_map_does_not_show_written_pages() {
     };
     assert_eq!(file, folder.path().join("db").display().to_string());
     assert!(page >= 2, "{page}");
-    assert!(what.starts_with("the memory map does not show what was written"), "{what}");
+    assert!(what.starts_with("the memory map does not reflect writes"), "{what}");
     assert!(matches!(db.write(), Err(Error::Poisoned { .. })));
 }

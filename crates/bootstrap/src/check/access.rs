@@ -48,7 +48,7 @@ pub fn check_access(data_dir: &Access, others: &[Access]) -> Option<Finding> {
         more => format!(", and for {more} more"),
     };
     let what = format!(
-        "{}: user {uid}, who owns the data directory, lacks the rights to read and write it (owner {}, group {}, mode {:04o}){more}",
+        "{}: user {uid}, who owns the data directory, lacks permission to read and write it (owner {}, group {}, mode {:04o}){more}",
         first.path,
         first.uid,
         first.gid,

@@ -98,7 +98,7 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
             Kind::Missing,
             false,
             format!(
-                "{} has no database, and {} no log: a member starts here as a new one, without data",
+                "{} has no database, and {} has no WAL: a member would start here as a new, empty member",
                 dirs.snap.path().display(),
                 dirs.wal_parent.path().join(&dirs.wal_name).display()
             ),
@@ -146,7 +146,7 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
             Kind::Foreign,
             false,
             format!(
-                "the log is that of member {own_id:x}, and the cluster in the database does not have this member: it has {}",
+                "the WAL belongs to member {own_id:x}, and the cluster in the database does not have this member: it has {}",
                 id_list(&stored.rows.keys().copied().collect::<Vec<_>>())
             ),
         );
@@ -199,20 +199,20 @@ impl StoredMembers {
                 Some(member) if member.is_learner != row.is_learner => {
                     let kind = |is_learner| if is_learner { "a learner" } else { "a voter" };
                     let (stored, logged) = (kind(row.is_learner), kind(member.is_learner));
-                    differ(id, format!("is {stored} in the database and {logged} in the log"));
+                    differ(id, format!("is {stored} in the database and {logged} in the WAL"));
                 }
                 Some(member) if member.peer_urls != row.peer_urls => {
                     let (stored, logged) = (row.peer_urls.join(","), member.peer_urls.join(","));
                     differ(
                         id,
-                        format!("has the URLs {stored} in the database and {logged} in the log"),
+                        format!("has the URLs {stored} in the database and {logged} in the WAL"),
                     );
                 }
                 Some(_) => {}
             }
         }
         for member in logged.members().filter(|member| !self.rows.contains_key(&member.id)) {
-            differ(member.id, "is only in the log".to_owned());
+            differ(member.id, "is only in the WAL".to_owned());
         }
         found
     }
@@ -231,7 +231,7 @@ fn check_open_member(
             Kind::Missing,
             false,
             format!(
-                "{} has no log: a member starts here as a new one, without data",
+                "{} has no WAL: a member would start here as a new, empty member",
                 member.dirs.wal_parent.path().join(&member.dirs.wal_name).display()
             ),
         ),
@@ -260,7 +260,7 @@ fn check_open_member(
         report.add(
             Kind::Membership,
             false,
-            format!("database and log have different members: {}", differences.join("; ")),
+            format!("the database and the WAL have different members: {}", differences.join("; ")),
         );
     }
     if member.machine.membership().is_removed(member.member_id) {
@@ -346,7 +346,7 @@ fn check_state(machine: &Machine, facts: &Facts, options: &CheckOptions, report:
             Kind::Quota,
             false,
             format!(
-                "the database has {database_bytes} bytes, {database_in_use_bytes} of them in use: more than nine tenths of the quota"
+                "the database has {database_bytes} bytes, {database_in_use_bytes} of them in use: more than 90% of the quota"
             ),
         );
     }
@@ -356,7 +356,7 @@ fn check_state(machine: &Machine, facts: &Facts, options: &CheckOptions, report:
         report.add(
             Kind::Version,
             false,
-            format!("the cluster has version {cluster}, and this member is to be {own}: minor versions must not be skipped"),
+            format!("the cluster has version {cluster}, and this member would emulate {own}: minor versions must not be skipped"),
         );
     }
 }

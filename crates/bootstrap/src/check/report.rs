@@ -88,11 +88,11 @@ impl Kind {
                  the member was stopped"
             }
             Self::Rights => {
-                "give all files to the user as whom the member runs (chown -R), and let that user read and write them (chmod -R \
-                 u+rwX); run this check as that user, or as root"
+                "make the member's user the owner of all files (chown -R), and let that user read and write them (chmod -R u+rwX); run \
+                 this check as that user, or as root"
             }
             Self::Unreadable => {
-                "look at the system's log for faults of the disk, and copy the directory to another one before anything else"
+                "check the kernel log for disk errors, and copy the directory to another disk first"
             }
             Self::Missing => {
                 "check the path and --wal-dir, and put back what is missing from a copy; if there is none, remove this member from its \
@@ -100,20 +100,22 @@ impl Kind {
             }
             Self::Log | Self::Database => {
                 "remove this member from its cluster and add it again with an empty data directory; if it is the only member, restore a \
-                 backup ('etcdutl snapshot restore'), or, if only the log is damaged, its own database (with --skip-hash-check)"
+                 backup ('etcdutl snapshot restore'), or, if only the WAL is damaged, its own database (with --skip-hash-check)"
             }
             Self::TornLog => {
                 "nothing after a crash: the next start cuts off the record, which was being written, and keeps a copy; if the member was \
                  stopped cleanly, the disk has lost data: compare the member with another one ('etcdctl endpoint hashkv')"
             }
-            Self::Snapshot => "nothing: the next start takes an older one, with more of the log",
+            Self::Snapshot => {
+                "nothing: the next start uses an older snapshot and replays more of the WAL"
+            }
             Self::Mismatch => {
-                "use log and database of one copy, and the right --wal-dir; if there is no such copy, remove this member from its cluster \
-                 and add it again with an empty data directory, or restore a backup"
+                "use the WAL and the database from the same copy, and the right --wal-dir; if there is no such copy, remove this member \
+                 from its cluster and add it again with an empty data directory, or restore a backup"
             }
             Self::Foreign => {
-                "use log and database of one member; a member that stopped while it joined its cluster may be started, as it gets the \
-                 rest from the leader"
+                "use the WAL and the database of the same member; a member that stopped while it joined its cluster may be started, as \
+                 it gets the rest from the leader"
             }
             Self::Membership => {
                 "compare with 'etcdctl member list' at another member; if this one is wrong, remove it from the cluster and add it again \

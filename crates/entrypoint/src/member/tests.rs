@@ -156,7 +156,7 @@ fn image_restores_a_snapshot_for_new_members_only() {
         ("ETCD_INIT_SNAPSHOT_FILENAME", "db"),
         ("ETCD_DATA_DIR", data.to_str().unwrap()),
     ];
-    assert!(member(&[], &given).unwrap_err().to_string().contains("is not there"));
+    assert!(member(&[], &given).unwrap_err().to_string().contains("does not exist"));
     fs::write(root.path().join("db"), "").unwrap();
     assert_eq!(member(&[], &given).unwrap().snapshot, Some(root.path().join("db")));
     fs::create_dir_all(data.join("member/snap")).unwrap();

@@ -84,7 +84,7 @@ fn wait_until_enabled(
             Err(error) => format!("{error:#}"),
         };
         if let Some(status) = etcd.try_wait().context("wait for etcd")? {
-            bail!("etcd ended before authentication was enabled: {status}");
+            bail!("etcd exited before authentication was enabled: {status}");
         }
         signals.check()?;
         // A v2 proxy has no users. `--proxy` alone does not tell: etcd may ignore it, and then starts a member.

@@ -394,7 +394,7 @@ pub(super) fn build(
             return Err(why);
         }
         notices.push(Notice::Warning(format!(
-            "--initial-cluster is ignored since this member has a log; it could not be read: {why}"
+            "--initial-cluster is ignored since this member has a WAL; it could not be read: {why}"
         )));
     }
     Ok((config, discovery))

@@ -71,7 +71,7 @@ pub(super) fn build(
         let client_pair = match Pair::of(&certificate, &key) {
             Err(_) if !is_needed => {
                 notices.push(Notice::Warning(format!(
-                    "--{} and --{} have no effect without each other; ignoring them, as nothing is secured",
+                    "--{} and --{} have no effect without each other; ignoring them, as these connections do not use TLS",
                     name("client-cert-file"),
                     name("client-key-file")
                 )));
@@ -89,7 +89,7 @@ pub(super) fn build(
         let names = match Names::of(common, hosts) {
             Err(error) if !is_needed && trusted_ca.is_none() && !client_cert_auth => {
                 notices.push(Notice::Warning(format!(
-                    "{error}; ignoring them, as nothing is secured"
+                    "{error}; ignoring them, as these connections do not use TLS"
                 )));
                 Names::Any
             }

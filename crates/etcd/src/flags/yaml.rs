@@ -200,7 +200,7 @@ impl Builder {
             OpenKind::Mapping { entries, merged, key } => match key.take() {
                 None => {
                     let Node::Scalar { text, is_plain } = node else {
-                        return Err("a key is no text".to_owned());
+                        return Err("a key is not a string".to_owned());
                     };
                     *key = Some((text, is_plain));
                 }

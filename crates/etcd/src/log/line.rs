@@ -44,7 +44,7 @@ impl Line {
             level: "warn",
             logger: None,
             caller: caller(Some(file!()), Some(line!())),
-            message: "log lines are missing here, since the output did not take them".to_owned(),
+            message: "log lines are missing here, since the output was blocked".to_owned(),
             fields: vec![("missing-lines".to_owned(), Value::from(count))],
         }
     }

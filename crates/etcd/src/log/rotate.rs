@@ -171,7 +171,7 @@ fn open(path: &Path, mode: u32) -> io::Result<File> {
 pub fn make_private(files: &[PathBuf]) {
     for path in files {
         if let Err(error) = fs::set_permissions(path, Permissions::from_mode(PRIVATE)) {
-            tracing::warn!(path = %path.display(), %error, "failed to make a log file private");
+            tracing::warn!(path = %path.display(), %error, "failed to restrict the permissions of a log file");
         }
     }
 }

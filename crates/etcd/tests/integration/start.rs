@@ -140,7 +140,7 @@ fn wal_dir_that_was_forgotten_ends_the_start() {
     };
     fs::create_dir(&wal_dir).unwrap();
     run_with_wal_dir();
-    let advice = "name the log's directory with --wal-dir";
+    let advice = "set --wal-dir to the WAL directory";
     let (status, rest) = Etcd::start(&mut command(&data_dir), advice).finish();
     assert_eq!(status.code(), Some(1), "{rest:#?}");
     run_with_wal_dir();

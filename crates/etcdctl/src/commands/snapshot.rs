@@ -117,7 +117,7 @@ async fn fetch(
 fn refuse_special_file(path: &str) -> Outcome {
     match std::fs::metadata(path) {
         Ok(found) if !found.is_file() && !found.is_dir() => {
-            Err(interrupted(format!("{path} is no regular file: a snapshot cannot take its place")))
+            Err(interrupted(format!("{path} is not a regular file: a snapshot cannot replace it")))
         }
         // A directory fails later with etcd's error, when it would be replaced. A missing file is created.
         _ => Ok(()),

@@ -10,20 +10,15 @@ const MAKE_MIRROR: &[Flag] = &[
     flag("dest-insecure-transport", Kind::Bool, "true", "connect to the destination without TLS"),
     flag("dest-key", Kind::Text, "", "like --key, for the destination"),
     flag("dest-password", Kind::Text, "", "like --password, for the destination"),
-    flag(
-        "dest-prefix",
-        Kind::Text,
-        "",
-        "prefix that takes the place of --prefix at the destination",
-    ),
+    flag("dest-prefix", Kind::Text, "", "prefix that replaces --prefix at the destination"),
     flag("dest-user", Kind::Text, "", "like --user, for the destination"),
-    flag("max-txn-ops", Kind::Uint, "128", "number of changes in a transaction at most"),
+    flag("max-txn-ops", Kind::Uint, "128", "maximum number of operations in one transaction"),
     switch("no-dest-prefix", "remove --prefix from the keys at the destination"),
     flag("prefix", Kind::Text, "", "mirror only keys with this prefix"),
     flag("rev", Kind::Int, "0", "mirror changes from this revision on, and no older keys"),
 ];
 
-const LOAD: Flag = flag("load", Kind::Text, "s", "size of the check: s, m, l or xl");
+const LOAD: Flag = flag("load", Kind::Text, "s", "workload size: s, m, l or xl");
 const AUTO_COMPACT: Flag = switch("auto-compact", "compact the history after the check");
 const AUTO_DEFRAG: Flag = switch("auto-defrag", "defragment the endpoints after the check");
 
@@ -56,13 +51,19 @@ pub(super) fn check() -> Command {
         "check",
         "Checks properties of the cluster",
         vec![
-            leaf("perf", " [options]", "Checks the cluster's speed", PERF, Action::CheckPerf),
+            leaf(
+                "perf",
+                " [options]",
+                "Checks the cluster's write throughput and latency",
+                PERF,
+                Action::CheckPerf,
+            ),
             Command {
                 long: "Writes many keys and compares the memory of the first endpoint's member before and after.",
                 ..leaf(
                     "datascale",
                     " [options]",
-                    "Checks the memory that keys take on a server",
+                    "Checks a server's memory usage for a number of keys",
                     DATASCALE,
                     Action::CheckDatascale,
                 )

@@ -74,13 +74,13 @@ fn version_is_the_one_that_the_variable_of_the_server_names() {
 fn completion_works_in_other_shells() {
     let fish = "etcdctl completion fish | source; complete -C 'etcdctl alarm '";
     if let Some(found) = run("fish", &["--no-config", "-c", fish]) {
-        assert_eq!(found, "disarm\tClears all alarms\nlist\tLists the alarms\n");
+        assert_eq!(found, "disarm\tDisarms all alarms\nlist\tLists the alarms\n");
     }
     // Only a terminal makes zsh complete, so `_describe` is a function that shows what it gets.
     let zsh = "compdef() { : }; source <(etcdctl completion zsh); _describe() { print -l -- ${(P)4} }; \
                words=(etcdctl alarm ''); CURRENT=3; _etcdctl";
     if let Some(found) = run("zsh", &["-f", "-c", zsh]) {
-        assert_eq!(found, "disarm:Clears all alarms\nlist:Lists the alarms\n");
+        assert_eq!(found, "disarm:Disarms all alarms\nlist:Lists the alarms\n");
     }
     let powershell = "etcdctl completion powershell | Out-String | Invoke-Expression; \
                       (TabExpansion2 'etcdctl alarm ' 14).CompletionMatches.CompletionText";

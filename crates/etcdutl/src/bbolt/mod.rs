@@ -187,7 +187,7 @@ pub(crate) fn commands() -> spec::Command {
         make(
             "revert-meta-page",
             file,
-            "Goes back to the state before the last transaction",
+            "Reverts the meta page to the state before the last transaction",
             &[OUTPUT],
             Action::RevertMetaPage,
         ),
@@ -198,7 +198,7 @@ pub(crate) fn commands() -> spec::Command {
         make(
             "compact",
             " -o <new-file> <bbolt-file>",
-            "Copies a database without its free space",
+            "Compacts a database into a copy without free pages",
             COMPACT,
             Action::Compact,
         ),

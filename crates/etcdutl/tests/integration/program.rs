@@ -111,7 +111,7 @@ fn snapshot_status_warns_if_the_checksum_is_wrong() {
     fs::write(folder.path().join("short"), &backup[..backup.len() - 5]).unwrap();
     *backup.last_mut().unwrap() ^= 1;
     fs::write(folder.path().join("changed"), backup).unwrap();
-    for (file, reason) in [("short", "it was cut off"), ("changed", "expected sha256")] {
+    for (file, reason) in [("short", "it is truncated"), ("changed", "expected sha256")] {
         let (code, out, err) = etcdutl(&folder, &format!("snapshot status {file}"));
         assert_eq!((code, out.as_str()), (0, "1b3bb5ba, 101, 87, 82 kB\n"));
         assert!(err.contains("\twarn\t") && err.contains(reason), "{err}");

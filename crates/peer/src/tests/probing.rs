@@ -65,7 +65,7 @@ async fn prober_reports_a_failing_peer_as_unhealthy() {
         let (url, _stop) = answering(answer.to_owned()).await;
         let health = probed(&member, &[url]).await;
         assert!(!health.is_well, "{answer}");
-        assert_eq!(health.error.as_deref(), Some("the answer cannot be read"));
+        assert_eq!(health.error.as_deref(), Some("the response cannot be read"));
     }
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let health = probed(&member, &[format!("http://{nobody}")]).await;

@@ -267,7 +267,10 @@ async fn snapshot_post_with_an_invalid_message_is_refused() {
     huge.put_u64(u64::MAX);
     assert_eq!(post(&huge).await, format!("{bad} (error limit exceeded)"));
     let failed = "500 Internal Server Error: failed to";
-    assert_eq!(post(&whole).await, format!("{failed} save KV snapshot (no database came with it)"));
+    assert_eq!(
+        post(&whole).await,
+        format!("{failed} save KV snapshot (the snapshot came without a database)")
+    );
     let mut elsewhere = BytesMut::new();
     codec::encode_sized(&snapshot_message(1, 3, 7), &mut elsewhere);
     assert_eq!(

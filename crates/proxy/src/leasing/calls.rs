@@ -259,7 +259,7 @@ impl Leasing {
             let header = header.unwrap_or_default();
             if succeeded {
                 let Some(answer) = responses.into_iter().next().and_then(|op| op.response) else {
-                    return Err(Status::internal("a member's answer has no response"));
+                    return Err(Status::internal("a member's transaction response is empty"));
                 };
                 let mut effects = Vec::new();
                 effects_of(&request, &answer, &mut effects);

@@ -50,7 +50,7 @@ pub(super) async fn run(shared: Arc<Shared>, has_tried: watch::Sender<bool>) {
                 RETRY_PAUSE
             }
             (false, why) if is_refusal(why) => {
-                tracing::warn!(why = %why, "no leasing session: reads are not answered from memory");
+                tracing::warn!(why = %why, "no leasing session: reads are not served from the cache");
                 has_tried.send_replace(true);
                 REFUSED_PAUSE
             }

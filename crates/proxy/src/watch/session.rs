@@ -110,7 +110,7 @@ impl Session {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => {
-                tracing::debug!("requests for progress are not served by the gRPC proxy");
+                tracing::debug!("progress requests are not supported by the gRPC proxy");
                 Ok(())
             }
             None => Ok(()),

@@ -96,7 +96,7 @@ impl Es512 {
         let is_signed = header.alg == METHOD
             && self.verifying.verify(said.as_bytes(), &decode(signature)?).is_ok();
         if !is_signed {
-            tracing::warn!("failed to parse a JWT token: it is not signed as it should be");
+            tracing::warn!("failed to parse a JWT token: the signature is invalid");
             return None;
         }
         let claimed: Claimed = serde_json::from_slice(&decode(claims)?).ok()?;

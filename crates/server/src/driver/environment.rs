@@ -206,7 +206,7 @@ impl Environment for MemberEnvironment {
     }
 
     fn message_refused(&mut self, error: &StepError) {
-        tracing::warn!(error = %error, "refused a message of another member");
+        tracing::warn!(error = %error, "rejected a message from another member");
     }
 
     fn forwarded_dropped(&mut self, from: NodeId, bytes: usize) {

@@ -32,9 +32,9 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 use tower_service::Service as _;
 
-use crate::member::Member;
 use crate::config::Config;
 use crate::http::gateway;
+use crate::member::Member;
 use crate::member::publish;
 use crate::member::unconnected;
 

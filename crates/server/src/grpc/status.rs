@@ -143,5 +143,5 @@ pub(crate) fn of_read(error: &mvcc::Error) -> Status {
 
 /// The status if the state machine returns a response of the wrong type, which is a bug.
 pub(super) fn wrong_response() -> Status {
-    Status::internal("the state machine answered another request")
+    Status::internal("the state machine returned a response of the wrong type")
 }

@@ -39,7 +39,7 @@ pub(super) fn refuse_unlisted(allowed: &[String], request: &Request) -> Option<R
     }
     tracing::warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
     let text = format!(
-        "The host {host:?} of this request is none that this etcd is known by.\n\n\
+        "The host {host:?} of this request is not in the host whitelist.\n\n\
          Use HTTPS, for which any host will do, or start the server with --host-whitelist {host:?}.\n\n\
          (This protects against DNS rebinding: CVE-2018-5702.)"
     );

@@ -124,7 +124,7 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
                 }
                 mvcc::RequestError::KeyNotFound
                 | mvcc::RequestError::LeaseNotFound { .. }
-                | mvcc::RequestError::Malformed(_) => "mvcc: the hash cannot be made",
+                | mvcc::RequestError::Malformed(_) => "mvcc: the hash cannot be computed",
             };
             return with_cluster_id(&server, error(StatusCode::BAD_REQUEST, text));
         }

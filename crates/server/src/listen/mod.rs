@@ -271,7 +271,7 @@ async fn serve_connections(
             if let Err(error) = serve_connection(stream, router, &options, &memory, stopping).await
             {
                 // Typical for clients that disconnect while a response is on its way.
-                tracing::debug!(error = %error, "connection of a client ended");
+                tracing::debug!(error = %error, "client connection ended");
             }
         });
     }
@@ -311,7 +311,7 @@ impl Stream for Incoming {
             let socket = match self.socket.poll_accept(context) {
                 Poll::Ready(Ok(socket)) => socket,
                 Poll::Ready(Err(error)) => {
-                    tracing::warn!(error = %error, "failed to accept a connection of a client");
+                    tracing::warn!(error = %error, "failed to accept a client connection");
                     self.pause = Some(Box::pin(sleep(ACCEPT_PAUSE)));
                     continue;
                 }

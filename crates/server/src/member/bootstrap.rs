@@ -154,7 +154,7 @@ pub(crate) fn open(
     let mut member = prepared.finish()?;
     if config.unsafe_no_fsync {
         tracing::warn!(
-            "--unsafe-no-fsync: nothing waits for the disk; acknowledged writes are lost if the machine stops"
+            "--unsafe-no-fsync: fsync is disabled; acknowledged writes are lost if the machine stops"
         );
     }
     tracing::info!(

@@ -68,7 +68,7 @@ async fn repeat_until_applied<F: Future<Output = Result<(), Refusal>>>(
                 tokio::time::sleep(RETRY).await;
             }
             Err(_) => {
-                tracing::warn!(waited = ?limit, "no answer to the publication; trying again");
+                tracing::warn!(waited = ?limit, "timed out publishing the local member; trying again");
                 limit = (limit * 2).min(limit_max);
             }
         }

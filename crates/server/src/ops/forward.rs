@@ -97,7 +97,7 @@ async fn forward_lease_request<T>(
                     if let Some(known) = decode(body) {
                         return Ok(ForwardedLease::Found(known));
                     }
-                    tracing::warn!(url, path, "failed to decode the leader's answer");
+                    tracing::warn!(url, path, "failed to decode the leader's response");
                 }
                 Ok(Answer { status: StatusCode::NOT_FOUND, .. }) => {
                     return Ok(ForwardedLease::NotFound);
@@ -140,7 +140,7 @@ pub(super) async fn promote(
             match server.peers.client().call(url, question.clone(), left).await {
                 Ok(answer) if answer.status == StatusCode::OK => {
                     let rows = answers::members(&answer.body).map_err(|error| {
-                        let text = format!("failed to decode the leader's answer: {error}");
+                        let text = format!("failed to decode the leader's response: {error}");
                         MembershipError::FromLeader(text)
                     })?;
                     return Ok(rows.into_iter().map(Member::from).collect());

@@ -38,7 +38,7 @@ pub(crate) enum LeaseError {
     /// This member was paused, and could not confirm that it still leads.
     #[error("not a primary lessor")]
     LeadershipUnconfirmed,
-    #[error("the state machine answered another request")]
+    #[error("the state machine returned a response of the wrong type")]
     UnexpectedResponse,
 }
 

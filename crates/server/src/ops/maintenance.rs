@@ -39,7 +39,7 @@ pub(crate) enum MaintenanceError {
     UnknownAlarmAction,
     #[error("etcdserver: unknown alarm type")]
     UnknownAlarmType,
-    #[error("the state machine answered another request")]
+    #[error("the state machine returned a response of the wrong type")]
     UnexpectedResponse,
 }
 

@@ -47,7 +47,7 @@ pub(crate) async fn run(server: Arc<Server>) {
 }
 
 async fn revoke(server: &Server, id: LeaseId) {
-    tracing::debug!(lease_id = %id, "revoking a lease that has run out");
+    tracing::debug!(lease_id = %id, "revoking an expired lease");
     match ops::leases::revoke_expired(server, id).await {
         Ok(()) => server.metrics.leases.expired.count(),
         Err(

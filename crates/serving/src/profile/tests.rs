@@ -59,7 +59,7 @@ async fn pprof_answers_for_each_profile_of_go() {
         ("cmdline", 200, "etcd\0--enable-pprof"),
         ("heap", 501, "the allocator"),
         ("goroutine", 501, "no goroutines"),
-        ("trace", 501, "Go's runtime"),
+        ("trace", 501, "the Go runtime"),
         ("symbol", 501, "names"),
         ("nosuch", 404, "Unknown profile\n"),
     ] {

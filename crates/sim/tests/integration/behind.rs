@@ -41,6 +41,6 @@ fn wal_that_lost_applied_entries_stops_start() {
     database(&short.dir()).write_at(&bytes, 0).unwrap();
     let Err(error) = Solo::open(&short.dir(), &Settings::default()) else { panic!("it opened") };
     let text = error.to_string();
-    assert!(text.contains("the log ends at entry") && text.contains("has lost"), "{text}");
+    assert!(text.contains("the WAL ends at entry") && text.contains("has lost"), "{text}");
     Solo::open(&long.dir(), &Settings::default()).unwrap();
 }

@@ -840,7 +840,9 @@ fn tls_error_names_the_invalid_file() {
         format!("open {}: no such file or directory", absent.display())
     );
     assert!(text(&with(&one.certificate, &two.key)).contains("one.pem"));
-    assert!(text(&with(&one.key, &one.key)).contains("one-key.pem: it holds no certificate"));
+    assert!(
+        text(&with(&one.key, &one.key)).contains("one-key.pem: it contains no PEM certificate")
+    );
     // Both forms of encrypted keys that openssl writes.
     let encrypted = folder.path().join("encrypted.pem");
     for key in [

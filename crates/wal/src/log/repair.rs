@@ -131,7 +131,7 @@ fn clear_tail(segment: &Segment, end: u64, segment_bytes: u64) -> Result<(), Err
         segment
             .file
             .set_len(end)
-            .map_err(Error::io(&segment.path, "cut off what is behind the last record"))?;
+            .map_err(Error::io(&segment.path, "truncate after the last record"))?;
     }
     match segment.file.allocate(len_bytes.max(segment_bytes)) {
         // Without a reservation appends only take longer. A full disk must not prevent a member from starting.

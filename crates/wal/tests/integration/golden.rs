@@ -186,7 +186,7 @@ fn cve_2022_34038_a_length_that_no_writer_makes_is_refused_and_nothing_is_cut_of
     let before = read_file(&wal_dir, FIRST);
     let error = open(&disk).unwrap_err();
     let Error::Corrupt { file, offset: 16, what } = &error else { panic!("{error}") };
-    assert!(file.ends_with(FIRST) && what.contains("no length"), "{error}");
+    assert!(file.ends_with(FIRST) && what.contains("not a valid record length"), "{error}");
     assert_eq!(names(&wal_dir), [FIRST], "nothing is repaired, nothing copied");
     assert!(read_file(&wal_dir, FIRST) == before, "the log is as it was");
 }

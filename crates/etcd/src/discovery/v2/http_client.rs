@@ -146,7 +146,7 @@ impl HttpClient {
             Some(proxy) if !url.is_secure => (proxy, Proxy::None),
             Some(proxy) if proxy.is_secure => {
                 return Err(HttpError::Broken(format!(
-                    "the proxy {} has TLS: nothing else with TLS is asked through it",
+                    "the proxy {} uses TLS: HTTPS requests through an HTTPS proxy are not supported",
                     proxy.origin()
                 )));
             }
