@@ -9,6 +9,7 @@ mod dependencies;
 mod files;
 mod licence;
 mod links;
+mod versions;
 
 use std::path::Path;
 
@@ -26,6 +27,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     bans::check(root, &mut complaints)?;
     advisories::check(root, &mut complaints)?;
     links::check(root, &mut complaints)?;
+    versions::check(root, &mut complaints)?;
     if !complaints.is_empty() {
         bail!("tidy:\n  {}", complaints.join("\n  "));
     }
