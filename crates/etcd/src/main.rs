@@ -485,6 +485,6 @@ mod tests {
         let mut of_flags = flags::read(&["--data-dir=d".to_owned()], &[]).unwrap().config;
         // This list is only for the log and the metrics. The effects of the gates have fields of their own.
         of_flags.features.clear();
-        assert_eq!(format!("{:#?}", server::Config::new("d")), format!("{of_flags:#?}"));
+        assert_eq!(format!("{:?}", server::Config::new("d")), format!("{of_flags:?}"));
     }
 }

@@ -63,7 +63,7 @@ impl Config {
             keepalive_interval: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),
             client_tls: tls::Settings::default(),
-            peer_tls: tls::Settings::default(),
+            peer_tls: tls::Settings { check_origin: true, ..tls::Settings::default() },
             client_auto_tls: false,
             peer_auto_tls: false,
             self_signed_years: 1,
