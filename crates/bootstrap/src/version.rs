@@ -155,7 +155,8 @@ mod tests {
             None,
             Some(V3_5),
             Err(
-                "the cluster has version 3.6.0, and this member would emulate 3.5.37: enable a downgrade first (etcdctl downgrade enable), or do not set --emulated-version",
+                "the cluster has version 3.6.0, and this member would emulate 3.5.37: enable a downgrade first (etcdctl \
+                 downgrade enable), or do not set --emulated-version",
             ),
         );
         check(cluster, Some(V3_5.of_cluster()), Some(V3_5), Ok(V3_5));

@@ -60,7 +60,7 @@ async fn pprof_answers_for_each_profile_of_go() {
         ("heap", 501, "the allocator"),
         ("goroutine", 501, "no goroutines"),
         ("trace", 501, "the Go runtime"),
-        ("symbol", 501, "names"),
+        ("symbol", 501, "symbols"),
         ("nosuch", 404, "Unknown profile\n"),
     ] {
         let (found, headers, body) = get(name, "debug=2").await;
