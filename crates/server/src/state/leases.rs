@@ -28,7 +28,7 @@ impl Leases {
         self.lessor().first_key_from(LeaseId(id), from)
     }
 
-    /// Locks the lessor. Poison is ignored, because a panic with the lock held ends the process.
+    /// Locks the lessor. Poison is ignored, because a panic with the lock held stops the member.
     pub(crate) fn lessor(&self) -> MutexGuard<'_, Lessor> {
         self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -18,8 +18,6 @@ use super::cluster_version::UNDECIDED;
 use super::peer_versions;
 use crate::state::Server;
 
-/// The first version whose members know the newer requests.
-const FIRST_NEWER: Version = Version::v3(5, 0);
 /// Maximum time to wait for the members of a new cluster, from the moment when it has a leader.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Pause before the members are asked again.
@@ -38,7 +36,9 @@ pub(crate) async fn exist(server: &Server) -> bool {
         // Before the first entries are applied, the members are unknown.
         let is_founded = known.membership.members().len() > 0;
         let versions = peer_versions::fetch(server).await;
-        if versions.iter().any(|(_, version)| version.is_some_and(|version| version < FIRST_NEWER))
+        if versions
+            .iter()
+            .any(|(_, version)| version.is_some_and(|version| !version.has_v3_cluster_requests()))
         {
             return true;
         }
@@ -58,12 +58,12 @@ pub(crate) async fn exist(server: &Server) -> bool {
 
 /// Returns the answer if the versions of this member and of the cluster are sufficient for it.
 fn answer_by_versions(own: Version, cluster: Option<Version>) -> Option<bool> {
-    if own.of_cluster() > FIRST_NEWER {
+    if own.one_below().has_v3_cluster_requests() {
         // The versions of members differ by at most one minor version.
         return Some(false);
     }
     let decided = cluster.filter(|version| *version > UNDECIDED)?;
-    Some(decided < FIRST_NEWER)
+    Some(!decided.has_v3_cluster_requests())
 }
 
 #[cfg(test)]
