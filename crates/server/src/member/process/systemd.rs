@@ -1,6 +1,7 @@
 //! Notifies systemd that the member is ready, and that it is alive: datagrams to the socket in `NOTIFY_SOCKET`
 //! (`sd_notify(3)`).
 
+use std::ffi::OsString;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -51,15 +52,24 @@ fn interval_of(micros: &str, pid: Option<&str>, own_pid: u32) -> Option<Duration
 
 /// Notifies systemd twice in each interval, as long as the node loop ticks.
 async fn watch(server: Arc<Server>, interval: Duration) {
+    let socket = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default();
+    if socket.is_empty() {
+        return;
+    }
     loop {
         // If the node loop hangs, stay silent, so that the watchdog acts.
         if !server.raft.status.is_silent_for(interval)
-            && let Err(error) = notify(b"WATCHDOG=1")
+            && let Err(error) = send_alive(socket.clone()).await
         {
             tracing::warn!(error = %error, "failed to notify the watchdog of systemd");
         }
         tokio::time::sleep(interval / 2).await;
     }
+}
+
+/// Notifies the watchdog from a thread that may block: a send waits while the socket's queue is full.
+async fn send_alive(socket: OsString) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || send(socket.as_bytes(), b"WATCHDOG=1")).await?
 }
 
 /// Sends a datagram to a Unix socket. `@` at the start of the name stands for the abstract namespace.
@@ -102,5 +112,28 @@ mod tests {
             assert_eq!(&message[..length], b"READY=1");
         }
         assert!(send(b"/nowhere/notify", b"READY=1").is_err());
+    }
+
+    #[tokio::test]
+    async fn systemd_that_does_not_read_does_not_block_the_runtime() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("notify");
+        let init = UnixDatagram::bind(&path).unwrap();
+        // A new sender each time, so that the receiver's queue fills and not the sender's buffer.
+        let try_send = || {
+            let sender = UnixDatagram::unbound().unwrap();
+            sender.set_nonblocking(true).unwrap();
+            sender.send_to(b"x", &path)
+        };
+        while try_send().is_ok() {}
+        let (resume, resumed) = std::sync::mpsc::channel();
+        let reader = std::thread::spawn(move || {
+            let was_resumed = resumed.recv_timeout(Duration::from_secs(30)).is_ok();
+            while init.recv(&mut [0; 16]).unwrap() != b"WATCHDOG=1".len() {}
+            was_resumed
+        });
+        let (sent, _) = tokio::join!(biased; send_alive(path.into()), async { resume.send(()) });
+        sent.unwrap();
+        assert!(reader.join().unwrap(), "the other task did not run while the queue was full");
     }
 }
