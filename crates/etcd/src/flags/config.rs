@@ -13,7 +13,7 @@ use super::gates::Gates;
 use super::parse::{Source, Values};
 use super::security::IsSecure;
 use super::table::{Support, V2_API, find};
-use super::{Notice, advertised_host, discovery, go, paths, security, suggest};
+use super::{Notice, advertised_host, discovery, go, operations, paths, security, suggest};
 use crate::discovery::{Discovery, V2Discovery};
 
 /// The default of `--name`.
@@ -368,6 +368,10 @@ pub(super) fn build(
         binds_advertised_address: gates.is_on("SetMemberLocalAddr"),
         features: gates.into_features(),
         // Set by the program: these flags are only a part of it.
+        auto_defrag: operations::auto_defrag(&get)?,
+        auto_disalarm: get.boolean("auto-disalarm")?,
+        backup: operations::backup(&get, notices)?,
+        scrub_interval: operations::scrub_interval(&get)?,
         command_line: Vec::new(),
         name,
     };

@@ -59,6 +59,13 @@ pub(super) fn merge(
         if value.is_empty() {
             continue;
         }
+        // etcd ignores this variable, so a deployment may have it for another purpose.
+        if flag.is_retcd_only
+            && let Err(why) = check(flag, value)
+        {
+            notices.push(Notice::Warning(format!("{variable} is ignored: {why}")));
+            continue;
+        }
         check(flag, value).map_err(|why| {
             let meant = suggest::in_place_of(flag, value);
             Stop::refused(format!("invalid value {value:?} for {variable}: {why}{meant}"))

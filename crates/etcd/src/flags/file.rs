@@ -251,8 +251,17 @@ fn text_of(flag: &Flag, node: &Node) -> Option<String> {
     let scalar = node.resolve();
     match flag.kind {
         Kind::Text if flag.name == "emulated-version" => version_text(node),
-        // Hours or revisions, and bytes. etcd refuses a number without quotes.
-        Kind::Text if matches!(flag.name, "auto-compaction-retention" | "memory-limit") => {
+        // Hours, revisions, bytes and counts. etcd refuses a number without quotes.
+        Kind::Text
+            if matches!(
+                flag.name,
+                "auto-compaction-retention"
+                    | "memory-limit"
+                    | "auto-defrag-min-bytes"
+                    | "backup-retention"
+                    | "scrub-interval"
+            ) =>
+        {
             text(node).or_else(|| whole(&scalar?).map(|n| n.to_string()))
         }
         Kind::Text | Kind::Urls | Kind::OneOf(_) => text(node),

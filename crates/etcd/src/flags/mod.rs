@@ -25,6 +25,7 @@ mod gates;
 pub(crate) mod go;
 mod go_fields;
 mod logging;
+mod operations;
 mod parse;
 mod paths;
 mod security;

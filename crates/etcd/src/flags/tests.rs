@@ -617,6 +617,31 @@ fn flag_value_in_quotes_gets_a_message_with_the_right_form() {
 }
 
 #[test]
+fn operator_features_are_off_by_default_and_take_readable_values() {
+    let off = run(&[]).unwrap().config;
+    assert_eq!((off.auto_defrag, off.backup, off.scrub_interval), (None, None, None));
+    let on = file(
+        "backup-url: /backups\nbackup-interval: 1h\nbackup-retention: 3\nbackup-log: true\n\
+         auto-defrag: true\nauto-defrag-min-bytes: 1GiB\nscrub-interval: 24h",
+    );
+    let on = on.unwrap().config;
+    let backup = on.backup.unwrap();
+    assert_eq!((backup.interval.as_secs(), backup.retention), (3600, 3));
+    assert_eq!(backup.log_interval, Some(Duration::from_secs(10)));
+    assert_eq!(on.auto_defrag.unwrap().min_bytes, 1 << 30);
+    assert_eq!(on.scrub_interval, Some(Duration::from_secs(86_400)));
+    assert!(refused(&["--backup-log"]).contains("--backup-log needs --backup-url"));
+    assert!(refused(&["--backup-url=/b", "--backup-retention=0"]).contains("at least 1"));
+    assert!(refused(&["--backup-url=/b", "--backup-interval=12"]).contains("such as 30s"));
+}
+
+#[test]
+fn variables_of_a_backup_script_do_not_stop_the_member() {
+    let variables = [("ETCD_BACKUP_LOG", "/var/log/backup.log"), ("ETCD_BACKUP_RETENTION", "7d")];
+    assert_eq!(run_with(&[], &variables).unwrap().config.backup, None);
+}
+
+#[test]
 fn memory_limit_is_a_size_or_detected() {
     let limit = |text: &str| run(&[&format!("--memory-limit={text}")]).unwrap().config.memory_limit;
     assert_eq!(["512MiB", "512Mi", "536870912"].map(limit), [512 << 20; 3]);

@@ -85,6 +85,10 @@ impl Config {
             stops_grpc_on_defrag: false,
             prioritizes_revocations: false,
             binds_advertised_address: false,
+            auto_defrag: None,
+            auto_disalarm: false,
+            backup: None,
+            scrub_interval: None,
             features: Vec::new(),
         }
     }

@@ -5,6 +5,7 @@
 
 mod defaults;
 mod initial_cluster;
+mod operations;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use std::time::Duration;
 use machine::Version;
 
 pub use address::{Url, UrlError, parse_initial_cluster};
+pub use operations::{AutoDefrag, Backup};
 pub use otlp::PER_MILLION_MAX as TRACES_PER_MILLION_MAX;
 pub use peer::Timeouts as PeerTimeouts;
 pub use tls::{Pair as TlsPair, Settings as TlsSettings};
@@ -232,6 +234,14 @@ pub struct Config {
     pub prioritizes_revocations: bool,
     /// Whether connections to other members use the advertised address as their local address.
     pub binds_advertised_address: bool,
+    /// Automatic defragmentation; `None` if it is off.
+    pub auto_defrag: Option<AutoDefrag>,
+    /// Whether the member clears its own NOSPACE alarm when there is room again.
+    pub auto_disalarm: bool,
+    /// Scheduled backups; `None` if they are off.
+    pub backup: Option<Backup>,
+    /// Time between two scrubs of the database and the WAL; `None` if scrubbing is off.
+    pub scrub_interval: Option<Duration>,
     /// The feature gates, for the log and the metrics.
     pub features: Vec<Feature>,
     /// The command line without passwords, as the debug endpoints show it.

@@ -29,7 +29,7 @@ use crate::grpc;
 use crate::ops;
 use crate::ops::leases::{self, LeaseError, LeaseLookup};
 use crate::ops::maintenance::{self, MaintenanceError};
-use crate::state::Server;
+use crate::state::{Server, jobs};
 
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -65,6 +65,7 @@ pub(crate) fn routes(server: &Arc<Server>) -> Router {
         .route("/leases", any(keep_alive))
         .route("/leases/internal", any(time_to_live))
         .route("/downgrade/enabled", any(downgrade_enabled))
+        .route(jobs::PATH, any(job_status))
         .fallback(async || not_found())
         .with_state(Arc::clone(server))
 }
@@ -74,6 +75,16 @@ async fn version(State(server): State<Arc<Server>>, method: Method) -> Response 
         return method_not_allowed();
     }
     super::version::response(&server)
+}
+
+/// Only retcd has this path.
+async fn job_status(State(server): State<Arc<Server>>, method: Method) -> Response {
+    if method != Method::GET {
+        return method_not_allowed();
+    }
+    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
+    let body = json!(*server.jobs.borrow()).to_string();
+    with_cluster_id(&server, (headers, body).into_response())
 }
 
 async fn members(State(server): State<Arc<Server>>, method: Method) -> Response {

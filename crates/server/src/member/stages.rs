@@ -45,6 +45,7 @@ use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
+use crate::tasks::{auto_defrag, backup, scrub};
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -150,6 +151,7 @@ impl Member {
             metrics: Arc::clone(&metrics),
             traces,
             forwarded_promotions: Default::default(),
+            jobs: watch::Sender::default(),
             websocket_tasks: Arc::default(),
             config,
         });
@@ -292,6 +294,9 @@ impl Member {
         tasks.spawn(cluster_version::watch_downgrade(Arc::clone(&server)));
         tasks.spawn(old_patch_versions::watch(Arc::clone(&server)));
         tasks.spawn(stall::watch(Arc::clone(&server), activities));
+        tasks.spawn(auto_defrag::run(Arc::clone(&server)));
+        tasks.spawn(backup::run(Arc::clone(&server)));
+        tasks.spawn(scrub::run(Arc::clone(&server)));
         tasks.spawn(descriptors::watch());
         tasks.spawn(v2_expiry::run(Arc::clone(&server)));
         if !has_no_peers {

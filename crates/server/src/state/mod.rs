@@ -4,6 +4,7 @@
 //! [`Access`] for authentication, [`Storage`] for reading the data, [`Leases`] for the lessor.
 
 pub(crate) mod forwarded_promotions;
+pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod proposal_timeout;
 mod raft_node;
@@ -74,6 +75,8 @@ pub(crate) struct Server {
     pub(crate) traces: Option<Traces>,
     /// Promotions of learners that this member is forwarding to the leader.
     pub(crate) forwarded_promotions: forwarded_promotions::ForwardedPromotions,
+    /// The status of the background jobs. Change a field with `send_modify`.
+    pub(crate) jobs: watch::Sender<jobs::Jobs>,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }
 

@@ -1,0 +1,78 @@
+//! Reads the flags of backups, automatic defragmentation and scrubbing.
+//!
+//! Their durations and sizes have the kind `Text`, so that a configuration file can say `12h` and `100MiB`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use server::config::{AutoDefrag, Backup};
+
+use super::config::Lookup;
+use super::parse::Source;
+use super::table::FLAGS;
+use super::{Notice, suggest};
+
+pub(super) fn auto_defrag(get: &Lookup<'_>) -> Result<Option<AutoDefrag>, String> {
+    if !get.boolean("auto-defrag")? {
+        return Ok(None);
+    }
+    let text = get.text("auto-defrag-min-bytes");
+    let min_bytes = text.parse().ok().or_else(|| suggest::size(&text)).ok_or_else(|| {
+        format!("invalid value {text:?} for --auto-defrag-min-bytes: use a number of bytes, or a size such as 100MiB")
+    })?;
+    Ok(Some(AutoDefrag { min_bytes }))
+}
+
+pub(super) fn scrub_interval(get: &Lookup<'_>) -> Result<Option<Duration>, String> {
+    match get.text("scrub-interval").as_str() {
+        "" | "0" | "0s" => Ok(None),
+        _ => interval(get, "scrub-interval").map(Some),
+    }
+}
+
+/// Returns the backup settings, or `None` without `--backup-url`.
+///
+/// In that case other `ETCD_BACKUP_*` variables are ignored, as etcd ignores them: they may belong to a backup script.
+pub(super) fn backup(
+    get: &Lookup<'_>,
+    notices: &mut Vec<Notice>,
+) -> Result<Option<Backup>, String> {
+    let Some(url) = get.optional("backup-url") else {
+        for flag in FLAGS.iter().filter(|flag| flag.name.starts_with("backup-")) {
+            let Some(given) = get.values.get(flag.name) else { continue };
+            if given.value.is_empty() || given.value == flag.default {
+                continue;
+            }
+            let problem = format!("--{} needs --backup-url", flag.name);
+            if given.source != Source::Environment {
+                return Err(problem);
+            }
+            notices.push(Notice::Warning(format!("no backups are taken: {problem}")));
+        }
+        return Ok(None);
+    };
+    let text = get.text("backup-retention");
+    let retention = text.parse().ok().filter(|count| *count > 0).ok_or_else(|| {
+        format!("invalid value {text:?} for --backup-retention: use the number of backups to keep, at least 1")
+    })?;
+    let log_interval = interval(get, "backup-log-interval")?;
+    Ok(Some(Backup {
+        url,
+        interval: interval(get, "backup-interval")?,
+        retention,
+        log_interval: get.boolean("backup-log")?.then_some(log_interval),
+        s3_endpoint: get.optional("backup-s3-endpoint"),
+        s3_endpoint_ca: get.optional("backup-s3-endpoint-ca").map(PathBuf::from),
+        s3_region: get.optional("backup-s3-region"),
+        s3_instance_credentials: get.boolean("backup-s3-instance-credentials")?,
+    }))
+}
+
+fn interval(get: &Lookup<'_>, name: &str) -> Result<Duration, String> {
+    get.duration(name).ok().filter(|interval| !interval.is_zero()).ok_or_else(|| {
+        format!(
+            "invalid value {:?} for --{name}: use a duration such as 30s, 15m or 12h",
+            get.text(name)
+        )
+    })
+}

@@ -1,0 +1,25 @@
+//! The background jobs of this member, as its peers see them (`GET /retcd/status` on the peer port).
+//!
+//! Members use each other's status to take turns. This coordination is advisory: it is not replicated, a status may be out of
+//! date when it arrives, and two members that do the same job must be harmless. Each field is written by one task.
+
+use serde::{Deserialize, Serialize};
+
+/// The path of the status on the peer port.
+pub(crate) const PATH: &str = "/retcd/status";
+
+/// The status of a member's jobs. It contains no key or user names, because the peer port has no authentication.
+///
+/// Members of different releases exchange it as JSON: add fields, and never change one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Jobs {
+    /// The member wants to defragment its database, and waits for its turn.
+    pub(crate) wants_defrag: bool,
+    pub(crate) is_defragmenting: bool,
+    pub(crate) is_backing_up: bool,
+    /// The member archives its applied entries.
+    pub(crate) is_archiving: bool,
+    /// Scrubbing found that the member's data is damaged. It does not serve, lead or take backups.
+    pub(crate) is_quarantined: bool,
+}
