@@ -63,6 +63,9 @@ pub(crate) struct CompareArguments {
     /// Flags for both servers, as `--flag=--snapshot-count=10000`.
     #[arg(long = "flag", allow_hyphen_values = true)]
     flags: Vec<String>,
+    /// Flags for the subject only. `{folder}` stands for the folder of a run, as in `--subject-flag=--backup-url={folder}/backups`.
+    #[arg(long = "subject-flag", allow_hyphen_values = true)]
+    subject_flags: Vec<String>,
     /// Print JSON (every round's results too) instead of a table.
     #[arg(long)]
     json: bool,
@@ -139,8 +142,11 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
             for turn in 0..2 {
                 let side = (round + turn) % 2;
                 let (label, path) = &programs[side];
-                let found = measure(arguments, row, path)
-                    .with_context(|| format!("{} on {label}, round {}", row.name, round + 1))?;
+                let own_flags = if side == 1 { arguments.subject_flags.as_slice() } else { &[] };
+                let found = crate::in_folder(&arguments.folder, false, |folder| {
+                    measure(folder, arguments, row, path, own_flags)
+                })
+                .with_context(|| format!("{} on {label}, round {}", row.name, round + 1))?;
                 eprintln!("round {} {:28} {label:16} {}", round + 1, row.name, one_line(&found));
                 figures[side].push(found);
             }
@@ -174,18 +180,21 @@ fn program(name: &str) -> Result<(String, PathBuf)> {
     Ok((programs.label, programs.etcd))
 }
 
-fn measure(arguments: &CompareArguments, row: &Row, program: &Path) -> Result<Figures> {
-    crate::in_folder(&arguments.folder, false, |folder| measure_in(folder, arguments, row, program))
+/// Replaces `{folder}` in each flag.
+pub(crate) fn with_folder(flags: &[String], folder: &Path) -> Vec<String> {
+    flags.iter().map(|flag| flag.replace("{folder}", &folder.to_string_lossy())).collect()
 }
 
-fn measure_in(
+fn measure(
     folder: &Path,
     arguments: &CompareArguments,
     row: &Row,
     program: &Path,
+    own_flags: &[String],
 ) -> Result<Figures> {
     let mut options = Options::new(program, &folder.join("data"));
     options.flags.clone_from(&arguments.flags);
+    options.flags.extend(with_folder(own_flags, folder));
     // A disk may be slow.
     options.start_timeout = Duration::from_secs(120);
     // Write out dirty pages of earlier runs now, so that they do not slow this one down.

@@ -71,6 +71,9 @@ pub(crate) struct CompareArguments {
     /// Runs of each condition on each server; the table has the medians.
     #[arg(long, default_value = "1")]
     rounds: NonZeroUsize,
+    /// Flags for the subject only. `{folder}` stands for the folder of a run.
+    #[arg(long = "subject-flag", allow_hyphen_values = true)]
+    subject_flags: Vec<String>,
     /// List the conditions and exit.
     #[arg(long)]
     list: bool,
@@ -90,13 +93,14 @@ pub(crate) struct CheckArguments {
 /// A run, and its figures once it has succeeded.
 struct Job<'a> {
     kind: &'a Kind,
+    flags: &'a [String],
     condition: &'a Condition,
     figures: OnceLock<Figures>,
 }
 
 impl<'a> Job<'a> {
     fn new(kind: &'a Kind, condition: &'a Condition) -> Self {
-        Self { kind, condition, figures: OnceLock::new() }
+        Self { kind, flags: &[], condition, figures: OnceLock::new() }
     }
 }
 
@@ -112,8 +116,10 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
     let runs_per_condition = arguments.rounds.get() * kinds.len();
     let mut jobs = Vec::new();
     for condition in &conditions {
-        let kinds = kinds.iter().cycle().take(runs_per_condition);
-        jobs.extend(kinds.map(|kind| Job::new(kind, condition)));
+        for _ in 0..arguments.rounds.get() {
+            jobs.push(Job::new(&kinds[0], condition));
+            jobs.push(Job { flags: &arguments.subject_flags, ..Job::new(&kinds[1], condition) });
+        }
     }
     let plan =
         Plan { fault_time: arguments.seconds, request_timeout: REQUEST_TIMEOUT, must_serve: false };
@@ -168,7 +174,8 @@ fn run_all(
             if common.keep {
                 eprintln!("{label}: runs in {}", folder.display());
             }
-            let measured = crate::block_on(run::run(job.kind, job.condition, plan, folder))?;
+            let measured =
+                crate::block_on(run::run(job.kind, job.flags, job.condition, plan, folder))?;
             eprintln!("{label}: {}", describe(&measured));
             accept(job.condition, &measured.figures)?;
             job.figures.get_or_init(|| measured.figures);

@@ -67,13 +67,14 @@ pub(super) struct Measured {
 /// Runs a condition on members of this kind. Fails if a member exits, returns wrong data or does not recover.
 pub(super) async fn run(
     kind: &Kind,
+    flags: &[String],
     condition: &Condition,
     plan: Plan,
     folder: &Path,
 ) -> Result<Measured> {
     let mut cluster = Cluster::start_with_sync_delays(Config {
         kinds: vec![kind.clone(); MEMBERS],
-        flags: Vec::new(),
+        flags: crate::compare::with_folder(flags, folder),
         folder: folder.to_owned(),
         is_proxied: true,
         has_disks: false,
