@@ -1,0 +1,201 @@
+//! The manifest, which describes a verified full backup, and the check of a snapshot against it.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::{ChainId, FORMAT, FormatError, Point, Time};
+
+/// Largest manifest. Real ones have about 500 bytes.
+pub const MANIFEST_BYTES_MAX: usize = 64 * 1024;
+
+/// Length of the SHA-256 that ends a snapshot.
+const TRAILER_BYTES: u64 = 32;
+
+/// Describes a full backup. All values come from the database transaction that was copied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Manifest {
+    /// The chain that starts with this backup.
+    pub chain: ChainId,
+    /// Id of the cluster.
+    pub cluster_id: u64,
+    /// Id of the member that took the backup.
+    pub member_id: u64,
+    /// Name of that member.
+    pub member_name: String,
+    /// The etcd version that the member reported.
+    pub version: String,
+    /// Term of the last applied entry.
+    pub term: u64,
+    /// The state in the backup, and the time at which the copy started.
+    pub point: Point,
+    /// Size of the snapshot, including its trailer.
+    pub size_bytes: u64,
+    /// SHA-256 of the snapshot without its trailer. The trailer has the same value.
+    pub sha256: [u8; 32],
+}
+
+/// The JSON form. Ids are hexadecimal strings, as in etcd's logs.
+#[derive(Serialize, Deserialize)]
+struct Document {
+    format: u32,
+    chain: String,
+    cluster_id: String,
+    member_id: String,
+    member_name: String,
+    version: String,
+    term: u64,
+    index: u64,
+    revision: i64,
+    time_ms: u64,
+    size_bytes: u64,
+    sha256: String,
+    checksum: u32,
+}
+
+/// The field that manifests of all formats have.
+#[derive(Deserialize)]
+struct Versioned {
+    format: u32,
+}
+
+impl Manifest {
+    /// Returns the content of the manifest's object.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let document = Document {
+            format: FORMAT,
+            chain: self.chain.to_string(),
+            cluster_id: format!("{:x}", self.cluster_id),
+            member_id: format!("{:x}", self.member_id),
+            member_name: self.member_name.clone(),
+            version: self.version.clone(),
+            term: self.term,
+            index: self.point.index,
+            revision: self.point.revision,
+            time_ms: self.point.time.0,
+            size_bytes: self.size_bytes,
+            sha256: self.sha256.iter().map(|byte| format!("{byte:02x}")).collect(),
+            checksum: self.checksum(),
+        };
+        let mut json = serde_json::to_vec_pretty(&document).expect("strings and numbers are JSON");
+        json.push(b'\n');
+        json
+    }
+
+    /// Decodes a manifest. Unknown fields are ignored.
+    ///
+    /// # Errors
+    /// The manifest is damaged, or has another format version.
+    pub fn decode(json: &[u8]) -> Result<Self, FormatError> {
+        if json.len() > MANIFEST_BYTES_MAX {
+            return Err(FormatError::TooLarge(MANIFEST_BYTES_MAX));
+        }
+        let malformed = |error: serde_json::Error| FormatError::Malformed(error.to_string());
+        let Versioned { format } = serde_json::from_slice(json).map_err(malformed)?;
+        if format != FORMAT {
+            return Err(FormatError::Version(format));
+        }
+        let document: Document = serde_json::from_slice(json).map_err(malformed)?;
+        let id =
+            |text| u64::from_str_radix(text, 16).map_err(|_| FormatError::malformed("invalid id"));
+        let Document { term, index, revision, time_ms, size_bytes, .. } = document;
+        let manifest = Self {
+            chain: document.chain.parse()?,
+            cluster_id: id(&document.cluster_id)?,
+            member_id: id(&document.member_id)?,
+            member_name: document.member_name,
+            version: document.version,
+            term,
+            point: Point { index, revision, time: Time(time_ms) },
+            size_bytes,
+            sha256: parse_hash(&document.sha256)
+                .ok_or_else(|| FormatError::malformed("invalid SHA-256"))?,
+        };
+        if manifest.checksum() != document.checksum {
+            return Err(FormatError::Checksum);
+        }
+        if revision < 0 || size_bytes < TRAILER_BYTES {
+            return Err(FormatError::malformed("revision or size out of range"));
+        }
+        Ok(manifest)
+    }
+
+    /// Starts to check a snapshot against this manifest.
+    #[must_use]
+    pub fn check(&self) -> SnapshotCheck {
+        SnapshotCheck {
+            size_bytes: self.size_bytes,
+            sha256: self.sha256,
+            seen_bytes: 0,
+            hasher: Sha256::new(),
+            trailer: Vec::new(),
+        }
+    }
+
+    /// Covers the values that decide about restores and retention. It does not depend on the layout of the JSON.
+    fn checksum(&self) -> u32 {
+        let Point { index, revision, time } = self.point;
+        let numbers = [
+            self.chain.seconds,
+            self.chain.random,
+            self.cluster_id,
+            self.member_id,
+            self.term,
+            index,
+            revision.cast_unsigned(),
+            time.0,
+            self.size_bytes,
+        ];
+        let crc = crc32c::crc32c(numbers.map(u64::to_le_bytes).as_flattened());
+        crc32c::crc32c_append(crc, &self.sha256)
+    }
+}
+
+fn parse_hash(text: &str) -> Option<[u8; 32]> {
+    let (high, low) = text.split_at_checked(32).filter(|_| text.len() == 64)?;
+    let half = |text| u128::from_str_radix(text, 16).ok().map(u128::to_be_bytes);
+    [half(high)?, half(low)?].as_flattened().try_into().ok()
+}
+
+/// Checks the size, hash and trailer of a snapshot that arrives in pieces.
+#[derive(Debug, Clone)]
+pub struct SnapshotCheck {
+    size_bytes: u64,
+    sha256: [u8; 32],
+    seen_bytes: u64,
+    hasher: Sha256,
+    trailer: Vec<u8>,
+}
+
+impl SnapshotCheck {
+    /// Adds the next piece.
+    pub fn update(&mut self, piece: &[u8]) {
+        let left = self.size_bytes.saturating_sub(TRAILER_BYTES).saturating_sub(self.seen_bytes);
+        let left = usize::try_from(left).unwrap_or(usize::MAX);
+        let (database, trailer) = piece.split_at(left.min(piece.len()));
+        self.hasher.update(database);
+        self.trailer.extend(trailer.iter().take(self.sha256.len() - self.trailer.len()));
+        self.seen_bytes = self.seen_bytes.saturating_add(piece.len() as u64);
+    }
+
+    /// Returns true if the snapshot is already too long, so that the caller can stop reading.
+    #[must_use]
+    pub fn is_too_long(&self) -> bool {
+        self.seen_bytes > self.size_bytes
+    }
+
+    /// Ends the check.
+    ///
+    /// # Errors
+    /// The snapshot is not the one that the manifest describes.
+    pub fn finish(self) -> Result<(), FormatError> {
+        if self.seen_bytes != self.size_bytes {
+            return Err(FormatError::Size { expected: self.size_bytes, found: self.seen_bytes });
+        }
+        let hash: [u8; 32] = self.hasher.finalize().into();
+        if hash != self.sha256 || self.trailer != self.sha256 {
+            return Err(FormatError::Checksum);
+        }
+        Ok(())
+    }
+}
