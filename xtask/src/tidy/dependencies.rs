@@ -19,6 +19,8 @@ const BANNED: &[(&str, &str)] = &[
 /// Crates that are used in two versions, with the reason. An entry that is no longer needed is an error too.
 const DUPLICATES: &[(&str, &str)] = &[
     ("base64", "tonic stays with 0.22"),
+    ("crypto-common", "as digest"),
+    ("digest", "crc-fast, under object_store, stays with 0.10"),
     (
         "getrandom",
         "ring, which rcgen and rustls could use and do not, stays with 0.2: locked, never built",

@@ -1,0 +1,144 @@
+//! A store in a folder. A file is written under a temporary name, synced, and renamed; then the folder is synced.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{Name, Object, TEMPORARY_SUFFIX};
+use bytes::Bytes;
+use vfs::real::RealDir;
+use vfs::{Dir, File, OpenMode};
+
+use crate::backend::{Level, Piece};
+use crate::worker::Worker;
+use crate::{OBJECTS_MAX, PIECE_BYTES};
+
+#[derive(Debug)]
+pub(crate) struct Folder {
+    root: PathBuf,
+    worker: Worker,
+}
+
+impl Folder {
+    pub(crate) fn new(root: &Path, timeout: Duration) -> Self {
+        Self { root: root.to_owned(), worker: Worker::new(timeout) }
+    }
+
+    /// Lists a subfolder, or the root for `""`. A folder that does not exist yet is empty.
+    pub(crate) async fn list(&self, folder: &str) -> io::Result<Level> {
+        let path = self.root.join(folder);
+        self.worker.run(move || Ok(unless_missing(list(&path))?.unwrap_or_default())).await
+    }
+
+    pub(crate) async fn read(&self, name: &str, offset: u64) -> io::Result<Piece> {
+        let (folder, name) = self.split(name);
+        let read = move || {
+            let file = RealDir::open(folder)?.open(&name, OpenMode::Read)?;
+            let size_bytes = file.len_bytes()?;
+            let left = usize::try_from(size_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+            let mut bytes = vec![0; left.min(PIECE_BYTES)];
+            let len = file.read_at(&mut bytes, offset)?;
+            bytes.truncate(len);
+            Ok(Piece { bytes: bytes.into(), size_bytes })
+        };
+        self.worker.run(read).await
+    }
+
+    pub(crate) async fn create(&self, name: &str) -> io::Result<NewFile> {
+        let (folder, name) = self.split(name);
+        let worker = self.worker.clone();
+        let create = move || {
+            let dir = RealDir::create(folder)?;
+            let temporary = format!("{name}{TEMPORARY_SUFFIX}");
+            // A leftover may have other permissions, or be a link.
+            unless_missing(dir.remove(&temporary))?;
+            let file = dir.open(&temporary, OpenMode::Truncate)?;
+            Ok(NewFile { worker, dir, file, temporary, name, len_bytes: 0 })
+        };
+        self.worker.run(create).await
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> io::Result<()> {
+        let is_in_log = name.split_once('/').is_some_and(|(folder, _)| Name::is_log_folder(folder));
+        let (folder, name) = self.split(name);
+        let delete = move || {
+            let dir = RealDir::open(&folder)?;
+            dir.remove(&name)?;
+            if !is_in_log {
+                return dir.sync();
+            }
+            // Segments are not synced one by one: a chain has thousands, and the next run deletes any that come back.
+            match std::fs::remove_dir(&folder) {
+                Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+                removed => removed,
+            }
+        };
+        unless_missing(self.worker.run(delete).await).map(drop)
+    }
+
+    fn split(&self, name: &str) -> (PathBuf, String) {
+        match name.rsplit_once('/') {
+            Some((folder, file)) => (self.root.join(folder), file.to_owned()),
+            None => (self.root.clone(), name.to_owned()),
+        }
+    }
+}
+
+/// A file that still has its temporary name.
+#[derive(Debug, Clone)]
+pub(crate) struct NewFile {
+    worker: Worker,
+    dir: Arc<dyn Dir>,
+    file: Arc<dyn File>,
+    temporary: String,
+    name: String,
+    len_bytes: u64,
+}
+
+impl NewFile {
+    /// Syncs each piece: one large sync at the end would delay the WAL, if that is on the same disk.
+    pub(crate) async fn append(&mut self, piece: Bytes) -> io::Result<()> {
+        let (file, offset) = (Arc::clone(&self.file), self.len_bytes);
+        self.len_bytes += piece.len() as u64;
+        self.worker.run(move || file.write_at(&piece, offset).and_then(|()| file.sync_data())).await
+    }
+
+    pub(crate) async fn complete(&self) -> io::Result<()> {
+        let Self { dir, temporary, name, .. } = self.clone();
+        self.worker.run(move || dir.rename(&temporary, &name).and_then(|()| dir.sync())).await
+    }
+
+    pub(crate) async fn abort(&self) -> io::Result<()> {
+        let Self { dir, temporary, .. } = self.clone();
+        self.worker.run(move || dir.remove(&temporary)).await
+    }
+}
+
+fn list(path: &Path) -> io::Result<Level> {
+    let mut level = Level::default();
+    for (count, entry) in std::fs::read_dir(path)?.enumerate() {
+        if count == OBJECTS_MAX {
+            return Err(crate::too_many_objects());
+        }
+        let entry = entry?;
+        let Ok(name) = entry.file_name().into_string() else { continue };
+        // Links are followed. A file may have been renamed or deleted since the folder was read.
+        let metadata = std::fs::metadata(entry.path()).or_else(|_| entry.metadata());
+        match unless_missing(metadata)? {
+            Some(found) if found.is_dir() => level.folders.push(name),
+            Some(found) if found.is_file() => {
+                level.objects.push(Object { name, size_bytes: found.len() });
+            }
+            Some(_) | None => {}
+        }
+    }
+    Ok(level)
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,243 @@
+//! A store in an S3 bucket. `object_store` signs and retries the requests, and [`transport`] sends them.
+
+mod credentials;
+mod transport;
+
+use std::pin::Pin;
+use std::{fmt, io};
+
+use archive::Object;
+use bytes::Bytes;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::path::Path;
+use object_store::{
+    GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
+};
+use url::Url;
+
+use crate::backend::{Level, Piece};
+use crate::{Environment, Error, OBJECTS_MAX, Options, PIECE_BYTES};
+use transport::Transport;
+
+/// Retries of a request. They cover a dropped connection or a busy server; the caller repeats the operation after an outage.
+const RETRIES_MAX: usize = 3;
+
+/// Most pages of a listing, so that a server cannot continue one for ever. A page has up to 1,000 names.
+const PAGES_MAX: usize = 2 * OBJECTS_MAX / 1000;
+
+/// The result of a trait method of `object_store`.
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+pub(crate) struct Bucket {
+    client: AmazonS3,
+    /// Empty, or ends with a slash.
+    prefix: String,
+}
+
+impl Bucket {
+    pub(crate) fn open(
+        name: &str,
+        prefix: &str,
+        options: &Options,
+        env: Environment<'_>,
+    ) -> Result<Self, Error> {
+        let setting = |option: &Option<String>, variables: [&str; 2]| {
+            let option = option.clone().filter(|value| !value.is_empty());
+            option.or_else(|| variables.into_iter().find_map(env))
+        };
+        let region = setting(&options.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]);
+        let region = region.as_deref().unwrap_or("us-east-1");
+        if !region.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')) {
+            return Err(Error::Settings(
+                "invalid S3 region: expected a name like eu-west-1".into(),
+            ));
+        }
+        let endpoint = setting(&options.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let url = bucket_url(name, region, endpoint.as_deref(), options.path_style)?;
+        let ca = options.endpoint_ca.clone().or_else(|| env("AWS_CA_BUNDLE").map(Into::into));
+        let retry = RetryConfig {
+            max_retries: RETRIES_MAX,
+            retry_timeout: options.timeout,
+            ..RetryConfig::default()
+        };
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name(name)
+            .with_region(region)
+            // In this style, `object_store` takes the endpoint as the bucket's URL, which is complete for both styles.
+            .with_virtual_hosted_style_request(true)
+            .with_endpoint(url)
+            .with_retry(retry)
+            // Not all S3-compatible servers have the request that deletes several objects.
+            .with_disable_bulk_delete(true)
+            .with_http_connector(Transport::new(ca, options.timeout, env)?);
+        let provider = credentials::provider(&builder, options.instance_credentials, env)?;
+        let client = builder.with_credentials(provider).build().map_err(invalid_settings)?;
+        Ok(Self { client, prefix: prefix.to_owned() })
+    }
+
+    pub(crate) async fn list(&self, folder: &str) -> io::Result<Level> {
+        let separator = if folder.is_empty() { "" } else { "/" };
+        let prefix = format!("{}{folder}{separator}", self.prefix);
+        let relative = |path: &Path| path.as_ref().strip_prefix(&prefix).map(str::to_owned);
+        let (mut level, mut page_token) = (Level::default(), None);
+        for _ in 0..PAGES_MAX {
+            let delimiter = Some("/".into());
+            let options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
+            let filter = Some(prefix.as_str()).filter(|prefix| !prefix.is_empty());
+            let page = self.client.list_paginated(filter, options).await.map_err(to_io)?;
+            level.folders.extend(page.result.common_prefixes.iter().filter_map(relative));
+            level.objects.extend(page.result.objects.iter().filter_map(|object| {
+                Some(Object { name: relative(&object.location)?, size_bytes: object.size })
+            }));
+            if level.objects.len() + level.folders.len() > OBJECTS_MAX {
+                break;
+            }
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(level);
+            }
+        }
+        Err(crate::too_many_objects())
+    }
+
+    /// Reads with a range request, so that a retry repeats only one piece.
+    pub(crate) async fn read(&self, name: &str, offset: u64) -> io::Result<Piece> {
+        let range = offset..offset.saturating_add(PIECE_BYTES as u64);
+        let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
+        let path = self.path(name)?;
+        match self.client.get_opts(&path, options).await.map_err(to_io) {
+            Ok(found) => {
+                let size_bytes = found.meta.size;
+                Ok(Piece { size_bytes, bytes: found.bytes().await.map_err(to_io)? })
+            }
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::TimedOut) =>
+            {
+                Err(error)
+            }
+            // An empty object has no range, and servers differ in how they say so.
+            Err(error) => match self.client.head(&path).await {
+                Ok(found) if found.size == 0 => Ok(Piece::default()),
+                Ok(_) | Err(_) => Err(error),
+            },
+        }
+    }
+
+    pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
+        self.client.put(&self.path(name)?, bytes.into()).await.map(drop).map_err(to_io)
+    }
+
+    pub(crate) async fn create(&self, name: &str) -> io::Result<Multipart> {
+        self.client.put_multipart(&self.path(name)?).await.map(Multipart).map_err(to_io)
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> io::Result<()> {
+        match self.client.delete(&self.path(name)?).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            result => result.map_err(to_io),
+        }
+    }
+
+    fn path(&self, name: &str) -> io::Result<Path> {
+        Path::parse(format!("{}{name}", self.prefix)).map_err(io::Error::other)
+    }
+}
+
+/// Omits the client, which holds credentials.
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bucket").finish_non_exhaustive()
+    }
+}
+
+/// A multipart upload.
+pub(crate) struct Multipart(Box<dyn MultipartUpload>);
+
+impl Multipart {
+    pub(crate) async fn append(&mut self, piece: Bytes) -> io::Result<()> {
+        self.0.put_part(piece.into()).await.map_err(to_io)
+    }
+
+    pub(crate) async fn complete(&mut self) -> io::Result<()> {
+        self.0.complete().await.map(drop).map_err(to_io)
+    }
+
+    pub(crate) async fn abort(&mut self) -> io::Result<()> {
+        self.0.abort().await.map_err(to_io)
+    }
+}
+
+/// Returns the URL below which the bucket's objects are, without a final slash.
+fn bucket_url(
+    bucket: &str,
+    region: &str,
+    endpoint: Option<&str>,
+    path_style: Option<bool>,
+) -> Result<String, Error> {
+    let amazon = format!("s3.{region}.amazonaws.com");
+    let server = checked_url("S3 endpoint", endpoint.unwrap_or(&amazon))?;
+    // Amazon's wildcard certificate does not cover a bucket name with dots.
+    let url = if path_style.unwrap_or(endpoint.is_some() || bucket.contains('.')) {
+        format!("{server}/{bucket}")
+    } else {
+        server.replacen("://", &format!("://{bucket}."), 1)
+    };
+    checked_url("S3 endpoint for a bucket in the host name", &url)
+}
+
+/// Validates and normalises a URL, because `object_store` panics on an invalid one. The error does not quote it.
+fn checked_url(setting: &str, text: &str) -> Result<String, Error> {
+    let text = if text.contains("://") { text.to_owned() } else { format!("https://{text}") };
+    let url = Url::parse(&text).ok().filter(|url| {
+        matches!(url.scheme(), "http" | "https")
+            && !text.contains(['@', '?', '#'])
+            && url.as_str().len() < 2048
+            && url.as_str().parse::<http::Uri>().is_ok()
+    });
+    url.map(|url| url.as_str().trim_end_matches('/').to_owned()).ok_or_else(|| {
+        Error::Settings(format!(
+            "invalid {setting}: expected https://HOST[:PORT] or http://HOST[:PORT], without credentials or parameters"
+        ))
+    })
+}
+
+fn invalid_settings(error: object_store::Error) -> Error {
+    Error::Settings(format!("invalid S3 settings: {}", to_io(error)))
+}
+
+/// Keeps only the root cause. The outer errors repeat the request, which the caller names more briefly.
+fn to_io(error: object_store::Error) -> io::Error {
+    let mut root: &(dyn std::error::Error + 'static) = &error;
+    while let Some(source) = root.source() {
+        root = source;
+    }
+    let kind = match root.downcast_ref::<io::Error>() {
+        Some(cause) if cause.kind() == io::ErrorKind::TimedOut => io::ErrorKind::TimedOut,
+        _ if matches!(error, object_store::Error::NotFound { .. }) => io::ErrorKind::NotFound,
+        _ => io::ErrorKind::Other,
+    };
+    let text = root.to_string().replace("Server returned non-2xx status code:", "status");
+    io::Error::new(kind, text.trim_end_matches([':', ' ']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::bucket_url;
+
+    #[test]
+    fn bucket_is_in_the_path_with_an_endpoint_and_in_the_host_name_at_amazon() {
+        let url = |bucket, endpoint, style| bucket_url(bucket, "eu-west-1", endpoint, style).ok();
+        let cases = [
+            (url("b", None, None), "https://b.s3.eu-west-1.amazonaws.com"),
+            (url("b.c", None, None), "https://s3.eu-west-1.amazonaws.com/b.c"),
+            (url("b", Some("s3.test:9000/"), None), "https://s3.test:9000/b"),
+            (url("b", Some("http://[::1]:9000"), None), "http://[::1]:9000/b"),
+            (url("b", Some("https://s3.test"), Some(false)), "https://b.s3.test"),
+        ];
+        for (found, expected) in cases {
+            assert_eq!(found.as_deref(), Some(expected));
+        }
+        assert_eq!(url("b", Some("http://127.0.0.1"), Some(false)), None);
+    }
+}
