@@ -63,14 +63,18 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "stages",
         uses: &[
-            "replica", "machine", "mvcc", "lease", "auth", "raft", "wal", "backend", "vfs", "proto",
+            "archive", "replica", "machine", "mvcc", "lease", "auth", "raft", "wal", "backend",
+            "vfs", "proto",
         ],
         kind: Kind::Pure,
     },
     // Opens a member's parts from its directories, for both server and sim.
     Layer {
         name: "bootstrap",
-        uses: &["replica", "machine", "mvcc", "raft", "wal", "backend", "v2store", "vfs", "proto"],
+        uses: &[
+            "archive", "replica", "machine", "mvcc", "raft", "wal", "backend", "v2store", "vfs",
+            "proto",
+        ],
         kind: Kind::Pure,
     },
     // The memory limit and its pools. Pure crates get their caps as plain numbers.
@@ -79,6 +83,14 @@ const LAYERS: &[Layer] = &[
     Layer { name: "tls", uses: &["dial", "gotext"], kind: Kind::Shell },
     // The HTTP/1.1 client. It does not know gRPC or the server, so that every binary can use it.
     Layer { name: "httpclient", uses: &["dial", "tls", "gotext"], kind: Kind::Shell },
+    // The format of the backup archive, and the decisions about its content.
+    Layer { name: "archive", uses: &["raft", "gotext"], kind: Kind::Pure },
+    // Keeps an archive in a folder or in S3.
+    Layer {
+        name: "archive-store",
+        uses: &["archive", "httpclient", "dial", "tls", "vfs", "gotext"],
+        kind: Kind::Shell,
+    },
     // Counters, gauges and histograms, without names or an output format.
     Layer { name: "metrics", uses: &[], kind: Kind::Pure },
     // The common part of the server and the proxy: accepting connections.
@@ -108,6 +120,8 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "server",
         uses: &[
+            "archive",
+            "archive-store",
             "metrics",
             "bootstrap",
             "stages",
@@ -164,6 +178,8 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcd",
         uses: &[
+            "archive",
+            "archive-store",
             "address",
             "httpclient",
             "server",
@@ -181,13 +197,26 @@ const LAYERS: &[Layer] = &[
     // Uses `rpc` for the catalogue of errors, whose texts it prints, and `etcdutl` for the commands that both tools have.
     Layer {
         name: "etcdctl",
-        uses: &["address", "client", "etcdutl", "rpc", "tls", "gotext", "pflag", "proto"],
+        uses: &[
+            "archive",
+            "archive-store",
+            "address",
+            "client",
+            "etcdutl",
+            "rpc",
+            "tls",
+            "gotext",
+            "pflag",
+            "proto",
+        ],
         kind: Kind::Shell,
     },
     // Works on the files of members that do not run.
     Layer {
         name: "etcdutl",
         uses: &[
+            "archive",
+            "archive-store",
             "bootstrap",
             "dial",
             "machine",
@@ -209,6 +238,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "sim",
         uses: &[
+            "archive",
             "bootstrap",
             "stages",
             "replica",
