@@ -12,6 +12,7 @@
 //! - [`canary`] sends secrets to a member, and searches for them where they do not belong;
 //! - [`fixtures`] starts a program on data directories that real etcd wrote;
 //! - [`conformance`] runs etcd's own tests;
+//! - [`s3`] starts a real S3 server;
 //! - [`state`] reads everything that a server has stored.
 //!
 //! Every run is also a subcommand of the program `testkit`, for longer runs than a test has time for; `docs/dev/testing.md`
@@ -31,6 +32,7 @@ pub mod member;
 mod process;
 pub mod programs;
 pub mod random;
+pub mod s3;
 pub mod state;
 mod text;
 mod v2_api;
