@@ -41,6 +41,7 @@ mod error;
 mod migrate;
 mod prepared;
 mod recovery;
+mod replay;
 mod restore;
 mod same_cluster;
 mod saved;
@@ -72,8 +73,11 @@ pub use backup::{BackupOptions, backup};
 pub use error::Error;
 pub use migrate::{MigrateError, Migration, migrate};
 pub use prepared::Prepared;
-pub use restore::{RestoreError, RestoreOptions, Restored, restore, restore_stream};
-pub use saved::{FileReader, check_hash, has_bolt_magic};
+pub use replay::{Replay, ReplayError};
+pub use restore::{
+    RestoreError, RestoreOptions, Restored, restore, restore_in_place, restore_stream,
+};
+pub use saved::{FileReader, check_hash, has_bolt_magic, open_saved};
 pub use standalone::Forced;
 pub use target::{RestoreTarget, check_restore_finished, is_free, is_wal_free};
 pub use v2_content::{V2Content, find_v2_content};

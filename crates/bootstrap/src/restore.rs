@@ -27,7 +27,7 @@ use machine::membership::{Membership, document};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
 use proto::{raftpb, walpb};
-use vfs::{Dir, File};
+use vfs::{Dir, File, OpenMode};
 use wal::{Batch, Wal};
 
 use crate::FoundingOptions;
@@ -186,24 +186,62 @@ pub fn restore_stream(
     target: &RestoreTarget,
     options: &RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    if !is_free(&target.data).map_err(io_error("list", &target.data, ""))? {
-        return Err(RestoreError::NotEmpty { path: target.data.path().to_owned() });
-    }
-    create_member(target, |dirs| build(source, dirs, options))
+    check_free(target)?;
+    create_member(target, |dirs| {
+        let member = find_member(&options.founding)?;
+        copy_database(source, &dirs.snap, options.checks_hash)?;
+        build(dirs, member, options)
+    })
 }
 
-/// Makes the files of the member.
+/// Like [`restore`], for a database that `write` creates as [`backend::DB_FILE`], without a hash, in the directory that it gets.
+/// This needs no space for a second copy. `write` returns the options, which may depend on the database.
+///
+/// # Errors
+/// The error of `write`, or the conversion of a [`RestoreError`]: nothing is left in the target.
+pub fn restore_in_place<E>(
+    target: &RestoreTarget,
+    write: impl FnOnce(&Arc<dyn Dir>) -> Result<RestoreOptions, E>,
+    convert: impl Fn(RestoreError) -> E,
+) -> Result<Restored, E> {
+    check_free(target).map_err(&convert)?;
+    let mut write_error = None;
+    let restored = create_member(target, |dirs| {
+        let options = write(&dirs.snap).map_err(|error| {
+            write_error = Some(error);
+            RestoreError::Source(io::ErrorKind::Other.into())
+        })?;
+        let synced = dirs.snap.open(backend::DB_FILE, OpenMode::ReadWrite);
+        let synced = synced.and_then(|file| file.sync_all());
+        synced.map_err(io_error("sync", &dirs.snap, backend::DB_FILE))?;
+        build(dirs, find_member(&options.founding)?, &options)
+    });
+    restored.map_err(|error| write_error.unwrap_or_else(|| convert(error)))
+}
+
+fn check_free(target: &RestoreTarget) -> Result<(), RestoreError> {
+    match is_free(&target.data).map_err(io_error("list", &target.data, ""))? {
+        true => Ok(()),
+        false => Err(RestoreError::NotEmpty { path: target.data.path().to_owned() }),
+    }
+}
+
+/// Returns the new cluster, and the id of the member in it.
+fn find_member(options: &FoundingOptions) -> Result<(Founding, u64), RestoreError> {
+    let FoundingOptions { name, members, cluster_token } = options;
+    let founding = Founding::new(members.iter().cloned(), cluster_token);
+    match founding.member(name).map(|member| member.id) {
+        Some(member_id) => Ok((founding, member_id)),
+        None => Err(RestoreError::NotNamed { name: name.clone() }),
+    }
+}
+
+/// Makes the files of the member around the database, which is in place.
 fn build(
-    source: &mut dyn io::Read,
     dirs: &Building,
+    (founding, member_id): (Founding, u64),
     options: &RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    let FoundingOptions { name, members, cluster_token } = &options.founding;
-    let founding = Founding::new(members.iter().cloned(), cluster_token);
-    let Some(member_id) = founding.member(name).map(|member| member.id) else {
-        return Err(RestoreError::NotNamed { name: name.clone() });
-    };
-    copy_database(source, &dirs.snap, options.checks_hash)?;
     // Opening the copy for writing would turn an empty file into a new database, and add etcd's buckets to any other.
     check_is_etcd(&dirs.snap, backend::DB_FILE)?;
 

@@ -82,6 +82,23 @@ pub(crate) fn check_is_etcd(dir: &Arc<dyn Dir>, name: &str) -> Result<(), Restor
     }
 }
 
+/// Opens the saved database [`backend::DB_FILE`] in `dir` for writing, without syncs. Cuts off the hash at its end, unchecked.
+///
+/// # Errors
+/// The file is not a database of etcd, or cannot be read or written.
+pub fn open_saved(dir: &Arc<dyn Dir>) -> Result<backend::Writer, RestoreError> {
+    let failed = |step| io_error(step, dir, backend::DB_FILE);
+    let file = dir.open(backend::DB_FILE, OpenMode::ReadWrite).map_err(failed("open"))?;
+    let len_bytes = file.len_bytes().map_err(failed("read"))?;
+    if len_bytes % PAGE_BYTES_MIN == HASH_BYTES as u64 {
+        file.set_len(len_bytes - HASH_BYTES as u64).map_err(failed("truncate"))?;
+    }
+    check_is_etcd(dir, backend::DB_FILE)?;
+    let options =
+        backend::Options { initial_map_bytes: 0, sync: false, ..backend::Options::default() };
+    Ok(backend::open(dir, &options)?.0)
+}
+
 /// Copies the database, and compares it with the hash that follows it.
 pub(crate) fn copy_database(
     source: &mut dyn Read,

@@ -1,0 +1,260 @@
+//! Replays archived log entries onto a full backup. The result is an ordinary database, as of the chosen point.
+//!
+//! ```text
+//! full backup ─► Machine::open ─► entries of each segment, up to the target ─► commit ─► database
+//! ```
+//!
+//! The caller downloads the backup into a directory, and passes the segments of a [`Plan`] in order. The revision is compared with
+//! the archive's at each time mark and at the end of each segment, so a replay that gets another result than the cluster fails.
+//!
+//! The flags of the cluster are not archived. Replay does not need them:
+//!
+//! | Setting | In replay |
+//! | --- | --- |
+//! | emulated version | That of the manifest. A chain has one writing process, so it has one version. |
+//! | quota | None. It changes no row: writes are refused because of an alarm, which is an entry. |
+//! | `--max-learners` | Conf changes are skipped. They change only the members, which a restore replaces. |
+//! | shortest TTL of a lease | The default. A member raises shorter TTLs to its own minimum when it starts. |
+//! | storing lease checkpoints (3.5) | On if the backup has a stored checkpoint, which a later renewal must be able to clear. |
+//!
+//! The lessor is never promoted, so no lease expires: expirations are entries. Keys of the v2 API are not in the database.
+//!
+//! Memory holds the key index, as in a member, one segment, and about 32 MiB of uncommitted rows. Commits are not synced, and after
+//! a failure the database is of no use.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{Plan, Point, Segment, Target};
+use backend::schema::lease;
+use machine::{Committed, Effect, Machine, Payload, Quota, Version};
+use proto::raftpb;
+use raft::EntryKind;
+use vfs::Dir;
+
+use crate::RestoreError;
+use crate::saved::open_saved;
+
+/// Rows are committed when they take this much memory. Large commits rewrite fewer branch pages.
+const COMMIT_BYTES: u64 = 32 << 20;
+/// Rows in a step of a compaction.
+const COMPACTION_ROWS: usize = 10_000;
+
+/// A replay in progress.
+#[derive(Debug)]
+pub struct Replay {
+    machine: Machine,
+    plan: Plan,
+    point: Point,
+}
+
+/// The reason why a replay failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplayError {
+    /// The backup is from a newer release.
+    #[error(
+        "the backup was written by a member of version {version:?}, and this binary supports {}: use a newer one",
+        Version::list_emulated("and")
+    )]
+    Version {
+        /// The version in the manifest.
+        version: String,
+    },
+    /// The backup has another state than its manifest says.
+    #[error(
+        "the backup is at index {index} and revision {revision}, but its manifest has index {} and revision {}",
+        expected.index, expected.revision
+    )]
+    Manifest {
+        /// The index of the database.
+        index: u64,
+        /// The revision of the database.
+        revision: i64,
+        /// The point in the manifest.
+        expected: Point,
+    },
+    /// The entries gave another result than in the cluster.
+    #[error(
+        "replay is at revision {revision} after entry {}, but the cluster was at revision {}",
+        expected.index, expected.revision
+    )]
+    Diverged {
+        /// The revision of the replay.
+        revision: i64,
+        /// The point in the archive.
+        expected: Point,
+    },
+    /// The segments ended before the target.
+    #[error("the archived log ends at {last}, before the requested point")]
+    Incomplete {
+        /// The last point reached.
+        last: Point,
+    },
+    /// An entry cannot be applied.
+    #[error(transparent)]
+    Entry(#[from] machine::Fatal),
+    /// The backup cannot be opened.
+    #[error(transparent)]
+    Backup(#[from] RestoreError),
+    /// The backup has rows that no member could read.
+    #[error(transparent)]
+    Rows(#[from] machine::OpenError),
+    /// A compaction cannot read a row.
+    #[error(transparent)]
+    Compaction(#[from] mvcc::StorageError),
+    /// The database cannot be read or written.
+    #[error(transparent)]
+    Backend(#[from] backend::Error),
+}
+
+impl ReplayError {
+    /// Whether the archive is at fault. Other errors may be local, such as a full disk.
+    #[must_use]
+    pub fn is_in_archive(&self) -> bool {
+        !matches!(self, Self::Backend(_) | Self::Backup(RestoreError::Io { .. }))
+    }
+}
+
+impl Replay {
+    /// Opens the plan's full backup, which is the file [`backend::DB_FILE`] in `dir`, with or without its hash.
+    ///
+    /// # Errors
+    /// The backup cannot be opened, or does not match its manifest.
+    pub fn open(dir: &Arc<dyn Dir>, plan: &Plan) -> Result<Self, ReplayError> {
+        let manifest = &plan.manifest;
+        let Some(version) = Version::parse(&manifest.version).and_then(Version::emulated_for)
+        else {
+            return Err(ReplayError::Version { version: manifest.version.clone() });
+        };
+        let writer = open_saved(dir)?;
+        let mut persists_checkpoints = false;
+        for lease in lease::all(&writer.view())? {
+            persists_checkpoints |= lease?.remaining_ttl > 0;
+        }
+        let options = machine::Options {
+            quota: Quota::from_flag(-1),
+            persists_checkpoints,
+            ..machine::Options::new(0, version)
+        };
+        let backend::Consistent { index, term } = writer.consistent();
+        let metadata = raftpb::SnapshotMetadata { index, term, ..Default::default() };
+        let (machine, compaction) =
+            Machine::open(options, writer, &raftpb::Snapshot { data: None, metadata })?;
+        let (revision, point) = (machine.revision(), manifest.point);
+        if (index, revision) != (point.index, point.revision) {
+            return Err(ReplayError::Manifest { index, revision, expected: point });
+        }
+        let mut replay = Self { machine, plan: plan.clone(), point };
+        if let Some(compaction) = compaction {
+            replay.compact(compaction)?;
+        }
+        Ok(replay)
+    }
+
+    /// Applies the entries of the plan's next segment, up to the target.
+    ///
+    /// # Errors
+    /// An entry cannot be applied or gives another revision than in the cluster, or the database cannot be written.
+    pub fn apply(&mut self, segment: &Segment) -> Result<(), ReplayError> {
+        let end = segment.name.end;
+        let mut marks = segment.marks.iter().copied().peekable();
+        for entry in self.plan.entries(segment) {
+            if self.has_reached_target() {
+                break;
+            }
+            self.apply_entry(entry)?;
+            let (index, revision) = (self.machine.applied(), self.machine.revision());
+            while marks.next_if(|mark| mark.index < index).is_some() {}
+            let next = marks.peek().copied().unwrap_or(end);
+            let differs = |mark: &Point| mark.index == index && mark.revision != revision;
+            if let Some(expected) = [next, end].into_iter().find(differs) {
+                return Err(ReplayError::Diverged { revision, expected });
+            }
+            // Entries have no time. The next mark is the earliest time at which this one is known to have been applied.
+            self.point = Point { index, revision, time: next.time };
+        }
+        Ok(())
+    }
+
+    /// Returns the point that the database is at.
+    #[must_use]
+    pub fn point(&self) -> Point {
+        self.point
+    }
+
+    /// Returns the state machine, to read from it.
+    #[must_use]
+    pub fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
+    /// Commits and closes the database, which has no hash at its end. The file is not synced.
+    ///
+    /// # Errors
+    /// The target was not reached, or the database cannot be written.
+    pub fn finish(mut self) -> Result<Point, ReplayError> {
+        let is_complete = match self.plan.target {
+            Target::Revision(_) | Target::Index(_) => self.has_reached_target(),
+            Target::Latest => {
+                self.plan.segments.last().is_none_or(|last| last.end.index == self.point.index)
+            }
+            Target::Time(_) => true,
+        };
+        if !is_complete {
+            return Err(ReplayError::Incomplete { last: self.point });
+        }
+        // Members change the storage version without an entry. It may be lowered, because a restore begins a new log.
+        self.machine.migrate_storage(true)?;
+        self.commit()?;
+        Ok(self.point)
+    }
+
+    /// Whether to stop before the next entry. The plan itself cuts the entries for a time.
+    fn has_reached_target(&self) -> bool {
+        match self.plan.target {
+            Target::Revision(revision) => self.point.revision == revision,
+            Target::Index(index) => self.point.index == index,
+            Target::Latest | Target::Time(_) => false,
+        }
+    }
+
+    fn apply_entry(&mut self, entry: &raft::Entry) -> Result<(), ReplayError> {
+        let payload = match entry.kind {
+            EntryKind::Normal if !entry.data.is_empty() => Payload::Raw(entry.data.clone()),
+            EntryKind::Normal | EntryKind::ConfChange | EntryKind::ConfChangeV2 => Payload::Empty,
+        };
+        let committed = Committed { index: entry.index.0, term: entry.term.0, payload };
+        // No client waits, so responses get no memory.
+        let applied = self.machine.apply_metered(&committed, Duration::ZERO, &|_, _| false)?;
+        for effect in applied.effects {
+            if let Effect::Compact(compaction) = effect {
+                self.compact(compaction)?;
+            }
+        }
+        self.commit_if_due()
+    }
+
+    fn compact(&mut self, mut compaction: mvcc::Compaction) -> Result<(), ReplayError> {
+        while compaction.step(COMPACTION_ROWS)?.apply(self.machine.writer()).is_continue() {
+            self.commit_if_due()?;
+        }
+        Ok(())
+    }
+
+    fn commit_if_due(&mut self) -> Result<(), ReplayError> {
+        let writer = self.machine.writer();
+        // A pending change takes memory even if it has no value, as a deletion does.
+        let bytes = writer.pending_bytes().saturating_add(writer.pending_ops().saturating_mul(64));
+        if bytes >= COMMIT_BYTES { self.commit() } else { Ok(()) }
+    }
+
+    fn commit(&mut self) -> Result<(), ReplayError> {
+        if let Some(job) = self.machine.writer().take_commit() {
+            job.run()?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;
