@@ -55,6 +55,7 @@ mod tests {
             usage(&[&root, snapshot]),
             "Usage:\n  etcdutl snapshot [command]\n\n\
              Available Commands:\n\
+             \x20 list        Shows the backups that members have written, and the points that can be restored\n\
              \x20 restore     Restores a snapshot into a new data directory\n\
              \x20 status      Shows hash, revision and size of a snapshot\n\n\
              Flags:\n  -h, --help   help for this command\n\n\

@@ -8,6 +8,7 @@
 //!
 //! Upstream: etcdutl (3.5.30).
 
+mod archived;
 mod backup;
 mod bbolt;
 mod check;
@@ -41,6 +42,7 @@ use pflag::{Exit, Failure, Kind, Refusal, Strconv, completion};
 
 use crate::spec::{Action, COMMON};
 
+pub use archived::{Database, STORE_FLAGS, database_at};
 pub use backup::{BackupPaths, copy_member};
 pub use defrag::defrag;
 pub use restore::restore;
@@ -110,7 +112,8 @@ fn dispatch(arguments: &[OsString]) -> Outcome {
         Action::Log => entries::log(&invocation),
         Action::Db => rows::db(&invocation),
         Action::SnapshotStatus => status(&invocation),
-        Action::SnapshotRestore => restore(&invocation),
+        Action::SnapshotList => archived::list(&invocation),
+        Action::SnapshotRestore => archived::restore(&invocation),
         Action::Defrag => defrag::command(&invocation),
         Action::HashKv => hashkv::hashkv(&invocation),
         Action::Bbolt(action) => bbolt::run(&invocation, action),

@@ -15,6 +15,9 @@ use crate::{Invocation, Outcome, only_argument};
 /// Names this file in log lines.
 const CALLER: &str = "etcdutl/restore.rs";
 
+/// Default number to add to the revision where a restore loses writes: more than a cluster is likely to have made.
+pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
+
 /// `snapshot restore <file>` with the flags of [`RESTORE`](crate::RESTORE).
 pub fn restore<A>(invocation: &Invocation<'_, A>) -> Outcome {
     let flags = &invocation.flags;
@@ -29,12 +32,7 @@ pub fn restore<A>(invocation: &Invocation<'_, A>) -> Outcome {
         version: crate::version::emulated(),
         ..RestoreOptions::new(founding(flags)?)
     };
-    let data = match flags.text("data-dir") {
-        data if data.is_empty() => format!("{}.etcd", flags.text("name")),
-        data => data,
-    };
-    let places = Places::of(&data, &flags.text("wal-dir"));
-    places.check_free()?;
+    let places = free_places(flags)?;
 
     let fields = [
         ("path", text(&String::from_utf8_lossy(source))),
@@ -56,8 +54,19 @@ pub fn restore<A>(invocation: &Invocation<'_, A>) -> Outcome {
     Ok(())
 }
 
+/// Returns the directories that the flags name, if they are missing or empty.
+pub(crate) fn free_places(flags: &Flags) -> Result<Places, Failure> {
+    let data = match flags.text("data-dir") {
+        data if data.is_empty() => format!("{}.etcd", flags.text("name")),
+        data => data,
+    };
+    let places = Places::of(&data, &flags.text("wal-dir"));
+    places.check_free()?;
+    Ok(places)
+}
+
 /// Logs the steps of a successful restore, in the order of etcdutl.
-fn log_changes(restored: &Restored) {
+pub(crate) fn log_changes(restored: &Restored) {
     log::info(CALLER, "Trimming membership information from the backend...", &[]);
     if let Some((before, after)) = restored.revisions {
         let fields = [
@@ -81,7 +90,7 @@ fn log_changes(restored: &Restored) {
 }
 
 /// Reads the flags that describe the new cluster.
-fn founding(flags: &Flags) -> Result<FoundingOptions, Failure> {
+pub(crate) fn founding(flags: &Flags) -> Result<FoundingOptions, Failure> {
     let name = flags.text("name");
     let advertised =
         Url::parse_list(&flags.text("initial-advertise-peer-urls")).map_err(Failure::error)?;

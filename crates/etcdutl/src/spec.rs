@@ -3,7 +3,7 @@
 use pflag::completion::{Shell, completion};
 use pflag::{Flag, Kind, flag, group, leaf as command};
 
-use crate::{bbolt, version};
+use crate::{archived, bbolt, version};
 
 /// Selects the function that runs a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub(crate) enum Action {
     Log,
     /// `db`
     Db,
+    /// `snapshot list`
+    SnapshotList,
     /// `snapshot status`
     SnapshotStatus,
     /// `snapshot restore`
@@ -183,12 +185,22 @@ const MIGRATE: &[Flag] = &[
 pub(crate) fn root() -> Command {
     let snapshot = vec![
         command(
-            "restore",
-            " <filename> --data-dir {output dir} [options]",
-            "Restores a snapshot into a new data directory",
-            RESTORE,
-            Action::SnapshotRestore,
+            "list",
+            " <URL or folder>",
+            "Shows the backups that members have written, and the points that can be restored",
+            archived::LIST_FLAGS,
+            Action::SnapshotList,
         ),
+        Command {
+            long: archived::RESTORE_HELP,
+            ..command(
+                "restore",
+                " <filename, URL or folder> --data-dir {output dir} [options]",
+                "Restores a snapshot into a new data directory",
+                archived::RESTORE_FLAGS,
+                Action::SnapshotRestore,
+            )
+        },
         command(
             "status",
             " <filename>",

@@ -1,5 +1,6 @@
 //! Runs the program on files of its own, and opens restored directories as a member does.
 
+mod archived;
 mod compressed;
 mod places;
 

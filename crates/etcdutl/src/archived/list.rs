@@ -1,0 +1,157 @@
+//! `snapshot list URL`: shows the backups, the span that each can restore, the gaps between them, and damage.
+//!
+//! The catalogue needs only names and manifests. `--verify` also downloads and replays every chain, as a restore would.
+
+use archive::{Chain, Gap, Point, Target};
+use pflag::{Exit, Failure, Flag, Kind, flag};
+use serde_json::{Value, json};
+
+use super::{Archive, ReadError, STORE_FLAGS, join, temporary};
+use crate::output::Format;
+use crate::{Invocation, Outcome, only_argument, print};
+
+const VERIFY: Flag = flag(
+    "verify",
+    Kind::Bool,
+    "false",
+    "download and replay everything in $TMPDIR, and fail if anything is damaged or missing",
+);
+
+pub(crate) const LIST_FLAGS: &[Flag] = &join::<6>(&[VERIFY], &STORE_FLAGS);
+
+/// The result of the command.
+struct Listing<'a> {
+    chains: Vec<&'a Chain>,
+    gaps: Vec<Gap>,
+    problems: Vec<String>,
+    is_verified: bool,
+}
+
+pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
+    let url = only_argument(invocation, "snapshot list requires exactly one argument")?;
+    let format = Format::of(invocation)?;
+    if format == Format::Fields {
+        return Err(Failure::new(Exit::BadFeature, "fields not supported as output format"));
+    }
+    let archive = Archive::open(url, &invocation.flags)?;
+    let catalog = &archive.catalog;
+    let is_selected = |chain: &&Chain| archive.chain.is_none_or(|id| id == chain.manifest.chain);
+    let mut listing = Listing {
+        chains: catalog.chains.iter().filter(is_selected).collect(),
+        gaps: if archive.chain.is_some() { Vec::new() } else { catalog.gaps() },
+        problems: catalog.problems.iter().map(ToString::to_string).collect(),
+        is_verified: invocation.flags.bool("verify"),
+    };
+    if listing.is_verified {
+        for chain in &listing.chains {
+            listing.problems.extend(verify(&archive, chain)?);
+        }
+    }
+    print(&if format == Format::Json { listing.json() } else { listing.text() })?;
+    let location = &archive.location;
+    if listing.is_verified && !listing.problems.is_empty() {
+        Err(Failure::error(format!("the backups in {location} are damaged or incomplete")))
+    } else if listing.is_verified && listing.chains.is_empty() {
+        Err(Failure::error(format!("{location} has no backups")))
+    } else {
+        Ok(())
+    }
+}
+
+/// Replays a chain to its end. Returns the problem that it has, if any.
+fn verify(archive: &Archive, chain: &Chain) -> Result<Option<String>, Failure> {
+    let id = chain.manifest.chain;
+    let plan = archive.catalog.plan(Target::Index(chain.end().index), Some(id));
+    match archive.materialize(&plan.map_err(Failure::error)?, &temporary::database_dir()?) {
+        Ok(_) => Ok(None),
+        Err(ReadError::Backup(reason)) => {
+            Ok(Some(format!("backup {id} cannot be restored: {reason}")))
+        }
+        Err(ReadError::Log(error)) => Ok(Some(error.to_string())),
+        Err(ReadError::Local(failure)) => Err(failure),
+    }
+}
+
+impl Listing<'_> {
+    fn text(&self) -> String {
+        let columns =
+            ["chain", "timeline", "cluster", "member", "revisions", "from", "to", "size", "log"];
+        let rows: Vec<Vec<String>> = self.chains.iter().map(|chain| row(chain)).collect();
+        let mut text = match rows.is_empty() {
+            true => "No backups.\n".to_owned(),
+            false => gotext::format_table(&columns, &rows),
+        };
+        for Gap { timeline, after, before } in &self.gaps {
+            text.push_str(&format!(
+                "Gap in timeline {timeline}: nothing can be restored between {after} and {before}.\n"
+            ));
+        }
+        if self.chains.windows(2).any(|pair| pair[0].timeline != pair[1].timeline) {
+            text.push_str(
+                "The timelines are different histories, as after a restore. Choose one with 'snapshot restore --chain ID'.\n",
+            );
+        }
+        for problem in &self.problems {
+            text.push_str(&format!("Problem: {problem}\n"));
+        }
+        if self.is_verified && self.problems.is_empty() && !rows.is_empty() {
+            text.push_str("Verified: all of these can be restored.\n");
+        }
+        text
+    }
+
+    fn json(&self) -> String {
+        let chain = |chain: &&Chain| {
+            let manifest = &chain.manifest;
+            json!({
+                "chain": manifest.chain.to_string(),
+                "timeline": chain.timeline,
+                "clusterId": format!("{:x}", manifest.cluster_id),
+                "member": manifest.member_name,
+                "version": manifest.version,
+                "from": point_json(chain.start()),
+                "to": point_json(chain.end()),
+                "size": manifest.size_bytes,
+                "segments": chain.segments.len(),
+                "logSize": chain.log_bytes,
+            })
+        };
+        let gap = |gap: &Gap| {
+            json!({
+                "timeline": gap.timeline,
+                "after": point_json(gap.after),
+                "before": point_json(gap.before),
+            })
+        };
+        let document = json!({
+            "chains": self.chains.iter().map(chain).collect::<Vec<_>>(),
+            "gaps": self.gaps.iter().map(gap).collect::<Vec<_>>(),
+            "problems": self.problems,
+        });
+        format!("{document}\n")
+    }
+}
+
+fn row(chain: &Chain) -> Vec<String> {
+    let (manifest, start, end) = (&chain.manifest, chain.start(), chain.end());
+    let revisions = match start.revision == end.revision {
+        true => start.revision.to_string(),
+        false => format!("{}-{}", start.revision, end.revision),
+    };
+    vec![
+        manifest.chain.to_string(),
+        chain.timeline.to_string(),
+        format!("{:x}", manifest.cluster_id),
+        // The name comes from the store, and must not control the terminal.
+        manifest.member_name.escape_debug().to_string(),
+        revisions,
+        start.time.to_string(),
+        end.time.to_string(),
+        gotext::format_bytes(manifest.size_bytes),
+        gotext::format_bytes(chain.log_bytes),
+    ]
+}
+
+pub(super) fn point_json(point: Point) -> Value {
+    json!({ "revision": point.revision, "index": point.index, "time": point.time.to_string() })
+}

@@ -1,0 +1,225 @@
+//! `snapshot restore URL`: makes a member's data directory from the backups at a URL, as of a chosen point.
+//!
+//! Each member of a new cluster is restored separately, and raft never compares their databases. So the point is part of the
+//! cluster token: members that were restored to different points get different cluster IDs, and refuse each other.
+//!
+//! The database is downloaded and replayed in `member.restore`, so a failed or killed restore is like that of a file.
+
+use std::time::Duration;
+
+use archive::{Catalog, Plan, Point, Target, Time};
+use bootstrap::{FoundingOptions, RestoreOptions};
+use pflag::{Failure, Flag, Flags, Kind, flag};
+use serde_json::json;
+
+use super::{Archive, CALLER, STORE_FLAGS, is_archive, join, list::point_json};
+use crate::log::{self, text};
+use crate::output::Format;
+use crate::restore::{REVISION_BUMP, founding, free_places, log_changes};
+use crate::{Invocation, Outcome, RESTORE, print};
+
+pub(crate) const RESTORE_HELP: &str = "\
+Restores a snapshot file, or the backups that members have written to --backup-url: s3://BUCKET/PREFIX, file:///FOLDER or a folder.
+
+From a URL or folder, it restores the latest state unless a --to flag chooses another. It adds 1000000000 to the revision and marks
+it compacted, so that clients notice the restore; --bump-revision=0 turns that off. It prints the flags that restore the same point
+on the other members. Members that were restored to different points refuse each other.";
+
+const TARGET_FLAGS: [Flag; 3] = [
+    flag(
+        "to-index",
+        Kind::Uint,
+        "0",
+        "restore up to this raft index, as an earlier restore printed it; needs --chain",
+    ),
+    flag("to-revision", Kind::Uint, "0", "restore the state at this revision"),
+    flag(
+        "to-time",
+        Kind::Text,
+        "",
+        "restore the last state known before this time, such as 2026-01-31T14:05:00Z",
+    ),
+];
+
+/// Flags that only a URL or folder takes.
+const ARCHIVE_FLAGS: [Flag; 8] = join(&TARGET_FLAGS, &STORE_FLAGS);
+
+pub(crate) const RESTORE_FLAGS: &[Flag] =
+    &join::<{ RESTORE.len() + ARCHIVE_FLAGS.len() }>(RESTORE, &ARCHIVE_FLAGS);
+
+/// `snapshot restore`, of a file or of a URL.
+pub(crate) fn restore(invocation: &Invocation<'_>) -> Outcome {
+    match invocation.arguments.as_slice() {
+        [url] if is_archive(url) => restore_archive(invocation, url),
+        _ => match ARCHIVE_FLAGS.iter().find(|flag| invocation.flags.is_given(flag.name)) {
+            Some(flag) => Err(Failure::arguments(format!(
+                "--{} needs the URL or the existing folder of --backup-url, not a snapshot file",
+                flag.name
+            ))),
+            None => crate::restore(invocation),
+        },
+    }
+}
+
+fn restore_archive(invocation: &Invocation<'_>, url: &[u8]) -> Outcome {
+    let flags = &invocation.flags;
+    let (format, target, asked_bump) = (Format::of(invocation)?, target(flags)?, bump(flags)?);
+    if flags.bool("skip-hash-check") {
+        return Err(Failure::arguments(
+            "--skip-hash-check needs a file; that of a member is DATA_DIR/member/snap/db",
+        ));
+    }
+    let founding = founding(flags)?;
+    let member_count = founding.members.len();
+    let places = free_places(flags)?;
+    let archive = Archive::open(url, flags)?;
+    for problem in &archive.catalog.problems {
+        log::warn(CALLER, "some backups are damaged", &[("error", text(&problem.to_string()))]);
+    }
+    let plan = archive.plan(target)?;
+    if let Some(gap) = &plan.gap {
+        let message = "the requested time lies in a gap of the archive: restoring the last state before the gap";
+        let fields =
+            [("from", text(&gap.after.to_string())), ("to", text(&gap.before.to_string()))];
+        log::warn(CALLER, message, &fields);
+    }
+
+    let (mut point, mut revision_bump) = (plan.manifest.point, 0);
+    let restored = places.create(|target| {
+        let write = |dir: &_| {
+            point = archive.materialize_or_explain(&plan, dir)?;
+            revision_bump = asked_bump.unwrap_or_else(|| {
+                default_bump(point.revision, highest_revision(&archive.catalog))
+            });
+            let cluster_token = format!(
+                "{}/{}/{}/{revision_bump}",
+                founding.cluster_token, plan.manifest.chain, point.index
+            );
+            Ok(RestoreOptions {
+                revision_bump,
+                version: crate::version::emulated(),
+                ..RestoreOptions::new(FoundingOptions { cluster_token, ..founding })
+            })
+        };
+        bootstrap::restore_in_place(target, write, Failure::error)
+    })?;
+    log_changes(&restored);
+
+    let report = Report {
+        plan: &plan,
+        point,
+        revision_bump,
+        new_revision: restored.revisions.map_or(point.revision, |(_, after)| after),
+        cluster_id: restored.founding.cluster_id,
+    };
+    match format {
+        Format::Json => print(&report.json()),
+        Format::Simple | Format::Fields | Format::Table => print(&report.text(member_count)),
+    }
+}
+
+/// Reads the flags that choose the point.
+fn target(flags: &Flags) -> Result<Target, Failure> {
+    let given: Vec<&str> =
+        TARGET_FLAGS.iter().map(|flag| flag.name).filter(|name| flags.is_given(name)).collect();
+    match given[..] {
+        [] => Ok(Target::Latest),
+        ["to-revision"] => Ok(Target::Revision(flags.int("to-revision"))),
+        ["to-index"] if flags.text("chain").is_empty() => {
+            Err(Failure::arguments("--to-index needs --chain"))
+        }
+        ["to-index"] => Ok(Target::Index(flags.int("to-index").unsigned_abs())),
+        [_] => {
+            let given = flags.text("to-time");
+            let milliseconds = |time: Duration| u64::try_from(time.as_millis()).ok();
+            let time = gotext::parse_time(&given).and_then(milliseconds).ok_or_else(|| {
+                Failure::arguments(format!(
+                    "invalid value {given:?} for --to-time: use a time with its zone, such as 2026-01-31T14:05:00Z or \
+                     2026-01-31T15:05:00+01:00"
+                ))
+            })?;
+            Ok(Target::Time(Time(time)))
+        }
+        [first, second, ..] => {
+            Err(Failure::arguments(format!("--{first} and --{second} exclude each other")))
+        }
+    }
+}
+
+/// Reads the number to add to the revision. Returns `None` for the default.
+fn bump(flags: &Flags) -> Result<Option<i64>, Failure> {
+    let amount = flags.is_given("bump-revision").then(|| flags.int("bump-revision"));
+    let marks = flags.is_given("mark-compacted").then(|| flags.bool("mark-compacted"));
+    match (amount, marks) {
+        (Some(amount), Some(marks)) if marks != (amount > 0) => {
+            Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"))
+        }
+        (None, Some(false)) => Ok(Some(0)),
+        (amount, _) => Ok(amount),
+    }
+}
+
+fn highest_revision(catalog: &Catalog) -> i64 {
+    catalog.chains.iter().map(|chain| chain.end().revision).max().unwrap_or(0)
+}
+
+/// Returns a multiple of [`REVISION_BUMP`] that takes `revision` well above `highest`, which clients may have seen. After an
+/// earlier restore, `highest` includes that restore's bump.
+fn default_bump(revision: i64, highest: i64) -> i64 {
+    let distance = highest.saturating_sub(revision).max(0);
+    (distance.saturating_add(REVISION_BUMP / 2) / REVISION_BUMP + 1).saturating_mul(REVISION_BUMP)
+}
+
+/// The result of a restore.
+struct Report<'p> {
+    plan: &'p Plan,
+    point: Point,
+    revision_bump: i64,
+    new_revision: i64,
+    cluster_id: u64,
+}
+
+impl Report<'_> {
+    /// Returns the flags that restore exactly this point again, even if the archive has grown.
+    fn flags(&self) -> String {
+        let (chain, index) = (self.plan.manifest.chain, self.point.index);
+        format!("--chain {chain} --to-index {index} --bump-revision {}", self.revision_bump)
+    }
+
+    fn text(&self, member_count: usize) -> String {
+        let Self { plan, point, new_revision, cluster_id, .. } = self;
+        let mut text = format!(
+            "Restored {point} from backup {}.\nThe new cluster {cluster_id:x} starts at revision {new_revision}.\n",
+            plan.manifest.chain
+        );
+        if member_count > 1 {
+            text.push_str(&format!("Restore the other members with: {}\n", self.flags()));
+        }
+        text
+    }
+
+    fn json(&self) -> String {
+        let document = json!({
+            "chain": self.plan.manifest.chain.to_string(),
+            "point": point_json(self.point),
+            "newRevision": self.new_revision,
+            "clusterId": format!("{:x}", self.cluster_id),
+            "flags": self.flags(),
+        });
+        format!("{document}\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_bump_passes_the_revisions_of_earlier_restores() {
+        assert_eq!(default_bump(500, 500), 1_000_000_000);
+        assert_eq!(default_bump(500, 90_000), 1_000_000_000);
+        // The cluster was restored to revision 400 before, and is now restored to revision 500 of its first history.
+        assert_eq!(default_bump(500, 1_000_000_450), 2_000_000_000);
+        assert_eq!(default_bump(1, i64::MAX), i64::MAX);
+    }
+}

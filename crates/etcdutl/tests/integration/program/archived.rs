@@ -1,0 +1,260 @@
+//! `snapshot list` and `snapshot restore` on a folder of backups.
+
+use std::path::PathBuf;
+
+use archive::{ChainId, Manifest, Name, Point, SegmentBuilder, Time};
+use machine::{Committed, Machine};
+use prost::Message as _;
+use proto::etcdserverpb::internal_raft_request::Request as Op;
+use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
+use raft::{Entry, LogIndex, Term};
+use serde_json::Value;
+
+use super::*;
+
+const THREE: &str = "--initial-cluster a=http://a:1,b=http://b:1,c=http://c:1";
+
+/// A history in which entry N puts the key `N`, gives revision N + 1, and is applied N seconds after 2026-01-01.
+fn entry(index: u64) -> Entry {
+    let put = PutRequest { key: index.to_string().into(), ..Default::default() };
+    let request = InternalRaftRequest { request: Some(Op::Put(put)), ..Default::default() };
+    Entry { term: Term(2), index: LogIndex(index), ..Entry::normal(request.encode_to_vec().into()) }
+}
+
+fn point(index: u64) -> Point {
+    Point { index, revision: index.cast_signed() + 1, time: Time((1_767_225_600 + index) * 1000) }
+}
+
+/// Writes a backup after entry `start`, and segments of ten entries, into `b`. Returns the files, beginning with the backup.
+fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> Vec<PathBuf> {
+    let options = backend::Options { initial_map_bytes: 0, ..Default::default() };
+    let (writer, _) = backend::open(&vfs::sim::SimDisk::new().dir(), &options).unwrap();
+    let options = machine::Options::new(1, Version::EMULATED[0]);
+    let (mut machine, _) = Machine::open(options, writer, &Default::default()).unwrap();
+    for index in 1..=start {
+        let committed = Committed::from_entry(raft::codec::entry_to_proto(&entry(index))).unwrap();
+        machine.apply(&committed, std::time::Duration::ZERO).unwrap();
+    }
+    machine.writer().take_commit().unwrap().run().unwrap();
+    let mut snapshot = machine.writer().view().snapshot();
+    let mut backup = vec![0; usize::try_from(snapshot.len_bytes()).unwrap()];
+    assert_eq!(snapshot.read(&mut backup).unwrap(), backup.len());
+    let sha256: [u8; 32] = Sha256::digest(&backup).into();
+    backup.extend(sha256);
+
+    let chain = ChainId::new(point(start).time, cluster_id);
+    let manifest = Manifest {
+        chain,
+        cluster_id,
+        member_id: 1,
+        member_name: "m1".to_owned(),
+        version: machine.version().to_string(),
+        term: 2,
+        point: point(start),
+        size_bytes: backup.len() as u64,
+        sha256,
+    };
+    let write = |name: Name, content: &[u8]| {
+        let path = folder.path().join("b").join(name.to_string());
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, content).unwrap();
+        path
+    };
+    write(Name::Manifest(chain), &manifest.encode());
+    let mut files = vec![write(Name::Snapshot(chain), &backup)];
+    let mut builder = SegmentBuilder::new(chain, point(start));
+    for index in start + 1..=start + 10 * segments {
+        builder.push(&entry(index)).unwrap();
+        builder.mark(point(index));
+        if (index - start).is_multiple_of(10) {
+            let (name, bytes) = builder.finish(point(index).time, point(index).revision).unwrap();
+            files.push(write(Name::Segment(name), &bytes));
+        }
+    }
+    files
+}
+
+fn flip_a_byte(path: &Path) {
+    let mut content = fs::read(path).unwrap();
+    content[100] ^= 1;
+    fs::write(path, content).unwrap();
+}
+
+/// Restores `b`, opens the member, and deletes it. Returns the report, and the member's revision and number of keys.
+#[track_caller]
+fn restore(folder: &TempDir, flags: &str) -> (Value, i64, usize) {
+    let (code, out, errors) =
+        etcdutl(folder, &format!("snapshot restore b --data-dir d -w json {flags}"));
+    assert_eq!(code, 0, "{errors}");
+    let path = folder.path().join("d/member");
+    let member = open(&path, &path, "wal");
+    let report: Value = serde_json::from_str(&out).unwrap();
+    assert_eq!(report["clusterId"], format!("{:x}", member.cluster_id));
+    assert_eq!(report["newRevision"], member.machine.revision());
+    let keys = rows(&member.backend.view()).iter().filter(|(_, row)| !row.is_empty()).count();
+    fs::remove_dir_all(folder.path().join("d")).unwrap();
+    (report, member.machine.revision(), keys)
+}
+
+/// Returns the error of a restore, which must leave nothing.
+#[track_caller]
+fn refusal(folder: &TempDir, arguments: &str) -> String {
+    let (code, out, errors) =
+        etcdutl(folder, &format!("snapshot restore --data-dir d {arguments}"));
+    assert!(code != 0 && out.is_empty() && !folder.path().join("d").exists(), "{errors}");
+    errors.split_once("Error: ").unwrap().1.to_owned()
+}
+
+#[test]
+fn restore_takes_the_latest_state_a_revision_or_a_time() {
+    let folder = folder();
+    write_chain(&folder, 1, 5, 2);
+    for (flags, revision, keys) in [
+        ("", 1_000_000_026, 25),
+        ("--bump-revision 0", 26, 25),
+        ("--to-revision 6 --mark-compacted=false", 6, 5),
+        ("--to-revision 19 --bump-revision 100", 119, 18),
+        ("--to-time 2026-01-01T01:00:12.5+01:00", 1_000_000_013, 12),
+    ] {
+        let (_, found_revision, found_keys) = restore(&folder, flags);
+        assert_eq!((found_revision, found_keys), (revision, keys), "{flags}");
+    }
+    let url = format!("file://{}/b", folder.path().display());
+    let (code, out, errors) = etcdutl(&folder, &format!("snapshot restore {url} --data-dir d"));
+    let chosen = "Restored revision 26 (2026-01-01T00:00:25Z) from backup 20260101T000005Z-0000000000000001.\n";
+    assert!(code == 0 && out.starts_with(chosen), "{out}{errors}");
+    assert!(errors.contains("replaying log\t{\"progress\": \"100%\""), "{errors}");
+    let path = folder.path().join("d/member");
+    assert_eq!(open(&path, &path, "wal").machine.reader().compact_revision(), 1_000_000_026);
+}
+
+#[test]
+fn members_form_one_cluster_only_if_restored_to_the_same_point() {
+    let folder = folder();
+    let member =
+        |name| format!("{THREE} --name {name} --initial-advertise-peer-urls http://{name}:1");
+    write_chain(&folder, 1, 5, 1);
+    let (first, ..) = restore(&folder, &member("a"));
+    let flags = first["flags"].as_str().unwrap();
+    let (_, out, _) = etcdutl(&folder, &format!("snapshot restore b --data-dir e {}", member("a")));
+    assert!(out.ends_with(&format!("Restore the other members with: {flags}\n")), "{out}");
+
+    write_chain(&folder, 1, 5, 2);
+    assert_ne!(restore(&folder, &member("b")).0["clusterId"], first["clusterId"]);
+    let other_bump = format!("{} {flags} --bump-revision 5", member("b"));
+    assert_ne!(restore(&folder, &other_bump).0["clusterId"], first["clusterId"]);
+    assert_eq!(restore(&folder, &format!("{} {flags}", member("b"))).0, first);
+}
+
+#[test]
+fn missing_or_damaged_segment_names_the_last_restorable_point() {
+    for damage in [flip_a_byte, |path: &Path| fs::remove_file(path).unwrap()] {
+        let folder = folder();
+        damage(&write_chain(&folder, 1, 5, 3)[2]);
+        for target in ["", "--to-revision 30", "--to-time 2026-01-01T00:00:30Z"] {
+            let error = refusal(&folder, &format!("b {target}"));
+            assert!(error.contains("last restorable point is revision 16 ("), "{error}");
+        }
+        let error = refusal(&folder, "b");
+        assert_eq!(restore(&folder, error.split_once("with: ").unwrap().1).2, 15);
+        let (code, out, _) = etcdutl(&folder, "snapshot list b --verify");
+        assert!(code == 1 && out.contains("Problem: ") && out.contains("revision 16 ("), "{out}");
+    }
+}
+
+#[test]
+fn damaged_backup_is_refused_and_an_older_one_can_be_chosen() {
+    let folder = folder();
+    write_chain(&folder, 1, 5, 1);
+    flip_a_byte(&write_chain(&folder, 1, 20, 0)[0]);
+    let error = refusal(&folder, "b");
+    assert!(error.contains("cannot be restored") && error.contains("--chain"), "{error}");
+    assert_eq!(restore(&folder, "--chain T000005Z").2, 15);
+    assert_eq!(etcdutl(&folder, "snapshot list b --verify").0, 1);
+}
+
+#[test]
+fn ambiguous_timelines_need_a_choice() {
+    let folder = folder();
+    write_chain(&folder, 0xa, 5, 2);
+    write_chain(&folder, 0xb, 8, 1);
+    for target in ["", "--to-revision 10"] {
+        let error = refusal(&folder, &format!("b {target}"));
+        assert!(error.contains("is ambiguous") && error.contains("--chain"), "{error}");
+    }
+    assert_eq!(restore(&folder, "--chain 000b").2, 18);
+    assert!(etcdutl(&folder, "snapshot list b").1.contains("different histories"));
+}
+
+#[test]
+fn list_shows_spans_and_gaps_and_leaves_no_temporary_file() {
+    let folder = folder();
+    write_chain(&folder, 1, 5, 1);
+    write_chain(&folder, 1, 30, 0);
+    let temporary = tempfile::tempdir().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+    let (code, out, _) =
+        run(command.env("TMPDIR", temporary.path()), &folder, "snapshot list b --verify");
+    assert_eq!((code, fs::read_dir(temporary.path()).unwrap().count()), (0, 0));
+    assert!(out.contains(" 6-16 | 2026-01-01T00:00:05Z | 2026-01-01T00:00:15Z |"), "{out}");
+    let end = "Gap in timeline 1: nothing can be restored between revision 16 (2026-01-01T00:00:15Z) and revision 31 \
+               (2026-01-01T00:00:30Z).\nVerified: all of these can be restored.\n";
+    assert!(out.ends_with(end), "{out}");
+
+    let listed: Value =
+        serde_json::from_str(&etcdutl(&folder, "snapshot list b -w json").1).unwrap();
+    assert_eq!(listed["chains"][0]["to"]["revision"], 16);
+    assert_eq!(listed["gaps"][0]["before"]["revision"], 31);
+
+    assert!(refusal(&folder, "b --to-revision 20").contains("before it is revision 16"));
+    let in_gap = "snapshot restore b --data-dir d --to-time 2026-01-01T00:00:20Z";
+    let (_, out, errors) = etcdutl(&folder, in_gap);
+    assert!(
+        out.starts_with("Restored revision 16 ") && errors.contains("lies in a gap"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn wrong_arguments_are_explained() {
+    let folder = folder();
+    write_chain(&folder, 1, 5, 0);
+    fs::create_dir(folder.path().join("empty")).unwrap();
+    for (arguments, expected) in [
+        ("backup --to-revision 5", "not a snapshot file"),
+        ("b --to-revision 6 --to-time 2026-01-01T00:00:20Z", "exclude each other"),
+        ("b --to-time yesterday", "such as 2026-"),
+        ("b --to-revision 0", "does not contain revision 0"),
+        ("b --to-index 5", "needs --chain"),
+        ("b --chain nope", "does not identify"),
+        ("b --bump-revision 5 --mark-compacted=false", "--mark-compacted required"),
+        ("b --skip-hash-check", "needs a file"),
+        ("empty", "has no backups"),
+        (&format!("file://{}/nope", folder.path().display()), "no such file or directory"),
+    ] {
+        let error = refusal(&folder, arguments);
+        assert!(error.contains(expected), "{arguments}: {error}");
+    }
+    assert_eq!(etcdutl(&folder, "snapshot list empty").1, "No backups.\n");
+    assert_eq!(etcdutl(&folder, "snapshot list empty --verify").0, 1);
+}
+
+#[test]
+fn database_at_reads_a_folder_or_a_file() {
+    let folder = folder();
+    write_chain(&folder, 7, 5, 1);
+    let read = |name: &str| {
+        let path = folder.path().join(name).display().to_string();
+        let database = etcdutl::database_at(path.as_bytes(), 9, &pflag::Flags::default())?;
+        let revision = database.reader()?.current_revision();
+        Ok::<_, pflag::Failure>((
+            revision,
+            database.cluster_id(),
+            database.member_ids()?.is_empty(),
+        ))
+    };
+    assert_eq!(read("b").unwrap(), (9, Some(7), true));
+    assert_eq!(read("backup").unwrap(), (101, None, false));
+    flip_a_byte(&folder.path().join("backup"));
+    assert!(read("backup").unwrap_err().line().unwrap().contains("expected sha256"));
+}
