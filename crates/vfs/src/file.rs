@@ -35,6 +35,11 @@ pub trait File: Send + Sync + fmt::Debug {
         Ok(std::iter::once(offset..self.len_bytes()?).filter(|rest| !rest.is_empty()).collect())
     }
 
+    /// Returns true if the file is known to have no name left, not even a hard link in another directory.
+    fn is_unlinked(&self) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len_bytes: u64) -> io::Result<()>;
 

@@ -16,7 +16,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -256,6 +256,17 @@ impl Dir for RealDir {
             Syncs::Done | Syncs::LeftOut => Ok(()),
         }
     }
+
+    fn free_bytes(&self) -> io::Result<Option<u64>> {
+        match rustix::fs::fstatvfs(&self.fd) {
+            // File systems without a size (ramfs, some FUSE ones) report no blocks at all.
+            Ok(stat) => {
+                Ok((stat.f_blocks > 0).then(|| stat.f_bavail.saturating_mul(stat.f_frsize)))
+            }
+            Err(Errno::NOSYS) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
 }
 
 fn list_fd(fd: &OwnedFd) -> io::Result<Vec<Entry>> {
@@ -347,6 +358,10 @@ impl File for RealFile {
 
     fn len_bytes(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn is_unlinked(&self) -> io::Result<bool> {
+        Ok(self.file.metadata()?.nlink() == 0)
     }
 
     fn data_ranges(&self, mut offset: u64) -> io::Result<Vec<Range<u64>>> {
@@ -471,6 +486,25 @@ fn map_file(file: &fs::File, len: usize) -> io::Result<Map> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn free_space_is_known() {
+        let tmp = tempfile::tempdir().unwrap();
+        let free = RealDir::open(tmp.path()).unwrap().free_bytes().unwrap();
+        assert!(free.is_some_and(|bytes| bytes > 0), "{free:?}");
+    }
+
+    #[test]
+    fn file_with_a_hard_link_is_not_unlinked() {
+        let tmp = tempfile::tempdir().unwrap();
+        let dir = RealDir::open(tmp.path()).unwrap();
+        let file = dir.open("a", OpenMode::Create).unwrap();
+        fs::hard_link(tmp.path().join("a"), tmp.path().join("b")).unwrap();
+        dir.remove("a").unwrap();
+        assert!(!file.is_unlinked().unwrap());
+        dir.remove("b").unwrap();
+        assert!(file.is_unlinked().unwrap());
+    }
 
     #[test]
     fn real_disk_passes_conformance_suite() {

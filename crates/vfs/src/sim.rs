@@ -520,6 +520,11 @@ impl Dir for SimDir {
         inner.remove_unreferenced();
         Ok(())
     }
+
+    fn free_bytes(&self) -> io::Result<Option<u64>> {
+        let inner = self.handle.live()?;
+        Ok(inner.capacity_bytes.map(|bytes| bytes.saturating_sub(inner.state.used_bytes())))
+    }
 }
 
 #[derive(Debug)]
@@ -584,6 +589,14 @@ impl File for SimFile {
 
     fn len_bytes(&self) -> io::Result<u64> {
         Ok(self.handle.live()?.state.file(self.handle.node)?.written.len_bytes())
+    }
+
+    fn is_unlinked(&self) -> io::Result<bool> {
+        let names_it = |node: &Node| match node {
+            Node::Dir(dir) => dir.written.values().any(|&id| id == self.handle.node),
+            Node::File(_) => false,
+        };
+        Ok(!self.handle.live()?.state.nodes.values().any(names_it))
     }
 
     fn set_len(&self, len_bytes: u64) -> io::Result<()> {

@@ -399,3 +399,16 @@ fn crash_images_are_cheap() {
     println!("{} µs an image", elapsed.as_micros() / 2000);
     assert!(elapsed.as_secs() < 10, "{elapsed:?}");
 }
+
+#[test]
+fn free_space_follows_capacity_and_names() {
+    let disk = SimDisk::new();
+    let dir = disk.dir();
+    assert_eq!(dir.free_bytes().unwrap(), None);
+    disk.set_capacity(Some(1000));
+    let file = dir.open("a", OpenMode::Create).unwrap();
+    file.write_at(&[1; 300], 0).unwrap();
+    assert_eq!((dir.free_bytes().unwrap(), file.is_unlinked().unwrap()), (Some(700), false));
+    dir.remove("a").unwrap();
+    assert_eq!((dir.free_bytes().unwrap(), file.is_unlinked().unwrap()), (Some(1000), true));
+}
