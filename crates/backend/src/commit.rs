@@ -73,7 +73,11 @@ impl CommitJob {
         match result {
             Ok(stats) => {
                 let tree = db.read();
+                let has_deleted_rows = !self.pending.read().row_deletes.is_empty();
                 let mut state = self.shared.lock();
+                if has_deleted_rows {
+                    state.row_history = Arc::default();
+                }
                 let old = std::mem::replace(&mut state.tree, tree);
                 let written = state.committing.take();
                 state.is_busy = false;

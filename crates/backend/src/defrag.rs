@@ -1,20 +1,36 @@
 //! Defragmentation: copies the tree to a new file, which then replaces the old one.
 //!
+//! [`DefragJob::run`] does it all at once, for a member that does not serve. A serving member calls [`DefragJob::step`] between its
+//! commits:
+//!
 //! ```text
-//! open db.tmp.<tx> -> copy -> sync -> rename over db -> sync folder -> views see the new file
-//!                 ^ a crash here leaves db.tmp.*, which the next open removes
+//! step       check free space -> copy the next rows of the `key` bucket to db.tmp.<tx> -> sync
+//! commit     appends rows to the old file; a later step copies them
+//! ...
+//! last step  copy the last rows and all other buckets -> sync -> rename over db -> sync folder -> views see the new file
 //! ```
 //!
-//! Existing views keep the old file, which no longer has a name, until they are dropped. Writes gather in the buffer.
-//! Upstream: `server/mvcc/backend/backend.go` `defrag` (3.5), which blocks all reads and writes meanwhile, and does not
-//! sync the folder.
+//! Only the `key` bucket is large, and it only grows at its end, unless a compaction deletes rows. So the caller suspends
+//! compactions. If a commit deletes rows anyway, or another database is installed, the next step fails.
+//!
+//! No step keeps a transaction open, so the old file does not grow because of the copy. A crash before the rename leaves
+//! `db.tmp.*`, which the next open removes. Existing views keep the old file, which no longer has a name, until they are dropped.
+//!
+//! Upstream: `server/mvcc/backend/backend.go` `defrag` (3.5), which blocks all reads and writes meanwhile.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
+use bolt::RetiredFile;
+
 use crate::error::io_error;
-use crate::shared::Shared;
+use crate::schema::Bucket;
+use crate::shared::{Shared, live_bytes};
 use crate::{DB_FILE, Error, Size, TMP_PREFIX};
+
+/// Disk space that a copy leaves free, because a full disk makes the next WAL write or commit fatal: two WAL segments. A smaller
+/// database is copied in a moment, and its reserve is its own size.
+pub const DISK_RESERVE_BYTES: u64 = 128 << 20;
 
 /// File sizes before and after a defragmentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -25,7 +41,37 @@ pub struct DefragStats {
     pub after: Size,
 }
 
-/// A defragmentation to be run on the thread that runs commits.
+/// The state of a defragmentation between its steps. Call [`Rewrite::end`] after the last step, after an error, or to cancel.
+#[derive(Debug, Default)]
+pub struct Rewrite {
+    copy: Option<NewFile>,
+    replaced: Option<RetiredFile>,
+}
+
+/// The copy, before it has replaced the database.
+#[derive(Debug)]
+struct NewFile {
+    db: bolt::Db,
+    dir: Arc<dyn vfs::Dir>,
+    name: String,
+    /// Size of the old file at the first step.
+    before: Size,
+    /// The backend's `row_history` at the first step.
+    row_history: Arc<()>,
+}
+
+impl Rewrite {
+    /// Removes an unfinished copy. Returns the file that is no longer needed: that copy, or the replaced database.
+    #[must_use]
+    pub fn end(self) -> Option<RetiredFile> {
+        let Some(copy) = self.copy else { return self.replaced };
+        // If this fails, the next open removes the copy.
+        let _ = copy.dir.remove(&copy.name);
+        Some(copy.db.retire())
+    }
+}
+
+/// The turn of a defragmentation on the thread that runs commits.
 #[derive(Debug)]
 #[must_use = "no commit is given until the job has run or was dropped"]
 pub struct DefragJob {
@@ -44,38 +90,96 @@ impl DefragJob {
     /// [`crate::Reader::check_health`] fails, and the member must stop. So call `check_health` after every error.
     pub fn run(self) -> Result<DefragStats, Error> {
         let tree = self.shared.lock().tree.clone();
-        let size = |tree: &bolt::ReadTx| {
-            let stats = tree.stats();
-            Size { total_bytes: stats.size_bytes, in_use_bytes: stats.size_in_use_bytes() }
+        let copy = self.create(&tree)?;
+        let result = tree.copy_compact(&copy.db).map_err(Error::from);
+        let result = result.and_then(|()| self.swap(&copy));
+        if result.is_err() {
+            drop(Rewrite { copy: Some(copy), replaced: None }.end());
+        }
+        result.map(|(stats, _)| stats)
+    }
+
+    /// Copies about `bytes` of rows. The step that reaches the last committed row swaps the files, and returns the sizes.
+    ///
+    /// Fails like [`DefragJob::run`], and without any change if the disk has too little space for the copy.
+    pub fn step(self, rewrite: &mut Rewrite, bytes: u64) -> Result<Option<DefragStats>, Error> {
+        let tree = self.shared.lock().tree.clone();
+        let live_bytes = live_bytes(&tree);
+        let next_bytes = match &rewrite.copy {
+            Some(copy) => live_bytes.saturating_sub(copy.db.stats().size_bytes).min(bytes),
+            None => live_bytes,
         };
-        let before = size(&tree);
-        // The name is unique in this folder: only one defragmentation runs at a time, and opening the backend removes leftovers.
-        let tmp = format!("{TMP_PREFIX}{}", tree.tx_id());
-        let copied = self.copy(&tree, &tmp).and_then(|copied| self.rename(&tmp).map(|()| copied));
-        let copied = copied.inspect_err(|_| {
-            // If this fails too, the next open removes the copy.
-            let _ = self.shared.dir.remove(&tmp);
-        })?;
-        copied.renamed(&self.shared.dir, DB_FILE);
+        self.check_space(next_bytes + live_bytes.min(DISK_RESERVE_BYTES))?;
+        let copy = match &mut rewrite.copy {
+            Some(copy) => copy,
+            none => none.insert(self.create(&tree)?),
+        };
+        if !Arc::ptr_eq(&copy.row_history, &self.shared.lock().row_history) {
+            return Err(self.refusal(io::Error::other("rows were deleted during the copy")));
+        }
+        if !tree.copy_appended(Bucket::Key.name().as_bytes(), &copy.db, bytes)? {
+            return Ok(None);
+        }
+        tree.copy_missing_buckets(&copy.db)?;
+        let (stats, replaced) = self.swap(copy)?;
+        *rewrite = Rewrite { copy: None, replaced: Some(replaced) };
+        Ok(Some(stats))
+    }
+
+    fn check_space(&self, needed_bytes: u64) -> Result<(), Error> {
         let dir = &self.shared.dir;
+        match dir.free_bytes().map_err(io_error("measure free space for", dir.path(), DB_FILE))? {
+            Some(free_bytes) if free_bytes < needed_bytes => {
+                let (free, needed) = (free_bytes >> 20, needed_bytes.div_ceil(1 << 20));
+                let text = format!(
+                    "not enough disk space for a copy: {free} MiB are free, {needed} MiB are needed. The database is unchanged. \
+                     Free some disk space, or delete keys and compact, then try again"
+                );
+                Err(self.refusal(io::Error::new(ErrorKind::StorageFull, text)))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn refusal(&self, cause: io::Error) -> Error {
+        io_error("defragment", self.shared.dir.path(), DB_FILE)(cause)
+    }
+
+    fn create(&self, tree: &bolt::ReadTx) -> Result<NewFile, Error> {
+        let dir = Arc::clone(&self.shared.dir);
+        let name = format!("{TMP_PREFIX}{}", tree.tx_id());
+        // An earlier attempt may have failed to remove its copy.
+        match dir.remove(&name) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(io_error("remove", dir.path(), &name)(error));
+            }
+            Ok(()) | Err(_) => {}
+        }
+        let options = bolt::Options { page_size: tree.page_size(), ..self.shared.options.bolt() };
+        let db = bolt::Db::open(&dir, &name, &options).inspect_err(|_| {
+            // If this fails too, the next open removes the file.
+            let _ = dir.remove(&name);
+        })?;
+        let row_history = Arc::clone(&self.shared.lock().row_history);
+        Ok(NewFile { db, dir, name, before: size(tree), row_history })
+    }
+
+    /// Replaces the database with the complete and synced copy.
+    fn swap(&self, copy: &NewFile) -> Result<(DefragStats, RetiredFile), Error> {
+        self.rename(&copy.name)?;
+        let dir = &self.shared.dir;
+        copy.db.renamed(dir, DB_FILE);
         dir.sync()
             .map_err(io_error("sync directory of", dir.path(), DB_FILE))
             .inspect_err(|error| self.shared.poison(error))?;
-        let fresh = copied.read();
-        let after = size(&fresh);
+        let fresh = copy.db.read();
+        let stats = DefragStats { before: copy.before, after: size(&fresh) };
         let mut state = self.shared.lock();
-        let old =
-            (std::mem::replace(&mut state.tree, fresh), std::mem::replace(&mut state.db, copied));
+        let old_tree = std::mem::replace(&mut state.tree, fresh);
+        let old_db = std::mem::replace(&mut state.db, copy.db.clone());
         drop(state);
-        drop(old);
-        Ok(DefragStats { before, after })
-    }
-
-    fn copy(&self, tree: &bolt::ReadTx, tmp: &str) -> Result<bolt::Db, Error> {
-        let options = bolt::Options { page_size: tree.page_size(), ..self.shared.options.bolt() };
-        let copied = bolt::Db::open(&self.shared.dir, tmp, &options)?;
-        tree.copy_compact(&copied)?;
-        Ok(copied)
+        drop(old_tree);
+        Ok((stats, old_db.retire()))
     }
 
     /// Renames the copy to `db`.
@@ -102,4 +206,9 @@ impl Drop for DefragJob {
     fn drop(&mut self) {
         self.shared.lock().is_busy = false;
     }
+}
+
+fn size(tree: &bolt::ReadTx) -> Size {
+    let stats = tree.stats();
+    Size { total_bytes: stats.size_bytes, in_use_bytes: stats.size_in_use_bytes() }
 }

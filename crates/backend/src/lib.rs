@@ -40,7 +40,7 @@
 //!
 //! Invariants
 //! - rows of the `key` bucket are put in strictly increasing order of revision, and a deleted row is never put again;
-//! - one job (commit or defragmentation) runs at a time, and none after a failed commit ([`Reader::check_health`]);
+//! - one job (a commit, or a step of a defragmentation) runs at a time, and none after a failed commit ([`Reader::check_health`]);
 //! - a view's answers never change, whatever is written, committed, compacted, defragmented or installed meanwhile.
 //!
 //! Upstream: `server/mvcc/backend` (3.5), `server/storage/backend` (3.6). Differs: readers and writers never wait for a
@@ -62,8 +62,9 @@ mod summary;
 mod view;
 mod writer;
 
+pub use bolt::RetiredFile;
 pub use commit::{CommitJob, CommitStats};
-pub use defrag::{DefragJob, DefragStats};
+pub use defrag::{DISK_RESERVE_BYTES, DefragJob, DefragStats, Rewrite};
 pub use download::{Download, Downloaded};
 pub use error::Error;
 pub use hash::HashRule;

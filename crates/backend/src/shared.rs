@@ -28,6 +28,8 @@ pub(crate) struct State {
     pub(crate) current: Arc<PendingWrites>,
     /// Set while a commit or a defragmentation runs, and for ever once a commit has failed or was dropped.
     pub(crate) is_busy: bool,
+    /// Compared by identity. It stays the same as long as commits only append to the `key` bucket.
+    pub(crate) row_history: Arc<()>,
     /// The first failure after which the backend must not be used.
     pub(crate) poison: Option<String>,
 }
@@ -43,7 +45,15 @@ impl Shared {
     pub(crate) fn new(dir: Arc<dyn Dir>, options: Options, db: bolt::Db) -> Self {
         let tree = db.read();
         let current = Arc::new(PendingWrites::default());
-        let state = State { db, tree, committing: None, current, is_busy: false, poison: None };
+        let state = State {
+            db,
+            tree,
+            committing: None,
+            current,
+            is_busy: false,
+            row_history: Arc::default(),
+            poison: None,
+        };
         Self { dir, options, state: Mutex::new(state) }
     }
 
@@ -93,6 +103,14 @@ impl Reader {
         Size { total_bytes: stats.size_bytes, in_use_bytes: stats.size_in_use_bytes() }
     }
 
+    /// Size of the pages that the last commit uses. A defragmentation shrinks the file to about this size, or less.
+    ///
+    /// Unlike [`Size::in_use_bytes`], this leaves out pages that are kept for older views, or that the last commit has freed.
+    #[must_use]
+    pub fn live_bytes(&self) -> u64 {
+        live_bytes(&self.shared.lock().tree)
+    }
+
     /// Fails once a commit, or the last step of a defragmentation, has failed. The member must then stop: applied
     /// entries are missing on disk, and the backend gives out no more jobs.
     pub fn check_health(&self) -> Result<(), Error> {
@@ -109,6 +127,12 @@ impl Reader {
         let stats = state.tree.stats();
         stats.size_bytes.max(stats.size_in_use_bytes() + state.uncommitted_bytes())
     }
+}
+
+/// See [`Reader::live_bytes`].
+pub(crate) fn live_bytes(tree: &bolt::ReadTx) -> u64 {
+    let stats = tree.stats();
+    stats.size_in_use_bytes().saturating_sub(stats.pending_pages * u64::from(stats.page_size))
 }
 
 /// Size of the database.

@@ -226,10 +226,10 @@ impl Writer {
         Some(CommitJob::new(Arc::clone(&self.shared), taken, watermark, self.consistent))
     }
 
-    /// Takes a defragmentation, to be run on the thread that runs commits. Returns `None` when [`Writer::take_commit`] would.
+    /// Takes a defragmentation or one step of it, to be run on the thread that runs commits. Returns `None` when
+    /// [`Writer::take_commit`] would.
     ///
-    /// No commit is possible until the defragmentation has finished, so new writes stay in memory. Commit first, and
-    /// watch [`Writer::uncommitted_bytes`] while it runs.
+    /// No commit is possible until the job has ended, so new writes stay in memory. Commit before the first step.
     pub fn take_defrag(&mut self) -> Option<DefragJob> {
         let mut state = self.shared.lock();
         if state.is_busy || state.poison.is_some() {

@@ -75,71 +75,124 @@ const COPY_FILL_PERCENT: f32 = 1.0;
 /// Deepest nesting of buckets. Real files have two or three levels; a hostile file could have more.
 const NESTING_MAX: usize = 64;
 
-pub(crate) fn copy_compact(source: &ReadTx, target: &Db) -> Result<(), Error> {
+/// The names of the buckets that lead to a bucket. The root bucket has none.
+type BucketPath = Vec<Vec<u8>>;
+
+pub(crate) fn copy_missing_buckets(source: &ReadTx, target: &Db) -> Result<(), Error> {
     // An incomplete copy is thrown away, so only the end result has to be durable.
-    target.without_syncs(|| copy_buckets(source, target))
+    target.without_syncs(|| copy_buckets(source, target, vec![Vec::new()]))
 }
 
-fn copy_buckets(source: &ReadTx, target: &Db) -> Result<(), Error> {
-    // Paths of buckets that exist in the target already, and whose content is still to be copied.
-    let mut todo: Vec<Vec<Vec<u8>>> = vec![Vec::new()];
+pub(crate) fn copy_appended(
+    source: &ReadTx,
+    name: &[u8],
+    target: &Db,
+    bytes: u64,
+) -> Result<bool, Error> {
+    let bucket = source.bucket(name)?.ok_or(Error::BucketNotFound)?;
+    let last = match target.read().bucket(name)? {
+        Some(copied) => copied.cursor().last()?.map(|(key, _)| key.to_vec()),
+        None => None,
+    };
+    let mut cursor = bucket.cursor();
+    let mut next = match &last {
+        Some(last) => cursor.seek(last)?,
+        None => cursor.first()?,
+    };
+    if next.is_some_and(|(key, _)| Some(key) == last.as_deref()) {
+        next = cursor.next()?;
+    }
+    let mut copier = Copier { source, cursor, next, nested: Vec::new() };
+    let mut left = usize::try_from(bytes).unwrap_or(usize::MAX);
+    target.without_syncs(|| {
+        loop {
+            let mut tx = target.write()?;
+            if last.is_none() {
+                tx.create_bucket_if_missing(name)?.set_sequence(bucket.sequence())?;
+            }
+            let copied = copier.copy_batch(&mut tx, &[name.to_vec()], left.min(BATCH_BYTES))?;
+            tx.commit()?;
+            left = left.saturating_sub(copied);
+            if left == 0 || copier.next.is_none() {
+                return copy_buckets(source, target, std::mem::take(&mut copier.nested));
+            }
+        }
+    })?;
+    Ok(copier.next.is_none())
+}
+
+/// Copies the content of the buckets in `todo`, which exist in the target already.
+fn copy_buckets(source: &ReadTx, target: &Db, mut todo: Vec<BucketPath>) -> Result<(), Error> {
     while let Some(path) = todo.pop() {
         let mut bucket = source.snapshot.root_bucket();
         for name in &path {
             bucket = bucket.bucket(name)?.ok_or(Error::BucketNotFound)?;
         }
         let mut cursor = bucket.cursor();
-        let mut next = cursor.first()?;
-        while next.is_some() {
+        let next = cursor.first()?;
+        let mut copier = Copier { source, cursor, next, nested: Vec::new() };
+        while copier.next.is_some() {
             let mut tx = target.write()?;
-            next = copy_batch(&mut tx, &path, &mut cursor, next, &mut todo, source)?;
+            copier.copy_batch(&mut tx, &path, BATCH_BYTES)?;
             tx.commit()?;
         }
+        todo.append(&mut copier.nested);
     }
     Ok(())
 }
 
-/// Copies entries from `next` on until the batch is full. Returns the entry to continue with.
-fn copy_batch<'a>(
-    tx: &mut WriteTx,
-    path: &[Vec<u8>],
-    cursor: &mut Cursor<'a>,
-    mut next: Option<crate::Entry<'a>>,
-    todo: &mut Vec<Vec<Vec<u8>>>,
+/// The position of a copy in one bucket.
+struct Copier<'a> {
     source: &'a ReadTx,
-) -> Result<Option<crate::Entry<'a>>, Error> {
-    let mut target = open_path(tx, path)?;
-    target.set_fill_percent(COPY_FILL_PERCENT);
-    let mut batch: Vec<(&[u8], Option<&[u8]>)> = Vec::new();
-    let mut batch_bytes = 0;
-    while let Some((key, value)) = next {
-        if cursor.is_bucket() {
-            if path.len() >= NESTING_MAX {
-                let what = format!("buckets are nested more than {NESTING_MAX} deep");
-                return Err(source.snapshot.corrupt(Damage::new(source.snapshot.meta.root, what)));
-            }
-            let sequence = match cursor.raw()? {
-                Some((home, value)) => {
-                    let opened = source.snapshot.root_bucket().open(home, value);
-                    opened.map_err(|damage| source.snapshot.corrupt(damage))?.sequence
+    cursor: Cursor<'a>,
+    /// The entry at the cursor, which is not copied yet.
+    next: Option<crate::Entry<'a>>,
+    /// Nested buckets that were created in the target, and whose content is still to be copied.
+    nested: Vec<BucketPath>,
+}
+
+impl Copier<'_> {
+    /// Copies entries until the batch is full, and returns their size. Skips buckets that the target has already.
+    fn copy_batch(
+        &mut self,
+        tx: &mut WriteTx,
+        path: &[Vec<u8>],
+        bytes_max: usize,
+    ) -> Result<usize, Error> {
+        let snapshot = &self.source.snapshot;
+        let mut target = open_path(tx, path)?;
+        target.set_fill_percent(COPY_FILL_PERCENT);
+        let mut batch: Vec<(&[u8], Option<&[u8]>)> = Vec::new();
+        let mut batch_bytes = 0;
+        while let Some((key, value)) = self.next {
+            if !self.cursor.is_bucket() {
+                batch.push((key, Some(value)));
+            } else if target.bucket(key)?.is_none() {
+                if path.len() >= NESTING_MAX {
+                    let what = format!("buckets are nested more than {NESTING_MAX} deep");
+                    return Err(snapshot.corrupt(Damage::new(snapshot.meta.root, what)));
                 }
-                None => 0,
-            };
-            target.create_bucket(key)?.set_sequence(sequence)?;
-            let mut nested = path.to_vec();
-            nested.push(key.to_vec());
-            todo.push(nested);
-        } else {
-            batch.push((key, Some(value)));
+                let sequence = match self.cursor.raw()? {
+                    Some((home, value)) => {
+                        let opened = snapshot.root_bucket().open(home, value);
+                        opened.map_err(|damage| snapshot.corrupt(damage))?.sequence
+                    }
+                    None => 0,
+                };
+                target.create_bucket(key)?.set_sequence(sequence)?;
+                let mut nested = path.to_vec();
+                nested.push(key.to_vec());
+                self.nested.push(nested);
+            }
+            batch_bytes += key.len() + value.len();
+            self.next = self.cursor.next()?;
+            if batch.len() >= BATCH_KEYS || batch_bytes >= bytes_max {
+                break;
+            }
         }
-        batch_bytes += key.len() + value.len();
-        next = cursor.next()?;
-        if batch.len() >= BATCH_KEYS || batch_bytes >= BATCH_BYTES {
-            break;
-        }
+        target.apply_sorted(batch)?;
+        Ok(batch_bytes)
     }
-    target.apply_sorted(batch)?;
-    Ok(next)
 }
 
 fn open_path<'tx>(tx: &'tx mut WriteTx, path: &[Vec<u8>]) -> Result<BucketMut<'tx>, Error> {

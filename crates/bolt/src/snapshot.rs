@@ -313,6 +313,17 @@ impl ReadTx {
     /// Commits in batches, so that memory stays bounded. Syncs once at the end, whatever [`crate::Options::sync`]
     /// of the target is. After an error the target accepts no more writes and must be deleted.
     pub fn copy_compact(&self, target: &Db) -> Result<(), Error> {
-        copy::copy_compact(self, target)
+        self.copy_missing_buckets(target)
+    }
+
+    /// Like [`Self::copy_compact`], but skips the top-level buckets that `target` has already.
+    pub fn copy_missing_buckets(&self, target: &Db) -> Result<(), Error> {
+        copy::copy_missing_buckets(self, target)
+    }
+
+    /// Continues the copy of a top-level bucket that only grows at its end: copies about `bytes` of the entries after the last one
+    /// in `target`, at least one, and syncs. Returns true if the copy has reached the end. Fails like [`Self::copy_compact`].
+    pub fn copy_appended(&self, bucket: &[u8], target: &Db, bytes: u64) -> Result<bool, Error> {
+        copy::copy_appended(self, bucket, target, bytes)
     }
 }

@@ -5,6 +5,7 @@
 mod common;
 mod cost;
 mod crash;
+mod defrag;
 mod golden;
 mod model;
 mod parallel;

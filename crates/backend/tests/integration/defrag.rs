@@ -1,0 +1,135 @@
+//! Defragmentation in steps, with commits between them.
+
+use std::sync::Arc;
+
+use backend::schema::{Bucket, Revision, RowKey};
+use backend::{DefragStats, HashRule, Reader, RetiredFile, Rewrite, Writer};
+use bytes::Bytes;
+use vfs::Dir;
+use vfs::real::RealDir;
+use vfs::sim::SimDisk;
+
+use crate::common::{content, options};
+
+const STEP_BYTES: u64 = 10_000;
+
+fn row(index: u64) -> RowKey {
+    RowKey::put(Revision::first_of(i64::try_from(index).unwrap()))
+}
+
+/// Commits this many new rows, and a change to another bucket.
+fn commit_rows(writer: &mut Writer, count: u64) {
+    for _ in 0..count {
+        let index = writer.consistent().index + 1;
+        writer.put_row(row(index), vec![index.to_le_bytes()[0]; 500].into());
+        writer.put(Bucket::Lease, Bytes::from_static(b"lease"), index.to_string().into());
+        writer.set_consistent_index(index, 1);
+    }
+    writer.take_commit().unwrap().run().unwrap();
+}
+
+/// Opens a database of 400 rows, and deletes the first half.
+fn half_free(dir: &Arc<dyn Dir>) -> (Writer, Reader) {
+    let (mut writer, reader) = backend::open(dir, &options()).unwrap();
+    commit_rows(&mut writer, 400);
+    (1..=200).for_each(|index| writer.delete_row(row(index)));
+    commit_rows(&mut writer, 0);
+    (writer, reader)
+}
+
+fn step(writer: &mut Writer, rewrite: &mut Rewrite) -> Result<Option<DefragStats>, backend::Error> {
+    writer.take_defrag().unwrap().step(rewrite, STEP_BYTES)
+}
+
+fn defragment(writer: &mut Writer) -> RetiredFile {
+    let mut rewrite = Rewrite::default();
+    while step(writer, &mut rewrite).unwrap().is_none() {}
+    rewrite.end().unwrap()
+}
+
+fn names(dir: &Arc<dyn Dir>) -> Vec<String> {
+    dir.list().unwrap().into_iter().map(|entry| entry.name).collect()
+}
+
+#[test]
+fn rewrite_between_commits_has_the_hash_of_a_database_without_one() {
+    let (dir, other_dir) = (SimDisk::new().dir(), SimDisk::new().dir());
+    let ((mut writer, reader), (mut other, other_reader)) =
+        (half_free(&dir), half_free(&other_dir));
+    let (mut rewrite, mut steps) = (Rewrite::default(), 0);
+    while step(&mut writer, &mut rewrite).unwrap().is_none() {
+        commit_rows(&mut writer, 5);
+        commit_rows(&mut other, 5);
+        steps += 1;
+    }
+    assert!(steps > 10, "{steps} steps");
+    assert!(reader.size().total_bytes < other_reader.live_bytes() * 12 / 10);
+    drop((writer, reader, rewrite));
+    let (view, expected) = (backend::open_view(&dir, "db").unwrap(), other_reader.view());
+    assert_eq!(view.hash(HashRule::EveryRow).unwrap(), expected.hash(HashRule::EveryRow).unwrap());
+    assert_eq!(view.check(), []);
+    assert_eq!(names(&dir), ["db"]);
+}
+
+#[test]
+fn rewrite_fails_if_a_copied_row_is_deleted() {
+    let dir = SimDisk::new().dir();
+    let (mut writer, reader) = half_free(&dir);
+    let mut rewrite = Rewrite::default();
+    assert_eq!(step(&mut writer, &mut rewrite).unwrap(), None);
+    writer.delete_row(row(201));
+    commit_rows(&mut writer, 0);
+    let error = step(&mut writer, &mut rewrite).unwrap_err().to_string();
+    assert!(error.contains("rows were deleted"), "{error}");
+    drop(rewrite.end());
+    reader.check_health().unwrap();
+    assert_eq!(names(&dir), ["db"]);
+}
+
+#[test]
+fn rewrite_leaves_a_reserve_on_the_disk_before_and_during_the_copy() {
+    for steps_before in [0, 3] {
+        let disk = SimDisk::new();
+        let (mut writer, reader) = half_free(&disk.dir());
+        let mut rewrite = Rewrite::default();
+        for _ in 0..steps_before {
+            assert_eq!(step(&mut writer, &mut rewrite).unwrap(), None);
+        }
+        // Enough for the copy alone.
+        disk.set_capacity(Some(disk.used_bytes() + reader.live_bytes()));
+        let error = step(&mut writer, &mut rewrite).unwrap_err().to_string();
+        assert!(error.contains("not enough disk space"), "{error}");
+        drop(rewrite.end());
+        assert_eq!(names(&disk.dir()), ["db"]);
+        commit_rows(&mut writer, 1);
+        disk.set_capacity(Some(disk.used_bytes() + 3 * reader.live_bytes()));
+        drop(defragment(&mut writer));
+    }
+}
+
+#[test]
+fn old_file_is_truncated_in_steps_after_its_last_view() {
+    let tmp = tempfile::tempdir().unwrap();
+    let dir = RealDir::open(tmp.path()).unwrap();
+    let (mut writer, reader) = half_free(&dir);
+    let file = dir.open("db", vfs::OpenMode::Read).unwrap();
+    let (view, len_bytes) = (reader.view(), file.len_bytes().unwrap());
+    let old = defragment(&mut writer);
+    assert!(old.is_in_use() && !old.shrink(u64::MAX).unwrap());
+    assert!(content(&view) == content(&reader.view()));
+    drop(view);
+    assert!(!old.shrink(4096).unwrap());
+    assert_eq!(file.len_bytes().unwrap(), len_bytes - 4096);
+    assert!(old.shrink(u64::MAX).unwrap());
+    assert_eq!(file.len_bytes().unwrap(), 0);
+}
+
+#[test]
+fn hard_link_to_the_old_file_keeps_its_content() {
+    let tmp = tempfile::tempdir().unwrap();
+    let dir = RealDir::open(tmp.path()).unwrap();
+    let (mut writer, reader) = half_free(&dir);
+    std::fs::hard_link(tmp.path().join("db"), tmp.path().join("kept")).unwrap();
+    assert!(defragment(&mut writer).shrink(u64::MAX).unwrap());
+    assert!(content(&backend::open_view(&dir, "kept").unwrap()) == content(&reader.view()));
+}
