@@ -6,6 +6,7 @@
 //! bench compare real ours                                          every row, two servers in turn
 //! bench degraded real ours                                         the same with slow disks, links and clients
 //! bench memory ours                                                a member under its memory limit
+//! bench defrag real ours                                           a defragmentation under load
 //! ```
 //!
 //! - [`load`]: closed and open loop, warm-up, recording of latencies;
@@ -15,7 +16,8 @@
 //! - [`process`]: CPU, memory and disk writes of the server, from `/proc`;
 //! - [`compare`]: the comparison from which the project's published figures come, with the table of its [`rows`];
 //! - [`degraded`], [`memory`]: what a well-behaved client sees during faults and overload. They store a [`dataset`],
-//!   and run [`bad_clients`] in the [`background`].
+//!   and run [`bad_clients`] in the [`background`];
+//! - [`defrag`]: the latency of puts and the size of the file when a database is defragmented.
 //!
 //! A workload runs on one thread, so that on a machine with two cores the server has a core to itself.
 
@@ -24,6 +26,7 @@ mod background;
 mod bad_clients;
 mod compare;
 mod dataset;
+mod defrag;
 mod degraded;
 mod gateway;
 mod grpc;
@@ -69,6 +72,8 @@ enum Command {
     DegradedCheck(degraded::CheckArguments),
     /// Large lists and watchers that do not read; fails if the member exceeds its memory limit.
     Memory(memory::Arguments),
+    /// A half-free database is defragmented under a steady rate of puts, on two servers in turn.
+    Defrag(defrag::Arguments),
 }
 
 /// A workload on one server.
@@ -167,6 +172,7 @@ fn run(command: Command) -> Result<()> {
         Command::Degraded(arguments) => return degraded::compare(&arguments),
         Command::DegradedCheck(arguments) => return degraded::check(&arguments),
         Command::Memory(arguments) => return memory::run(&arguments),
+        Command::Defrag(arguments) => return defrag::run(&arguments),
     };
     let outcome = in_runtime(workload, &arguments, true)?;
     if arguments.json {

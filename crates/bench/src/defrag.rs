@@ -1,0 +1,306 @@
+//! `bench defrag`: defragments a half-free database under a steady rate of puts, on two servers in turn.
+//!
+//! ```text
+//! fill ─► delete the first half, compact ─► puts ──────────────────────────────────────────────────►
+//!                                           warm-up | baseline | Defragment ... old file closed |
+//! ```
+//!
+//! Each put creates a key, so nothing becomes garbage during the run. Latencies count from the intended start of a put. The command
+//! fails if the second server refuses a put or keeps too large a file. Times depend on the machine, so they are only printed.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use prost::Message;
+use proto::etcdserverpb::{self as pb, request_op::Request as Op};
+use testkit::cluster::Kind;
+use testkit::member::{Member, Options};
+use tokio::time::{sleep, timeout};
+
+use crate::access::Access;
+use crate::background::{Background, Stop};
+use crate::dataset::Dataset;
+use crate::grpc::{self, Connection, frame};
+use crate::load::{self, Plan, Recording};
+use crate::report;
+
+const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
+const COMPACT: &str = "/etcdserverpb.KV/Compact";
+const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
+
+/// Keys of a dataset: more than any run stores.
+const KEYS_MAX: usize = 99_999_999;
+const KEYS_PER_TXN: usize = 64;
+const KEYS_PER_DELETE: usize = 10_000;
+
+/// Puts in progress at a time. Later ones wait, which counts as latency.
+const CALLERS: usize = 256;
+const WARMUP: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time after which a run counts as hung.
+const RUN_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Largest accepted size of the new file, as a multiple of the live data.
+const SIZE_RATIO_MAX: f64 = 1.3;
+
+/// Settings of a run.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The server to compare with: a binary, or `real`.
+    first: String,
+    /// The server to check: a binary, or `ours`.
+    second: String,
+    /// Size of the database file before the defragmentation, in megabytes.
+    #[arg(long, default_value_t = 4000, value_parser = clap::value_parser!(u16).range(1..))]
+    file_mb: u16,
+    /// Puts per second.
+    #[arg(long, default_value = "5000", value_parser = load::parse_rate)]
+    rate: f64,
+    /// Bytes in a value.
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u16).range(100..=16_384))]
+    val_size: u16,
+    /// Seconds of puts before the defragmentation, for the latency without it.
+    #[arg(long, default_value = "10", value_parser = load::parse_seconds)]
+    seconds: Duration,
+    /// Parent of the data directories. It needs space for twice the file.
+    #[arg(long, default_value = ".")]
+    folder: PathBuf,
+}
+
+/// A put that has ended.
+struct Put {
+    intended: Instant,
+    ended: Instant,
+    is_ok: bool,
+}
+
+/// The results of one server. Sizes are in megabytes.
+struct Figures {
+    file_before: f64,
+    in_use_before: f64,
+    file_after: f64,
+    /// The pages in use before, and as much again for each later key.
+    live: f64,
+    keys_and_values: f64,
+    took: Duration,
+    puts: usize,
+    failed: usize,
+    p99_before: Duration,
+    p99_during: Duration,
+    pause: Duration,
+}
+
+/// Runs both servers and prints the table.
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    let measure = |server: &str| {
+        crate::in_folder(&arguments.folder, false, |folder| run_in(folder, server, arguments))
+    };
+    let (first, second) = (measure(&arguments.first)?, measure(&arguments.second)?);
+    let time = |duration: Duration| report::time(duration.as_secs_f64() * 1e6);
+    let row = |name: &str, cell: &dyn Fn(&Figures) -> String| {
+        report::print_line(&format!("| {name} | {} | {} |", cell(&first), cell(&second)));
+    };
+    report::print_line(&format!(
+        "| | {} | {} |\n| --- | --- | --- |",
+        arguments.first, arguments.second
+    ));
+    row("file before (in use)", &|f| {
+        format!("{:.0} MB ({:.0} MB)", f.file_before, f.in_use_before)
+    });
+    row("file after", &|f| format!("{:.0} MB", f.file_after));
+    row("file after / live data in pages", &|f| format!("{:.2}", f.file_after / f.live));
+    row("file after / bytes of keys and values", &|f| {
+        format!("{:.2}", f.file_after / f.keys_and_values)
+    });
+    row("duration", &|f| time(f.took));
+    row("failed puts", &|f| format!("{} of {}", f.failed, f.puts));
+    row("put p99 without a rewrite", &|f| time(f.p99_before));
+    row("put p99 during the rewrite", &|f| time(f.p99_during));
+    row("longest write pause", &|f| time(f.pause));
+    report::print_line(&format!(
+        "\n{}: p99 is {:.2} times that without a rewrite (goal: at most 2); the longest pause is 1/{:.0} of {}'s (goal: 1/50)",
+        arguments.second,
+        second.p99_during.div_duration_f64(second.p99_before),
+        first.pause.div_duration_f64(second.pause),
+        arguments.first,
+    ));
+    ensure!(second.failed == 0, "{} puts failed", second.failed);
+    ensure!(second.file_after <= SIZE_RATIO_MAX * second.live, "the file has not shrunk enough");
+    Ok(())
+}
+
+fn run_in(folder: &Path, server: &str, arguments: &Arguments) -> Result<Figures> {
+    let options = Options::new(&Kind::parse(server)?.etcd, &folder.join("data"));
+    // etcd 3.5 would keep all values of the fill in its raft log and its WAL.
+    let flags = ["--quota-backend-bytes=137438953472", "--snapshot-count=10000"];
+    let member = Member::start(&options.with(&flags))?;
+    let run =
+        async { timeout(RUN_TIMEOUT, measure(&member, arguments)).await.context("the run hangs")? };
+    crate::block_on(run).with_context(|| format!("run {server}"))
+}
+
+async fn measure(member: &Member, arguments: &Arguments) -> Result<Figures> {
+    let connection = Connection::open(&member.endpoint(), &Access::default()).await?;
+    let dataset = |name| Dataset::new(name, KEYS_MAX, arguments.val_size.into());
+    let file_bytes = i64::from(arguments.file_mb) * 1_000_000;
+    let dead_keys = fill(&connection, &dataset("dead"), file_bytes / 2).await?;
+    let live_keys = fill(&connection, &dataset("live"), file_bytes).await?;
+    delete_and_compact(&connection, &dataset("dead"), dead_keys).await?;
+
+    let (endpoint, keys, rate) = (member.endpoint(), dataset("puts"), arguments.rate);
+    let writer = Background::spawn(async move |stop| put_until(&endpoint, keys, rate, stop).await);
+    sleep(WARMUP).await;
+    let baseline = Instant::now();
+    sleep(arguments.seconds).await;
+    let before = status(&connection).await?;
+    let begun = Instant::now();
+    let _: pb::DefragmentResponse =
+        call(&connection, DEFRAGMENT, &pb::DefragmentRequest {}).await?;
+    let took = begun.elapsed();
+    while has_deleted_database(member.pid())? {
+        sleep(POLL_INTERVAL).await;
+    }
+    let rewrite = begun..Instant::now();
+    let puts = writer.finish().await?;
+    // Both servers commit every 100 ms, and the size is that of the last commit.
+    sleep(WARMUP).await;
+    let after = status(&connection).await?;
+
+    let megabytes = |bytes: i64| bytes as f64 / 1e6;
+    let stored =
+        |until| live_keys + puts.iter().filter(|put| put.is_ok && put.ended <= until).count();
+    let (keys_before, keys_after) = (stored(begun) as f64, stored(Instant::now()) as f64);
+    let pair_bytes = dataset("live").key(0).len() + usize::from(arguments.val_size);
+    Ok(Figures {
+        file_before: megabytes(before.db_size),
+        in_use_before: megabytes(before.db_size_in_use),
+        file_after: megabytes(after.db_size),
+        live: megabytes(before.db_size_in_use) * keys_after / keys_before,
+        keys_and_values: keys_after * pair_bytes as f64 / 1e6,
+        took,
+        puts: puts.len(),
+        failed: puts.iter().filter(|put| !put.is_ok).count(),
+        p99_before: p99(&puts, &(baseline..begun)),
+        p99_during: p99(&puts, &rewrite),
+        pause: longest_pause(&puts, &rewrite),
+    })
+}
+
+async fn call<R: Message + Default>(
+    connection: &Connection,
+    path: &'static str,
+    request: &impl Message,
+) -> Result<R> {
+    let response = connection.unary(&connection.method(path), frame(request)).await;
+    Ok(R::decode(response.context(path)?)?)
+}
+
+async fn status(connection: &Connection) -> Result<pb::StatusResponse> {
+    call(connection, STATUS, &pb::StatusRequest {}).await
+}
+
+/// Stores keys until the file has this size. Returns their number.
+async fn fill(connection: &Connection, dataset: &Dataset, file_bytes: i64) -> Result<usize> {
+    let mut keys = 0;
+    while status(connection).await?.db_size < file_bytes {
+        let put = |index| pb::RequestOp { request: Some(Op::RequestPut(dataset.put(index))) };
+        let success = (keys..keys + KEYS_PER_TXN).map(put).collect();
+        let _: pb::TxnResponse =
+            call(connection, grpc::TXN, &pb::TxnRequest { success, ..Default::default() }).await?;
+        keys += KEYS_PER_TXN;
+    }
+    Ok(keys)
+}
+
+async fn delete_and_compact(connection: &Connection, dataset: &Dataset, keys: usize) -> Result<()> {
+    for first in (0..keys).step_by(KEYS_PER_DELETE) {
+        let (key, range_end) = (dataset.key(first), dataset.key(first + KEYS_PER_DELETE));
+        let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
+        let _: pb::DeleteRangeResponse = call(connection, DELETE_RANGE, &request).await?;
+    }
+    let revision = status(connection).await?.header.context("a status has no header")?.revision;
+    let request = pb::CompactionRequest { revision, physical: true };
+    call::<pb::CompactionResponse>(connection, COMPACT, &request).await.map(drop)
+}
+
+/// Returns true while the process still has a replaced database open.
+fn has_deleted_database(pid: u32) -> Result<bool> {
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).context("list open files")?;
+    // A descriptor that was closed meanwhile has no target.
+    let mut targets = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
+    Ok(targets.any(|target| target.ends_with("db (deleted)")))
+}
+
+/// Puts at this rate until `stop`, and then until the puts that were due by then have ended.
+async fn put_until(endpoint: &str, keys: Dataset, rate: f64, stop: Stop) -> Result<Vec<Put>> {
+    let connection = Connection::open(endpoint, &Access::default()).await?;
+    let target = connection.method(grpc::PUT);
+    let (puts, next) = (Rc::new(RefCell::new(Vec::new())), Cell::new(0));
+    let plan = Plan {
+        clients: CALLERS,
+        warmup: Duration::ZERO,
+        duration: RUN_TIMEOUT,
+        rate: Some(rate),
+        total: None,
+        has_progress: false,
+    };
+    let recorded = Rc::clone(&puts);
+    let load = load::drive(&plan, None, Recording::ByOperation, move |call| {
+        let request = frame(&keys.put(next.replace(next.get() + 1)));
+        let (connection, target, puts) = (connection.clone(), target.clone(), Rc::clone(&recorded));
+        async move {
+            let is_ok = connection.unary(&target, request).await.is_ok();
+            puts.borrow_mut().push(Put { intended: call.intended, ended: Instant::now(), is_ok });
+            Ok(())
+        }
+    });
+    let drained = async {
+        // The handle signals by dropping its sender.
+        let _ = stop.await;
+        let stopped = Instant::now();
+        while puts.borrow().last().is_none_or(|put| put.intended < stopped + POLL_INTERVAL) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        result = load => drop(result?),
+        () = drained => {}
+    }
+    Ok(puts.take())
+}
+
+/// Returns the 99th percentile of the latencies of the puts that were due in this time.
+fn p99(puts: &[Put], time: &Range<Instant>) -> Duration {
+    let due = puts.iter().filter(|put| time.contains(&put.intended));
+    let mut latencies: Vec<Duration> = due.map(|put| put.ended - put.intended).collect();
+    latencies.sort_unstable();
+    latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default()
+}
+
+/// Returns the longest time without a successful put that overlaps this time. `puts` are in the order of their ends.
+fn longest_pause(puts: &[Put], time: &Range<Instant>) -> Duration {
+    let ends: Vec<Instant> = puts.iter().filter(|put| put.is_ok).map(|put| put.ended).collect();
+    let overlapping = ends.windows(2).filter(|gap| gap[1] > time.start && gap[0] < time.end);
+    overlapping.map(|gap| gap[1] - gap[0]).max().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_includes_failed_puts_and_the_time_after_the_window() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let puts =
+            [(0, true), (900, true), (1000, true), (1200, false), (1500, true), (3000, true)]
+                .map(|(ms, is_ok)| Put { intended: start, ended: at(ms), is_ok });
+        assert_eq!(longest_pause(&puts, &(at(950)..at(1400))), Duration::from_millis(500));
+    }
+}
