@@ -55,6 +55,20 @@ pub fn every_cut(recorded: &Recorded, images_max: u64, seed: u64) -> Result<Look
     Ok(looked)
 }
 
+/// Like [`every_cut`], but only after the last disk operation.
+///
+/// # Errors
+/// Describes the first difference from the model.
+pub fn last_cut(recorded: &Recorded, images_max: u64, seed: u64) -> Result<(), String> {
+    let mut replayer = Replayer::new(&recorded.journal);
+    while replayer.advance().is_some() {}
+    let mark = recorded.marks.last().copied().unwrap_or_default();
+    let expected = Expected { recorded, mark, after_put: None };
+    let plan = replayer.plan();
+    plan.picks(images_max, seed)
+        .try_for_each(|picks| expected.check(&plan.image(&picks), seed, false))
+}
+
 /// The states that a member may have after a crash.
 struct Expected<'a> {
     recorded: &'a Recorded,

@@ -16,10 +16,15 @@ use proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader
 use replica::Proposal;
 use stages::apply::Policy;
 use stages::commit::{self, AfterCommit, Job};
+use stages::defrag::DefragPolicy;
 use stages::log::LogFiles;
 use stages::node::{self, Effect, Input};
 use stages::{ApplyStage, Committer, Environment, LogWriter, NodeLoop};
 use vfs::Dir;
+
+/// Steps so small that the defragmentation of a simulated database takes several.
+pub(crate) const DEFRAG_POLICY: DefragPolicy =
+    DefragPolicy { copy_bytes: 200, release_bytes: 16 << 10 };
 
 /// Sizes and counts, small enough that a short workload reaches every limit.
 #[derive(Debug, Clone)]
@@ -144,6 +149,8 @@ pub struct Solo {
     jobs: VecDeque<Job<()>>,
     /// Remaining work of the committer after its last commit.
     after_commit: VecDeque<AfterCommit<()>>,
+    /// The result of the last defragmentation.
+    defragmented: Option<Result<(), String>>,
 }
 
 const NAME: &str = "solo";
@@ -213,13 +220,16 @@ impl Solo {
             lease_extension: Duration::from_secs(1),
             request_timeout: Duration::from_secs(5),
         };
+        let mut apply =
+            ApplyStage::new(member.machine, policy, member.snapshot_index, member.compaction);
+        apply.set_defrag_policy(DEFRAG_POLICY);
         let preallocator = member.wal.preallocator();
         Ok(Self {
             plant: settings.plant,
             node: NodeLoop::new(
                 member.replica,
                 LogWriter::new(member.wal, files, Duration::ZERO),
-                ApplyStage::new(member.machine, policy, member.snapshot_index, member.compaction),
+                apply,
                 (HEARTBEAT, 10 * HEARTBEAT),
                 Duration::ZERO,
             ),
@@ -231,6 +241,7 @@ impl Solo {
             is_new: matches!(member.origin, Origin::New),
             jobs: VecDeque::new(),
             after_commit: VecDeque::new(),
+            defragmented: None,
         })
     }
 
@@ -325,6 +336,44 @@ impl Solo {
         Ok(())
     }
 
+    /// Requests a defragmentation. [`Solo::step_committer`] runs its steps.
+    ///
+    /// # Errors
+    /// [`Failure`].
+    pub fn defragment(&mut self) -> Result<(), Failure> {
+        self.defragmented = None;
+        self.inputs.push(Input::Apply(stages::apply::Request::Defragment(())));
+        self.settle()
+    }
+
+    /// Queues the installation of a snapshot whose database is in the `snap` directory. Raft does not learn of it, so the member
+    /// cannot take requests afterwards.
+    pub fn install(&mut self, snapshot: raft::Snapshot) {
+        if let Some(stage) = self.node.apply_stage_mut() {
+            stage.push(stages::apply::Order::Install(snapshot));
+        }
+    }
+
+    /// Returns the result of the defragmentation, once it has ended and released the file that is left over.
+    #[must_use]
+    pub fn defragmented(&self) -> Option<Result<(), String>> {
+        let is_running = self.node.apply_stage().is_some_and(ApplyStage::is_defragmenting);
+        self.defragmented.clone().filter(|_| !is_running)
+    }
+
+    fn step_defragmentation(&mut self, job: Job<()>) -> Result<(), Failure> {
+        let mut effects = Vec::new();
+        self.committer.run(job, &mut self.around, &mut effects)?;
+        for effect in effects {
+            match effect {
+                commit::Effect::Node(input) => self.inputs.push(input),
+                commit::Effect::Answer((), result) => self.defragmented = Some(result),
+                commit::Effect::SendSnapshot(..) => {}
+            }
+        }
+        self.settle()
+    }
+
     /// Lets the committer take one step: the commit of a job, or one of the actions after it. Entries may be
     /// applied between any two steps.
     ///
@@ -333,7 +382,7 @@ impl Solo {
     pub fn step_committer(&mut self) -> Result<(), Failure> {
         if self.after_commit.is_empty() {
             let Some(job) = self.jobs.pop_front() else { return self.settle() };
-            let Job::Commit { job, then } = job else { return Ok(()) };
+            let Job::Commit { job, then } = job else { return self.step_defragmentation(job) };
             self.after_commit = then.into();
             if self.plant == PlantedBug::SnapshotBeforeCommit
                 && let Some(AfterCommit::SaveSnapshot(_)) = self.after_commit.front()

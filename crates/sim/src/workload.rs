@@ -16,6 +16,9 @@ use crate::{Model, PlantedBug, Settings, Solo};
 /// Steps of a workload. They make some hundred disk operations.
 const STEPS: usize = 36;
 
+/// Jobs of the committer after which a defragmentation counts as stuck.
+const DEFRAG_JOBS_MAX: usize = 1000;
+
 /// Value sizes; the last one fills several pages and most of a segment.
 const VALUE_BYTES: [usize; 6] = [0, 5, 30, 30, 120, 2500];
 
@@ -63,6 +66,42 @@ struct Run {
 /// # Errors
 /// The member failed, or the revision in a response differs from the model.
 pub fn run(seed: u64, settings: &Settings) -> Result<Recorded, String> {
+    Ok(run_steps(seed, settings)?.into_recorded(settings))
+}
+
+/// The end of the defragmentation in [`run_with_defragmentation`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Defragmented {
+    /// The files were swapped.
+    Done,
+    /// It failed for this reason, and the member continued.
+    Failed(String),
+    /// The member stopped for this reason.
+    MemberFailed(String),
+}
+
+/// Runs the workload of a seed, and continues it during a defragmentation. The journal begins with the defragmentation, and so does
+/// `fault`. It ends when the member fails, or with a commit after the defragmentation.
+///
+/// # Errors
+/// Like [`run`], before the defragmentation.
+pub fn run_with_defragmentation(
+    seed: u64,
+    settings: &Settings,
+    fault: Option<Fault>,
+) -> Result<(Recorded, Defragmented), String> {
+    let mut run = run_steps(seed, settings)?;
+    run.disk.record();
+    // The first mark is for the time before the journal's first one.
+    run.marks.drain(..run.marks.len() - 1);
+    if let Some(fault) = fault {
+        run.disk.inject(fault);
+    }
+    let end = run.defragment().unwrap_or_else(Defragmented::MemberFailed);
+    Ok((run.into_recorded(settings), end))
+}
+
+fn run_steps(seed: u64, settings: &Settings) -> Result<Run, String> {
     let disk = SimDisk::with_model(disk_model(seed));
     disk.record();
     let solo = Solo::open(&disk.dir(), settings).map_err(|failure| failure.to_string())?;
@@ -86,11 +125,31 @@ pub fn run(seed: u64, settings: &Settings) -> Result<Recorded, String> {
     for _ in 0..STEPS {
         run.step(settings)?;
     }
-    let Run { disk, marks, states, .. } = run;
-    Ok(Recorded { settings: settings.clone(), journal: disk.take_journal(), marks, states })
+    Ok(run)
 }
 
 impl Run {
+    fn into_recorded(self, settings: &Settings) -> Recorded {
+        let Self { disk, marks, states, .. } = self;
+        Recorded { settings: settings.clone(), journal: disk.take_journal(), marks, states }
+    }
+
+    /// Defragments, with a request between any two jobs of the committer.
+    fn defragment(&mut self) -> Result<Defragmented, String> {
+        let text = |failure: crate::Failure| failure.to_string();
+        self.solo.defragment().map_err(text)?;
+        for _ in 0..DEFRAG_JOBS_MAX {
+            let result = self.solo.defragmented();
+            let request = self.request();
+            self.carry_out(vec![request])?;
+            self.solo.step_committer().map_err(text)?;
+            if let Some(result) = result {
+                return Ok(result.map_or_else(Defragmented::Failed, |()| Defragmented::Done));
+            }
+        }
+        Err("the defragmentation does not end".to_owned())
+    }
+
     fn mark(&mut self, mark: Mark) {
         self.disk.mark(self.marks.len() as u64);
         self.marks.push(mark);

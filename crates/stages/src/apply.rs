@@ -29,6 +29,7 @@ use replica::Input;
 
 use crate::Environment;
 use crate::commit::{AfterCommit, Job};
+use crate::defrag::{DefragPolicy, Scheduler, Stepped};
 use over_quota::OverQuota;
 
 /// Requests of callers and of other stages. `W` is the caller who waits for an answer.
@@ -40,6 +41,8 @@ pub enum Request<W> {
     Commit(W),
     /// Defragment the database.
     Defragment(W),
+    /// The committer has finished a step of a defragmentation.
+    DefragStepped(Box<Stepped<W>>),
     /// Send the state to a member that is too far behind: this message, brought up to date.
     SendSnapshot(raft::Message),
 }
@@ -158,9 +161,9 @@ pub struct ApplyStage<W> {
     receivers: Vec<raft::Message>,
     /// Whether to commit although no limit is reached.
     is_commit_wanted: bool,
-    defragmentations: VecDeque<W>,
-    /// Whether a commit was taken since the last defragmentation was asked for.
-    has_committed_for_defrag: bool,
+    defrag: Scheduler<W>,
+    /// When the due work last looked for a job.
+    jobs_checked: Duration,
     compactions: VecDeque<mvcc::Compaction>,
     next_compaction_step: Option<Duration>,
     /// When the first of the compactions began.
@@ -200,8 +203,8 @@ impl<W> ApplyStage<W> {
             after_commit: Vec::new(),
             receivers: Vec::new(),
             is_commit_wanted: false,
-            defragmentations: VecDeque::new(),
-            has_committed_for_defrag: false,
+            defrag: Scheduler::new(),
+            jobs_checked: Duration::ZERO,
             compactions: compaction.into_iter().collect(),
             next_compaction_step: None,
             compaction_began: None,
@@ -212,6 +215,11 @@ impl<W> ApplyStage<W> {
             is_migration_due: true,
             over_quota: None,
         }
+    }
+
+    /// Replaces the default sizes of a defragmentation's steps.
+    pub fn set_defrag_policy(&mut self, policy: DefragPolicy) {
+        self.defrag.policy = policy;
     }
 
     /// Adds an order, to be carried out by [`ApplyStage::step`].
@@ -238,7 +246,7 @@ impl<W> ApplyStage<W> {
             Order::Apply(batch) => self.apply(batch, env, output)?,
             Order::Install(snapshot) => self.install(&snapshot, env, output)?,
             Order::Leadership(is_leader) => self.set_leadership(is_leader, env),
-            Order::Request(request) => self.take_request(request),
+            Order::Request(request) => self.take_request(request, env),
             Order::Stop => self.is_stopping = true,
         }
         Ok(true)
@@ -270,16 +278,14 @@ impl<W> ApplyStage<W> {
     }
 
     /// Takes a request; [`ApplyStage::run_due_work`] carries it out.
-    fn take_request(&mut self, request: Request<W>) {
+    fn take_request(&mut self, request: Request<W>, env: &impl Environment) {
         match request {
             // The next job is started by the due work.
             Request::JobEnded => self.saved_snapshot = self.last_snapshot,
             Request::Commit(waiter) => self.after_commit.push(AfterCommit::Answer(waiter)),
-            Request::Defragment(waiter) => {
-                self.defragmentations.push_back(waiter);
-                // Rows that are deleted by now must not be copied.
-                self.is_commit_wanted = true;
-                self.has_committed_for_defrag = false;
+            Request::Defragment(waiter) => self.defrag.request(waiter),
+            Request::DefragStepped(stepped) => {
+                self.defrag.step_ended(*stepped, self.machine.applied(), env.now());
             }
             Request::SendSnapshot(message) => self.receivers.push(message),
         }
@@ -393,9 +399,15 @@ impl<W> ApplyStage<W> {
         !self.compactions.is_empty()
     }
 
+    /// Returns whether a defragmentation is requested or running, or has not released the old file yet.
+    #[must_use]
+    pub fn is_defragmenting(&self) -> bool {
+        !self.defrag.is_idle()
+    }
+
     /// Returns whether the committer has a job.
     fn has_job(&mut self) -> bool {
-        self.machine.writer().is_busy()
+        self.defrag.has_step() || self.machine.writer().is_busy()
     }
 
     /// Returns whether [`Order::Stop`] was carried out and the last job has ended. Then comes [`ApplyStage::last_commit`].

@@ -1,20 +1,20 @@
 //! The committer: does the slow work on the disk, so that the apply stage does not wait for it.
 //!
 //! Each commit of the database is one bolt transaction with all changes since the last commit. A raft snapshot is saved after
-//! the commit of its state, because the database must contain everything that the log forgets. A defragmentation takes the
-//! place of a commit; meanwhile, new writes stay in memory.
+//! the commit of its state, because the database must contain everything that the log forgets. The steps of a
+//! [defragmentation](crate::defrag) run between the commits.
 //!
 //! Any error ends the committer, and with it the member: otherwise uncommitted rows would fill the memory. The one exception
 //! is a defragmentation that failed before it changed anything.
 
 use std::sync::Arc;
 
-use backend::{CommitJob, DefragJob, DefragStats};
+use backend::CommitJob;
 use proto::{raftpb, walpb};
 use raft::{LogIndex, Message};
 use vfs::Dir;
 
-use crate::{Environment, apply, node, snapshot_file};
+use crate::{Environment, apply, defrag, node, snapshot_file};
 
 /// A job. `W` is a caller who waits for its end.
 #[derive(Debug)]
@@ -26,13 +26,8 @@ pub enum Job<W> {
         /// Work for after the commit, in this order.
         then: Vec<AfterCommit<W>>,
     },
-    /// Defragment the database.
-    Defragment {
-        /// The job.
-        job: DefragJob,
-        /// The caller.
-        waiter: W,
-    },
+    /// Run a step of a defragmentation.
+    Defragment(Box<defrag::Step<W>>),
 }
 
 /// Work that waits for a commit.
@@ -100,21 +95,22 @@ impl Committer {
         env: &mut impl Environment,
         effects: &mut Vec<Effect<W>>,
     ) -> Result<(), CommitFailure> {
-        match job {
+        let ended = match job {
             Job::Commit { job, then } => {
                 self.commit(job, env)?;
                 for after in then {
                     self.finish(after, env, effects)?;
                 }
+                apply::Request::JobEnded
             }
-            Job::Defragment { job, waiter } => {
-                let result = self.defragment(job, env).map(drop);
-                effects.push(Effect::Answer(waiter, result.map_err(|error| error.to_string())));
+            Job::Defragment(step) => {
+                let stepped = step.run(env, effects);
                 // If it failed while it swapped the files, there can be no more commits.
                 self.backend.check_health()?;
+                apply::Request::DefragStepped(Box::new(stepped))
             }
-        }
-        effects.push(Effect::Node(node::Input::Apply(apply::Request::JobEnded)));
+        };
+        effects.push(Effect::Node(node::Input::Apply(ended)));
         Ok(())
     }
 
@@ -127,18 +123,6 @@ impl Committer {
         let stats = job.run_timed(&|| env.now().saturating_sub(begin))?;
         env.committed(&stats, env.now().saturating_sub(begin));
         Ok(())
-    }
-
-    fn defragment(
-        &self,
-        job: DefragJob,
-        env: &mut impl Environment,
-    ) -> Result<DefragStats, backend::Error> {
-        let begin = env.now();
-        env.defragmentation_begins();
-        let result = job.run();
-        env.defragmented(&result, env.now().saturating_sub(begin));
-        result
     }
 
     /// Does a task that waited for a commit, which is durable now.

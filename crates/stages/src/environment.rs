@@ -6,6 +6,7 @@ use std::time::Duration;
 use machine::{Machine, Version};
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
 
+use crate::defrag::Cancellation;
 use crate::stall::Stage;
 
 /// The environment of a stage: the clock, request ids, and an observer.
@@ -143,7 +144,16 @@ pub trait Environment {
     /// A defragmentation begins.
     fn defragmentation_begins(&mut self) {}
 
-    /// A defragmentation has ended.
+    /// The last step of a defragmentation has swapped the files. Commits have waited this long for it.
+    fn defragmentation_swapped(&mut self, _took: Duration) {}
+
+    /// A defragmentation that had begun was canceled, and its copy removed.
+    fn defragmentation_canceled(&mut self, _cause: Cancellation) {}
+
+    /// A file that is no longer needed could not be truncated in steps. Its space is released at once.
+    fn truncation_failed(&mut self, _error: &backend::Error) {}
+
+    /// A defragmentation has finished or failed.
     fn defragmented(
         &mut self,
         _result: &Result<backend::DefragStats, backend::Error>,

@@ -21,7 +21,7 @@
 //! them out when they are to get threads of their own.
 //!
 //! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
-//! when watchers get their events, and [`stall`] decides when a disk counts as stalled.
+//! when watchers get their events, [`defrag`] divides a defragmentation into steps, and [`stall`] decides when a disk counts as stalled.
 //!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
 //! clock, starts a thread or waits for anything but files.
@@ -37,6 +37,7 @@
 mod admission;
 pub mod apply;
 pub mod commit;
+pub mod defrag;
 mod environment;
 pub mod log;
 pub mod node;

@@ -1,7 +1,7 @@
 //! Shows whether the thread of a stage makes progress, to an observer on another thread.
 //!
 //! The thread counts the beginning and the end of each piece of work, which costs no clock reading. A piece may take long and still
-//! be healthy: a commit has several syncs, a defragmentation copies gigabytes, an installation rebuilds the key index. So while one
+//! be healthy: a commit has several syncs, an installation rebuilds the key index. So while one
 //! lasts, the observer asks the kernel whether the thread is runnable or has run since the last sample. A thread that hangs on its
 //! disk is neither.
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use machine::{Effect, Machine, Membership, Version};
 use prost::Message as _;
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
+use stages::defrag::Cancellation;
 use stages::stall::Stage;
 use stages::watch::Work;
 use stages::{CompactionDone, Environment, LogWrite};
@@ -418,6 +419,23 @@ impl Environment for MemberEnvironment {
         self.metrics.committing.defragmenting.set(1);
     }
 
+    fn defragmentation_swapped(&mut self, took: Duration) {
+        self.metrics.committing.defrag_blocking.observe(took);
+    }
+
+    fn defragmentation_canceled(&mut self, cause: Cancellation) {
+        self.metrics.committing.defragmenting.set(0);
+        let reason = match cause {
+            Cancellation::Shutdown => "the member is stopping",
+            Cancellation::Snapshot => "it starts again after the leader's snapshot is installed",
+        };
+        tracing::info!(reason, "canceled defragment");
+    }
+
+    fn truncation_failed(&mut self, error: &backend::Error) {
+        tracing::warn!(error = %error, "failed to truncate an unused database file; closing it");
+    }
+
     fn defragmented(
         &mut self,
         result: &Result<backend::DefragStats, backend::Error>,
@@ -425,9 +443,15 @@ impl Environment for MemberEnvironment {
     ) {
         self.metrics.committing.defragmenting.set(0);
         self.metrics.committing.defrag.observe(took);
-        if let Ok(stats) = result {
-            log_format::defragmented(&self.db_path(), stats, took);
-            tracing::info!("finished defragment");
+        match result {
+            Ok(stats) => {
+                log_format::defragmented(&self.db_path(), stats, took);
+                tracing::info!("finished defragment");
+            }
+            Err(error) => {
+                self.metrics.committing.defrag_failures.count();
+                tracing::warn!(error = %error, "failed to defragment");
+            }
         }
     }
 

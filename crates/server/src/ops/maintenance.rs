@@ -2,16 +2,18 @@
 //!
 //! Upstream: `server/etcdserver/api/v3rpc/maintenance.go`.
 
+pub(crate) mod defrag;
+
 use backend::HashRule;
 use proto::etcdserverpb::{AlarmType, DowngradeInfo, HashResponse, StatusResponse};
-use stages::apply;
-use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::alarms;
 use crate::config::QUOTA_DEFAULT_BYTES;
 use crate::state::storage_version::storage_version;
 use crate::state::{Refusal, Server};
+
+pub(crate) use defrag::{defragment, log_serving};
 
 /// Why a maintenance operation, a snapshot or an alarm request failed.
 #[derive(Debug, thiserror::Error)]
@@ -81,66 +83,6 @@ pub(crate) fn status(server: &Server) -> StatusResponse {
         });
     }
     status
-}
-
-/// Rewrites the database file without its free pages. Reads and writes continue meanwhile.
-///
-/// With `StopGRPCServiceOnDefrag`, the health service reports `NOT_SERVING` until the defragmentation ends.
-pub(crate) async fn defragment(server: &Server) -> Result<(), MaintenanceError> {
-    let (reply, done) = oneshot::channel();
-    server.pipeline.node.send_all([apply::Request::Defragment(reply).into()]);
-    let done = if server.config.stops_grpc_on_defrag {
-        let not_serving = NotServing::begin(&server.storage.defragmentations);
-        // A separate task, so that the status lasts as long as the defragmentation, even if the caller stops waiting.
-        let waiting = tokio::spawn(async move {
-            let _not_serving = not_serving;
-            done.await
-        });
-        waiting.await?
-    } else {
-        done.await
-    };
-    done.map_err(|_| Refusal::Stopped)?.map(drop).map_err(MaintenanceError::Defragment)
-}
-
-/// Counts a defragmentation for the health service, until it is dropped.
-struct NotServing(watch::Sender<usize>);
-
-impl NotServing {
-    fn begin(defragmentations: &watch::Sender<usize>) -> Self {
-        let mut is_first = false;
-        defragmentations.send_modify(|count| {
-            is_first = *count == 0;
-            *count += 1;
-        });
-        if is_first {
-            tracing::warn!(
-                service = "",
-                status = "NOT_SERVING",
-                reason = "defrag is active",
-                "grpc service status changed"
-            );
-        }
-        Self(defragmentations.clone())
-    }
-}
-
-impl Drop for NotServing {
-    fn drop(&mut self) {
-        let mut is_last = false;
-        self.0.send_modify(|count| {
-            *count -= 1;
-            is_last = *count == 0;
-        });
-        if is_last {
-            log_serving();
-        }
-    }
-}
-
-/// Logs that the health service reports `SERVING`: at the start, and after a defragmentation.
-pub(crate) fn log_serving() {
-    tracing::info!(service = "", status = "SERVING", "grpc service status changed");
 }
 
 /// Hashes the whole database, with everything that is applied by now.

@@ -3,7 +3,7 @@
 //! A request is registered before it is proposed. When its entry is applied, [`Waiters::finish`] delivers the outcome. If
 //! the client goes away or the time runs out, the waiter is removed, but the request may still take effect.
 //!
-//! Applied writes stay in memory until the database is committed, and writes go on during a commit or a defragmentation.
+//! Applied writes stay in memory until the database is committed, and writes go on during a commit.
 //! [`Backlog`] limits the memory that this takes.
 
 use std::collections::HashMap;

@@ -17,6 +17,9 @@ pub(crate) struct Jobs {
     /// The member wants to defragment its database, and waits for its turn.
     pub(crate) wants_defrag: bool,
     pub(crate) is_defragmenting: bool,
+    /// Number of unfinished requests for a defragmentation. It is not sent.
+    #[serde(skip)]
+    pub(crate) defragmentations: usize,
     pub(crate) is_backing_up: bool,
     /// The member archives its applied entries.
     pub(crate) is_archiving: bool,

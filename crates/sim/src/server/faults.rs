@@ -69,12 +69,7 @@ impl World {
                 self.heal_later();
             }
             Fault::Transfer => self.transfer(leader, live),
-            Fault::Defragment => {
-                let env = &mut self.env;
-                if let Some(live) = live.and_then(|id| self.nodes.get_mut(&id)?.live.as_mut()) {
-                    live.push_input(Input::Apply(Request::Defragment(())), env);
-                }
-            }
+            Fault::Defragment => self.defragment(live),
             Fault::AddLearner | Fault::Remove | Fault::Replace => self.reconfigure(fault),
         }
     }
@@ -98,6 +93,20 @@ impl World {
         node.stop(how, &mut self.env);
         let id = node.id;
         self.restart_later(id, 1);
+    }
+
+    fn defragment(&mut self, id: Option<u64>) {
+        if let Some(live) = id.and_then(|id| self.nodes.get_mut(&id)?.live.as_mut()) {
+            live.push_input(Input::Apply(Request::Defragment(())), &mut self.env);
+        }
+    }
+
+    /// Defragments a member that is about to install a snapshot, in runs with defragmentations. By chance, the two rarely meet.
+    pub(super) fn defragment_before_install(&mut self, id: u64) {
+        let mut weights = Fault::ALL.iter().zip(&self.env.swarm.weights);
+        if weights.any(|(fault, weight)| *fault == Fault::Defragment && *weight > 0) {
+            self.defragment(Some(id));
+        }
     }
 
     fn slow(&mut self, id: Option<u64>) {

@@ -21,6 +21,8 @@ marks! {
     Compacted: "a compaction was applied",
     CompactionResumed: "a compaction was resumed after a restart",
     Defragmented: "a database was defragmented",
+    CommittedDuringDefragmentation: "a database was committed between two steps of its defragmentation",
+    DefragmentationCanceled: "the installation of a snapshot canceled a defragmentation",
     LeaseExpired: "a lease expired",
     LeaseRevoked: "a client revoked a lease",
     LeaseRenewed: "a lease was renewed",

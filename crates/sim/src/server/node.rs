@@ -28,7 +28,7 @@ use super::surroundings::{Durable, Seen};
 use super::swarm::Flags;
 use super::watching;
 use super::witness::HEARTBEAT;
-use crate::solo::lock;
+use crate::solo::{DEFRAG_POLICY, lock};
 
 /// The etcd version that members emulate in runs where flags change.
 pub(super) const VERSION_WITH_FLAGS: Version = Version::v3(6, 14);
@@ -218,12 +218,14 @@ impl Node {
             lease_extension: election,
             request_timeout: 5 * election,
         };
+        let mut apply = ApplyStage::new(machine, policy, snapshot_index, member.compaction);
+        apply.set_defrag_policy(DEFRAG_POLICY);
         let mut live = Live {
             life,
             node: NodeLoop::new(
                 member.replica,
                 LogWriter::new(member.wal, files, Duration::ZERO),
-                ApplyStage::new(machine, policy, snapshot_index, member.compaction),
+                apply,
                 (HEARTBEAT, election),
                 Duration::ZERO,
             ),
@@ -475,6 +477,11 @@ impl Live {
     pub(super) fn is_compacting(&self) -> bool {
         let stage = self.apply.as_ref().or(self.node.apply_stage());
         stage.is_some_and(ApplyStage::is_compacting)
+    }
+
+    pub(super) fn is_defragmenting(&self) -> bool {
+        let stage = self.apply.as_ref().or(self.node.apply_stage());
+        stage.is_some_and(ApplyStage::is_defragmenting)
     }
 }
 

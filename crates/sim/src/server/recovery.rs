@@ -142,6 +142,9 @@ impl World {
             if live.is_compacting() {
                 return format!("n{id} compacts");
             }
+            if live.is_defragmenting() {
+                return format!("n{id} defragments");
+            }
         }
         let leases = self.env.witness.live_leases();
         if !leases.is_empty() {

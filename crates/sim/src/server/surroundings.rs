@@ -6,6 +6,7 @@ use std::time::Duration;
 use lease::Lessor;
 use machine::{Effect, Machine};
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
+use stages::defrag::Cancellation;
 use stages::stall::Stage;
 use stages::{Environment, LogWrite};
 
@@ -41,6 +42,8 @@ pub(super) struct Seen {
     pub(super) uncommitted: u64,
     /// Whether the log has begun a new segment, so that the next one must be preallocated.
     pub(super) has_new_segment: bool,
+    /// Whether a defragmentation is copying.
+    pub(super) is_defragmenting: bool,
     /// The leases from before an installed snapshot, for a planted bug.
     pub(super) kept_leases: Option<Lessor>,
 }
@@ -222,6 +225,18 @@ impl Environment for Surroundings<'_> {
     fn committed(&mut self, stats: &backend::CommitStats, _took: Duration) {
         self.trace("commit", [stats.consistent_index, stats.ops, 0]);
         self.seen.committed = stats.consistent_index;
+        if self.seen.is_defragmenting {
+            self.env.mark(Mark::CommittedDuringDefragmentation);
+        }
+    }
+
+    fn defragmentation_begins(&mut self) {
+        self.seen.is_defragmenting = true;
+    }
+
+    fn defragmentation_canceled(&mut self, _cause: Cancellation) {
+        self.seen.is_defragmenting = false;
+        self.env.mark(Mark::DefragmentationCanceled);
     }
 
     fn defragmented(
@@ -229,6 +244,7 @@ impl Environment for Surroundings<'_> {
         result: &Result<backend::DefragStats, backend::Error>,
         _took: Duration,
     ) {
+        self.seen.is_defragmenting = false;
         if result.is_ok() {
             self.env.mark(Mark::Defragmented);
         }

@@ -157,6 +157,9 @@ impl World {
         let outcome = if is_broken { Err(()) } else { transfer.advance(&mut piece) };
         match outcome {
             Ok(true) => {
+                if transfer.database.remaining_bytes() <= 2 * piece.len() as u64 {
+                    self.defragment_before_install(to.node);
+                }
                 let span = self.env.disk.around(transfer.piece_us);
                 self.transfers.insert(number, transfer);
                 self.env.after(span, Event::Piece(number));

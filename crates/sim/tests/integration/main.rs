@@ -5,5 +5,6 @@
 mod behind;
 mod cluster;
 mod crash;
+mod defrag;
 mod requests;
 mod server;

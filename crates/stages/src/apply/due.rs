@@ -6,6 +6,7 @@ use machine::StorageMigration;
 
 use super::{ApplyStage, Output};
 use crate::commit::{AfterCommit, Job};
+use crate::defrag::{self, Cancellation};
 use crate::{CompactionDone, Environment};
 
 impl<W> ApplyStage<W> {
@@ -19,9 +20,14 @@ impl<W> ApplyStage<W> {
         output: &mut Output<W>,
     ) -> Result<(), machine::Fatal> {
         if self.is_stopping {
+            if !self.defrag.has_step() {
+                self.defrag.cancel(Cancellation::Shutdown, env);
+            }
             return Ok(());
         }
         self.step_compaction(env)?;
+        let revisions = self.compactions.front().zip(self.compactions.back());
+        self.defrag.advance(revisions.map(|(first, last)| (first.revision(), last.revision())));
         if self.is_migration_due {
             self.migrate_storage(env)?;
         }
@@ -38,7 +44,9 @@ impl<W> ApplyStage<W> {
         let commit = self.pending_since.map(|since| since + self.policy.commit_interval);
         let timeout = self.policy.request_timeout;
         let alarm = self.over_quota.as_ref().map(|over_quota| over_quota.deadline(timeout));
-        let due = [commit.filter(|_| !has_job), self.next_compaction_step, alarm];
+        let defrag = self.defrag.deadline(self.jobs_checked).filter(|_| !has_job);
+        let compaction = self.next_compaction_step.filter(|_| !self.defrag.suspends_compaction());
+        let due = [commit.filter(|_| !has_job), defrag, compaction, alarm];
         due.into_iter().flatten().min()
     }
 
@@ -61,7 +69,9 @@ impl<W> ApplyStage<W> {
 
     fn step_compaction(&mut self, env: &mut impl Environment) -> Result<(), machine::Fatal> {
         let begin = env.now();
-        if self.next_compaction_step.is_some_and(|at| at > begin) {
+        if self.next_compaction_step.is_some_and(|at| at > begin)
+            || self.defrag.suspends_compaction()
+        {
             return Ok(());
         }
         self.next_compaction_step = None;
@@ -72,10 +82,15 @@ impl<W> ApplyStage<W> {
             if let mvcc::CompactionStep::Delete { rows, .. } = &step { rows.len() } else { 0 };
         self.compacted_rows += rows;
         let revision = compaction.revision();
-        let pause = if step.wants_pause() { self.policy.compaction_pause } else { Duration::ZERO };
+        let mut pause =
+            if step.wants_pause() { self.policy.compaction_pause } else { Duration::ZERO };
         let has_finished = step.apply(self.machine.writer()).is_break();
         let end = env.now();
         env.compaction_stepped(rows, end.saturating_sub(begin));
+        if rows > 0 && self.defrag.waits_for_compaction() {
+            // The caller of the defragmentation waits, often with a short timeout.
+            pause = pause.min(defrag::pause_after(end.saturating_sub(begin)));
+        }
         if has_finished {
             self.compactions.pop_front();
             self.is_commit_wanted = true;
@@ -97,6 +112,7 @@ impl<W> ApplyStage<W> {
         output: &mut Output<W>,
     ) -> Result<(), backend::Error> {
         let now = env.now();
+        self.jobs_checked = now;
         let ops = self.machine.writer().pending_ops();
         if ops == 0 {
             self.pending_since = None;
@@ -113,17 +129,13 @@ impl<W> ApplyStage<W> {
                     >= self.policy.commit_bytes.min(self.policy.backlog_bytes);
         let is_wanted = self.is_commit_wanted
             || self.is_snapshot_wanted
+            || self.defrag.waits_for_commit()
             || !self.after_commit.is_empty()
             || !self.receivers.is_empty();
-        // While writes go on, the next commit may be due whenever the last one ends.
-        let is_defrag_next = !self.defragmentations.is_empty() && self.has_committed_for_defrag;
-        if (is_due || is_wanted) && !is_defrag_next {
+        if let Some(step) = self.defrag.take_step(self.machine.writer(), is_due || is_wanted, now) {
+            output.jobs.push(Job::Defragment(Box::new(step)));
+        } else if is_due || is_wanted {
             output.jobs.extend(self.commit(env)?);
-        } else if !self.defragmentations.is_empty()
-            && let Some(job) = self.machine.writer().take_defrag()
-            && let Some(waiter) = self.defragmentations.pop_front()
-        {
-            output.jobs.push(Job::Defragment { job, waiter });
         }
         Ok(())
     }
@@ -132,13 +144,14 @@ impl<W> ApplyStage<W> {
         // Before the job is taken: it is the state of the commit.
         let state = (self.is_snapshot_wanted || !self.receivers.is_empty())
             .then(|| self.machine.snapshot());
+        let bytes = self.machine.writer().pending_bytes();
         let Some(job) = self.machine.writer().take_commit() else {
             // No job is running, so the backend has failed. To go on would leave the commit due for ever.
             return self.backend.check_health().map(|()| None);
         };
         self.pending_since = None;
         self.is_commit_wanted = false;
-        self.has_committed_for_defrag = true;
+        self.defrag.commit_taken(bytes);
         let mut then = Vec::new();
         if let Some(state) = &state
             && std::mem::take(&mut self.is_snapshot_wanted)

@@ -6,6 +6,7 @@
 use super::{ApplyStage, Output};
 use crate::Environment;
 use crate::commit::AfterCommit;
+use crate::defrag::Cancellation;
 
 impl<W> ApplyStage<W> {
     /// Takes over the state that came with a snapshot. Only while the committer has no job.
@@ -16,6 +17,7 @@ impl<W> ApplyStage<W> {
         output: &mut Output<W>,
     ) -> Result<(), machine::Fatal> {
         let index = snapshot.metadata.index;
+        self.defrag.cancel(Cancellation::Snapshot, env);
         env.install_begins(index, &self.machine);
         let received = self.machine.receive(&raft::codec::snapshot_to_proto(snapshot))?;
         env.install_prepared();

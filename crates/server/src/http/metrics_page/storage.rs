@@ -106,6 +106,14 @@ pub(super) const DATABASE: &[Metric] = &[
         &s.metrics.committing.defrag
     }),
     histogram(
+        "etcd_disk_backend_defrag_blocking_duration_seconds",
+        "Time for which commits wait while a defragmentation swaps the files. Requests do not wait.",
+        |s| &s.metrics.committing.defrag_blocking,
+    ),
+    counter("retcd_defrag_failures_total", "Failed defragmentations.", |s| {
+        s.metrics.committing.defrag_failures.get()
+    }),
+    histogram(
         "etcd_disk_backend_snapshot_duration_seconds",
         "Time to send a database snapshot to a client.",
         |s| &s.metrics.calls.snapshot,

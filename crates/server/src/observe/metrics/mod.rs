@@ -387,6 +387,9 @@ pub(crate) struct Committing {
     pub(crate) spill: Histogram,
     pub(crate) write: Histogram,
     pub(crate) defrag: Histogram,
+    /// Duration of the last step of a defragmentation.
+    pub(crate) defrag_blocking: Histogram,
+    pub(crate) defrag_failures: Counter,
     pub(crate) defragmenting: Gauge,
     /// Time to encode a raft snapshot.
     pub(crate) snap_marshal: Histogram,
@@ -405,6 +408,8 @@ impl Default for Committing {
             spill: Histogram::usual(),
             write: Histogram::usual(),
             defrag: Histogram::of_seconds(defrag),
+            defrag_blocking: Histogram::usual(),
+            defrag_failures: Counter::default(),
             defragmenting: Gauge::default(),
             snap_marshal: Histogram::usual(),
             snap_fsync: Histogram::usual(),

@@ -1,0 +1,97 @@
+//! Defragmentation of this member's database, and its status for peers and for the health service.
+//!
+//! [`stages::defrag`] describes the rewrite itself.
+
+use stages::apply;
+use tokio::sync::{oneshot, watch};
+
+use super::MaintenanceError;
+use crate::state::jobs::Jobs;
+use crate::state::{Refusal, Server};
+
+/// Defragments the database for a client.
+///
+/// With `StopGRPCServiceOnDefrag`, the health service reports `NOT_SERVING` until the defragmentation ends.
+pub(crate) async fn defragment(server: &Server) -> Result<(), MaintenanceError> {
+    let announcement = Announcement::new(server);
+    let stops_serving = server.config.stops_grpc_on_defrag;
+    let not_serving = stops_serving.then(|| NotServing::begin(&server.storage.defragmentations));
+    let done = rewrite(server);
+    // A separate task, so that the status lasts as long as the defragmentation, even if the caller stops waiting.
+    tokio::spawn(async move {
+        let _status = (announcement, not_serving);
+        done.await
+    })
+    .await?
+}
+
+/// Starts to rewrite the database file without its free pages, and returns the result. Reads, writes and commits continue.
+pub(crate) fn rewrite(
+    server: &Server,
+) -> impl Future<Output = Result<(), MaintenanceError>> + use<> {
+    let (reply, done) = oneshot::channel();
+    server.pipeline.node.send_all([apply::Request::Defragment(reply).into()]);
+    async { done.await.map_err(|_| Refusal::Stopped)?.map_err(MaintenanceError::Defragment) }
+}
+
+/// Tells the other members that this one defragments, until it is dropped.
+pub(crate) struct Announcement(watch::Sender<Jobs>);
+
+impl Announcement {
+    pub(crate) fn new(server: &Server) -> Self {
+        server.jobs.send_modify(|jobs| {
+            jobs.defragmentations += 1;
+            jobs.is_defragmenting = true;
+        });
+        Self(server.jobs.clone())
+    }
+}
+
+impl Drop for Announcement {
+    fn drop(&mut self) {
+        self.0.send_modify(|jobs| {
+            jobs.defragmentations -= 1;
+            jobs.is_defragmenting = jobs.defragmentations > 0;
+        });
+    }
+}
+
+/// Counts a defragmentation for the health service, until it is dropped.
+struct NotServing(watch::Sender<usize>);
+
+impl NotServing {
+    fn begin(defragmentations: &watch::Sender<usize>) -> Self {
+        let mut is_first = false;
+        defragmentations.send_modify(|count| {
+            is_first = *count == 0;
+            *count += 1;
+        });
+        if is_first {
+            tracing::warn!(
+                service = "",
+                status = "NOT_SERVING",
+                reason = "defrag is active",
+                "grpc service status changed"
+            );
+        }
+        Self(defragmentations.clone())
+    }
+}
+
+impl Drop for NotServing {
+    fn drop(&mut self) {
+        let mut is_last = false;
+        self.0.send_modify(|count| {
+            *count -= 1;
+            is_last = *count == 0;
+        });
+        if is_last {
+            log_serving();
+        }
+    }
+}
+
+/// Logs that the health service reports `SERVING`: at the start, and after a defragmentation.
+pub(crate) fn log_serving() {
+    tracing::info!(service = "", status = "SERVING", "grpc service status changed");
+}

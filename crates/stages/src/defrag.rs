@@ -1,0 +1,317 @@
+//! Defragmentation in the background: short steps that take turns with the commits.
+//!
+//! ```text
+//! request ─► Compacting ─────────► Committing ─────────► Copying ────────────────► Idle
+//!            earlier compactions   their deletions       step, commit, step, ...   the old file is truncated
+//!            finish                are committed         the last step swaps       in steps, once no view uses it
+//!                                  └───── later compactions are suspended ─────┘
+//! ```
+//!
+//! The apply stage owns the `Scheduler`, and the committer runs each [`Step`]. The copy travels with the step, and returns in
+//! [`Stepped`]. So nothing is shared, and a cancellation waits for one step at most.
+//!
+//! A step copies [`DefragPolicy::copy_bytes`] plus the bytes committed since the last one, so the copy catches up under any load.
+//! Each step syncs its own writes: the disk never has a large backlog in front of a WAL sync. While entries are being applied, a
+//! pause follows each step. An idle member copies at full speed.
+//!
+//! An error before the swap only fails the defragmentation. Shutdown cancels it. The installation of a snapshot cancels it too, and
+//! it starts again on the new database.
+
+use std::mem;
+use std::time::Duration;
+
+use backend::{DefragJob, RetiredFile, Rewrite};
+
+use crate::Environment;
+use crate::commit::Effect;
+
+/// Length of a pause, in durations of the step before it. The copy takes a quarter of the disk's time.
+const PAUSE_FACTOR: u32 = 3;
+
+/// Longest pause, so that a single slow sync does not delay the copy further.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// Interval at which a replaced file is checked for remaining views.
+const IN_USE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sizes of the steps.
+#[derive(Debug, Clone, Copy)]
+pub struct DefragPolicy {
+    /// Bytes that a step copies and syncs.
+    pub copy_bytes: u64,
+    /// Bytes by which a step truncates a replaced file.
+    pub release_bytes: u64,
+}
+
+impl Default for DefragPolicy {
+    fn default() -> Self {
+        // A step is about as large as a commit under load, so it delays a WAL sync no longer than a commit does.
+        Self { copy_bytes: 512 << 10, release_bytes: 8 << 20 }
+    }
+}
+
+/// Why a defragmentation was canceled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cancellation {
+    /// The member stops.
+    Shutdown,
+    /// The leader's snapshot replaces the database. The defragmentation starts again afterwards.
+    Snapshot,
+}
+
+/// A defragmentation that is copying.
+#[derive(Debug)]
+struct Run<W> {
+    rewrite: Rewrite,
+    waiters: Vec<W>,
+    /// Time of the first step.
+    began: Option<Duration>,
+}
+
+/// A step, for the committer.
+#[derive(Debug)]
+pub struct Step<W> {
+    job: DefragJob,
+    work: Work<W>,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+enum Work<W> {
+    Copy(Run<W>),
+    Release(RetiredFile),
+}
+
+/// The result of a step, for the apply stage.
+#[derive(Debug)]
+pub struct Stepped<W> {
+    /// The defragmentation, if it needs more steps.
+    run: Option<Run<W>>,
+    /// A file that still has space to release.
+    retired: Option<RetiredFile>,
+    took: Duration,
+}
+
+impl<W> Step<W> {
+    /// Runs the step. If the defragmentation ends, adds the answers for its callers to `effects`.
+    pub(crate) fn run(
+        self,
+        env: &mut impl Environment,
+        effects: &mut Vec<Effect<W>>,
+    ) -> Stepped<W> {
+        let begin = env.now();
+        let (run, retired) = match self.work {
+            Work::Copy(run) => run.copy(self.job, self.bytes, env, effects),
+            Work::Release(file) => {
+                let is_done = file.shrink(self.bytes).unwrap_or_else(|error| {
+                    // Closing the file releases the rest.
+                    env.truncation_failed(&error.into());
+                    true
+                });
+                (None, (!is_done).then_some(file))
+            }
+        };
+        Stepped { run, retired, took: env.now().saturating_sub(begin) }
+    }
+}
+
+impl<W> Run<W> {
+    fn copy(
+        mut self,
+        job: DefragJob,
+        bytes: u64,
+        env: &mut impl Environment,
+        effects: &mut Vec<Effect<W>>,
+    ) -> (Option<Self>, Option<RetiredFile>) {
+        let begin = env.now();
+        let began = *self.began.get_or_insert_with(|| {
+            env.defragmentation_begins();
+            begin
+        });
+        let Some(result) = job.step(&mut self.rewrite, bytes).transpose() else {
+            return (Some(self), None);
+        };
+        let retired = self.rewrite.end();
+        let end = env.now();
+        if result.is_ok() {
+            env.defragmentation_swapped(end.saturating_sub(begin));
+        }
+        env.defragmented(&result, end.saturating_sub(began));
+        let answer = result.map(drop).map_err(|error| error.to_string());
+        let answers = self.waiters.into_iter().map(|waiter| Effect::Answer(waiter, answer.clone()));
+        effects.extend(answers);
+        (None, retired)
+    }
+}
+
+#[derive(Debug)]
+enum Phase<W> {
+    Idle,
+    /// Waits for the compactions up to this revision.
+    Compacting(i64, Vec<W>),
+    /// Waits for a commit, after which no deletion of a row is pending.
+    Committing(Vec<W>),
+    /// The next step is to be taken.
+    Copying(Run<W>),
+    /// The committer has the copy.
+    Stepping,
+}
+
+/// Decides when the next step runs. See the [module's documentation](self).
+#[derive(Debug)]
+pub(crate) struct Scheduler<W> {
+    pub(crate) policy: DefragPolicy,
+    phase: Phase<W>,
+    /// Callers of the next defragmentation. The running one may have copied rows that were compacted before they asked.
+    waiting: Vec<W>,
+    retired: Vec<RetiredFile>,
+    /// Whether the committer has a step, or its result is on the way back.
+    has_step: bool,
+    /// Whether the last job was a commit, so that a step goes before the next commit.
+    has_turn: bool,
+    /// End of the pause.
+    next_step: Duration,
+    /// The applied index when the last step ended.
+    applied: u64,
+    /// Bytes committed since the last step that copied.
+    committed_bytes: u64,
+}
+
+impl<W> Scheduler<W> {
+    pub(crate) fn new() -> Self {
+        Self {
+            policy: DefragPolicy::default(),
+            phase: Phase::Idle,
+            waiting: Vec::new(),
+            retired: Vec::new(),
+            has_step: false,
+            has_turn: false,
+            next_step: Duration::ZERO,
+            applied: 0,
+            committed_bytes: 0,
+        }
+    }
+
+    pub(crate) fn request(&mut self, waiter: W) {
+        self.waiting.push(waiter);
+    }
+
+    /// Returns true if nothing is requested, running or left to release.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.phase, Phase::Idle)
+            && self.waiting.is_empty()
+            && self.retired.is_empty()
+            && !self.has_step
+    }
+
+    pub(crate) fn has_step(&self) -> bool {
+        self.has_step
+    }
+
+    pub(crate) fn waits_for_compaction(&self) -> bool {
+        matches!(self.phase, Phase::Compacting(..))
+    }
+
+    pub(crate) fn waits_for_commit(&self) -> bool {
+        matches!(self.phase, Phase::Committing(_))
+    }
+
+    pub(crate) fn suspends_compaction(&self) -> bool {
+        matches!(self.phase, Phase::Committing(_) | Phase::Copying(_) | Phase::Stepping)
+    }
+
+    /// Starts a requested defragmentation. `compactions` are the revisions of the first and the last unfinished compaction.
+    pub(crate) fn advance(&mut self, compactions: Option<(i64, i64)>) {
+        if matches!(self.phase, Phase::Idle) && !self.waiting.is_empty() {
+            let last = compactions.map_or(0, |(_, last)| last);
+            self.phase = Phase::Compacting(last, mem::take(&mut self.waiting));
+        }
+        if let Phase::Compacting(revision, waiters) = &mut self.phase
+            && compactions.is_none_or(|(first, _)| first > *revision)
+        {
+            self.phase = Phase::Committing(mem::take(waiters));
+        }
+    }
+
+    /// Records that the committer was given a commit of this size.
+    pub(crate) fn commit_taken(&mut self, bytes: u64) {
+        self.has_turn = true;
+        self.committed_bytes = self.committed_bytes.saturating_add(bytes);
+        if let Phase::Committing(waiters) = &mut self.phase {
+            let waiters = mem::take(waiters);
+            self.phase = Phase::Copying(Run { rewrite: Rewrite::default(), waiters, began: None });
+            self.committed_bytes = 0;
+        }
+    }
+
+    /// Returns the next step, if one is due. Under load a commit is always due, so the two take turns.
+    pub(crate) fn take_step(
+        &mut self,
+        writer: &mut backend::Writer,
+        is_commit_due: bool,
+        now: Duration,
+    ) -> Option<Step<W>> {
+        if now < self.next_step || (is_commit_due && !self.has_turn) {
+            return None;
+        }
+        // Releasing comes first: the next copy may need the space.
+        let unused = self.retired.iter().position(|file| !file.is_in_use());
+        if unused.is_none() && !matches!(self.phase, Phase::Copying(_)) {
+            return None;
+        }
+        let job = writer.take_defrag()?;
+        let (work, bytes) = if let Some(at) = unused {
+            (Work::Release(self.retired.remove(at)), self.policy.release_bytes)
+        } else if let Phase::Copying(run) = mem::replace(&mut self.phase, Phase::Stepping) {
+            let committed_bytes = mem::take(&mut self.committed_bytes);
+            (Work::Copy(run), self.policy.copy_bytes.saturating_add(committed_bytes))
+        } else {
+            unreachable!("the phase was checked above")
+        };
+        (self.has_step, self.has_turn) = (true, false);
+        Some(Step { job, work, bytes })
+    }
+
+    /// Takes the result of a step. `applied` is the applied index.
+    pub(crate) fn step_ended(&mut self, stepped: Stepped<W>, applied: u64, now: Duration) {
+        self.has_step = false;
+        if matches!(self.phase, Phase::Stepping) {
+            self.phase = stepped.run.map_or(Phase::Idle, Phase::Copying);
+        }
+        self.retired.extend(stepped.retired);
+        let is_serving = mem::replace(&mut self.applied, applied) != applied;
+        self.next_step = if is_serving { now + pause_after(stepped.took) } else { now };
+    }
+
+    /// Returns when the next step may be due. `now` is the time of the last call of [`Scheduler::take_step`].
+    pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
+        if matches!(self.phase, Phase::Copying(_)) {
+            return Some(self.next_step);
+        }
+        let due = |file: &RetiredFile| {
+            if file.is_in_use() { now + IN_USE_INTERVAL } else { self.next_step }
+        };
+        self.retired.iter().map(due).min()
+    }
+
+    /// Discards the copy. Its callers wait for the next defragmentation. Call it only while the committer has no step.
+    pub(crate) fn cancel(&mut self, cause: Cancellation, env: &mut impl Environment) {
+        let waiters = match mem::replace(&mut self.phase, Phase::Idle) {
+            Phase::Idle | Phase::Stepping => return,
+            Phase::Compacting(_, waiters) | Phase::Committing(waiters) => waiters,
+            Phase::Copying(run) => {
+                self.retired.extend(run.rewrite.end());
+                if run.began.is_some() {
+                    env.defragmentation_canceled(cause);
+                }
+                run.waiters
+            }
+        };
+        self.waiting.extend(waiters);
+    }
+}
+
+/// Returns the pause after a step that took this long.
+pub(crate) fn pause_after(took: Duration) -> Duration {
+    took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX)
+}
