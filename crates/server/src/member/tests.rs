@@ -1,5 +1,6 @@
 //! Tests with a faulty or slow disk, and with a log that lost entries.
 
+mod defrag;
 mod drain;
 mod emulated_versions;
 mod one_way_join;

@@ -40,6 +40,13 @@ pub(crate) async fn raise(server: &Server, member_id: u64, kind: AlarmType) -> R
     server.raft.propose(Op::Alarm(request).into()).await.map(drop)
 }
 
+/// Clears the alarm of a member, without a client.
+pub(crate) async fn clear(server: &Server, member_id: u64, kind: AlarmType) -> Result<(), Refusal> {
+    let request =
+        AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm: kind.into() };
+    server.raft.propose(Op::Alarm(request).into()).await.map(drop)
+}
+
 /// Formats an alarm as Go prints it, with a trailing space before 3.7.
 pub(crate) fn format(alarm: &AlarmMember, version: Version) -> String {
     let mut text = String::new();
