@@ -14,8 +14,17 @@ use crate::retry::Policy;
 impl Client {
     /// Reads keys.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
+        self.range_within(request, usize::MAX).await
+    }
+
+    /// Reads keys. A response above `bytes_max` fails with [`tonic::Code::OutOfRange`] before it is buffered.
+    pub async fn range_within(
+        &self,
+        request: RangeRequest,
+        bytes_max: usize,
+    ) -> Result<RangeResponse> {
         self.call(Policy::Repeatable, request, |transport, request| async move {
-            KvClient::new(transport).max_decoding_message_size(usize::MAX).range(request).await
+            KvClient::new(transport).max_decoding_message_size(bytes_max).range(request).await
         })
         .await
     }
