@@ -10,11 +10,13 @@ mod concurrency;
 mod defrag;
 mod downgrade;
 mod endpoint;
+mod errors;
 mod kv;
 mod lease;
 mod make_mirror;
 mod member;
 mod move_leader;
+mod revert;
 mod snapshot;
 pub(crate) mod txn;
 mod watch;
@@ -86,6 +88,7 @@ pub(crate) fn dispatch(invocation: &Invocation<'_>) -> Outcome {
         Action::SnapshotStatus => snapshot::status(invocation),
         Action::SnapshotRestore => snapshot::restore(invocation),
         Action::MakeMirror => make_mirror::make_mirror(invocation),
+        Action::Revert => revert::revert(invocation),
         Action::CheckPerf => check::perf(invocation),
         Action::CheckDatascale => check::datascale(invocation),
         Action::AuthEnable => auth::enable(invocation),

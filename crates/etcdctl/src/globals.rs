@@ -3,8 +3,8 @@
 //! The flag `--some-name` may also be given as `ETCDCTL_SOME_NAME`. Giving both is an error, an unknown `ETCDCTL_` variable
 //! gets a warning, and a value that does not parse is ignored. The `endpoint` commands also read `ETCDCTL_CLUSTER`.
 //!
-//! `--command-timeout` limits a command as a whole, however many calls it makes. `defrag` has that time for each member. Commands
-//! that wait or follow (`watch`, `lock`, `elect`, `lease keep-alive`) have no limit.
+//! `--command-timeout` limits a command as a whole, however many calls it makes. `defrag` has that time for each member, and
+//! `revert` for each call. Commands that wait or follow (`watch`, `lock`, `elect`, `lease keep-alive`) have no limit.
 //!
 //! With `--discovery-srv`, the endpoints are those of the domain's SRV records. An attacker who can forge DNS answers controls them,
 //! so with `--insecure-discovery=false` only endpoints with TLS count, and their certificates must be for the domain.
@@ -124,6 +124,14 @@ impl Globals {
         self.client_of(&self.endpoints, None, "etcd-client").await
     }
 
+    /// A client for a command that finds the server's limits by trial: it does not log failed calls, and sends requests of any
+    /// size unless `--max-request-bytes` is given. Each call has `--command-timeout`.
+    pub(crate) async fn quiet_client(&self) -> Result<Client, Failure> {
+        let request_bytes_max = self.request_bytes_max.unwrap_or(usize::MAX);
+        let options = Options { observer: None, request_bytes_max, ..self.options(None, "") };
+        Ok(connect(&self.endpoints, options).await?.with_timeout(Some(self.command_timeout)))
+    }
+
     /// A client whose calls end with the command, see the module's documentation.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         self.client_of(&self.endpoints, Some(self.deadline), "etcd-client").await
@@ -144,9 +152,13 @@ impl Globals {
         deadline: Option<Instant>,
         logger: &'static str,
     ) -> Result<Client, Failure> {
+        Ok(connect(endpoints, self.options(deadline, logger)).await?.with_deadline(deadline))
+    }
+
+    fn options(&self, deadline: Option<Instant>, logger: &'static str) -> Options {
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let default = Options::default();
-        let options = Options {
+        Options {
             tls: Some(self.tls.clone()),
             tls_needs_scheme: self.tls_needs_scheme,
             server_name: self.server_name.clone(),
@@ -162,11 +174,13 @@ impl Globals {
             })),
             connection_observer: self.debug.then(|| Arc::new(log::connection) as _),
             ..default
-        };
-        let client = Client::connect(endpoints, options).await;
-        let client = client.map_err(|error| Failure::new(Exit::BadConnection, error))?;
-        Ok(client.with_deadline(deadline))
+        }
     }
+}
+
+async fn connect(endpoints: &[String], options: Options) -> Result<Client, Failure> {
+    let client = Client::connect(endpoints, options).await;
+    client.map_err(|error| Failure::new(Exit::BadConnection, error))
 }
 
 /// Looks up the endpoints in a domain's SRV records.

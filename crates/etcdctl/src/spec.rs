@@ -115,6 +115,8 @@ pub enum Action {
     Help,
     /// `make-mirror`
     MakeMirror,
+    /// `revert`
+    Revert,
     /// `check perf`
     CheckPerf,
     /// `check datascale`
@@ -426,6 +428,7 @@ fn commands() -> Vec<Command> {
         leaf("options", "", "Lists the global flags", &[], Action::Options),
         completion(Action::Completion),
         downgrade(),
+        tools::revert(),
     ]
 }
 

@@ -94,7 +94,7 @@ pub(super) fn elect(invocation: &Invocation<'_>) -> Outcome {
 }
 
 /// Becomes true when the user interrupts the program.
-type Interrupted = tokio::sync::watch::Receiver<bool>;
+pub(super) type Interrupted = tokio::sync::watch::Receiver<bool>;
 
 /// Listens to the signals by which a user ends the command.
 pub(super) fn interruptions() -> Result<Interrupted, Failure> {

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Code, Endpoint, Watch};
+use client::{Client, Endpoint, Watch};
 use gotext::strconv;
 use pflag::Flags;
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
@@ -31,6 +31,7 @@ use rpc::errors::Error as Etcd;
 
 use self::history::History;
 use self::writer::{Change, TXN_BYTES_MAX, Writer};
+use super::errors::may_pass;
 use super::{Outcome, only_argument, run, text, watch};
 use crate::Failure;
 use crate::command_line::Invocation;
@@ -304,12 +305,6 @@ async fn repeat<T>(call: impl AsyncFn() -> client::Result<T>) -> client::Result<
             outcome => return outcome,
         }
     }
-}
-
-/// Whether the reason is the connection or the state of the cluster, not the request.
-fn may_pass(error: &client::Error) -> bool {
-    matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
-        || error.message() == Etcd::RequestTooManyRequests.message()
 }
 
 fn mod_revision(event: &Event) -> i64 {

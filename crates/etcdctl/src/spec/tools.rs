@@ -1,5 +1,6 @@
-//! `make-mirror` and `check`.
+//! `make-mirror`, `revert` and `check`.
 
+use etcdutl::STORE_FLAGS;
 use pflag::{Flag, Kind, flag};
 
 use super::{Action, Command, group, leaf, switch};
@@ -16,6 +17,28 @@ const MAKE_MIRROR: &[Flag] = &[
     switch("no-dest-prefix", "remove --prefix from the keys at the destination"),
     flag("prefix", Kind::Text, "", "mirror only keys with this prefix"),
     flag("rev", Kind::Int, "0", "mirror changes from this revision on, and no older keys"),
+];
+
+const REVERT: &[Flag] = &[
+    switch("all-keys", "revert all keys, instead of those with --prefix"),
+    switch("allow-other-cluster", "accept a backup of another cluster, or from before a restore"),
+    switch("delete-new", "also delete keys that did not exist at --to-revision"),
+    switch("dry-run", "list the changes without making them"),
+    flag(
+        "from-backup",
+        Kind::Text,
+        "",
+        "read the old values from this snapshot file or backup URL",
+    ),
+    flag("keep-changes-after", Kind::Int, "0", "skip keys that changed after this revision"),
+    flag("prefix", Kind::Text, "", "revert the keys with this prefix"),
+    flag("to-revision", Kind::Int, "0", "the last revision before the mistake"),
+    switch("verbose", "list all keys that differ, not only skipped ones"),
+    STORE_FLAGS[0],
+    STORE_FLAGS[1],
+    STORE_FLAGS[2],
+    STORE_FLAGS[3],
+    STORE_FLAGS[4],
 ];
 
 const LOAD: Flag = flag("load", Kind::Text, "s", "workload size: s, m, l or xl");
@@ -44,6 +67,23 @@ pub(super) fn make_mirror() -> Command {
         MAKE_MIRROR,
         Action::MakeMirror,
     )
+}
+
+pub(super) fn revert() -> Command {
+    Command {
+        long: "Writes back the values and leases that keys had at an earlier revision, while the cluster keeps serving.\n\n\
+               Keys that change while the command runs, and keys whose lease is gone, are skipped and listed.\n\
+               Keys that did not exist at that revision are kept, unless --delete-new is given.\n\
+               --command-timeout limits each request. A failed request is repeated for up to a minute.\n\n\
+               Exit codes: 0 done, 1 failed without a change, 5 stopped before the end, 6 done except for skipped keys.",
+        ..leaf(
+            "revert",
+            " --prefix <prefix> --to-revision <revision> [options]",
+            "Undoes changes and deletions of keys, from history or from a backup",
+            REVERT,
+            Action::Revert,
+        )
+    }
 }
 
 pub(super) fn check() -> Command {

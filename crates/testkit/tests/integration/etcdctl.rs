@@ -17,6 +17,7 @@ mod later_versions;
 mod make_mirror;
 mod offline;
 mod proxies;
+mod revert;
 
 /// Limit of all waits. Only a failing test uses it up.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use client::{Client, Code};
+use client::Client;
 use gotext::strconv;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
@@ -18,6 +18,7 @@ use rpc::errors::Error as Etcd;
 
 use super::{Outcome, repeat};
 use crate::Failure;
+use crate::commands::errors::is_too_large;
 
 /// Largest size of a transaction with more than one change. Servers accept 1.5 MiB by default.
 pub(super) const TXN_BYTES_MAX: usize = 1 << 20;
@@ -130,11 +131,4 @@ fn last_of_each_key(mut changes: Vec<Change>) -> Vec<Change> {
     changes.retain(|change| seen.insert(change.key.clone()));
     changes.reverse();
     changes
-}
-
-/// Returns true if etcd, or gRPC on either side, rejected a request for its size.
-fn is_too_large(error: &client::Error) -> bool {
-    error.etcd() == Some(Etcd::RequestTooLarge)
-        || (error.code() == Code::ResourceExhausted && error.message().contains("larger than max"))
-        || (error.code() == Code::OutOfRange && error.message().contains("too large"))
 }

@@ -1,0 +1,75 @@
+//! `revert`: writes back the values that keys had at an earlier revision, with ordinary requests that every etcd serves.
+//!
+//! The command has two phases:
+//!
+//! 1. **Compare** (`compare`). It reads the old keys (from history or a `backup`) and the current keys page by page, merges them,
+//!    and lets `plan` decide on each key. The steps go to a `spool`. Nothing is written yet, so a compaction or a wrong backup
+//!    cannot leave the keys half reverted.
+//! 2. **Write** (`write`). It sends the steps in transactions, each key guarded by the `mod_revision` that was compared (`batch`).
+//!    This phase needs no history. The transactions are not atomic together.
+//!
+//! `plan`, `batch` and the texts of `report` are pure. Memory holds a page of each side, a transaction and the start of the spool.
+//!
+//! | Failure | Result |
+//! | --- | --- |
+//! | a key changes meanwhile, or its lease is gone | the key is skipped and listed |
+//! | a transaction exceeds a limit of the server | it is split |
+//! | no leader, a lost connection, a timeout | the request is repeated for a minute; the guards make that safe |
+//! | any other error, or a signal | the summary says how far the command got, and how to continue |
+//!
+//! A guard cannot see a key that was created and deleted again after the comparison: such a key is restored.
+
+mod backup;
+mod batch;
+mod cluster;
+mod compare;
+mod pages;
+mod plan;
+mod report;
+mod settings;
+mod spool;
+mod write;
+
+use self::backup::Backup;
+use self::cluster::Cluster;
+use self::plan::Rules;
+use self::report::{Report, Summary};
+use self::settings::Settings;
+use super::{Outcome, concurrency, run};
+use crate::command_line::Invocation;
+use crate::globals::Globals;
+use crate::output::Format;
+use crate::{Exit, Failure};
+
+pub(super) fn revert(invocation: &Invocation<'_>) -> Outcome {
+    let settings = Settings::read(invocation)?;
+    run(invocation, async |globals| execute(invocation, &settings, &globals).await)
+}
+
+async fn execute(invocation: &Invocation<'_>, settings: &Settings, globals: &Globals) -> Outcome {
+    let is_json = match globals.style.format {
+        Format::Simple => false,
+        Format::Json => true,
+        Format::Fields | Format::Table | Format::Protobuf => {
+            return Err(Failure::new(Exit::BadFeature, "revert prints only simple or json"));
+        }
+    };
+    let client = globals.quiet_client().await?.require_leader();
+    let (mut cluster, start) = Cluster::open(client, settings).await?;
+    let rules = Rules::new(settings, start).map_err(Failure::error)?;
+    let backup = match &settings.backup {
+        Some(source) => {
+            Some(Backup::open(source, &invocation.flags, settings, &cluster, start).await?)
+        }
+        None => None,
+    };
+    let compared = compare::compare(&cluster, backup, settings, &rules, start).await?;
+
+    let summary = Summary::new(settings, rules.since, compared.revision, compared.unchanged);
+    let mut report = Report::new(summary, is_json, settings.is_verbose);
+    // Until here a signal may end the process at once, because nothing is written.
+    cluster.stop_on(concurrency::interruptions()?);
+    report.begin(compared.writes);
+    let outcome = write::write(&cluster, compared.steps, settings.is_dry_run, &mut report).await;
+    report.finish(outcome.err())
+}

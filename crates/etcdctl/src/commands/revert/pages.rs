@@ -1,0 +1,156 @@
+//! Reads the keys of a range in order, one page at a time.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use prost::Message as _;
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::mvccpb::KeyValue;
+use rpc::errors::Error as Etcd;
+
+use super::backup::Backup;
+use super::cluster::{Cluster, explain};
+use crate::Failure;
+use crate::commands::errors::is_too_large;
+
+/// Keys in the first page from the cluster, and in every page from a backup, where a page costs no round trip.
+const SMALL_PAGE_KEYS: usize = 16;
+
+/// etcd counts the rest of the range for every page, so small pages are slow. But a server builds the whole response even if the
+/// values suddenly become large.
+const PAGE_KEYS_MAX: usize = 2000;
+
+/// Pages are resized towards this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// A larger response is dropped unread, and a smaller page is requested.
+const PAGE_BYTES_MAX: usize = 8 << 20;
+
+pub(super) enum Source<'a> {
+    Cluster(&'a Cluster),
+    Backup(&'a Backup),
+}
+
+pub(super) struct Pages<'a> {
+    source: Source<'a>,
+    /// The rest of the range. Revision 0 is replaced with that of the next response.
+    request: RangeRequest,
+    page_keys: usize,
+    page: VecDeque<KeyValue>,
+    has_more: bool,
+}
+
+pub(super) enum PageError {
+    Compacted,
+    Other(Failure),
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn new(source: Source<'a>, request: RangeRequest) -> Self {
+        Self { source, request, page_keys: SMALL_PAGE_KEYS, page: VecDeque::new(), has_more: true }
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        self.request.revision
+    }
+
+    /// Reads the remaining pages at the newest revision.
+    pub(super) fn move_to_newest(&mut self) {
+        self.request.revision = 0;
+    }
+
+    /// Returns the next key without consuming it; `None` at the end.
+    pub(super) async fn peek(&mut self) -> Result<Option<Bytes>, PageError> {
+        if self.page.is_empty() && self.has_more {
+            let response = self.fetch().await?;
+            self.accept(response)?;
+        }
+        Ok(self.page.front().map(|kv| kv.key.clone()))
+    }
+
+    /// Consumes the key that [`Pages::peek`] has returned, if it is `key`.
+    pub(super) fn take(&mut self, key: &Bytes) -> Option<KeyValue> {
+        self.page.pop_front_if(|kv| kv.key == key)
+    }
+
+    /// Consumes all keys up to `key`, and returns true if `key` was among them.
+    pub(super) async fn contains(&mut self, key: &Bytes) -> Result<bool, PageError> {
+        while let Some(next) = self.peek().await?.filter(|next| next <= key) {
+            self.page.pop_front();
+            if next == key {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn fetch(&mut self) -> Result<RangeResponse, PageError> {
+        let cluster = match self.source {
+            Source::Cluster(cluster) => cluster,
+            Source::Backup(backup) => {
+                return backup.range(&self.limited(SMALL_PAGE_KEYS)).map_err(PageError::Other);
+            }
+        };
+        loop {
+            let request = self.limited(self.page_keys);
+            let bytes_max = if self.page_keys > 1 { PAGE_BYTES_MAX } else { usize::MAX };
+            let read =
+                cluster.read(async |client| client.range_within(request.clone(), bytes_max).await);
+            match read.await {
+                Ok(response) => {
+                    cluster.check(response.header.as_ref()).map_err(failed)?;
+                    self.page_keys = next_page_keys(self.page_keys, response.encoded_len());
+                    return Ok(response);
+                }
+                Err(error) if error.etcd() == Some(Etcd::Compacted) => {
+                    return Err(PageError::Compacted);
+                }
+                Err(error) if is_too_large(&error) && self.page_keys > 1 => {
+                    self.page_keys = self.page_keys.div_ceil(8);
+                }
+                Err(error) => return Err(failed(explain(&error))),
+            }
+        }
+    }
+
+    fn limited(&self, keys: usize) -> RangeRequest {
+        RangeRequest { limit: i64::try_from(keys).unwrap_or(1), ..self.request.clone() }
+    }
+
+    fn accept(&mut self, response: RangeResponse) -> Result<(), PageError> {
+        if self.request.revision == 0 {
+            self.request.revision = response.header.map_or(0, |header| header.revision);
+        }
+        match response.kvs.last() {
+            Some(last) => self.request.key = [&last.key[..], &[0]].concat().into(),
+            // Taking this for the end would make the remaining keys look deleted or new.
+            None if response.more => return Err(failed("the server sent an empty page".into())),
+            None => {}
+        }
+        self.has_more = response.more;
+        self.page = response.kvs.into();
+        Ok(())
+    }
+}
+
+fn failed(text: String) -> PageError {
+    PageError::Other(Failure::error(format!("{text}; nothing was changed")))
+}
+
+/// Returns the number of keys for the page after one with `keys` keys in `size_bytes`.
+fn next_page_keys(keys: usize, size_bytes: usize) -> usize {
+    (keys * PAGE_BYTES / size_bytes.max(1)).clamp(1, (keys * 4).min(PAGE_KEYS_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_grow_gradually_and_shrink_at_once() {
+        assert_eq!(next_page_keys(16, 0), 64);
+        assert_eq!(next_page_keys(1024, 1000), PAGE_KEYS_MAX);
+        assert_eq!(next_page_keys(1024, 8 * PAGE_BYTES), 128);
+        assert_eq!(next_page_keys(1, 8 * PAGE_BYTES), 1);
+    }
+}

@@ -1,0 +1,297 @@
+//! The output of `revert`: a line for each listed key, then the summary. With `--write-out json`, each is a JSON object on one
+//! line. Progress goes to standard error.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use gotext::strconv;
+use serde_json::{Map, Value, json};
+
+use super::plan::Verdict;
+use super::settings::Settings;
+use crate::commands::Outcome;
+use crate::{Exit, Failure, terminal};
+
+/// Exit code of a revert that reached its end, but skipped keys.
+const SKIPPED: Exit = Exit::OfCommand(6);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Each verdict with its name in key lines and JSON, and its meaning in the summary.
+const ROWS: [(Verdict, &str, &str); 10] = [
+    (Verdict::Restore, "restored", "had been deleted"),
+    (Verdict::Overwrite, "overwritten", "had another value or lease"),
+    (Verdict::Delete, "deleted", "did not exist at that revision"),
+    (Verdict::Keep, "kept", "did not exist at that revision; --delete-new deletes such keys"),
+    (Verdict::Unchanged, "unchanged", "already as at that revision"),
+    (Verdict::Changed, "conflict", "skipped, changed after revision"),
+    (Verdict::LeaseGone, "lease_gone", "skipped, the lease has expired or was revoked"),
+    (Verdict::TooLarge, "too_large", "skipped, raise the server's --max-request-bytes"),
+    (Verdict::Unknown, "unknown", "sent without a response, may have been written"),
+    (Verdict::Left, "remaining", "not written"),
+];
+
+/// Prints the results as they arrive.
+pub(super) struct Report {
+    summary: Summary,
+    is_json: bool,
+    is_verbose: bool,
+    progress: Progress,
+    planned_writes: u64,
+}
+
+impl Report {
+    pub(super) fn new(summary: Summary, is_json: bool, is_verbose: bool) -> Self {
+        let is_verbose = is_verbose || summary.settings.is_dry_run;
+        Self { summary, is_json, is_verbose, progress: Progress::new(), planned_writes: 0 }
+    }
+
+    /// Names the undo revision before the first write, in case the process is killed.
+    pub(super) fn begin(&mut self, planned_writes: u64) {
+        self.planned_writes = planned_writes;
+        if planned_writes > 0 && !self.summary.settings.is_dry_run {
+            terminal::error_line(&format!(
+                "Keys to revert: {planned_writes}. The state before the revert is revision {}.",
+                self.summary.compared_at
+            ));
+        }
+    }
+
+    pub(super) fn wrote_at(&mut self, revision: Option<i64>) {
+        self.summary.last_revision = revision;
+    }
+
+    pub(super) fn record(&mut self, verdict: Verdict, key: &[u8]) {
+        self.summary.add(verdict, key);
+        let is_problem = Verdict::SKIPS.contains(&verdict) || verdict == Verdict::Unknown;
+        if is_problem || self.is_verbose {
+            let row = ROWS.iter().find(|row| row.0 == verdict);
+            let (_, name, _) = row.expect("every verdict has a row");
+            terminal::out_line(&if self.is_json {
+                json!({ "key": STANDARD.encode(key), "result": name }).to_string()
+            } else {
+                format!("{name:<11} {}", strconv::quote(key))
+            });
+        }
+        if !self.summary.settings.is_dry_run {
+            let (summary, planned) = (&self.summary, self.planned_writes);
+            self.progress
+                .show(|| format!("Reverted {} of {planned} keys", summary.sum(&Verdict::WRITES)));
+        }
+    }
+
+    /// Prints the summary. `error` is the reason for an early stop.
+    pub(super) fn finish(mut self, error: Option<String>) -> Outcome {
+        self.summary.error = error;
+        let summary = self.summary;
+        terminal::out_line(&if self.is_json { summary.json().to_string() } else { summary.text() });
+        match summary.exit() {
+            Exit::Success => Ok(()),
+            exit => Err(Failure { exit, text: summary.error }),
+        }
+    }
+}
+
+/// The result of the command.
+#[derive(Debug)]
+pub(super) struct Summary {
+    settings: Settings,
+    /// Changes after this revision are conflicts.
+    since: i64,
+    compared_at: i64,
+    /// The newest revision that the command has written.
+    last_revision: Option<i64>,
+    counts: BTreeMap<Verdict, u64>,
+    first_left: Option<Vec<u8>>,
+    error: Option<String>,
+}
+
+impl Summary {
+    pub(super) fn new(settings: &Settings, since: i64, compared_at: i64, unchanged: u64) -> Self {
+        Self {
+            settings: settings.clone(),
+            since,
+            compared_at,
+            last_revision: None,
+            counts: [(Verdict::Unchanged, unchanged)].into(),
+            first_left: None,
+            error: None,
+        }
+    }
+
+    fn add(&mut self, verdict: Verdict, key: &[u8]) {
+        *self.counts.entry(verdict).or_default() += 1;
+        if verdict == Verdict::Left && self.first_left.is_none() {
+            self.first_left = Some(key.to_vec());
+        }
+    }
+
+    fn sum(&self, verdicts: &[Verdict]) -> u64 {
+        verdicts.iter().filter_map(|verdict| self.counts.get(verdict)).sum()
+    }
+
+    fn may_have_written(&self) -> bool {
+        !self.settings.is_dry_run && self.sum(&Verdict::WRITES) + self.sum(&[Verdict::Unknown]) > 0
+    }
+
+    fn exit(&self) -> Exit {
+        match self.error {
+            Some(_) if self.may_have_written() => Exit::Interrupted,
+            Some(_) => Exit::Error,
+            None if self.sum(&Verdict::SKIPS) > 0 => SKIPPED,
+            None => Exit::Success,
+        }
+    }
+
+    /// Returns the flags that select the keys, quoted for a shell.
+    fn selection(&self) -> String {
+        match self.settings.prefix.as_str() {
+            "" => "--all-keys".to_owned(),
+            prefix => format!("--prefix '{}'", prefix.replace('\'', r"'\''")),
+        }
+    }
+
+    fn undo_command(&self) -> String {
+        let mut command =
+            format!("etcdctl revert {} --to-revision {}", self.selection(), self.compared_at);
+        // A transaction without a response may have any later revision.
+        if let Some(last) = self.last_revision.filter(|_| self.sum(&[Verdict::Unknown]) == 0) {
+            command.push_str(&format!(" --keep-changes-after {last}"));
+        }
+        if self.sum(&[Verdict::Restore, Verdict::Unknown]) > 0 {
+            command.push_str(" --delete-new");
+        }
+        command
+    }
+
+    fn headline(&self) -> String {
+        let Settings { prefix, target, is_dry_run, .. } = &self.settings;
+        let keys = match prefix.as_str() {
+            "" => "all keys".to_owned(),
+            prefix => format!("prefix {}", strconv::quote(prefix.as_bytes())),
+        };
+        let task = format!("{keys} to revision {target}");
+        if self.error.is_some() {
+            format!("Stopped reverting {task}:")
+        } else if self.counts.values().all(|count| *count == 0) {
+            format!("Nothing to revert: found no key for {keys}, now or at revision {target}.")
+        } else if *is_dry_run {
+            format!("Dry run, nothing was changed. Reverting {task} would give:")
+        } else if self.may_have_written() {
+            format!("Reverted {task}:")
+        } else {
+            format!("Nothing was changed by reverting {task}:")
+        }
+    }
+
+    fn text(&self) -> String {
+        let mut lines = vec![self.headline()];
+        for (verdict, name, meaning) in ROWS {
+            let count = self.sum(&[verdict]);
+            let detail = match &self.first_left {
+                Some(key) if verdict == Verdict::Left => {
+                    format!(", from key {} on", strconv::quote(key))
+                }
+                _ if verdict == Verdict::Changed => format!(" {}", self.since),
+                _ => String::new(),
+            };
+            if count > 0 {
+                lines.push(format!("{count:>8} {name:<11} ({meaning}{detail})"));
+            }
+        }
+        // Without the flag, a second run would take newer changes for a part of the mistake.
+        let flag = format!("--keep-changes-after {}", self.since);
+        if self.settings.is_dry_run {
+            if self.sum(&Verdict::WRITES) > 0 {
+                lines.push(format!("To apply this, replace --dry-run with {flag}."));
+            }
+        } else if self.error.is_some() {
+            lines.push(format!("To continue, run the command again with {flag}."));
+        }
+        if self.may_have_written() {
+            lines.push(format!("To undo this: {}", self.undo_command()));
+        }
+        lines.join("\n")
+    }
+
+    fn json(&self) -> Value {
+        let counts: Map<String, Value> =
+            ROWS.iter().map(|row| (row.1.to_owned(), self.sum(&[row.0]).into())).collect();
+        let has_undo = self.may_have_written();
+        json!({
+            "prefix": STANDARD.encode(&self.settings.prefix),
+            "to_revision": self.settings.target,
+            "keep_changes_after": self.since,
+            "dry_run": self.settings.is_dry_run,
+            "counts": counts,
+            "first_remaining_key": self.first_left.as_ref().map(|key| STANDARD.encode(key)),
+            "last_revision": self.last_revision,
+            "undo_revision": has_undo.then_some(self.compared_at),
+            "undo_command": has_undo.then(|| self.undo_command()),
+            "error": self.error,
+        })
+    }
+}
+
+/// Limits progress lines to one in [`PROGRESS_INTERVAL`].
+pub(super) struct Progress {
+    shown_at: Instant,
+}
+
+impl Progress {
+    pub(super) fn new() -> Self {
+        Self { shown_at: Instant::now() }
+    }
+
+    pub(super) fn show(&mut self, line: impl FnOnce() -> String) {
+        if self.shown_at.elapsed() >= PROGRESS_INTERVAL {
+            terminal::error_line(&line());
+            self.shown_at = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn summary(verdicts: &[Verdict], error: Option<&str>) -> Summary {
+        let settings = Settings { prefix: "it's/".into(), target: 5, ..Settings::default() };
+        let mut summary = Summary::new(&settings, 8, 9, 0);
+        for verdict in verdicts {
+            summary.add(*verdict, b"it's/k");
+        }
+        Summary { last_revision: Some(12), error: error.map(Into::into), ..summary }
+    }
+
+    #[test]
+    fn exit_code_tells_whether_keys_were_changed_skipped_or_left() {
+        let check = |verdicts: &[Verdict], error, code| {
+            assert_eq!(summary(verdicts, error).exit().code(), code, "{verdicts:?}");
+        };
+        check(&[Verdict::Restore, Verdict::Keep], None, 0);
+        for skip in Verdict::SKIPS {
+            check(&[Verdict::Restore, skip], None, 6);
+        }
+        check(&[Verdict::Left], Some("denied"), 1);
+        check(&[Verdict::Delete, Verdict::Left], Some("denied"), 5);
+        check(&[Verdict::Unknown], Some("timeout"), 5);
+    }
+
+    #[test]
+    fn summary_of_a_stop_says_how_to_continue_and_how_to_undo() {
+        let stopped = summary(&[Verdict::Overwrite, Verdict::Changed, Verdict::Left], Some("x"));
+        let expected = r#"Stopped reverting prefix "it's/" to revision 5:
+       1 overwritten (had another value or lease)
+       1 conflict    (skipped, changed after revision 8)
+       1 remaining   (not written, from key "it's/k" on)
+To continue, run the command again with --keep-changes-after 8.
+To undo this: etcdctl revert --prefix 'it'\''s/' --to-revision 9 --keep-changes-after 12"#;
+        assert_eq!(stopped.text(), expected);
+        let undo = summary(&[Verdict::Unknown], Some("x")).undo_command();
+        assert!(undo.ends_with("--to-revision 9 --delete-new"), "{undo}");
+        assert!(summary(&[], None).text().starts_with("Nothing to revert: found no key"));
+    }
+}

@@ -1,0 +1,54 @@
+//! `revert --from-backup`.
+
+use super::*;
+
+/// Saves a snapshot, and returns the flag that names it.
+pub(super) fn save(server: &Server) -> String {
+    let path = server.folder.path().join("backup.db");
+    server.run(&format!("snapshot save {}", path.display()));
+    format!("--from-backup={}", path.display())
+}
+
+#[test]
+fn revert_reads_a_compacted_revision_from_a_snapshot_file() {
+    for program in all_servers() {
+        let server = Server::start(&program, &[]);
+        fill(&server.member, 50, (0..50).map(|n| (format!("a/{n:02}"), "old".to_owned())));
+        let before = server.content();
+        server.run("put a/49 bad");
+        let backup = save(&server);
+        server.run("del a/00 a/40");
+        server.run("put b x");
+        server.run("compaction 5");
+        check(server.revert(4, &backup), 1, &["the backup has revisions 1 to 3, not 4"]);
+        let parts =
+            ["40 restored", "1 overwritten", "9 unchanged", "revision 4 has been compacted"];
+        check(server.revert(2, &format!("{backup} --keep-changes-after=4")), 0, &parts);
+        assert_eq!(server.content(), before, "{program:?}");
+    }
+}
+
+#[test]
+fn revert_refuses_the_backup_of_another_cluster_unless_told() {
+    let source = Server::ours(&[]);
+    source.run("put a/1 theirs");
+    let backup = save(&source);
+
+    // The twin has the ids of the source.
+    let twin = Server::ours(&[]);
+    check(twin.revert(2, &backup), 1, &["it has revision 2, and the cluster is at 1"]);
+    twin.run("put a/1 ours");
+    check(twin.revert(2, &backup), 1, &["disagree on key \"a/1\"", "--allow-other-cluster"]);
+    assert_eq!(twin.content(), "a/1 ours");
+
+    let other = Server::ours(&["--initial-cluster-token=other"]);
+    check(other.revert(2, &backup), 1, &["none of the cluster's current members"]);
+    check(other.revert(2, &format!("{backup} --allow-other-cluster")), 0, &["1 restored"]);
+    assert_eq!(other.content(), "a/1 theirs");
+
+    let path = source.folder.path().join("backup.db");
+    let mut bytes = std::fs::read(&path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    check(source.revert(2, &backup), 1, &["sha256"]);
+}
