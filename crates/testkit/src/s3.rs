@@ -1,6 +1,6 @@
 //! A real S3 server for tests: SeaweedFS on loopback, with static credentials and one bucket.
 
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,6 +23,9 @@ const READER: (&str, &str) = ("TESTREADERKEY", "test-reader-secret");
 
 /// Another process can take a port between its reservation and the server's start.
 const ATTEMPTS_MAX: usize = 3;
+
+/// A starting server accepts connections on which it never responds.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Each service has a port for HTTP and one for gRPC.
 const SERVICES: [&str; 4] = ["master", "volume", "filer", "s3"];
@@ -91,7 +94,10 @@ impl S3Server {
 
     fn start_once(binary: &Path) -> Result<Self> {
         let dir = tempfile::tempdir()?;
-        let user = |name, (key, secret): (&str, &str), actions: &[&str]| json!({"name": name, "credentials": [{"accessKey": key, "secretKey": secret}], "actions": actions});
+        let user = |name, (key, secret): (&str, &str), actions: &[&str]| {
+            let credentials = json!([{"accessKey": key, "secretKey": secret}]);
+            json!({"name": name, "credentials": credentials, "actions": actions})
+        };
         let writer = user("writer", (ACCESS_KEY, SECRET_KEY), &["Admin", "Read", "List", "Write"]);
         let users = json!({"identities": [writer, user("reader", READER, &["Read", "List"])]});
         fs::write(dir.path().join("users.json"), users.to_string())?;
@@ -141,11 +147,13 @@ impl S3Server {
     }
 }
 
+/// Returns the status line of the response.
 fn exchange(port: u16, request: &str) -> Result<String> {
     let mut stream = testenv::connect(("127.0.0.1", port))?;
+    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();
-    stream.read_to_string(&mut response).context("read the response")?;
+    BufReader::new(stream).read_line(&mut response).context("read the response")?;
     Ok(response)
 }
 
