@@ -34,9 +34,7 @@ impl Location {
         let place = match text.split_once("://") {
             Some(("s3", rest)) => bucket(rest),
             Some(("file", rest)) => folder(rest),
-            None if !text.is_empty() && !text.starts_with("s3:") && !text.starts_with("file:") => {
-                Ok(Place::Folder(text.into()))
-            }
+            None if is_path(text) => Ok(Place::Folder(text.into())),
             Some(_) | None => Err("expected s3://BUCKET/PREFIX, file:///FOLDER or a path"),
         };
         place.map(Self).map_err(|reason| Error::Settings(format!("invalid backup URL: {reason}")))
@@ -67,6 +65,11 @@ impl fmt::Display for Location {
             }
         }
     }
+}
+
+/// Returns false for an incomplete URL (`s3:/bucket`) and for `host:/path`, which would silently become local folders.
+fn is_path(text: &str) -> bool {
+    !text.is_empty() && !text.split('/').next().is_some_and(|first| first.contains(':'))
 }
 
 fn bucket(rest: &str) -> Result<Place, &'static str> {

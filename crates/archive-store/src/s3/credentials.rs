@@ -23,6 +23,8 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Time to read the credentials file again.
 const FILE_TIMEOUT: Duration = Duration::from_secs(10);
 
+const CONTAINER_TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+
 enum Source {
     Variables(Arc<AwsCredential>),
     /// The file is read for each request, so that keys can be rotated without a restart.
@@ -122,11 +124,26 @@ fn parse_profile(text: &str, profile: &str) -> Option<AwsCredential> {
 
 /// Lets `object_store` choose between web identity, container credentials and the instance's metadata service.
 fn from_instance(mut builder: AmazonS3Builder, env: Environment<'_>) -> Result<Source, Error> {
+    // `object_store` would ignore half a pair, and use the instance's role instead.
+    for (variable, needed) in [
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", CONTAINER_TOKEN_FILE),
+    ] {
+        if env(variable).is_some() && env(needed).is_none() {
+            return Err(Error::Settings(format!("{variable} is set, so {needed} must be set too")));
+        }
+    }
+    // `object_store` panics if this token is not valid in a header.
+    let token = env(CONTAINER_TOKEN_FILE).and_then(|path| fs::read(path).ok());
+    if token.is_some_and(|token| http::HeaderValue::from_bytes(&token).is_err()) {
+        let reason = "names a file with a line break or another control character";
+        return Err(Error::Settings(format!("{CONTAINER_TOKEN_FILE} {reason}")));
+    }
     for (variable, key) in [
         ("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile),
         ("AWS_ROLE_ARN", Key::RoleArn),
         ("AWS_ROLE_SESSION_NAME", Key::RoleSessionName),
-        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Key::ContainerAuthorizationTokenFile),
+        (CONTAINER_TOKEN_FILE, Key::ContainerAuthorizationTokenFile),
     ] {
         if let Some(value) = env(variable) {
             builder = builder.with_config(key, value);
