@@ -79,8 +79,8 @@ pub enum Damage {
     /// The manifest cannot be decoded.
     #[error("the manifest is unusable: {0}")]
     Manifest(FormatError),
-    /// The chain has segments, so it once had a manifest.
-    #[error("the manifest is missing")]
+    /// The chain has segments, but no manifest.
+    #[error("the manifest is missing (deleted, or the backup's upload has not finished)")]
     ManifestMissing,
     /// The snapshot has the wrong size.
     #[error("the snapshot is damaged: {0}")]
@@ -194,12 +194,12 @@ impl Catalog {
                 self.orphans.push((Name::Snapshot(id).to_string(), until));
                 return;
             }
-            // The snapshot was verified once, and can still be restored by hand.
+            // The snapshot may be a good one, which can still be restored by hand.
             (None, Some(_)) => Damage::ManifestMissing,
-            // The writer appended to a chain that another member had deleted.
+            // The snapshot's upload has not finished, or the writer appended to a chain that another member had deleted.
             (None, None) => {
                 self.orphans.extend(listed.segments.iter().map(|name| (name.to_string(), until)));
-                Damage::SnapshotMissing
+                Damage::ManifestMissing
             }
             (Some(Err(error)), _) => Damage::Manifest(error.clone()),
             (Some(Ok(manifest)), _) if manifest.chain != id => {
