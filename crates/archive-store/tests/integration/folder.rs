@@ -1,0 +1,108 @@
+//! Stores in folders.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+
+use archive::Target;
+use archive_store::Location;
+use testenv::CommandExt as _;
+
+use crate::support::{
+    backup, check_life_cycle, check_read_only, failure, open_folder, publish_chain,
+};
+
+#[tokio::test]
+async fn folder_stores_verifies_and_prunes() {
+    let dir = tempfile::tempdir().unwrap();
+    check_life_cycle(&open_folder(dir.path())).await;
+    let mut names = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
+    assert!(names.all(|name| !name.to_str().unwrap().ends_with(".log")));
+}
+
+#[tokio::test]
+async fn folder_is_created_on_the_first_write_and_is_private() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("new/backups");
+    let store = open_folder(&root);
+    assert!(store.list().await.unwrap().is_empty() && !root.exists());
+    publish_chain(&store, 1, 100).await;
+    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    let objects = store.list().await.unwrap();
+    assert_eq!(objects.len(), 3);
+    for path in objects.iter().map(|object| root.join(&object.name)) {
+        assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
+    }
+}
+
+#[test]
+fn urls_are_parsed_and_invalid_ones_are_not_quoted() {
+    let parsed = |url| Location::parse(url).unwrap().to_string();
+    assert_eq!(parsed("s3://bucket/a/b/"), "s3://bucket/a/b");
+    assert_eq!(parsed("s3://bucket"), "s3://bucket");
+    assert_eq!(parsed("file:///my%20backups"), "/my backups");
+    assert_eq!(parsed("./a:b"), "./a:b");
+    for url in [
+        "",
+        "s3://",
+        "s3:/hush",
+        "s3://key:hush@bucket",
+        "s3://key:hush/more@bucket",
+        "s3://bucket?secret=hush",
+        "s3://bucket/hush/../b",
+        "https://key:hush@s3.test/bucket",
+        "gs://hush",
+        "file://hush/backups",
+        "hush@host:/backups",
+    ] {
+        assert!(failure(Location::parse(url)).starts_with("invalid backup URL"), "{url}");
+    }
+}
+
+#[tokio::test]
+async fn real_etcdutl_restores_a_published_backup() {
+    let Some(real) = testkit::programs::real_or_skip() else { return };
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../archive/testdata/format-1");
+    let plan = open_folder(&golden).catalog().await.unwrap().plan(Target::Latest, None).unwrap();
+    let name = format!("{}.db", plan.manifest.chain);
+    let dir = tempfile::tempdir().unwrap();
+    let snapshot = fs::File::open(golden.join(&name)).unwrap();
+    open_folder(dir.path()).publish(&plan.manifest, snapshot).await.unwrap();
+    let mut restore = Command::new(real.etcdutl.unwrap_or(real.etcdctl));
+    restore.current_dir(dir.path()).args(["snapshot", "restore", &name, "--data-dir", "data"]);
+    let output = restore.timed_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// The test runs itself again in its own mount namespace, with a file system of 1 MiB.
+#[test]
+fn full_folder_keeps_its_backups_and_read_only_folder_restores() {
+    const VARIABLE: &str = "RETCD_TEST_SMALL_FOLDER";
+    let succeeds = |command: &mut Command| {
+        let output = command.timed_output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let Some(folder) = env::var_os(VARIABLE) else {
+        if testenv::root_or_skip("mount a small file system") {
+            let dir = tempfile::tempdir().unwrap();
+            let mut child = Command::new("unshare");
+            child.arg("--mount").arg(env::current_exe().unwrap()).env(VARIABLE, dir.path());
+            assert!(succeeds(child.arg("folder::full_folder")).contains("1 passed"));
+        }
+        return;
+    };
+    succeeds(Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "none"]).arg(&folder));
+    let store = open_folder(folder.as_ref());
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        publish_chain(&store, 1, 100).await;
+        let before = store.list().await.unwrap();
+        let (manifest, snapshot) = backup(2, 2 << 20);
+        let error = failure(store.publish(&manifest, snapshot).await);
+        assert!(error.ends_with("no space left on device"), "{error}");
+        assert_eq!(store.list().await.unwrap(), before);
+    });
+    succeeds(Command::new("mount").args(["-o", "remount,ro"]).arg(&folder));
+    assert!(check_read_only(store).ends_with("read-only file system"));
+}

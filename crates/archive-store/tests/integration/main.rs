@@ -1,0 +1,10 @@
+//! The integration tests of `archive-store`. They share one binary, because each binary takes time to link and space on disk.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod credentials;
+mod faults;
+mod folder;
+mod mock;
+mod seaweedfs;
+mod support;

@@ -1,0 +1,123 @@
+//! Backups for tests, and the checks that every kind of store must pass.
+
+use std::io::Cursor;
+use std::path::Path;
+use std::time::Duration;
+
+use archive::{ChainId, Manifest, Name, Point, Retention, SegmentBuilder, Target, Time};
+use archive_store::{BlockingStore, Error, Location, Options, Store};
+use bytes::Bytes;
+use raft::{Entry, LogIndex};
+use sha2::{Digest as _, Sha256};
+
+/// Returns the manifest and the snapshot of the cluster's backup with this number.
+pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
+    let mut snapshot = b"0123456".repeat(len / 7);
+    let sha256: [u8; 32] = Sha256::digest(&snapshot).into();
+    snapshot.extend(sha256);
+    let time = Time(1_798_254_000_000 + number * 3_600_000);
+    let manifest = Manifest {
+        chain: ChainId::new(time, number),
+        cluster_id: 1,
+        member_id: 1,
+        member_name: "m1".to_owned(),
+        version: "3.5.16".to_owned(),
+        term: 2,
+        point: Point { index: number * 10, revision: number.cast_signed() * 10, time },
+        size_bytes: snapshot.len() as u64,
+        sha256,
+    };
+    (manifest, Cursor::new(snapshot))
+}
+
+/// Opens a store that sees only the given variables.
+pub(crate) fn open(url: &str, options: &Options, env: &[(&str, String)]) -> Result<Store, Error> {
+    let env = |name: &str| env.iter().find(|(key, _)| *key == name).map(|(_, value)| value.clone());
+    Store::open_with(&Location::parse(url)?, options, &env)
+}
+
+pub(crate) fn open_folder(path: &Path) -> Store {
+    open(path.to_str().unwrap(), &Options::default(), &[]).unwrap()
+}
+
+/// Returns the text of an error, and checks that no form of it shows a secret. All secrets of the tests contain `hush`.
+#[track_caller]
+pub(crate) fn failure<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
+    let error = result.unwrap_err();
+    assert!(!format!("{error} {error:?}").contains("hush"), "{error:?}");
+    error.to_string()
+}
+
+/// Publishes a chain with one segment, and returns its manifest.
+pub(crate) async fn publish_chain(store: &Store, number: u64, len: usize) -> Manifest {
+    let (manifest, snapshot) = backup(number, len);
+    store.publish(&manifest, snapshot).await.unwrap();
+    let Point { index, revision, time } = manifest.point;
+    let mut builder = SegmentBuilder::new(manifest.chain, manifest.point);
+    builder.push(&Entry { index: LogIndex(index + 1), ..Entry::normal("put".into()) }).unwrap();
+    let (name, bytes) = builder.finish(time, revision + 1).unwrap();
+    for _attempt in 0..2 {
+        store.put_segment(&name, bytes.clone()).await.unwrap();
+    }
+    manifest
+}
+
+/// Fills an empty store, prunes it, and damages it.
+pub(crate) async fn check_life_cycle(store: &Store) {
+    assert!(store.catalog().await.unwrap().chains.is_empty());
+    let foreign = ["notes.txt", "other/20261226T040000Z-0000000000000001.db"];
+    for name in foreign {
+        store.put(name, "foreign".into()).await.unwrap();
+    }
+    publish_chain(store, 1, 100).await;
+    // This snapshot has two pieces.
+    let manifest = publish_chain(store, 2, 9 << 20).await;
+    assert_eq!(store.backups().await.unwrap().chains.len(), 2);
+
+    let retention = Retention { keep: 1, min_age: Duration::ZERO };
+    let pruned = store.prune(&retention, manifest.chain, manifest.point.time).await.unwrap();
+    assert_eq!((pruned.objects, pruned.catalog.problems.len()), (3, 0));
+    assert_eq!(store.list().await.unwrap().len(), 3 + 1);
+    for name in foreign {
+        assert_eq!(store.get(name, 7).await.unwrap(), "foreign");
+        assert!(failure(store.get(name, 6).await).contains("limit of 6 bytes"));
+    }
+
+    let plan = store.catalog().await.unwrap().plan(Target::Latest, None).unwrap();
+    let (mut copy, mut largest) = (Vec::new(), 0);
+    let sink = |piece: &[u8]| {
+        largest = largest.max(piece.len());
+        copy.extend_from_slice(piece);
+        Ok(())
+    };
+    store.download(&plan.manifest, sink).await.unwrap();
+    assert!(copy == backup(2, 9 << 20).1.into_inner() && largest <= 8 << 20);
+    let segment = plan.segments[0];
+    assert_eq!(store.segment(&segment).await.unwrap().entries[0].data, "put");
+
+    // A snapshot that reads back wrong gets no manifest, and is removed.
+    let (bad, mut snapshot) = backup(3, 100);
+    snapshot.get_mut()[5] ^= 1;
+    assert!(failure(store.publish(&bad, snapshot).await).ends_with("checksum mismatch"));
+    assert_eq!(store.list().await.unwrap().len(), 3 + 1);
+
+    store.put(&Name::Manifest(bad.chain).to_string(), Bytes::new()).await.unwrap();
+    assert_eq!(store.catalog().await.unwrap().problems.len(), 1);
+    store.put_segment(&segment, Bytes::new()).await.unwrap();
+    assert!(failure(store.segment(&segment).await).contains("not a log segment"));
+    for _attempt in 0..2 {
+        store.delete(&segment.to_string()).await.unwrap();
+    }
+    assert!(store.segment(&segment).await.unwrap_err().is_not_found());
+    assert!(failure(store.delete("../outside").await).contains("not a valid object name"));
+}
+
+/// Reads a store with one chain the way `etcdutl` does, and checks that writing is refused.
+pub(crate) fn check_read_only(store: Store) -> String {
+    let store = BlockingStore::new(store).unwrap();
+    let plan = store.catalog().unwrap().plan(Target::Latest, None).unwrap();
+    store.download(&plan.manifest, |_| Ok(())).unwrap();
+    assert_eq!(store.segment(&plan.segments[0]).unwrap().entries.len(), 1);
+    let (manifest, snapshot) = backup(9, 100);
+    failure(store.publish(&manifest, snapshot))
+}
