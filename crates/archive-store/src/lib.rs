@@ -56,6 +56,16 @@ pub struct Options {
     pub timeout: Duration,
 }
 
+impl Options {
+    /// Checks the endpoint, without credentials or I/O.
+    ///
+    /// # Errors
+    /// It is not a valid URL.
+    pub fn check(&self) -> Result<(), Error> {
+        self.endpoint.iter().try_for_each(|url| s3::checked_url("S3 endpoint", url).map(drop))
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {

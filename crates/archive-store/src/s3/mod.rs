@@ -187,7 +187,7 @@ fn bucket_url(
 }
 
 /// Validates and normalises a URL, because `object_store` panics on an invalid one. The error does not quote it.
-fn checked_url(setting: &str, text: &str) -> Result<String, Error> {
+pub(crate) fn checked_url(setting: &str, text: &str) -> Result<String, Error> {
     let text = if text.contains("://") { text.to_owned() } else { format!("https://{text}") };
     let url = Url::parse(&text).ok().filter(|url| {
         matches!(url.scheme(), "http" | "https")
