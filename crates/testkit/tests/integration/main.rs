@@ -16,5 +16,6 @@ mod hostile;
 mod http;
 mod kill;
 mod metrics;
+mod point_in_time;
 mod released;
 mod tracing;
