@@ -240,3 +240,21 @@ fn replay_refuses_a_result_that_differs_from_the_archive() {
     live.manifest.version = Version::NEWEST.one_above().to_string();
     assert!(error(&live, Target::Latest).ends_with("use a newer one"));
 }
+
+#[test]
+fn replay_commits_before_rows_fill_the_memory() {
+    let live = Live::start(options(), vec![put("a", 0)]);
+    let dir = SimDisk::new().dir();
+    dir.open(backend::DB_FILE, OpenMode::Create).unwrap().write_at(&live.backup, 0).unwrap();
+    let (manifest, target) = (live.manifest, Target::Latest);
+    let plan = Plan { manifest, segments: Vec::new(), target, gap: None };
+    let mut replay = Replay::open(&dir, &plan).unwrap();
+    let value = vec![0; 1 << 20].into();
+    let data =
+        encode(Op::Put(pb::PutRequest { key: "k".into(), value, ..Default::default() }), None);
+    for index in 2..4 + (COMMIT_BYTES >> 20) {
+        let entry = Entry { term: Term(2), index: LogIndex(index), ..Entry::normal(data.clone()) };
+        replay.apply_entry(&entry).unwrap();
+        assert!(replay.machine.writer().uncommitted_bytes() < COMMIT_BYTES);
+    }
+}
