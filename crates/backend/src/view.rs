@@ -280,6 +280,12 @@ impl View {
         Size { total_bytes: stats.size_bytes, in_use_bytes: stats.size_in_use_bytes() }
     }
 
+    /// Returns a view of the committed tree alone: the content of [`View::snapshot`].
+    #[must_use]
+    pub fn committed(&self) -> Self {
+        Self::new(self.tree.clone(), None, Arc::default())
+    }
+
     /// Streams the committed tree as a database file. Buffered writes are not included: commit first.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
@@ -304,7 +310,7 @@ impl View {
     }
 
     /// The last row of the committed tree, even if a buffer deletes it.
-    pub(crate) fn last_tree_row(&self) -> Result<Option<RowKey>, Error> {
+    pub fn last_tree_row(&self) -> Result<Option<RowKey>, Error> {
         let mut cursor = self.tree_bucket(Bucket::Key)?.cursor();
         match cursor.last()? {
             None => Ok(None),

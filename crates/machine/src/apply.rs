@@ -24,7 +24,7 @@ mod kv;
 mod passwords;
 
 pub use cluster::StorageMigration;
-pub use passwords::PasswordHasher;
+pub use passwords::{PasswordHasher, with_hash};
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -239,9 +239,7 @@ impl Machine {
     ) -> Result<Outcome, Fatal> {
         // Hashing is slow, and etcd proposes requests for users before it checks the caller.
         let is_allowed = || self.auth.snapshot().check_admin(caller).is_ok();
-        let hashed = entry
-            .hasher
-            .and_then(|hasher| passwords::with_hash(op, entry.index, hasher, is_allowed));
+        let hashed = entry.hasher.and_then(|hasher| with_hash(op, entry.index, hasher, is_allowed));
         let op = hashed.as_ref().unwrap_or(op);
         let rules = self.options.version.auth_rules();
         if let Some(done) = self.auth.apply(entry.index, op, caller, rules, &mut self.writer) {

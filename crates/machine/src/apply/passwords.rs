@@ -18,7 +18,7 @@ pub type PasswordHasher = fn(password: &str, salt: [u8; 16]) -> String;
 
 /// Returns the request of the entry at `index` with the hash of its password. Returns `None` unless it has a password in plain text
 /// and its caller `is_allowed` to set it.
-pub(super) fn with_hash(
+pub fn with_hash(
     op: &Op,
     index: u64,
     hasher: PasswordHasher,
