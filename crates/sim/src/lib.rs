@@ -6,12 +6,14 @@
 //! power cut could leave, and compares their content with [`Model`], which shares no code with the member.
 //!
 //! [`cluster`] runs whole raft groups (level L1). [`server`] runs clusters of whole members with their clients
-//! and operators (level L2).
+//! and operators (level L2). The test module `backup` runs scheduled backups and log archiving against a simulated store.
 //!
 //! Invariants
 //! - the same seed gives the same journal, byte for byte;
 //! - the server does not use this crate, and this crate does not use the server.
 
+#[cfg(test)]
+mod backup;
 pub mod cluster;
 pub mod crash;
 pub mod fuzz;

@@ -15,6 +15,7 @@ use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader};
 use replica::Proposal;
 use stages::apply::Policy;
+use stages::backup::Tap;
 use stages::commit::{self, AfterCommit, Job};
 use stages::defrag::DefragPolicy;
 use stages::log::LogFiles;
@@ -107,6 +108,7 @@ struct Surroundings {
     /// The member's clock. It only advances in [`Solo::pass_time`].
     now: Duration,
     last_request: u64,
+    taps: Vec<Tap>,
     answered: Vec<Answered>,
     has_new_segment: bool,
 }
@@ -125,13 +127,22 @@ impl Environment for Surroundings {
         self.has_new_segment = true;
     }
 
+    fn batch_begins(&mut self, entries: &[replica::Committed]) {
+        self.taps.iter_mut().for_each(|tap| tap.batch_begins(entries));
+    }
+
+    fn batch_applied(&mut self, _machine: &Machine) {
+        self.taps.iter_mut().for_each(Tap::batch_applied);
+    }
+
     fn entry_applied(
         &mut self,
         entry: &machine::Committed,
         applied: &machine::Applied,
-        _machine: &Machine,
+        machine: &Machine,
         _took: Duration,
     ) {
+        self.taps.iter_mut().for_each(|tap| tap.entry_applied(machine));
         self.answered.push(Answered { index: entry.index, outcome: applied.outcome.clone() });
     }
 }
@@ -289,6 +300,16 @@ impl Solo {
             data: Bytes::from(request.encode_to_vec()),
             request: Arc::new(request),
         })));
+    }
+
+    /// Queues a request for a commit, which is otherwise not due if no row has changed.
+    pub fn request_commit(&mut self) {
+        self.inputs.push(Input::Apply(stages::apply::Request::Commit(())));
+    }
+
+    /// Passes the entries that are applied from now on to these log archives.
+    pub fn set_taps(&mut self, taps: Vec<Tap>) {
+        self.around.taps = taps;
     }
 
     /// Takes the outcomes since the last call.

@@ -23,6 +23,8 @@
 //! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
 //! when watchers get their events, [`defrag`] divides a defragmentation into steps, and [`stall`] decides when a disk counts as stalled.
 //!
+//! [`backup`] decides when a member takes full backups and archives its applied entries.
+//!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
 //! clock, starts a thread or waits for anything but files.
 //!
@@ -36,6 +38,7 @@
 
 mod admission;
 pub mod apply;
+pub mod backup;
 pub mod commit;
 pub mod defrag;
 mod environment;

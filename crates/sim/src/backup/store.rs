@@ -1,0 +1,111 @@
+//! The simulated store, and the checks of its content.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use archive::{Catalog, Chain, ChainId, Manifest, Name, Object, Plan, Segment, Target, Time};
+use bootstrap::Replay;
+use bytes::Bytes;
+use machine::Machine;
+use proto::etcdserverpb::RangeRequest;
+use vfs::OpenMode;
+use vfs::sim::SimDisk;
+
+use crate::Model;
+use crate::solo::lock;
+
+#[derive(Debug, Default)]
+pub(super) struct Store {
+    pub(super) objects: BTreeMap<String, Bytes>,
+    manifests: BTreeMap<ChainId, Result<Manifest, archive::FormatError>>,
+    /// Chains that were replayed before their deletion began.
+    replayed: BTreeSet<ChainId>,
+}
+
+impl Store {
+    pub(super) fn catalog(&self) -> Catalog {
+        let object = |(name, bytes): (&String, &Bytes)| Object {
+            name: name.clone(),
+            size_bytes: bytes.len() as u64,
+        };
+        Catalog::new(&self.objects.iter().map(object).collect::<Vec<_>>(), &self.manifests)
+    }
+
+    /// Returns the index of the latest restorable point.
+    pub(super) fn latest(&self) -> u64 {
+        self.catalog().chains.iter().map(|chain| chain.end().index).max().unwrap_or(0)
+    }
+
+    pub(super) fn put(&mut self, name: Name, bytes: Bytes) {
+        if let Name::Manifest(id) = name {
+            self.manifests.insert(id, Manifest::decode(&bytes));
+        }
+        self.objects.insert(name.to_string(), bytes);
+    }
+
+    pub(super) fn delete(&mut self, name: &str, history: &[(Model, Time)]) {
+        let (catalog, latest) = (self.catalog(), self.latest());
+        let id = Name::parse(name).unwrap().chain();
+        if let Some(chain) = catalog.chains.iter().find(|chain| chain.manifest.chain == id)
+            && self.replayed.insert(id)
+        {
+            self.replay(chain, history);
+        }
+        self.objects.remove(name);
+        assert_eq!(self.latest(), latest, "deleting {name} has lost the latest state");
+    }
+
+    pub(super) fn check(&self, history: &[(Model, Time)]) {
+        self.catalog().chains.iter().for_each(|chain| self.replay(chain, history));
+    }
+
+    fn replay(&self, chain: &Chain, history: &[(Model, Time)]) {
+        assert_eq!(chain.stranded, [], "the chain has a hole");
+        let manifest = chain.manifest.clone();
+        let snapshot = &self.objects[&Name::Snapshot(manifest.chain).to_string()];
+        let mut check = manifest.check();
+        check.update(snapshot);
+        check.finish().unwrap();
+        let dir = SimDisk::new().dir();
+        dir.open(backend::DB_FILE, OpenMode::Create).unwrap().write_at(snapshot, 0).unwrap();
+        let segments = chain.segments.clone();
+        let plan = Plan { manifest, segments, target: Target::Latest, gap: None };
+        let at = |index: u64| &history[usize::try_from(index).unwrap()];
+        let check_state = |replay: &Replay| {
+            let point = replay.point();
+            let (state, applied_at) = at(point.index);
+            compare(replay.machine(), state);
+            assert!(*applied_at <= point.time, "{point} precedes its entry");
+        };
+        let mut replay = Replay::open(&dir, &plan).unwrap();
+        check_state(&replay);
+        for name in &plan.segments {
+            let segment = Segment::decode(name, self.objects[&name.to_string()].clone()).unwrap();
+            for entry in &segment.entries {
+                let entries = vec![entry.clone()];
+                replay
+                    .apply(&Segment { name: *name, entries, marks: segment.marks.clone() })
+                    .unwrap();
+                check_state(&replay);
+            }
+        }
+        assert_eq!(replay.finish().unwrap().index, chain.end().index);
+    }
+}
+
+fn compare(machine: &Machine, state: &Model) {
+    let (reader, index, revision) = (machine.reader(), machine.applied(), state.revision());
+    let revisions = (reader.current_revision(), reader.compact_revision());
+    assert_eq!(revisions, (revision, state.compacted()), "at index {index}");
+    let all = Bytes::from_static(&[0]);
+    let request = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
+    let pairs = reader.range(&request).unwrap().into_response().unwrap().kvs;
+    assert!(pairs.iter().eq(state.pairs()), "pairs at index {index}");
+    let mut leases: Vec<i64> = lock(&machine.lessor()).leases().iter().map(|id| id.0).collect();
+    leases.sort_unstable();
+    assert!(leases.iter().eq(state.leases().keys()), "leases at index {index}");
+    // The hash covers the history. At a compact revision it is the stored one from before that compaction.
+    if revision > state.compacted() && !pairs.is_empty() {
+        let hash = reader.hash_kv(revision).unwrap().hashed.hash;
+        assert_eq!(hash, state.hash(revision), "history at index {index}");
+    }
+}

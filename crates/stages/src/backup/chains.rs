@@ -1,0 +1,326 @@
+//! The logs of the member's chains: turns applied entries into segments, and holds them until they are uploaded.
+//!
+//! ```text
+//!  prepare        begin               published                         interrupt, end_all, or the next chain is published
+//!     │ entries     │ segments wait       │ segments are uploaded          │ the remaining segments are uploaded
+//!     ▼ are held    ▼                     ▼ ("live")                       ▼
+//! ```
+//!
+//! The feed opens before the database is committed for the full backup, so no entry is missing between the two. While the next
+//! full backup is uploaded, both the live chain and the new one get every entry.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{ChainId, FormatError, Point, SegmentBuilder, SegmentName, Time};
+use bytes::Bytes;
+
+use super::feed::{AppliedEntry, Feed};
+use super::retry::Retry;
+use super::{Action, Clock, Settings, secrets};
+
+/// Longest delay after a failed upload.
+const UPLOAD_DELAY_MAX: Duration = Duration::from_secs(10);
+
+/// A segment that waits for its upload.
+#[derive(Debug)]
+struct Waiting {
+    name: SegmentName,
+    bytes: Bytes,
+    /// When its first entry was taken from the feed.
+    since: Duration,
+}
+
+#[derive(Debug)]
+struct Chain {
+    id: ChainId,
+    is_published: bool,
+    /// `None` after the chain has ended.
+    builder: Option<SegmentBuilder>,
+    /// The state after the last entry.
+    last: Point,
+    /// When the builder got its first entry.
+    building_since: Duration,
+    waiting: VecDeque<Waiting>,
+    /// The end of the last uploaded segment, or the full backup.
+    uploaded: Point,
+    retry: Retry,
+    retry_at: Duration,
+}
+
+impl Chain {
+    /// Appends the entries that the chain does not have yet, and a time mark.
+    fn append(
+        &mut self,
+        entries: &[AppliedEntry],
+        (now, time): (Duration, Time),
+        segment_bytes: usize,
+    ) -> Result<(), FormatError> {
+        for AppliedEntry { entry, revision } in entries {
+            let Some(builder) = &mut self.builder else { break };
+            if entry.index.0 <= self.last.index {
+                continue;
+            }
+            if builder.is_empty() {
+                self.building_since = now;
+            }
+            builder.push(entry)?;
+            self.last = Point { index: entry.index.0, revision: *revision, time };
+            if builder.is_full() || builder.len_bytes() >= segment_bytes {
+                self.cut();
+            }
+        }
+        if let Some(builder) = &mut self.builder {
+            builder.mark(self.last);
+        }
+        Ok(())
+    }
+
+    fn cut(&mut self) {
+        let Point { time, revision, .. } = self.last;
+        let segment = self.builder.as_mut().and_then(|builder| builder.finish(time, revision));
+        let since = self.building_since;
+        self.waiting.extend(segment.map(|(name, bytes)| Waiting { name, bytes, since }));
+    }
+
+    fn end(&mut self) {
+        self.cut();
+        self.builder = None;
+    }
+
+    fn is_live(&self) -> bool {
+        self.is_published && self.builder.is_some()
+    }
+
+    fn waiting_since(&self) -> Option<Duration> {
+        let building = self.builder.as_ref().filter(|builder| !builder.is_empty());
+        self.waiting.front().map(|first| first.since).or(building.map(|_| self.building_since))
+    }
+
+    fn len_bytes(&self) -> usize {
+        let building = self.builder.as_ref().map_or(0, SegmentBuilder::len_bytes);
+        building + self.waiting.iter().map(|segment| segment.bytes.len()).sum::<usize>()
+    }
+}
+
+/// The entries that were applied while the database is committed for a full backup.
+#[derive(Debug, Default)]
+struct Held {
+    entries: Vec<AppliedEntry>,
+    len_bytes: usize,
+    /// When the last of them were taken from the feed.
+    time: Option<Time>,
+}
+
+#[derive(Debug)]
+pub(super) struct Chains {
+    settings: Settings,
+    feed: Arc<Feed>,
+    held: Option<Held>,
+    /// Oldest first. At most one is live, and at most one is unpublished.
+    chains: Vec<Chain>,
+    /// The chain whose first waiting segment is being uploaded, and since when.
+    uploading: Option<(ChainId, Duration)>,
+    /// Duration of the last successful upload.
+    upload_took: Duration,
+    pub(super) interruptions: u64,
+    pub(super) archived_revision: i64,
+}
+
+impl Chains {
+    pub(super) fn new(settings: &Settings, feed: Arc<Feed>) -> Self {
+        Self {
+            settings: settings.clone(),
+            feed,
+            held: None,
+            chains: Vec::new(),
+            uploading: None,
+            upload_took: Duration::ZERO,
+            interruptions: 0,
+            archived_revision: 0,
+        }
+    }
+
+    /// Returns the published chain that gets new entries, and its last uploaded index.
+    pub(super) fn live(&self) -> Option<(ChainId, u64)> {
+        let live = self.chains.iter().find(|chain| chain.is_live());
+        live.map(|chain| (chain.id, chain.uploaded.index))
+    }
+
+    /// Returns since when the oldest entry of the newest published chain waits for its upload.
+    pub(super) fn waiting_since(&self) -> Option<Duration> {
+        self.chains.iter().rfind(|chain| chain.is_published).and_then(Chain::waiting_since)
+    }
+
+    pub(super) fn has_unarchived_entries(&self) -> bool {
+        self.waiting_since().is_some() || (self.live().is_none() && self.wants_entries())
+    }
+
+    /// Returns true if the last segments of an ended chain are about to be uploaded.
+    pub(super) fn is_finishing(&self) -> bool {
+        self.chains.iter().any(|chain| {
+            chain.builder.is_none() && !chain.waiting.is_empty() && !chain.retry.is_failing()
+        })
+    }
+
+    /// Holds the entries from now on, for a chain whose full backup is about to be captured.
+    pub(super) fn prepare(&mut self) {
+        if !self.wants_entries() {
+            // A batch that was being applied when the feed closed may have left entries or an interruption.
+            drop(self.feed.take());
+        }
+        self.held = Some(Held::default());
+        self.feed.set_open(true);
+    }
+
+    /// Starts the log of a captured backup, unless it was not prepared or was interrupted since.
+    pub(super) fn begin(&mut self, id: ChainId, start: Point, now: Duration) {
+        let Some(held) = self.held.take() else { return };
+        let mut chain = Chain {
+            id,
+            is_published: false,
+            builder: Some(SegmentBuilder::new(id, start)),
+            last: start,
+            building_since: now,
+            waiting: VecDeque::new(),
+            uploaded: start,
+            retry: Retry::new(UPLOAD_DELAY_MAX.min(self.log_interval())),
+            retry_at: now,
+        };
+        let time = held.time.unwrap_or(start.time);
+        let appended = chain.append(&held.entries, (now, time), self.segment_bytes());
+        self.chains.push(chain);
+        if let Err(error) = appended {
+            self.interrupt(&error.to_string());
+        }
+    }
+
+    /// Makes this chain the live one, if it has a log.
+    pub(super) fn published(&mut self, id: ChainId) {
+        let Some((new, older)) = self.chains.split_last_mut().filter(|(new, _)| new.id == id)
+        else {
+            return;
+        };
+        new.is_published = true;
+        self.archived_revision = new.uploaded.revision;
+        older.iter_mut().for_each(Chain::end);
+    }
+
+    pub(super) fn abandon_unpublished(&mut self) {
+        self.held = None;
+        self.chains.retain(|chain| chain.is_published);
+    }
+
+    /// Ends the chains because they cannot continue.
+    pub(super) fn interrupt(&mut self, reason: &str) {
+        if self.wants_entries() {
+            self.interruptions += 1;
+            tracing::warn!(reason, "log archiving is interrupted until the next full backup");
+            self.end_all();
+        }
+    }
+
+    pub(super) fn end_all(&mut self) {
+        self.held = None;
+        self.chains.iter_mut().for_each(Chain::end);
+    }
+
+    /// Moves the entries from the feed to the chains, and finishes the segments that are due.
+    pub(super) fn take_entries(&mut self, clock: &impl Clock, is_stopping: bool) {
+        let mut taken = self.feed.take();
+        // After the entries: a time mark must not precede an entry that it covers.
+        let (now, time) = (clock.now(), clock.time());
+        for applied in &mut taken.entries {
+            secrets::remove(&mut applied.entry, self.settings.password_hasher);
+        }
+        let segment_bytes = self.segment_bytes();
+        let append = |chain: &mut Chain| chain.append(&taken.entries, (now, time), segment_bytes);
+        if let Err(error) = self.chains.iter_mut().try_for_each(append) {
+            self.interrupt(&error.to_string());
+        }
+        if let Some(held) = &mut self.held {
+            held.len_bytes += taken.entries.iter().map(AppliedEntry::len_bytes).sum::<usize>();
+            held.entries.append(&mut taken.entries);
+            held.time = Some(time);
+        }
+        if let Some(reason) = taken.interruption {
+            self.interrupt(reason);
+        }
+        self.limit_memory();
+        // Cut early enough that the upload ends within the interval.
+        let interval = self.log_interval();
+        let margin = (2 * (self.settings.tick() + self.upload_took)).min(interval / 2);
+        for chain in self.chains.iter_mut().filter(|chain| chain.is_published) {
+            let is_due =
+                chain.waiting.is_empty() && now + margin >= chain.building_since + interval;
+            if is_due || is_stopping {
+                chain.cut();
+            }
+        }
+        self.chains.retain(|chain| chain.builder.is_some() || !chain.waiting.is_empty());
+        self.feed.set_open(self.wants_entries());
+    }
+
+    /// Returns the next upload. A published chain goes before older ones, which may be refused forever.
+    pub(super) fn next_upload(&mut self, now: Duration) -> Option<Action> {
+        if self.uploading.is_some() {
+            return None;
+        }
+        // Segments normally wait for their manifest. A large backup under heavy load takes too long for that.
+        let early_bytes = self.settings.log_bytes_max / 4;
+        let ready = self.chains.iter().filter(|chain| {
+            !chain.waiting.is_empty()
+                && chain.retry_at <= now
+                && (chain.is_published || chain.len_bytes() > early_bytes)
+        });
+        let chain = ready.max_by_key(|chain| chain.is_published)?;
+        let segment = chain.waiting.front()?;
+        self.uploading = Some((chain.id, now));
+        Some(Action::Upload(segment.name, segment.bytes.clone()))
+    }
+
+    pub(super) fn uploaded(&mut self, result: Result<(), String>, now: Duration) {
+        let Some((id, began)) = self.uploading.take() else { return };
+        let Some(chain) = self.chains.iter_mut().find(|chain| chain.id == id) else { return };
+        if let Err(error) = result {
+            chain.retry_at = chain.retry.failed("failed to upload a log segment", &error, now);
+            return;
+        }
+        chain.retry.succeeded("log segments are uploaded again");
+        self.upload_took = now - began;
+        if let Some(segment) = chain.waiting.pop_front() {
+            chain.uploaded = segment.name.end;
+        }
+        if chain.is_published {
+            self.archived_revision = self.archived_revision.max(chain.uploaded.revision);
+        }
+    }
+
+    /// Drops ended chains if memory is short, and then ends the others. Their segments stay until a new chain needs the room.
+    fn limit_memory(&mut self) {
+        let is_full = |chains: &Self| {
+            let held = chains.held.as_ref().map_or(0, |held| held.len_bytes);
+            held + chains.chains.iter().map(Chain::len_bytes).sum::<usize>()
+                > chains.settings.log_bytes_max
+        };
+        if self.wants_entries() && is_full(self) {
+            self.chains.retain(|chain| chain.builder.is_some());
+            if is_full(self) {
+                self.interrupt("the store is too slow or unreachable, and the buffer is full");
+            }
+        }
+    }
+
+    fn wants_entries(&self) -> bool {
+        self.held.is_some() || self.chains.iter().any(|chain| chain.builder.is_some())
+    }
+
+    fn log_interval(&self) -> Duration {
+        self.settings.log_interval.unwrap_or_default()
+    }
+
+    fn segment_bytes(&self) -> usize {
+        self.settings.log_bytes_max / 8
+    }
+}

@@ -1,0 +1,164 @@
+//! Copies a commit of the database to a local file, from which it is uploaded.
+//!
+//! The database cannot reuse the pages of a commit while it is being read, so reading at the store's pace would let it grow
+//! towards its quota. The copy has a name only while it is written; after a crash, the next start removes it.
+
+use std::io;
+use std::sync::Arc;
+
+use archive::{ChainId, Manifest, Point, Time};
+use backend::schema::meta;
+use sha2::{Digest as _, Sha256};
+use vfs::{Dir, File, OpenMode};
+
+use super::Settings;
+
+/// Bytes between two syncs and checks of the free space. More unsynced data would delay the syncs of the WAL.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// Why a copy failed. The member is not affected.
+#[derive(Debug, thiserror::Error)]
+pub enum SpoolError {
+    /// The disk would become too full.
+    #[error(
+        "{path} has {free_bytes} bytes free, but {needed_bytes} are needed: free some disk space"
+    )]
+    NoSpace {
+        /// The directory.
+        path: String,
+        /// Its free space.
+        free_bytes: u64,
+        /// The remaining size of the copy, plus the reserve.
+        needed_bytes: u64,
+    },
+    /// The copy cannot be written.
+    #[error("write a temporary copy of the database: {0}")]
+    Io(#[from] io::Error),
+    /// The database cannot be read, or is damaged.
+    #[error("read the database: {0}")]
+    Backend(#[from] backend::Error),
+    /// The caller cancelled the copy.
+    #[error("cancelled")]
+    Cancelled,
+}
+
+/// Checks that `dir` keeps the reserve of a defragmentation when `len_bytes` are written to it. A full disk stops the member.
+///
+/// # Errors
+/// [`SpoolError::NoSpace`], or the free space cannot be read.
+pub fn check_space(dir: &dyn Dir, len_bytes: u64, database_bytes: u64) -> Result<(), SpoolError> {
+    let needed_bytes = len_bytes + database_bytes.min(backend::DISK_RESERVE_BYTES);
+    match dir.free_bytes()? {
+        Some(free_bytes) if free_bytes < needed_bytes => {
+            let path = dir.path().display().to_string();
+            Err(SpoolError::NoSpace { path, free_bytes, needed_bytes })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The last commit of the database, with the values that describe it. It pins the commit's pages: spool it at once.
+#[derive(Debug)]
+pub struct Capture {
+    pub(super) chain: ChainId,
+    pub(super) point: Point,
+    term: u64,
+    database: backend::Snapshot,
+}
+
+impl Capture {
+    /// Captures the commit that `view` rests on, without the writes since. Read `time` after taking the view.
+    ///
+    /// # Errors
+    /// The database cannot be read.
+    pub fn new(view: &backend::View, time: Time, random: u64) -> Result<Self, backend::Error> {
+        let view = view.committed();
+        let last_row = view.last_tree_row()?.map(|row| row.revision.main);
+        // A compaction can remove the last row, and a restore can mark later revisions as compacted.
+        let revisions =
+            [last_row, meta::scheduled_compaction(&view)?, meta::finished_compaction(&view)?];
+        let revision = revisions.into_iter().flatten().fold(mvcc::FIRST_REVISION, i64::max);
+        Ok(Self {
+            chain: ChainId::new(time, random),
+            point: Point { index: meta::consistent_index(&view)?, revision, time },
+            term: meta::term(&view)?,
+            database: view.snapshot(),
+        })
+    }
+
+    /// Writes the database and its SHA-256 to a file in the database's directory, and checks the structure of that copy. Blocks.
+    ///
+    /// # Errors
+    /// [`SpoolError`]. The file is removed.
+    pub fn spool(
+        self,
+        settings: &Settings,
+        dir: &Arc<dyn Dir>,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<(Manifest, Spool), SpoolError> {
+        let Self { chain, point, term, database } = self;
+        // Both retcd and etcd remove files with this prefix when they start.
+        let name = format!("db.tmp.backup-{chain}");
+        let len_bytes = database.len_bytes();
+        let file = dir.open(&name, OpenMode::Truncate)?;
+        let copied = copy(database, &*file, &**dir, is_cancelled).and_then(|sha256| {
+            backend::check_received(dir, &name, point.index)?;
+            file.write_at(&sha256, len_bytes)?;
+            Ok(sha256)
+        });
+        let removed = dir.remove(&name);
+        let sha256 = copied?;
+        removed?;
+        let manifest = Manifest {
+            chain,
+            cluster_id: settings.cluster_id,
+            member_id: settings.member_id,
+            member_name: settings.member_name.clone(),
+            version: settings.version.clone(),
+            term,
+            point,
+            size_bytes: len_bytes + sha256.len() as u64,
+            sha256,
+        };
+        Ok((manifest, Spool { file, offset: 0 }))
+    }
+}
+
+/// Copies the database, releases its pages, and returns its SHA-256.
+fn copy(
+    mut database: backend::Snapshot,
+    file: &dyn File,
+    dir: &dyn Dir,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<[u8; 32], SpoolError> {
+    let mut hash = Sha256::new();
+    let chunk_bytes = usize::try_from(database.len_bytes()).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+    let mut chunk = vec![0; chunk_bytes];
+    while database.remaining_bytes() > 0 {
+        if is_cancelled() {
+            return Err(SpoolError::Cancelled);
+        }
+        check_space(dir, database.remaining_bytes(), database.len_bytes())?;
+        let offset = database.len_bytes() - database.remaining_bytes();
+        let len = database.read(&mut chunk)?;
+        hash.update(&chunk[..len]);
+        file.write_at(&chunk[..len], offset)?;
+        file.sync_data()?;
+    }
+    Ok(hash.finalize().into())
+}
+
+/// A copy in the format of `etcdctl snapshot save`. Dropping it frees its disk space.
+#[derive(Debug)]
+pub struct Spool {
+    file: Arc<dyn File>,
+    offset: u64,
+}
+
+impl io::Read for Spool {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let len = self.file.read_at(buf, self.offset)?;
+        self.offset += len as u64;
+        Ok(len)
+    }
+}
