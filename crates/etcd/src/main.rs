@@ -393,12 +393,19 @@ fn log_arguments(args: &[String]) {
 /// Returns the command line without passwords.
 fn without_secrets(args: &[String]) -> Vec<String> {
     let mut is_secret = false;
+    let mut previous = "";
     args.iter()
         .map(|arg| {
             let was_secret = std::mem::take(&mut is_secret);
             let bare = arg.trim_start_matches('-');
+            let flag = std::mem::replace(&mut previous, bare);
             match bare.split_once('=') {
-                _ if was_secret => "***".to_owned(),
+                _ if was_secret || flags::without_store_credentials(flag, arg) != arg => {
+                    "***".to_owned()
+                }
+                Some((name, value)) if flags::without_store_credentials(name, value) != value => {
+                    format!("--{name}=***")
+                }
                 Some((name @ ("discovery-password" | "discovery-user"), _)) => {
                     format!("--{name}=***")
                 }
@@ -479,6 +486,14 @@ fn print_stdout(text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn command_line_is_shown_without_the_credentials_of_a_store() {
+        let args =
+            ["--backup-url=s3://k:a/b@c", "--backup-s3-endpoint", "h?key=a", "--backup-url=/b"];
+        let shown = without_secrets(&args.map(str::to_owned));
+        assert_eq!(shown, ["--backup-url=***", "--backup-s3-endpoint", "***", "--backup-url=/b"]);
+    }
 
     #[test]
     fn library_has_the_defaults_of_the_flags() {

@@ -150,6 +150,6 @@ pub(super) fn redacted(name: &str, value: &str) -> String {
             Some((user, _)) => format!("{user}:***"),
             None => value.to_owned(),
         },
-        _ => crate::log::without_passwords(value),
+        _ => crate::log::without_passwords(super::without_store_credentials(name, value)),
     }
 }

@@ -37,6 +37,7 @@ mod yaml;
 
 use std::time::Duration;
 
+pub use operations::without_store_credentials;
 use server::V2ProxyOptions;
 use server::version::Version;
 pub use usage::{USAGE, long_help};

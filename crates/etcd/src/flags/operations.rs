@@ -32,7 +32,8 @@ pub(super) fn scrub_interval(get: &Lookup<'_>) -> Result<Option<Duration>, Strin
 
 /// Returns the backup settings, or `None` without `--backup-url`.
 ///
-/// In that case other `ETCD_BACKUP_*` variables are ignored, as etcd ignores them: they may belong to a backup script.
+/// In that case other `ETCD_BACKUP_*` variables are ignored, as etcd ignores them: they may belong to a backup script. So
+/// may `ETCD_BACKUP_URL` itself, so wrong settings stop the start only if the URL comes from a flag or the file.
 pub(super) fn backup(
     get: &Lookup<'_>,
     notices: &mut Vec<Notice>,
@@ -51,12 +52,35 @@ pub(super) fn backup(
         }
         return Ok(None);
     };
+    let is_variable =
+        get.values.get("backup-url").is_some_and(|given| given.source == Source::Environment);
+    match backup_settings(get, url) {
+        // The member logs an unusable URL as an error, and shows it in its metrics.
+        Ok(backup) if is_variable => Ok(Some(backup)),
+        Ok(backup) => backup.check().map(|()| Some(backup)),
+        Err(problem) if is_variable => {
+            notices.push(Notice::Warning(format!("no backups are taken: {problem}")));
+            Ok(None)
+        }
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Returns the value of a flag as logs and debug endpoints may show it. A store's URL is hidden if it may have credentials: an
+/// S3 secret can contain `/`, so the parts of such a URL cannot be told apart.
+#[must_use]
+pub fn without_store_credentials<'a>(name: &str, value: &'a str) -> &'a str {
+    let is_url = matches!(name, "backup-url" | "backup-s3-endpoint");
+    if is_url && value.contains(['@', '?', '#']) { "***" } else { value }
+}
+
+fn backup_settings(get: &Lookup<'_>, url: String) -> Result<Backup, String> {
     let text = get.text("backup-retention");
     let retention = text.parse().ok().filter(|count| *count > 0).ok_or_else(|| {
         format!("invalid value {text:?} for --backup-retention: use the number of backups to keep, at least 1")
     })?;
     let log_interval = interval(get, "backup-log-interval")?;
-    Ok(Some(Backup {
+    Ok(Backup {
         url,
         interval: interval(get, "backup-interval")?,
         retention,
@@ -65,7 +89,7 @@ pub(super) fn backup(
         s3_endpoint_ca: get.optional("backup-s3-endpoint-ca").map(PathBuf::from),
         s3_region: get.optional("backup-s3-region"),
         s3_instance_credentials: get.boolean("backup-s3-instance-credentials")?,
-    }))
+    })
 }
 
 fn interval(get: &Lookup<'_>, name: &str) -> Result<Duration, String> {

@@ -642,6 +642,22 @@ fn variables_of_a_backup_script_do_not_stop_the_member() {
 }
 
 #[test]
+fn unusable_backup_url_stops_the_start_unless_it_is_a_variable() {
+    assert!(refused(&["--backup-url=gs://bucket"]).contains("expected s3://BUCKET/PREFIX"));
+    assert!(file("backup-url: gs://bucket").is_err());
+    let endpoint = refused(&["--backup-url=s3://b", "--backup-s3-endpoint=http://u:secret@h"]);
+    assert!(endpoint.contains("--backup-s3-endpoint") && !endpoint.contains("secret"));
+
+    let parsed = run_with(&[], &[("ETCD_BACKUP_URL", "s3://key:sec/ret@bucket")]).unwrap();
+    assert!(!format!("{:?}", parsed.notices).contains("sec/ret"));
+    assert!(parsed.config.backup.unwrap().check().is_err());
+    let variables = [("ETCD_BACKUP_URL", "/backups"), ("ETCD_BACKUP_RETENTION", "7d")];
+    let parsed = run_with(&[], &variables).unwrap();
+    assert!(format!("{:?}", parsed.notices).contains("no backups are taken"));
+    assert_eq!(parsed.config.backup, None);
+}
+
+#[test]
 fn memory_limit_is_a_size_or_detected() {
     let limit = |text: &str| run(&[&format!("--memory-limit={text}")]).unwrap().config.memory_limit;
     assert_eq!(["512MiB", "512Mi", "536870912"].map(limit), [512 << 20; 3]);

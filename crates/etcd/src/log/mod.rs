@@ -226,6 +226,7 @@ const OUR_CRATES: &[&str] = &[
     "serving",
     "proxy",
     "bootstrap",
+    "stages",
     "replica",
     "machine",
     "mvcc",

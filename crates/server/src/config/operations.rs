@@ -32,6 +32,31 @@ pub struct Backup {
     pub s3_instance_credentials: bool,
 }
 
+impl Backup {
+    /// Checks the URLs, without any I/O.
+    ///
+    /// # Errors
+    /// One of them can never work. The message does not contain it.
+    pub fn check(&self) -> Result<(), String> {
+        let location = archive_store::Location::parse(&self.url)
+            .map_err(|error| format!("--backup-url: {error}"))?;
+        if location.folder().is_some() {
+            return Ok(());
+        }
+        self.store_options().check().map_err(|error| format!("--backup-s3-endpoint: {error}"))
+    }
+
+    pub(crate) fn store_options(&self) -> archive_store::Options {
+        archive_store::Options {
+            endpoint: self.s3_endpoint.clone(),
+            endpoint_ca: self.s3_endpoint_ca.clone(),
+            region: self.s3_region.clone(),
+            instance_credentials: self.s3_instance_credentials,
+            ..archive_store::Options::default()
+        }
+    }
+}
+
 /// Omits the URLs, into which an operator may have put credentials.
 impl fmt::Debug for Backup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

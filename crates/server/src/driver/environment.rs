@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use machine::{Effect, Machine, Membership, Version};
 use prost::Message as _;
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
+use stages::backup::Tap;
 use stages::defrag::Cancellation;
 use stages::stall::Stage;
 use stages::watch::Work;
@@ -55,6 +56,8 @@ pub(crate) struct MemberEnvironment {
     /// The v2 store, whose watchers have to look for events; `None` from 3.6 on.
     pub(crate) v2: Option<Arc<V2State>>,
     pub(crate) response_memory: ResponseMemory,
+    /// Passes applied entries to the log archive; `None` without `--backup-log`.
+    pub(crate) archive: Option<Tap>,
     pub(crate) callback_state: CallbackState,
 }
 
@@ -248,6 +251,9 @@ impl Environment for MemberEnvironment {
     }
 
     fn batch_begins(&mut self, entries: &[replica::Committed]) {
+        if let Some(archive) = &mut self.archive {
+            archive.batch_begins(entries);
+        }
         self.callback_state.logs_entries = tracing::enabled!(tracing::Level::DEBUG);
         if self.callback_state.logs_entries {
             tracing::debug!(num_entries = entries.len(), "Applying entries");
@@ -280,6 +286,9 @@ impl Environment for MemberEnvironment {
         took: Duration,
     ) {
         self.response_memory.end_entry(applied.is_response_cut);
+        if let Some(archive) = &mut self.archive {
+            archive.entry_applied(machine);
+        }
         self.count(applied, took);
         if took > self.config.warning_apply_duration {
             let form = log_format::Form::of(self.apply_log.version);
@@ -291,6 +300,9 @@ impl Environment for MemberEnvironment {
 
     fn batch_applied(&mut self, machine: &Machine) {
         self.response_memory.end_batch();
+        if let Some(archive) = &mut self.archive {
+            archive.batch_applied();
+        }
         self.share_progress(machine);
     }
 
@@ -394,6 +406,9 @@ impl Environment for MemberEnvironment {
     }
 
     fn installed(&mut self, machine: &Machine) {
+        if let Some(archive) = &self.archive {
+            archive.installed();
+        }
         self.access.tell_switch(self.callback_state.had_auth);
         self.watch.send_all([Work::PermissionsChanged]);
         self.share_compaction(machine.reader().compact_revision());

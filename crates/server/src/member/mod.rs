@@ -35,6 +35,7 @@ use tokio::task::JoinSet;
 
 use crate::driver::Failure;
 use crate::state::Server;
+use crate::tasks::backup::BackupThread;
 use crate::version::Version;
 pub use process::{RunError, signal, systemd};
 use serve::ClientListeners;
@@ -52,6 +53,7 @@ pub struct Member {
     /// A failure that [`Member::ready`] has seen, and that is not reported yet.
     failure: Option<Failure>,
     tasks: JoinSet<()>,
+    backups: Option<BackupThread>,
     stopping: Stopping,
     listeners: JoinSet<()>,
     /// Client listeners that wait for the member to be ready.

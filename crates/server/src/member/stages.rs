@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use peer::{Dialler, Identity, MemberRow, Options, Transport};
 use stages::apply::Policy;
+use stages::backup::Tap;
 use stages::log::LogFiles;
 use stages::{ApplyStage, Committer, LogWriter, NodeLoop};
 use tokio::sync::watch;
@@ -37,6 +38,7 @@ use crate::pipeline::{Pipeline, Work};
 use crate::state::leases::Leases;
 use crate::state::v2::V2State;
 use crate::state::{LocalMember, RaftNode, Server, Storage};
+use crate::tasks::backup::{self, BackupThread};
 use crate::tasks::cluster_version;
 use crate::tasks::compactor;
 use crate::tasks::corruption;
@@ -45,7 +47,7 @@ use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
-use crate::tasks::{auto_defrag, backup, scrub};
+use crate::tasks::{auto_defrag, scrub};
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -161,6 +163,7 @@ impl Member {
         let (failures, failed) = Failures::channel(node_sender.clone());
         let preallocator = wal.preallocator();
         preallocate_sender.send_all([()]);
+        let feed = backup::feed(config, &limits);
         let env = MemberEnvironment {
             epoch,
             ids,
@@ -179,6 +182,7 @@ impl Member {
             watch: watch_sender,
             v2,
             response_memory: ResponseMemory::new(&server),
+            archive: feed.clone().map(Tap::new),
             callback_state: CallbackState::default(),
         };
         let log_files = LogFiles {
@@ -267,6 +271,7 @@ impl Member {
         if let Some(stages) = own_stages {
             node.start_threads(*stages).map_err(stage_error)?;
         }
+        let snap_dir = Arc::clone(&dirs.snap);
         let committer = Committer::new(backend.clone(), dirs.snap, config.snapshot_catchup_entries);
         let hub = Arc::clone(&watching);
         let stages = vec![
@@ -295,7 +300,6 @@ impl Member {
         tasks.spawn(old_patch_versions::watch(Arc::clone(&server)));
         tasks.spawn(stall::watch(Arc::clone(&server), activities));
         tasks.spawn(auto_defrag::run(Arc::clone(&server)));
-        tasks.spawn(backup::run(Arc::clone(&server)));
         tasks.spawn(scrub::run(Arc::clone(&server)));
         tasks.spawn(descriptors::watch());
         tasks.spawn(v2_expiry::run(Arc::clone(&server)));
@@ -303,6 +307,7 @@ impl Member {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
         }
         let member = Self {
+            backups: BackupThread::start(&server, feed, snap_dir),
             server,
             stages,
             failures: failed,

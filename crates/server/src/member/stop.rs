@@ -141,6 +141,7 @@ impl Member {
 
     /// Ends everything that runs, the stages with the given order. Returns the first failure that is not reported yet.
     async fn close(&mut self, order: Work) -> Result<(), Failure> {
+        let is_graceful = !matches!(order, Work::Abort);
         self.stopping.others.send_replace(true);
         self.tasks.abort_all();
         if let Some(transport) = self.server.peers.transport() {
@@ -155,6 +156,9 @@ impl Member {
         self.stages.drain(..).for_each(|stage| drop(stage.join()));
         self.server.pipeline.waiters.clear();
         self.listeners.shutdown().await;
+        if let Some(backups) = self.backups.take() {
+            backups.stop(is_graceful && self.failure.is_none()).await;
+        }
         if let Some(exporter) = self.exporter.take() {
             exporter.shutdown(traces::SHUTDOWN_LIMIT).await;
         }

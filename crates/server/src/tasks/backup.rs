@@ -1,7 +1,220 @@
-//! Scheduled backups.
+//! Scheduled backups and log archiving: runs the decisions of [`stages::backup`] against the real store.
+//!
+//! They run on a thread with its own runtime, so that encoding, hashing and TLS never occupy a worker that serves requests. That
+//! thread also outlives the stages at a shutdown, for the upload of the last entries.
+
+mod actions;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use archive::Time;
+use archive_store::Location;
+use proto::etcdserverpb::AlarmType;
+use stages::backup::{self, Backups, Clock, Feed, Settings, Standing, Status};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use crate::access::Passwords;
+use crate::config::{self, Config};
 use crate::state::Server;
+use actions::Actions;
 
-pub(crate) async fn run(_server: Arc<Server>) {}
+/// Longest wait for the last upload at a shutdown. With the other waits, it fits into Docker's ten seconds.
+const LAST_UPLOAD_LIMIT: Duration = Duration::from_secs(2);
+
+/// Longest wait for file operations after that. A folder on a hung mount must not keep the member from stopping.
+const FILE_IO_LIMIT: Duration = Duration::from_millis(500);
+
+/// Most threads for file operations. Each attempt on a hung mount leaves one behind.
+const FILE_THREADS_MAX: usize = 32;
+
+/// Returns the queue of applied entries, or `None` without `--backup-log`.
+pub(crate) fn feed(config: &Config, limits: &memory::Limits) -> Option<Arc<Feed>> {
+    let is_on = config.backup.as_ref().is_some_and(|backup| backup.log_interval.is_some());
+    is_on.then(|| Arc::new(Feed::new(buffer_bytes(limits))))
+}
+
+/// Returns the memory for the feed, and for the segments that wait for their upload.
+fn buffer_bytes(limits: &memory::Limits) -> usize {
+    usize::try_from(limits.total_bytes / 32).unwrap_or(usize::MAX).clamp(8 << 20, 128 << 20)
+}
+
+/// The thread of the backups. Dropping this ends it without a last upload.
+#[derive(Debug)]
+pub(crate) struct BackupThread {
+    stop: oneshot::Sender<()>,
+    /// Closed when the thread has released the database.
+    ended: oneshot::Receiver<()>,
+}
+
+impl BackupThread {
+    /// Starts the thread if backups are configured. A failure is only logged: the member runs without backups.
+    pub(crate) fn start(
+        server: &Arc<Server>,
+        feed: Option<Arc<Feed>>,
+        snap_dir: Arc<dyn vfs::Dir>,
+    ) -> Option<Self> {
+        let config = server.config.backup.as_ref()?;
+        let started = Self::spawn(server, config, feed, snap_dir);
+        let failed = |error: &_| {
+            tracing::error!(error, "no backups are taken: correct the settings and restart");
+            server.metrics.backup.set(Status { backup_failures: 1, ..Status::default() }, None);
+        };
+        started.map_err(|error| error.to_string()).inspect_err(failed).ok()
+    }
+
+    fn spawn(
+        server: &Arc<Server>,
+        config: &config::Backup,
+        feed: Option<Arc<Feed>>,
+        snap_dir: Arc<dyn vfs::Dir>,
+    ) -> Result<Self, Box<dyn std::error::Error>> {
+        config.check()?;
+        let location = Location::parse(&config.url)?;
+        tracing::info!(
+            url = %location,
+            interval = gotext::format_duration(config.interval),
+            retention = config.retention,
+            log_interval = config.log_interval.map(gotext::format_duration),
+            "backups are enabled"
+        );
+        let settings = Settings {
+            cluster_id: server.local.cluster_id,
+            member_id: server.local.member_id,
+            member_name: server.config.name.clone(),
+            version: server.local.version.to_string(),
+            interval: config.interval,
+            retention: config.retention,
+            log_interval: config.log_interval,
+            log_bytes_max: buffer_bytes(&server.memory.limits),
+            password_hasher: Some(Passwords::hash_logged),
+        };
+        let feed = feed.unwrap_or_else(|| Arc::new(Feed::new(0)));
+        let backups = Backups::new(settings.clone(), feed, Duration::ZERO);
+        let actions = Actions::new(server, settings, (location, config.store_options()), snap_dir);
+        let (stop, stopped) = oneshot::channel();
+        let (end, ended) = oneshot::channel();
+        std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
+            let _end = end;
+            let mut runtime = tokio::runtime::Builder::new_current_thread();
+            runtime.enable_all().thread_name("backup-io").max_blocking_threads(FILE_THREADS_MAX);
+            match runtime.build() {
+                Ok(runtime) => {
+                    runtime.block_on(run(backups, Arc::new(actions), stopped));
+                    runtime.shutdown_timeout(FILE_IO_LIMIT);
+                }
+                Err(error) => {
+                    tracing::error!(%error, "no backups are taken: cannot start a runtime")
+                }
+            }
+        })?;
+        Ok(Self { stop, ended })
+    }
+
+    /// Ends the thread. With `uploads_rest`, it first uploads the remaining entries; call this after the stages have ended.
+    pub(crate) async fn stop(self, uploads_rest: bool) {
+        let Self { stop, ended } = self;
+        // Both errors mean that the thread has ended.
+        if uploads_rest {
+            let _ = stop.send(());
+        } else {
+            drop(stop);
+        }
+        let _ = ended.await;
+    }
+}
+
+/// The real clocks.
+struct Clocks(Instant);
+
+impl Clock for Clocks {
+    fn now(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    fn time(&self) -> Time {
+        time_of_day()
+    }
+}
+
+fn time_of_day() -> Time {
+    let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    // Rounded up, so that a time mark never precedes an entry that it covers.
+    Time(u64::try_from(unix.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+}
+
+async fn run(mut backups: Backups, actions: Arc<Actions>, mut stopped: oneshot::Receiver<()>) {
+    let clocks = Clocks(Instant::now());
+    let mut running = JoinSet::new();
+    let mut deadline = None;
+    loop {
+        for action in backups.poll(&clocks, standing(&actions.server)) {
+            running.spawn(Arc::clone(&actions).run(action));
+        }
+        share(&actions.server, backups.status(), &clocks);
+        if let Some(deadline) = deadline {
+            if !backups.has_unarchived_entries() {
+                break;
+            } else if Instant::now() >= deadline {
+                tracing::warn!(
+                    archived_revision = backups.status().archived_revision,
+                    "stopping before the last entries are archived: the store is too slow or unreachable"
+                );
+                break;
+            }
+        }
+        tokio::select! {
+            Some(ended) = running.join_next() => match ended {
+                Ok(event) => {
+                    if let Some(next) = backups.handle(event, &clocks) {
+                        running.spawn(Arc::clone(&actions).run(next));
+                    }
+                }
+                Err(error) => {
+                    tracing::error!(%error, "no more backups are taken: restart the member");
+                    break;
+                }
+            },
+            order = &mut stopped, if deadline.is_none() => {
+                if order.is_err() {
+                    break;
+                }
+                backups.stop();
+                deadline = Some(Instant::now() + LAST_UPLOAD_LIMIT);
+            }
+            () = tokio::time::sleep(backups.tick()) => {}
+        }
+    }
+    actions.is_stopped.store(true, Ordering::Relaxed);
+    let status = Status { is_backing_up: false, is_archiving: false, ..backups.status() };
+    share(&actions.server, status, &clocks);
+}
+
+fn standing(server: &Server) -> Standing {
+    let (status, known) = (&server.raft.status, server.cluster.get());
+    let (leader, members) = (status.leader(), known.membership.members().map(|member| member.id));
+    Standing {
+        is_current: leader != raft::NodeId::NONE && status.stalled().is_none(),
+        is_damaged: is_damaged(server),
+        turn: backup::turn(server.local.member_id, leader.0, members),
+    }
+}
+
+/// Returns true if scrubbing has quarantined this member, or a corruption check has raised an alarm for it.
+fn is_damaged(server: &Server) -> bool {
+    let alarms = server.cluster.get().alarms.list(AlarmType::Corrupt.into());
+    server.jobs.borrow().is_quarantined
+        || alarms.iter().any(|alarm| alarm.member_id == server.local.member_id)
+}
+
+/// Shows the status to the peers and on the metrics page.
+fn share(server: &Server, status: Status, clocks: &Clocks) {
+    server.metrics.backup.set(status, status.unarchived_since.map(|since| clocks.0 + since));
+    server.jobs.send_if_modified(|jobs| {
+        let before = (jobs.is_backing_up, jobs.is_archiving);
+        (jobs.is_backing_up, jobs.is_archiving) = (status.is_backing_up, status.is_archiving);
+        before != (status.is_backing_up, status.is_archiving)
+    });
+}

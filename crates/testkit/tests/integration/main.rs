@@ -18,4 +18,5 @@ mod kill;
 mod metrics;
 mod point_in_time;
 mod released;
+mod scheduled_backups;
 mod tracing;

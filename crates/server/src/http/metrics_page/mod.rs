@@ -4,6 +4,7 @@
 //! value from a [`Scrape`]. The page and `docs/metrics.md` are both written from these rows. To add a metric, add a row to one of
 //! the [`SECTIONS`]; the test in `reference` then prints the command that rewrites the manual.
 
+mod backup;
 mod member;
 mod metric;
 mod peers;
@@ -35,6 +36,7 @@ const SECTIONS: &[(&str, &[Metric])] = &[
     ("Database", storage::DATABASE),
     ("WAL and raft snapshots", storage::WAL),
     ("Peers", peers::PEERS),
+    ("Backups", backup::BACKUPS),
     ("Process", process::PROCESS),
     ("gRPC proxy and v2 store", process::ALWAYS_ZERO),
 ];

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use machine::Version;
 
+use super::backup::{WITH_BACKUPS, WITH_LOG};
 use super::metric::{EXTENSIVE, IN_CLUSTER, Metric};
 use super::{SECTIONS, all};
 use crate::listen::test_server::TestServer;
@@ -68,7 +69,7 @@ async fn single_member_exports_metrics_under_their_documented_conditions() {
                         _ if !(metric.is_in_version)(version) => false,
                         [] => true,
                         [EXTENSIVE] => is_extensive,
-                        [IN_CLUSTER, ..] => false,
+                        [IN_CLUSTER | WITH_BACKUPS | WITH_LOG, ..] => false,
                         _ => continue,
                     };
                     let is_on_page = page.contains(&format!("# TYPE {} ", metric.name));

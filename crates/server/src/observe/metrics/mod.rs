@@ -20,6 +20,7 @@
 //!
 //! Upstream: the `metrics.go` of each package (3.5.30).
 
+pub(crate) mod backup;
 pub(crate) mod calls;
 pub(crate) mod process;
 pub(crate) mod text;
@@ -41,6 +42,7 @@ use calls::Calls;
 /// All metrics that a member records.
 #[derive(Debug)]
 pub(crate) struct Metrics {
+    pub(crate) backup: backup::Backup,
     pub(crate) consensus: Consensus,
     pub(crate) log: Log,
     pub(crate) applying: Applying,
@@ -63,6 +65,7 @@ impl Metrics {
     /// `--metrics=extensive` does.
     pub(crate) fn new(version: Version, is_extensive: bool) -> Self {
         Self {
+            backup: backup::Backup::default(),
             consensus: Consensus::default(),
             log: Log::default(),
             applying: Applying::default(),

@@ -1,0 +1,294 @@
+//! `--backup-url` and `--backup-log` with real processes and real stores. The simulator covers the timing and the faults in between.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+use testenv::CommandExt as _;
+use testkit::embed;
+use testkit::member::{self, Member, Options};
+use testkit::programs::{self, Programs};
+use testkit::s3::S3Server;
+
+use crate::common;
+use crate::http::get;
+
+const SUCCESSES: &str = "retcd_backup_successes_total";
+const FAILURES: &str = "retcd_backup_failures_total{operation=\"backup\"}";
+const LAST_SUCCESS: &str = "retcd_backup_last_success_timestamp_seconds";
+const ACTIVE: &str = "retcd_backup_log_active";
+const ARCHIVED: &str = "retcd_backup_log_revision";
+const SECRET: &str = "very/secret";
+
+struct Site {
+    ours: Programs,
+    folder: TempDir,
+    /// The store, and the variables for it.
+    url: String,
+    environment: Vec<(String, String)>,
+}
+
+impl Site {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let url = folder.path().join("backups").display().to_string();
+        Self { ours: programs::ours().unwrap(), folder, url, environment: Vec::new() }
+    }
+
+    fn set(&mut self, variables: &[(&str, impl ToString)]) {
+        let owned = variables.iter().map(|(name, value)| ((*name).to_owned(), value.to_string()));
+        self.environment.extend(owned);
+    }
+
+    fn options(&self, name: &str, flags: &[&str]) -> Options {
+        let mut options = Options::new(&self.ours.etcd, &self.folder.path().join(name)).with(flags);
+        options.environment = self.environment.clone();
+        options.environment.push(("ETCD_BACKUP_URL".to_owned(), self.url.clone()));
+        options
+    }
+
+    fn start(&self, name: &str, flags: &[&str]) -> Member {
+        Member::start(&self.options(name, flags)).unwrap()
+    }
+
+    #[track_caller]
+    fn run(&self, program: &Path, line: &str) -> String {
+        let mut command = Command::new(program);
+        command.args(line.split_whitespace()).envs(self.environment.iter().cloned());
+        let output = command.timed_output().unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[track_caller]
+    fn etcdctl(&self, member: &Member, line: &str) -> String {
+        let endpoint = member.url();
+        self.run(
+            &self.ours.etcdctl,
+            &format!("--endpoints {endpoint} --command-timeout 60s {line}"),
+        )
+    }
+
+    /// Restores a file or the latest state of a store, and starts `program` on the result.
+    fn restore(&self, source: &str, program: &Path) -> Member {
+        let data = self.folder.path().join("restored");
+        let line = format!(
+            "snapshot restore {source} --data-dir {} --name m1 --initial-cluster m1=http://127.0.0.1:2380 \
+             --initial-advertise-peer-urls http://127.0.0.1:2380",
+            data.display()
+        );
+        self.run(self.ours.etcdutl.as_deref().unwrap(), &line);
+        Member::start(&Options::new(program, &data)).unwrap()
+    }
+
+    /// Returns the files below the store's folder, sorted.
+    fn files(&self) -> Vec<PathBuf> {
+        let mut files = vec![PathBuf::from(&self.url)];
+        while let Some(at) = files.iter().position(|path| path.is_dir()) {
+            let entries = fs::read_dir(files.remove(at)).unwrap();
+            files.extend(entries.map(|entry| entry.unwrap().path()));
+        }
+        files.sort();
+        files
+    }
+
+    fn snapshots(&self) -> Vec<PathBuf> {
+        let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|end| end == "db");
+        self.files().into_iter().filter(is_snapshot).collect()
+    }
+}
+
+fn metric(member: &Member, name: &str) -> f64 {
+    let (_, page) = get(&member.endpoint(), "/metrics");
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap_or_else(|| panic!("{name} is missing")).parse().unwrap()
+}
+
+#[track_caller]
+fn until(member: &Member, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out:\n{}", member.log_tail());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Waits until a metric has reached a value.
+#[track_caller]
+fn reach(member: &Member, name: &str, value: f64) {
+    until(member, || metric(member, name) >= value);
+}
+
+/// Stops a member, and returns its log, which must not have the secret.
+fn stop(member: Member) -> String {
+    assert!(!get(&member.endpoint(), "/debug/vars").1.contains(SECRET));
+    let path = member.options().log_path();
+    member.stop().unwrap();
+    let read = || fs::read_to_string(&path).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !read().contains("closed etcd server") {
+        assert!(Instant::now() < deadline, "{}", read());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    assert!(!read().contains(SECRET));
+    read()
+}
+
+#[test]
+fn backups_are_ordinary_snapshots_and_an_empty_cluster_displaces_none() {
+    let site = Site::new();
+    let flags = ["--backup-interval=300ms", "--backup-retention=2"];
+    let member = site.start("good", &flags);
+    site.etcdctl(&member, "put k v");
+    reach(&member, SUCCESSES, metric(&member, SUCCESSES) + 5.0);
+    assert!(metric(&member, LAST_SUCCESS) > 0.0);
+    assert!(!get(&member.endpoint(), "/metrics").1.contains("retcd_backup_log"));
+    stop(member);
+    // The stop may have interrupted a backup or its pruning.
+    let (files, snapshots) = (site.files(), site.snapshots());
+    assert!((2..=3).contains(&snapshots.len()), "{files:?}");
+
+    // This cluster even has the same id.
+    let empty = site.start("empty", &flags);
+    reach(&empty, FAILURES, 3.0);
+    assert_eq!(site.files(), files);
+    let log = stop(empty);
+    assert_eq!(log.matches("the cluster is empty, but the store has a backup").count(), 1, "{log}");
+
+    let Some(real) = programs::real_or_skip() else { return };
+    site.run(
+        real.etcdutl.as_deref().unwrap(),
+        &format!("snapshot status {}", snapshots[1].display()),
+    );
+    let restored = site.restore(snapshots[1].to_str().unwrap(), &real.etcd);
+    assert_eq!(site.etcdctl(&restored, "get k"), "k\nv\n");
+}
+
+#[test]
+fn shutdown_uploads_the_last_entries_without_their_secrets() {
+    let site = Site::new();
+    let member =
+        site.start("data", &["--backup-log", "--backup-log-interval=1h", "--bcrypt-cost=4"]);
+    reach(&member, ACTIVE, 1.0);
+    site.etcdctl(&member, "user add root:plain-password");
+    site.etcdctl(&member, "auth enable");
+    let login = r#"{"name":"root","password":"plain-password"}"#;
+    let mut socket = testenv::connect(member.endpoint()).unwrap();
+    let head = format!("POST /v3/auth/authenticate HTTP/1.0\r\nContent-Length: {}", login.len());
+    std::io::Write::write_all(&mut socket, format!("{head}\r\n\r\n{login}").as_bytes()).unwrap();
+    let response = std::io::read_to_string(socket).unwrap();
+    let (token, _) = response.split_once("\"token\":\"").unwrap().1.split_once('.').unwrap();
+    site.etcdctl(&member, "--user root:plain-password put k last-value");
+    stop(member);
+
+    let stored: Vec<u8> = site.files().iter().flat_map(|path| fs::read(path).unwrap()).collect();
+    let stored = String::from_utf8_lossy(&stored);
+    assert!(stored.contains("last-value"));
+    assert!(!stored.contains(token) && !stored.contains("plain-password"));
+    let restored = site.restore(&site.url, &site.ours.etcd);
+    assert_eq!(site.etcdctl(&restored, "--user root:plain-password get k"), "k\nlast-value\n");
+}
+
+#[test]
+fn peer_takes_over_archiving_in_a_cluster_with_a_go_member() {
+    if !embed::are_there_or_skip() {
+        return;
+    }
+    let _lock = common::cluster_lock();
+    let mut site = Site::new();
+    // etcd gets the variables too, and ignores them.
+    site.set(&[("ETCD_BACKUP_LOG", "true"), ("ETCD_BACKUP_LOG_INTERVAL", "500ms")]);
+    let (go, ours) = (embed::find("3.5").unwrap(), &site.ours.etcd);
+    let chooser = site.folder.path().join("etcd");
+    let script =
+        format!("#!/bin/sh\n[ \"$1\" = --name=m1 ] && exec {go:?} \"$@\"\nexec {ours:?} \"$@\"\n");
+    fs::write(&chooser, script).unwrap();
+    fs::set_permissions(&chooser, fs::Permissions::from_mode(0o755)).unwrap();
+    let options = Options { program: chooser, ..site.options("cluster", &[]) };
+    let mut members = member::start_cluster(&options, 3).unwrap();
+    let go = members.remove(0);
+    site.etcdctl(&go, "put a 1");
+    until(&members[0], || {
+        let archivers = members.iter().filter(|member| metric(member, ACTIVE) == 1.0);
+        archivers.map(|member| metric(member, ARCHIVED)).eq([2.0])
+    });
+    let archiver = members.iter().position(|member| metric(member, ACTIVE) == 1.0).unwrap();
+    members.remove(archiver).kill().unwrap();
+    let successor = members.remove(0);
+    reach(&successor, ACTIVE, 1.0);
+    site.etcdctl(&go, "put b 2");
+    reach(&successor, ARCHIVED, 3.0);
+    drop((go, successor));
+    let restored = site.restore(&site.url, &embed::find("3.5").unwrap());
+    assert_eq!(site.etcdctl(&restored, "get a c"), "a\n1\nb\n2\n");
+}
+
+#[test]
+fn member_without_a_quorum_takes_no_backup() {
+    let _lock = common::cluster_lock();
+    let mut site = Site::new();
+    site.set(&[("ETCD_BACKUP_INTERVAL", "400ms")]);
+    let mut members = member::start_cluster(&site.options("cluster", &[]), 2).unwrap();
+    reach(&members[0], LAST_SUCCESS, 1.0);
+    members.pop().unwrap().kill().unwrap();
+    let alone = &members[0];
+    until(alone, || {
+        metric(alone, "etcd_server_has_leader") + metric(alone, "retcd_backup_inflight") == 0.0
+    });
+    let files = site.files();
+    std::thread::sleep(Duration::from_millis(1200));
+    assert_eq!(site.files(), files);
+}
+
+#[test]
+fn s3_store_gets_the_log_and_wrong_credentials_only_fail_the_backups() {
+    let Some(s3) = S3Server::start() else { return };
+    let mut site = Site::new();
+    site.url = s3.url("scheduled");
+    site.set(&s3.env());
+    let flags = ["--backup-log", "--backup-log-interval=300ms"];
+    let member = site.start("data", &flags);
+    reach(&member, ACTIVE, 1.0);
+    site.etcdctl(&member, "put k v");
+    reach(&member, ARCHIVED, 2.0);
+    stop(member);
+    let restored = site.restore(&site.url, &site.ours.etcd);
+    assert_eq!(site.etcdctl(&restored, "get k"), "k\nv\n");
+
+    site.set(&[("AWS_SECRET_ACCESS_KEY", SECRET)]);
+    let member = site.start("other", &flags);
+    reach(&member, FAILURES, 2.0);
+    site.etcdctl(&member, "put k v");
+    assert!(metric(&member, "retcd_backup_log_lag_seconds") > 0.0);
+    assert_eq!(stop(member).matches("cannot take backups").count(), 1);
+}
+
+#[test]
+fn store_that_hangs_delays_neither_requests_nor_the_shutdown() {
+    let store = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut site = Site::new();
+    site.url = "s3://bucket".to_owned();
+    site.set(&[("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", SECRET)]);
+    let endpoint = format!("--backup-s3-endpoint=http://{}", store.local_addr().unwrap());
+    let member = site.start("data", &["--backup-log", &endpoint]);
+    let _request = testenv::accept(&store).unwrap();
+    site.etcdctl(&member, "put k v");
+    assert_eq!(site.etcdctl(&member, "get k"), "k\nv\n");
+    // The request has not timed out, so nothing has waited for it.
+    assert_eq!((metric(&member, FAILURES), metric(&member, LAST_SUCCESS)), (0.0, 0.0));
+    assert!(!stop(member).contains("cannot take backups"));
+}
+
+#[test]
+fn unusable_url_in_a_variable_is_only_logged() {
+    let mut site = Site::new();
+    site.url = format!("s3://key:{SECRET}@bucket");
+    let member = site.start("data", &[]);
+    site.etcdctl(&member, "put k v");
+    assert_eq!((metric(&member, FAILURES), metric(&member, LAST_SUCCESS)), (1.0, 0.0));
+    assert!(stop(member).contains("it must not contain credentials"));
+}
