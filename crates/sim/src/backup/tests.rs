@@ -140,7 +140,8 @@ fn snapshot_from_the_leader_starts_a_new_chain_even_without_later_entries() {
 
 #[test]
 fn short_outage_continues_the_chain_and_overflow_starts_one_new_chain() {
-    let (mut world, archiver) = World::archiving(|settings| settings.log_bytes_max = 8192);
+    let (mut world, archiver) =
+        World::archiving(|settings| (settings.log_bytes_max, settings.retention) = (8192, 5));
     world.outage_until = world.now.0 + seconds(2);
     world.run_for(seconds(4));
     world.check_recovery();

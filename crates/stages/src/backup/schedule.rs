@@ -102,8 +102,14 @@ pub(super) fn decide(settings: &Settings, situation: Situation, survey: &Survey)
         Some(last) => age_of(last.point.time).into_iter().chain(own_backup_age).min(),
         None => None,
     };
-    let due_in = age.map_or(Duration::ZERO, |age| settings.interval.saturating_sub(age));
     let peer_archives = peers.iter().any(|peer| peer.is_archiving);
+    // In a shared store, the member that archives goes first. It also does the deleting: to others, its chain looks finished while
+    // the cluster is idle.
+    let is_standby = !is_archiving
+        && peer_archives
+        && last.is_some_and(|last| last.member_id != settings.member_id);
+    let grace = if is_standby { settings.turn_duration() } else { Duration::ZERO };
+    let due_in = age.map_or(Duration::ZERO, |age| (settings.interval + grace).saturating_sub(age));
     let with_log = settings.log_interval.is_some() && (is_archiving || !peer_archives);
     if !due_in.is_zero() {
         if is_archiving || !with_log {
@@ -122,9 +128,7 @@ pub(super) fn decide(settings: &Settings, situation: Situation, survey: &Survey)
     if !is_archiving && deferred_for < DEFERRAL_MAX && peers.iter().any(|peer| peer.is_backing_up) {
         return Decision::Defer;
     }
-    // In a shared store, deleting is left to the member that archives: its chain looks finished while the cluster is idle.
-    let is_shared = last.is_some_and(|last| last.member_id != settings.member_id);
-    Decision::BackUp { with_log, prunes: with_log || !(peer_archives && is_shared) }
+    Decision::BackUp { with_log, prunes: !is_standby }
 }
 
 /// Returns the time that must pass after the last of these recent backups before another chain starts.
