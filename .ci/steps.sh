@@ -67,6 +67,7 @@ step_start() {
 step_tests() {
     local optional=clusters
     conda_install pwsh powershell
+    conda_install weed seaweedfs
     has_shared raft-testdata upstream_scripts || optional+=" shared"
     has_shared formats/fixtures check_data_reports_no_problem_for_shared_fixtures || optional+=" shared"
     CI=true RETCD_OPTIONAL=$optional RETCD_CLUSTERS=apart RETCD_BIN_DIR="$bin" RETCD_SHARED="$shared" \

@@ -34,5 +34,5 @@ jobs:
       # GitHub sets CI=true, so a missing prerequisite fails its test unless it is listed here. Only .ci/run provides these.
       - name: cargo xtask check
         env:
-          RETCD_OPTIONAL: etcd root shared
+          RETCD_OPTIONAL: etcd root shared weed
         run: cargo xtask check
