@@ -52,3 +52,31 @@ fn revert_refuses_the_backup_of_another_cluster_unless_told() {
     std::fs::write(&path, bytes).unwrap();
     check(source.revert(2, &backup), 1, &["sha256"]);
 }
+
+#[test]
+fn revert_reads_a_compacted_revision_from_the_archived_log() {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", store.path().display());
+    let flags = [&format!("--backup-url={url}"), "--backup-log", "--backup-log-interval=1s"];
+    let server = Server::ours(&flags);
+    let backup = format!("--from-backup={url}");
+    // Only revisions after the full backup are archived.
+    until("the full backup", || {
+        server.run("put a/1 first");
+        let list = Command::new(programs::ours().unwrap().etcdutl.unwrap())
+            .args(["snapshot", "list", &url])
+            .timed_output();
+        String::from_utf8(list.unwrap().stdout).unwrap().contains("Z-")
+    });
+    server.run("put a/1 good");
+    let revision = server.revision();
+    server.run("del a/1");
+    server.run(&format!("compaction {}", revision + 1));
+    until("the segment", || server.revert(revision, &format!("{backup} --dry-run")).0 == 0);
+    check(server.revert(revision, &backup), 0, &["1 restored"]);
+    assert_eq!(server.content(), "a/1 good");
+    check(server.revert(revision + 100, &backup), 1, &["revision"]);
+
+    let other = Server::ours(&["--initial-cluster-token=other"]);
+    check(other.revert(revision, &backup), 1, &["its cluster id is", "--allow-other-cluster"]);
+}
