@@ -63,6 +63,7 @@ mod view;
 mod writer;
 
 pub use bolt::RetiredFile;
+pub use bolt::Scrub;
 pub use commit::{CommitJob, CommitStats};
 pub use defrag::{DISK_RESERVE_BYTES, DefragJob, DefragStats, Rewrite};
 pub use download::{Download, Downloaded};

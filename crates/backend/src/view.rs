@@ -298,6 +298,11 @@ impl View {
         self.tree.check()
     }
 
+    /// Checks about `bytes` more bytes of the committed tree against the disk. See [`bolt::Scrub::step`].
+    pub fn scrub(&self, scrub: &mut bolt::Scrub, bytes: u64) -> Result<Option<u64>, Error> {
+        Ok(scrub.step(&self.tree, bytes)?)
+    }
+
     /// The buffers, newest first.
     pub(crate) fn layers(&self) -> impl DoubleEndedIterator<Item = &Layer> {
         std::iter::once(&self.current).chain(&self.committing)

@@ -23,6 +23,11 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Reads at `offset` until `buf` is full or the file ends; returns the number of bytes read.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// Like [`File::read_at`], but bypasses the page cache if the file system can. Slow: for finding damage on the disk.
+    fn read_from_disk(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read_at(buf, offset)
+    }
+
     /// Writes all of `data` at `offset`, and extends the file if necessary.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
 

@@ -6,6 +6,7 @@
 //! Offline tools run as another user than the member, often root, and in directories that they do not control. They use
 //! [`RealDir::open_for_tool`] and [`single_file`].
 
+mod direct;
 mod owner;
 mod single;
 
@@ -350,6 +351,16 @@ impl File for RealFile {
             }
         }
         Ok(done)
+    }
+
+    fn read_from_disk(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        match direct::reopen(&self.file).map(|file| direct::read_at(&file, buf, offset)) {
+            Some(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {
+                self.read_at(buf, offset)
+            }
+            Some(read) => read,
+            None => self.read_at(buf, offset),
+        }
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
