@@ -33,6 +33,7 @@ mod log;
 mod prealloc;
 mod records;
 mod recover;
+mod scrub;
 mod segment;
 pub mod snap;
 
@@ -43,6 +44,7 @@ pub use log::{
 };
 pub use prealloc::Preallocator;
 pub use records::{RecordContent, Records, Summary, metadata};
+pub use scrub::{Scrub, Scrubber};
 
 /// Length at which a segment is cut: etcd's `SegmentSizeBytes`, 64 * 1000 * 1000 and not MiB.
 pub const SEGMENT_BYTES: u64 = 64_000_000;

@@ -14,7 +14,7 @@ use crate::frame::Encoder;
 use crate::prealloc::{Preallocator, Reserved};
 use crate::recover::{self, Content, LogReader, Stripping};
 use crate::segment::{self, Segment, SegmentName};
-use crate::{Error, SEGMENT_BYTES};
+use crate::{Error, SEGMENT_BYTES, Scrubber};
 
 /// Staged bytes are written at this size even if no sync is needed. etcd's write buffer has the same size.
 const STAGED_BYTES_MAX: usize = 128 << 10;
@@ -135,6 +135,8 @@ pub struct Wal {
     is_unsynced: bool,
     has_failed: bool,
     preallocator: Preallocator,
+    /// Receives the end of the durable records, if the log is scrubbed.
+    scrubber: Option<Scrubber>,
 }
 
 impl Wal {
@@ -186,6 +188,7 @@ impl Wal {
             must_sync: false,
             is_unsynced: false,
             has_failed: false,
+            scrubber: None,
         })
     }
 
@@ -264,6 +267,7 @@ impl Wal {
             must_sync: false,
             is_unsynced: false,
             has_failed: false,
+            scrubber: None,
         };
         let recovered = Recovered {
             metadata,
@@ -379,6 +383,12 @@ impl Wal {
         self.preallocator.clone()
     }
 
+    /// Returns a handle for another thread to verify the log with. Call it right after the log was opened.
+    pub fn scrubber(&mut self) -> Scrubber {
+        let end = (self.current.name, self.offset);
+        self.scrubber.get_or_insert_with(|| Scrubber::new(self.dir.clone(), end)).clone()
+    }
+
     /// Returns the metadata record.
     #[must_use]
     pub fn metadata(&self) -> &Bytes {
@@ -432,6 +442,9 @@ impl Wal {
         self.take_staged();
         self.must_sync = false;
         self.is_unsynced = false;
+        if let Some(scrubber) = &self.scrubber {
+            scrubber.set_end((self.current.name, self.offset));
+        }
         Ok(())
     }
 

@@ -99,6 +99,7 @@ pub(crate) struct SegmentReader {
     len_bytes: u64,
     /// Only the last segment can contain an interrupted write.
     is_last: bool,
+    bypasses_cache: bool,
     /// Bytes read ahead.
     chunk: Bytes,
     /// Number of bytes in the chunk before `offset`.
@@ -117,12 +118,19 @@ impl SegmentReader {
             file,
             len_bytes,
             is_last,
+            bypasses_cache: false,
             chunk: Bytes::new(),
             consumed: 0,
             previous: Bytes::new(),
             offset: 0,
             next_chunk_bytes: CHUNK_BYTES_MIN,
         })
+    }
+
+    /// Returns a reader of the first `limit` bytes that bypasses the page cache.
+    pub(crate) fn for_scrubbing(file: Arc<dyn File>, limit: u64) -> std::io::Result<SegmentReader> {
+        let reader = SegmentReader::new(file, limit != u64::MAX)?;
+        Ok(SegmentReader { len_bytes: reader.len_bytes.min(limit), bypasses_cache: true, ..reader })
     }
 
     /// Returns the offset after the last valid record.
@@ -222,7 +230,11 @@ impl SegmentReader {
         chunk.truncate(wanted);
         let (old, new) = chunk.split_at_mut(ahead);
         old.copy_from_slice(self.ahead());
-        let count = self.file.read_at(new, self.offset + have).map_err(Damage::Io)?;
+        let read = match self.bypasses_cache {
+            true => self.file.read_from_disk(new, self.offset + have),
+            false => self.file.read_at(new, self.offset + have),
+        };
+        let count = read.map_err(Damage::Io)?;
         if have + (count as u64) < bytes {
             // The file was truncated since it was opened: another process is writing to it.
             return Err(self.torn("the file ends inside the record".to_owned()));

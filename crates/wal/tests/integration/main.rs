@@ -7,4 +7,5 @@ mod crash;
 mod golden;
 mod log;
 mod model;
+mod scrub;
 mod support;
