@@ -140,6 +140,8 @@ pub enum Input {
     YieldLeadership,
     /// This member's disk has stalled, or works again. See [`Core::set_disk_stalled`].
     DiskStalled(bool),
+    /// This member's state machine is damaged, so it must not lead. See [`Core::quarantine`].
+    Quarantine,
     /// A message to that member was lost.
     Unreachable(NodeId),
     /// The message for an [`Effect::SendSnapshot`] is complete. Report it before [`Input::SnapshotSent`]; otherwise this member
@@ -350,6 +352,7 @@ impl Replica {
             Input::TransferLeader(to) => self.core.transfer_leader(to),
             Input::YieldLeadership => self.yield_leadership(),
             Input::DiskStalled(is_stalled) => self.core.set_disk_stalled(is_stalled),
+            Input::Quarantine => self.core.quarantine(),
             Input::Unreachable(id) => self.core.report_unreachable(id),
             Input::SnapshotMade { to, index } => self.core.snapshot_made(to, index),
             Input::SnapshotSent { to, is_taken } => self.snapshot_sent(to, is_taken),

@@ -140,6 +140,7 @@ impl<S: Storage> Core<S> {
             // A leadership transfer that takes longer than an election timeout has failed.
             self.transferee = NodeId::NONE;
         }
+        self.yield_if_quarantined();
         if self.role == Role::Leader && self.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.heartbeat_elapsed = 0;
             for progress in self.tracker.progress.values_mut() {
@@ -165,11 +166,15 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Returns whether this member may campaign: it is a voter, no snapshot waits to be written, and its log has lost nothing.
+    /// Returns whether this member may campaign: it is a voter, no snapshot waits to be written, its log has lost nothing, and it is
+    /// not quarantined.
     pub(super) fn is_promotable(&self) -> bool {
         let is_voter =
             self.tracker.progress.get(&self.config.id).is_some_and(|progress| !progress.is_learner);
-        is_voter && self.log.unstable.snapshot().is_none() && self.lost_log.is_none()
+        is_voter
+            && self.log.unstable.snapshot().is_none()
+            && self.lost_log.is_none()
+            && self.quarantine.is_none()
     }
 
     pub(super) fn start_campaign(&mut self, campaign: Campaign) {

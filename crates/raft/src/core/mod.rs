@@ -8,6 +8,7 @@
 //! | `check` | refusing messages that no correct peer sends |
 //! | `election` | timeouts, campaigns, votes, changes of role |
 //! | `slow_disk` | election timeouts that allow for slow and stalled disks |
+//! | `quarantine` | keeping a member with a damaged state machine from leading |
 //! | `propose` | appending or forwarding proposals |
 //! | `append` | replicating the log, heartbeats, committing |
 //! | `snapshot` | snapshots for followers that are too far behind |
@@ -39,6 +40,7 @@ mod inspect;
 mod membership;
 mod outbox;
 mod propose;
+mod quarantine;
 mod read;
 mod ready;
 mod slow_disk;
@@ -82,6 +84,7 @@ pub struct Core<S> {
     /// Whether this member has taken part in an election since its start: it has campaigned, or voted for another one.
     has_taken_part: bool,
     slow_disk: slow_disk::SlowDisk,
+    quarantine: Option<quarantine::Quarantine>,
 
     /// The member that leadership is being transferred to, or [`NodeId::NONE`].
     transferee: NodeId,
@@ -134,6 +137,7 @@ impl<S: Storage> Core<S> {
             election_timeout: config.election_ticks,
             has_taken_part: false,
             slow_disk: slow_disk::SlowDisk::default(),
+            quarantine: None,
             transferee: NodeId::NONE,
             pending_conf_index: LogIndex::ZERO,
             held_conf_change: None,

@@ -54,6 +54,9 @@ impl<S: Storage> Core<S> {
 
     /// Sends the newest snapshot. Returns whether there was one to send.
     pub(super) fn send_snapshot(&mut self, to: NodeId) -> bool {
+        if self.quarantine.is_some() {
+            return false;
+        }
         let id = self.config.id;
         let Some(progress) = self.tracker.progress.get_mut(&to) else { return false };
         if !progress.recent_active {

@@ -208,3 +208,61 @@ fn election_starts_after_election_timeout() {
     assert_eq!(core.role(), Role::PreCandidate);
     assert_eq!(core.term(), Term(1), "a pre-candidate keeps its term");
 }
+
+fn receive(core: &mut Core<MemoryStorage>, from: u64, term: u64, body: Body) {
+    core.step(Message { to: NodeId(1), from: NodeId(from), term: Term(term), body }).unwrap();
+}
+
+/// Returns the leader of term 2.
+fn leader() -> Core<MemoryStorage> {
+    let mut core = Core::new(config(1), storage()).unwrap();
+    receive(&mut core, 2, 1, Body::TimeoutNow);
+    receive(&mut core, 2, 2, Body::VoteResponse { reject: false });
+    receive(&mut core, 3, 2, Body::VoteResponse { reject: false });
+    assert_eq!(core.role(), Role::Leader);
+    core
+}
+
+#[test]
+fn quarantined_member_never_campaigns_but_votes() {
+    let mut core = Core::new(config(1), storage()).unwrap();
+    core.campaign();
+    core.quarantine();
+    receive(&mut core, 2, 1, Body::TimeoutNow);
+    core.campaign();
+    for _ in 0..100 {
+        assert_eq!((core.role(), core.term()), (Role::Follower, Term(1)));
+        core.tick();
+    }
+    let request = crate::message::VoteRequest { last: core.log.last_id(), transfer: false };
+    receive(&mut core, 3, 2, Body::Vote(request));
+    assert_eq!(core.vote, NodeId(3));
+}
+
+#[test]
+fn quarantined_leader_tries_each_voter_and_then_steps_down() {
+    let mut core = leader();
+    core.config.check_quorum = false;
+    receive(&mut core, 2, 2, Body::AppendResponse { index: LogIndex(9), rejection: None });
+    core.quarantine();
+    assert!(core.messages.iter().any(|sent| matches!(sent.body, Body::TimeoutNow)));
+    let mut targets = Vec::new();
+    for _ in 0..30 {
+        targets.push(core.transferee.0);
+        core.tick();
+    }
+    targets.dedup();
+    assert_eq!((targets, core.role()), (vec![2, 3, 0], Role::Follower));
+}
+
+#[test]
+fn quarantined_leader_sends_no_snapshot() {
+    for is_quarantined in [false, true] {
+        let mut core = leader();
+        core.tracker.progress.get_mut(&NodeId(3)).unwrap().recent_active = true;
+        if is_quarantined {
+            core.quarantine();
+        }
+        assert_eq!(core.send_snapshot(NodeId(3)), !is_quarantined);
+    }
+}
