@@ -3,7 +3,7 @@
 //! The first check that fails gives the error, so their order is part of etcd's API:
 //!
 //! ```text
-//!  memory ─► (decoding) ─► learner ─► client version ─► leader ─► quota ─► validation ─► permission
+//!  memory ─► (decoding) ─► quarantine ─► learner ─► client version ─► leader ─► quota ─► validation ─► permission
 //! ```
 //!
 //! The limits on pending proposals are in [`crate::state::RaftNode`], because they also apply to the v2 API and to the member's own
@@ -26,7 +26,7 @@ use super::status;
 use crate::observe::log_format;
 use crate::observe::metrics::calls::CLIENT_API_VERSION;
 use crate::ops::alarms;
-use crate::state::Server;
+use crate::state::{Server, quarantine};
 
 /// A transaction with more compares and operations than this takes over half a megabyte when it is decoded.
 const MANY_ELEMENTS: usize = 2048;
@@ -90,6 +90,9 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
 /// Checks that this member may serve the call now.
 fn check_member(call: &Call, is_serializable: bool) -> Result<(), Status> {
     let server = call.server();
+    if server.quarantine.is_active() && !call.method().in_quarantine {
+        return Err(Status::unavailable(quarantine::MESSAGE));
+    }
     let learner_serves = match call.method().learner {
         Learner::Never => false,
         Learner::Serializable => is_serializable,

@@ -2,7 +2,7 @@
 //! other name is unknown.
 //!
 //! With `StopGRPCServiceOnDefrag`, a member reports NOT_SERVING while it defragments its database, so that clients use other
-//! members. It continues to serve requests all the same.
+//! members. It continues to serve requests all the same. A quarantined member always reports NOT_SERVING.
 
 use rpc::health::health_check_response::ServingStatus;
 use rpc::health::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse};
@@ -12,10 +12,18 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::Call;
+use crate::state::Server;
 
 /// Returns the status to report while this many defragmentations are in progress.
 fn status_of(defragmentations: usize) -> ServingStatus {
     if defragmentations == 0 { ServingStatus::Serving } else { ServingStatus::NotServing }
+}
+
+fn current(server: &Server) -> ServingStatus {
+    if server.quarantine.is_active() {
+        return ServingStatus::NotServing;
+    }
+    status_of(*server.storage.defragmentations.borrow())
 }
 
 fn answer(status: ServingStatus) -> HealthCheckResponse {
@@ -29,11 +37,11 @@ pub(super) async fn check(
     if !request.service.is_empty() {
         return Err(Status::not_found("unknown service"));
     }
-    Ok(answer(status_of(*call.server().storage.defragmentations.borrow())))
+    Ok(answer(current(call.server())))
 }
 
 pub(super) async fn list(call: &Call, _: HealthListRequest) -> Result<HealthListResponse, Status> {
-    let whole = answer(status_of(*call.server().storage.defragmentations.borrow()));
+    let whole = answer(current(call.server()));
     Ok(HealthListResponse { statuses: [(String::new(), whole)].into() })
 }
 
@@ -43,6 +51,10 @@ pub(super) async fn watch(call: &Call, request: HealthCheckRequest) -> Result<Bo
     let end = Status::cancelled("Stream has ended.");
     if request.service.is_empty() {
         let counts = WatchStream::new(call.server().storage.defragmentations.subscribe());
+        // A quarantine looks like a defragmentation that never ends.
+        let counts = futures_util::StreamExt::take_until(counts, call.server().quarantine.begun())
+            .chain(tokio_stream::once(1))
+            .chain(tokio_stream::pending());
         Ok(call.stream_while_led(changes(counts).map(|status| Ok(answer(status))), end))
     } else {
         let first = tokio_stream::once(Ok(answer(ServingStatus::ServiceUnknown)));

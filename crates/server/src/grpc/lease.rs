@@ -154,7 +154,7 @@ async fn check_listed_keys(
     server.access.rights().check_lease_reads(caller, response.id, &first_from)
 }
 
-/// Ends a keep-alive stream after the first error, and when the disk is stalled.
+/// Ends a keep-alive stream after the first error, and when the disk is stalled or the member is quarantined.
 struct UntilErrorOrStall<S> {
     /// `None` once the stream has ended.
     responses: Option<Pin<Box<S>>>,

@@ -21,7 +21,7 @@ use crate::observe::log_format::Transfer;
 use crate::ops::downgrade::{self, DowngradeError};
 use crate::ops::snapshot::{Chunk, Snapshot};
 use crate::ops::{alarms, maintenance};
-use crate::state::Server;
+use crate::state::{Server, quarantine};
 
 /// Snapshot chunks that are read ahead of the client.
 const CHUNKS_AHEAD: usize = 4;
@@ -31,7 +31,11 @@ pub(super) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
 }
 
 pub(super) async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Status> {
-    Ok(maintenance::status(call.server()))
+    let mut status = maintenance::status(call.server());
+    if call.server().quarantine.is_active() {
+        status.errors.push(quarantine::MESSAGE.to_owned());
+    }
+    Ok(status)
 }
 
 pub(super) async fn defragment(

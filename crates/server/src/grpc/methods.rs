@@ -27,6 +27,8 @@ pub(super) struct Method {
     pub(super) exists_in: fn(Version) -> bool,
     /// Whether the peer port serves the method, if it serves gRPC at all.
     pub(super) is_on_peer_port: bool,
+    /// Whether a quarantined member serves the method. It serves those that an operator needs to examine and remove it.
+    pub(super) in_quarantine: bool,
     pub(super) handler: Handler,
 }
 
@@ -47,6 +49,7 @@ impl Method {
             checks_quota: false,
             exists_in: |_| true,
             is_on_peer_port: true,
+            in_quarantine: false,
             handler,
         }
     }
@@ -178,24 +181,24 @@ pub(super) static METHODS: &[Method] = methods! {
         Watch                BidiStream    Never         Keys           watch::start;
     }
     "etcdserverpb.Cluster" {
-        MemberList           Unary         Never         User           cluster::member_list;
+        MemberList           Unary         Never         User           cluster::member_list, in_quarantine: true;
         MemberAdd            Unary         Never         Root           cluster::member_add;
-        MemberRemove         Unary         Never         Root           cluster::member_remove;
+        MemberRemove         Unary         Never         Root           cluster::member_remove, in_quarantine: true;
         MemberUpdate         Unary         Never         Root           cluster::member_update;
         MemberPromote        Unary         Never         Root           cluster::member_promote;
     }
     "etcdserverpb.Maintenance" {
-        Status               Unary         Always        User           maintenance::status;
-        Alarm                Unary         Never         RootToChange   maintenance::alarm;
+        Status               Unary         Always        User           maintenance::status, in_quarantine: true;
+        Alarm                Unary         Never         RootToChange   maintenance::alarm, in_quarantine: true;
         Defragment           Unary         Never         RootRawErrors  maintenance::defragment;
-        Hash                 Unary         Never         RootRawErrors  maintenance::hash;
-        HashKV               Unary         Never         RootRawErrors  maintenance::hash_kv;
+        Hash                 Unary         Never         RootRawErrors  maintenance::hash, in_quarantine: true;
+        HashKV               Unary         Never         RootRawErrors  maintenance::hash_kv, in_quarantine: true;
         Snapshot             ServerStream  Always        RootRawErrors  maintenance::snapshot;
         MoveLeader           Unary         Never         Root           maintenance::move_leader;
         Downgrade            Unary         Never         Root           maintenance::downgrade;
     }
     "etcdserverpb.Auth" {
-        Authenticate         Unary         Never         Anyone         auth::authenticate;
+        Authenticate         Unary         Never         Anyone         auth::authenticate, in_quarantine: true;
         AuthEnable           Unary         Never         OnApply        auth::auth_enable;
         AuthDisable          Unary         Never         OnApply        auth::auth_disable;
         AuthStatus           Unary         Never         OnApply        auth::auth_status;
@@ -225,9 +228,9 @@ pub(super) static METHODS: &[Method] = methods! {
         Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false;
     }
     "grpc.health.v1.Health" {
-        Check                Unary         Never         Anyone         health::check;
-        List                 Unary         Never         Anyone         health::list;
-        Watch                ServerStream  Never         Anyone         health::watch;
+        Check                Unary         Never         Anyone         health::check, in_quarantine: true;
+        List                 Unary         Never         Anyone         health::list, in_quarantine: true;
+        Watch                ServerStream  Never         Anyone         health::watch, in_quarantine: true;
     }
 };
 

@@ -1,4 +1,4 @@
-//! Ends streams while the disk is stalled. `tasks::stall` detects that.
+//! Ends streams while the disk is stalled, and when the member is quarantined. `tasks::stall` and `tasks::scrub` detect that.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,19 +7,22 @@ use std::task::{Context, Poll};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::state::Server;
+use crate::state::{Server, quarantine};
 
 /// Ends a watch or keep-alive stream while the disk is stalled, so that its client moves to another member.
 ///
 /// Every stream gets one election timeout first. So a client that has no better member can still renew its leases, and does not
-/// reconnect in a tight loop. The only voter of a cluster ends no streams.
+/// reconnect in a tight loop. The only voter of a cluster ends no streams. A quarantine ends every stream at once.
 pub(super) struct StallGuard {
     /// `None` once it has completed.
-    stall: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    stall: Option<Pin<Box<dyn Future<Output = &'static str> + Send + Sync>>>,
+    /// The result of `stall`.
+    message: &'static str,
 }
 
 impl StallGuard {
     pub(super) fn start(server: &Arc<Server>) -> Self {
+        let quarantined = server.quarantine.begun();
         let (server, begun) = (Arc::clone(server), Instant::now());
         let stall = async move {
             let mut changes = server.raft.status.stalls();
@@ -35,16 +38,23 @@ impl StallGuard {
                 }
             }
         };
-        Self { stall: Some(Box::pin(stall)) }
+        let end = async move {
+            tokio::select! {
+                biased;
+                () = quarantined => quarantine::MESSAGE,
+                () = stall => "etcdserver: disk is stalled",
+            }
+        };
+        Self { stall: Some(Box::pin(end)), message: "" }
     }
 
     /// Returns the status that ends the stream, if it must end. Otherwise the task is woken when it must.
     pub(super) fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<Status> {
         if let Some(stall) = &mut self.stall {
-            std::task::ready!(stall.as_mut().poll(context));
+            self.message = std::task::ready!(stall.as_mut().poll(context));
             self.stall = None;
         }
-        Poll::Ready(Status::unavailable("etcdserver: disk is stalled"))
+        Poll::Ready(Status::unavailable(self.message))
     }
 }
 

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Upstream: server/etcdserver/api/etcdhttp/health.go (3.5.30). Differs: the lines of `?verbose` have an order. etcd has
-//! no check `disk`; `/readyz?verbose` lists it only when it fails.
+//! no check `disk`; `/readyz?verbose` lists it only when it fails. A quarantined member fails `/health` and `data_corruption`. It
+//! passes `serializable_read` without reading: a restart would not repair it.
 
 use address::percent;
 use axum::http::{Method, StatusCode, header};
@@ -20,7 +21,7 @@ use serde_json::json;
 use super::{error, method_not_allowed, not_found};
 use crate::grpc;
 use crate::ops::alarms;
-use crate::state::Server;
+use crate::state::{Server, quarantine};
 
 /// A condition for this member to be healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +47,10 @@ impl Check {
     /// Runs the check. The error says what is wrong.
     async fn run(self, server: &Server) -> Result<(), String> {
         match self {
+            Self::DataCorruption if server.quarantine.is_active() => {
+                Err(quarantine::MESSAGE.to_owned())
+            }
+            Self::SerializableRead if server.quarantine.is_active() => Ok(()),
             Self::DataCorruption if server.cluster.get().alarms.stands(AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
@@ -199,6 +204,10 @@ async fn unhealthy_reason(
     excluded: &[String],
     is_serializable: bool,
 ) -> Option<String> {
+    if server.quarantine.is_active() {
+        tracing::warn!("serving /health false; member is quarantined");
+        return Some("QUARANTINED".to_owned());
+    }
     for alarm in server.cluster.get().alarms.list(AlarmType::None.into()) {
         let text = alarms::format(&alarm, server.local.version);
         if excluded.iter().any(|name| *name == machine::alarm_name(alarm.alarm)) {

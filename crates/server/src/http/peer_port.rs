@@ -29,7 +29,7 @@ use crate::grpc;
 use crate::ops;
 use crate::ops::leases::{self, LeaseError, LeaseLookup};
 use crate::ops::maintenance::{self, MaintenanceError};
-use crate::state::{Server, jobs};
+use crate::state::{Server, jobs, quarantine};
 
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -114,6 +114,10 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
     if request.method() != Method::GET {
         return method_not_allowed();
     }
+    // A different hash would make the leader's corruption check raise the CORRUPT alarm, which stops all writes.
+    if server.quarantine.is_active() {
+        return quarantined();
+    }
     let given =
         request.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
     if given.is_some_and(|id| id != format!("{:x}", server.local.cluster_id)) {
@@ -159,13 +163,21 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
 }
 
 /// Reads a request about a lease.
-async fn read_lease_request(request: Request) -> Result<Bytes, Response> {
+async fn read_lease_request(server: &Server, request: Request) -> Result<Bytes, Response> {
+    // The sender tries again, and reaches the next leader.
+    if server.quarantine.is_active() {
+        return Err(quarantined());
+    }
     if request.method() != Method::POST {
         return Err(error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
     }
     to_bytes(request.into_body(), BODY_BYTES_MAX)
         .await
         .map_err(|_| error(StatusCode::PAYLOAD_TOO_LARGE, "http: request body too large"))
+}
+
+fn quarantined() -> Response {
+    error(StatusCode::SERVICE_UNAVAILABLE, quarantine::MESSAGE)
 }
 
 fn unreadable() -> Response {
@@ -179,7 +191,7 @@ fn protobuf(body: Vec<u8>) -> Response {
 }
 
 async fn keep_alive(State(server): State<Arc<Server>>, request: Request) -> Response {
-    let body = match read_lease_request(request).await {
+    let body = match read_lease_request(&server, request).await {
         Ok(body) => body,
         Err(refused) => return refused,
     };
@@ -198,7 +210,7 @@ async fn keep_alive(State(server): State<Arc<Server>>, request: Request) -> Resp
 }
 
 async fn time_to_live(State(server): State<Arc<Server>>, request: Request) -> Response {
-    let body = match read_lease_request(request).await {
+    let body = match read_lease_request(&server, request).await {
         Ok(body) => body,
         Err(refused) => return refused,
     };

@@ -69,10 +69,10 @@ impl Member {
         let ::bootstrap::Member {
             cluster_id,
             member_id,
-            replica,
+            mut replica,
             machine,
             compaction,
-            wal,
+            mut wal,
             dirs,
             snapshot_index,
             backend,
@@ -154,10 +154,15 @@ impl Member {
             traces,
             forwarded_promotions: Default::default(),
             jobs: watch::Sender::default(),
+            quarantine: Default::default(),
             websocket_tasks: Arc::default(),
             config,
         });
         let config = &server.config;
+        scrub::quarantine::resume(&server, &mut replica).map_err(|source| {
+            StartError::Directory { path: scrub::quarantine::marker_path(config), source }
+        })?;
+        let wal_scrubber = config.scrub_interval.map(|_| wal.scrubber());
         let watching = Arc::new(Watching::new(&server, epoch, watch_sender.clone()));
 
         let (failures, failed) = Failures::channel(node_sender.clone());
@@ -300,7 +305,7 @@ impl Member {
         tasks.spawn(old_patch_versions::watch(Arc::clone(&server)));
         tasks.spawn(stall::watch(Arc::clone(&server), activities));
         tasks.spawn(auto_defrag::run(Arc::clone(&server)));
-        tasks.spawn(scrub::run(Arc::clone(&server)));
+        tasks.spawn(scrub::run(Arc::clone(&server), wal_scrubber));
         tasks.spawn(descriptors::watch());
         tasks.spawn(v2_expiry::run(Arc::clone(&server)));
         if !has_no_peers {

@@ -7,6 +7,7 @@ pub(crate) mod forwarded_promotions;
 pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod proposal_timeout;
+pub(crate) mod quarantine;
 mod raft_node;
 mod refusal;
 pub(crate) mod storage_version;
@@ -77,6 +78,7 @@ pub(crate) struct Server {
     pub(crate) forwarded_promotions: forwarded_promotions::ForwardedPromotions,
     /// The status of the background jobs. Change a field with `send_modify`.
     pub(crate) jobs: watch::Sender<jobs::Jobs>,
+    pub(crate) quarantine: quarantine::Quarantine,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }
 

@@ -31,7 +31,7 @@ use crate::ops::alarms;
 use crate::ops::maintenance::{MaintenanceError, hash_kv};
 use crate::state::Server;
 
-const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
 /// Why the check at start failed.
 #[derive(Debug, thiserror::Error)]
@@ -351,11 +351,7 @@ impl HashClient<'_> {
     }
 
     async fn hash_of(&self, url: &str, revision: i64) -> Option<PeerHash> {
-        let mut headers = HeaderMap::new();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        headers.insert(CLUSTER_ID, HeaderValue::try_from(format!("{:x}", self.cluster_id)).ok()?);
-        let body = json!({ "revision": revision }).to_string();
-        let question = Question::get("/members/hashkv").with_headers(headers).with_body(body);
+        let question = hash_request(self.cluster_id, revision)?;
         match self.client.call(url, question, self.limit).await {
             Ok(answer) if answer.status == StatusCode::OK => {
                 let hash = answers::hash(&answer.body);
@@ -375,6 +371,15 @@ impl HashClient<'_> {
             }
         }
     }
+}
+
+/// Returns the request for another member's hash at a revision.
+pub(super) fn hash_request(cluster_id: u64, revision: i64) -> Option<Question<'static>> {
+    let mut headers = HeaderMap::new();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(CLUSTER_ID, HeaderValue::try_from(format!("{cluster_id:x}")).ok()?);
+    let body = json!({ "revision": revision }).to_string();
+    Some(Question::get("/members/hashkv").with_headers(headers).with_body(body))
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ pub(crate) async fn run(server: Arc<Server>) {
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        if !server.raft.status.is_leader() {
+        // A quarantined leader refuses renewals until it has handed over.
+        if !server.raft.status.is_leader() || server.quarantine.is_active() {
             continue;
         }
         if server.config.lease_checkpoint_interval.is_some() {

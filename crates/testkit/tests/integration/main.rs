@@ -20,4 +20,5 @@ mod metrics;
 mod point_in_time;
 mod released;
 mod scheduled_backups;
+mod scrub;
 mod tracing;

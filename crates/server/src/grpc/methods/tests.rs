@@ -115,3 +115,42 @@ async fn permission_column_refuses_callers_before_the_handler_runs() {
     }
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quarantine_ends_streams_and_leaves_only_the_methods_for_operators() {
+    use proto::etcdserverpb::{LeaseKeepAliveRequest, WatchRequest};
+    use rpc::etcdserverpb::{lease_client::LeaseClient, watch_client::WatchClient};
+    use rpc::health::health_check_response::ServingStatus;
+    use rpc::health::{HealthCheckRequest, health_client::HealthClient};
+
+    use crate::state::quarantine::MESSAGE;
+
+    let dir = tempfile::tempdir().unwrap();
+    let (member, router) = unconnected::start(config(dir.path())).await;
+    let watches = tokio_stream::pending::<WatchRequest>();
+    let mut watch = WatchClient::new(router.clone()).watch(watches).await.unwrap().into_inner();
+    let renewals = tokio_stream::pending::<LeaseKeepAliveRequest>();
+    let mut keep_alive =
+        LeaseClient::new(router.clone()).lease_keep_alive(renewals).await.unwrap().into_inner();
+    let mut health = HealthClient::new(router.clone());
+    let mut statuses = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    assert_eq!(statuses.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
+
+    unconnected::server(&member).quarantine.begin();
+    for end in [watch.message().await.unwrap_err(), keep_alive.message().await.unwrap_err()] {
+        assert_eq!((end.code(), end.message()), (Code::Unavailable, MESSAGE));
+    }
+    assert_eq!(statuses.message().await.unwrap().unwrap().status(), ServingStatus::NotServing);
+    let checked = health.check(HealthCheckRequest::default()).await.unwrap().into_inner();
+    assert_eq!(checked.status(), ServingStatus::NotServing);
+    let mut served = Vec::new();
+    for method in METHODS {
+        let status = refusal(router.services().unwrap(), method.path, &[], b"").await;
+        if status.is_none_or(|status| status.message() != MESSAGE) {
+            served.extend(method.path.rsplit('/').next());
+        }
+    }
+    let expected = "MemberList MemberRemove Status Alarm Hash HashKV Authenticate Check List Watch";
+    assert_eq!(served.join(" "), expected);
+    member.stop().await;
+}

@@ -10,6 +10,7 @@ mod metric;
 mod peers;
 mod process;
 mod requests;
+mod scrub;
 mod storage;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ const SECTIONS: &[(&str, &[Metric])] = &[
     ("Member and cluster", member::STATE),
     ("Raft", member::RAFT),
     ("Health checks", member::HEALTH),
+    ("Scrubbing", scrub::SCRUBBING),
     ("Client requests", requests::CALLS),
     ("Watches", requests::WATCHES),
     ("Leases", requests::LEASES),

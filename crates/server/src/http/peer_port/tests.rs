@@ -113,3 +113,23 @@ async fn peer_port_serves_grpc_only_as_etcd_3_5_without_certificates() {
         member.stop().await;
     }
 }
+
+#[tokio::test]
+async fn quarantined_member_refuses_leases_and_hashes_to_its_peers() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+    unconnected::server(&member).quarantine.begin();
+    for (method, path, status) in [
+        ("POST", "/leases", 503),
+        ("POST", "/leases/internal", 503),
+        ("GET", "/members/hashkv", 503),
+        ("GET", "/members", 200),
+        ("GET", "/version", 200),
+    ] {
+        let request = http::Request::builder().method(method).uri(path);
+        let request = request.body(HttpBody::empty()).unwrap();
+        let response = unconnected::peer_routes(&member).call(request).await.unwrap();
+        assert_eq!(response.status(), status, "{path}");
+    }
+    member.stop().await;
+}

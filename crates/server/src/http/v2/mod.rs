@@ -40,9 +40,9 @@ use v2store::{Code, Error, Event};
 
 use super::{error, not_found};
 use crate::grpc;
-use crate::state::Server;
 use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
+use crate::state::{Server, quarantine};
 use body::BodyError;
 pub(super) use over_v3::OverV3;
 
@@ -116,7 +116,10 @@ pub(super) async fn answer(
     let under = |prefix: &str| {
         path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    if let Some(key) = under("/v2/keys") {
+    if server.quarantine.is_active() && under("/v2/keys").or_else(|| under("/v2/auth")).is_some() {
+        Failure::Message(StatusCode::SERVICE_UNAVAILABLE, quarantine::MESSAGE.to_owned())
+            .into_response()
+    } else if let Some(key) = under("/v2/keys") {
         keys::answer(api, key, request).await
     } else if let Some(rest) = under("/v2/members") {
         members::answer(api, rest, request).await

@@ -483,3 +483,22 @@ async fn v2_key_that_is_not_utf8_is_refused() {
     check(&routes, &[("GET", "/keys/caf%EF%BF%BD", "", "", 200)]).await;
     member.stop().await;
 }
+
+#[tokio::test]
+async fn quarantine_ends_v2_watches_and_refuses_keys_and_users() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = start(&dir).await;
+    let request = http::Request::get("/v2/keys/a?wait=true").body(Body::empty()).unwrap();
+    let watch = routes.clone().call(request).await.unwrap();
+    assert_eq!(watch.status(), 200);
+    unconnected::server(&member).quarantine.begin();
+    assert!(Body::new(watch.into_body()).collect().await.unwrap().to_bytes().is_empty());
+    let requests = [
+        ("GET", "/keys/a", "", "", 503),
+        ("PUT", "/keys/a", "value=1", "", 503),
+        ("GET", "/auth/users", "", "", 503),
+        ("GET", "/members", "", "", 200),
+    ];
+    check(&routes, &requests).await;
+    member.stop().await;
+}

@@ -23,6 +23,7 @@
 pub(crate) mod backup;
 pub(crate) mod calls;
 pub(crate) mod process;
+pub(crate) mod scrub;
 pub(crate) mod text;
 
 use std::collections::BTreeMap;
@@ -50,6 +51,7 @@ pub(crate) struct Metrics {
     pub(crate) leases: Leases,
     pub(crate) checks: Checks,
     pub(crate) promotions: Promotions,
+    pub(crate) scrubbing: scrub::Scrubbing,
     /// Recorded from 3.7 on.
     pub(crate) requests: Option<Requests>,
     /// Recorded from 3.7 on.
@@ -73,6 +75,7 @@ impl Metrics {
             leases: Leases::default(),
             checks: Checks::default(),
             promotions: Promotions::default(),
+            scrubbing: scrub::Scrubbing::default(),
             requests: version.times_requests().then(Requests::default),
             watch_sends: version.times_requests().then(WatchSends::default),
             calls: Arc::new(Calls::new(version, is_extensive)),

@@ -1,0 +1,38 @@
+//! The results of background scrubbing.
+
+use metrics::{Counter, Gauge};
+
+/// The results of all checks.
+#[derive(Debug, Default)]
+pub(crate) struct Scrubbing {
+    pub(crate) database: Check,
+    pub(crate) wal: Check,
+    pub(crate) hash: Check,
+    pub(crate) read_bytes: Counter,
+}
+
+impl Scrubbing {
+    /// Returns the checks with their labels.
+    pub(crate) fn checks(&self) -> [(&'static str, &Check); 3] {
+        [("database", &self.database), ("hash", &self.hash), ("wal", &self.wal)]
+    }
+}
+
+/// The results of one check.
+#[derive(Debug, Default)]
+pub(crate) struct Check {
+    pub(crate) completed: Counter,
+    /// Unix time of the last result, in seconds.
+    pub(crate) completed_at: Gauge,
+    /// 1 if the last result was damage.
+    pub(crate) is_damaged: Gauge,
+}
+
+impl Check {
+    pub(crate) fn complete(&self, is_damaged: bool) {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.completed_at.set(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+        self.is_damaged.set(is_damaged.into());
+        self.completed.count();
+    }
+}

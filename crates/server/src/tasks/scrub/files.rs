@@ -1,0 +1,139 @@
+//! Reads the database and the WAL from disk in paced steps. `bolt::Scrub` and [`wal::Scrub`] make the checks.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use crate::observe::metrics::scrub::Check;
+use crate::state::Server;
+
+/// Bytes of one step. The database cannot reuse freed pages during a step.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// Highest read rate, in bytes per second: an eighth of a small cloud volume's throughput.
+const RATE_MAX: u64 = 16 << 20;
+
+/// A pause is at least this many times as long as its step, so that scrubbing slows down when the disk is slow or busy.
+const PAUSE_FACTOR: u32 = 9;
+
+/// Longest pause. A step that met a stalled disk says nothing about the next one.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Why a pass ended early.
+#[derive(Debug)]
+enum Failure {
+    Damage(String),
+    /// The files may be intact: for example, the process has run out of file descriptors.
+    Other(String),
+}
+
+/// Checks both files once per interval.
+pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Duration) -> Infallible {
+    let metrics = &server.metrics.scrubbing;
+    let begin_database = || {
+        let (backend, mut scrub) = (server.storage.backend.clone(), backend::Scrub::default());
+        move || {
+            let view = backend.view();
+            let read = view.scrub(&mut scrub, STEP_BYTES);
+            if !matches!(read, Ok(Some(_))) {
+                view.release_memory();
+            }
+            read.map_err(|error| Failure::Damage(error.to_string()))
+        }
+    };
+    let begin_wal = || {
+        let mut scrub = wal.begin();
+        move || {
+            scrub.step(STEP_BYTES).map_err(|error| {
+                let is_damage = matches!(error, wal::Error::Corrupt { .. });
+                (if is_damage { Failure::Damage } else { Failure::Other })(error.to_string())
+            })
+        }
+    };
+    loop {
+        let started = Instant::now();
+        if let Some(error) = check(server, "database", &metrics.database, begin_database).await {
+            tracing::error!(error, advice = ADVICE, "scrubbing found damage in the database");
+        }
+        if let Some(error) = check(server, "wal", &metrics.wal, begin_wal).await {
+            tracing::error!(error, advice = ADVICE, "scrubbing found damage in the WAL");
+        }
+        // A pass that takes longer than the interval is followed by a pause too.
+        sleep(interval.saturating_sub(started.elapsed()).max(interval / 2)).await;
+    }
+}
+
+const ADVICE: &str = "This member keeps serving, but may fail at its next start. Check its disk, and replace the member. If it is \
+                      the only member, do not restart it: copy its data to a new cluster, or restore a backup";
+
+/// Runs a pass and records its result. Returns the damage, if a second pass finds damage too.
+async fn check<S>(
+    server: &Server,
+    name: &str,
+    metrics: &Check,
+    begin: impl Fn() -> S,
+) -> Option<String>
+where
+    S: FnMut() -> Result<Option<u64>, Failure> + Send + 'static,
+{
+    let mut result = pass(server, begin()).await;
+    if let Err(Failure::Damage(error)) = &result {
+        tracing::info!(check = name, error, "scrubbing reads a file again after an error");
+        sleep(server.config.election).await;
+        result = pass(server, begin()).await;
+    }
+    match result {
+        Ok(bytes) => {
+            tracing::info!(check = name, bytes, "scrubbing found no damage");
+            metrics.complete(false);
+            None
+        }
+        Err(Failure::Damage(error)) => {
+            metrics.complete(true);
+            Some(error)
+        }
+        Err(Failure::Other(error)) => {
+            tracing::warn!(check = name, error, "scrubbing failed; it is repeated later");
+            None
+        }
+    }
+}
+
+/// Runs steps on a blocking thread until one returns `None`. Returns the number of bytes read.
+async fn pass<S>(server: &Server, mut step: S) -> Result<u64, Failure>
+where
+    S: FnMut() -> Result<Option<u64>, Failure> + Send + 'static,
+{
+    let mut total = 0;
+    loop {
+        let started = Instant::now();
+        let stepped = spawn_blocking(move || (step(), step)).await;
+        let (read, returned) = stepped.map_err(|error| Failure::Other(error.to_string()))?;
+        step = returned;
+        let Some(bytes) = read? else { return Ok(total) };
+        total += bytes;
+        server.metrics.scrubbing.read_bytes.add(bytes);
+        sleep(pause(bytes, started.elapsed())).await;
+    }
+}
+
+/// Returns the pause after a step.
+fn pause(bytes: u64, took: Duration) -> Duration {
+    let for_rate = Duration::from_micros(bytes.saturating_mul(1_000_000) / RATE_MAX);
+    for_rate.max(took.saturating_mul(PAUSE_FACTOR)).min(PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_limits_the_rate_on_a_fast_disk_and_the_share_of_a_slow_one() {
+        let ms = Duration::from_millis;
+        assert_eq!(pause(STEP_BYTES, ms(1)), Duration::from_micros(62_500));
+        assert_eq!(pause(STEP_BYTES, ms(100)), ms(900));
+        assert_eq!(pause(STEP_BYTES, ms(60_000)), PAUSE_MAX);
+    }
+}

@@ -1,0 +1,309 @@
+//! Background scrubbing, with real processes whose files are damaged while they run.
+
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use proto::etcdserverpb as pb;
+use testkit::api::{Api, Request};
+use testkit::cluster::{Cluster, Config, Kind};
+use testkit::embed;
+
+use crate::common;
+use crate::http::get;
+
+const TIMING: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
+const SCRUB: &str = "--scrub-interval=100ms";
+const VALUE: &[u8] = b"the value that gets damaged";
+const QUARANTINED: &str =
+    "member is quarantined because its data differs from that of the majority";
+const OTHERS_DIFFER: &str = "scrubbing found members whose data differs from that of the majority";
+const NO_MAJORITY: &str =
+    "scrubbing found members whose data differs from this member's, and no majority";
+
+fn flags(scrubs: bool) -> Vec<String> {
+    TIMING.into_iter().chain(scrubs.then_some(SCRUB)).map(str::to_owned).collect()
+}
+
+/// Runs a test on a cluster that has [`VALUE`] under the key `victim`. The first member scrubs, and so do the others if all are ours.
+fn with_cluster(kinds: &[&str], test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
+    let _lock = common::cluster_lock();
+    let folder = tempfile::Builder::new().prefix("retcd-scrub-").tempdir().unwrap();
+    let are_ours = kinds.iter().all(|kind| *kind == "ours");
+    let config = Config {
+        kinds: kinds.iter().map(|kind| Kind::parse(kind).unwrap()).collect(),
+        flags: flags(are_ours),
+        folder: folder.path().to_owned(),
+        is_proxied: false,
+        has_disks: false,
+    };
+    let result = common::runtime().block_on(async {
+        let mut cluster = Cluster::start(config).await?;
+        if !are_ours {
+            restart(&mut cluster, 0, true).await?;
+            cluster.wait_healthy(testenv::TIMEOUT).await?;
+        }
+        put(api(&cluster, 0), "victim", VALUE).await;
+        // Later rows go to other pages.
+        for number in 0..8 {
+            put(api(&cluster, 0), &format!("filler{number}"), &[b'x'; 900]).await;
+        }
+        test(&mut cluster).await
+    });
+    if let Err(error) = result {
+        panic!("{error:#}\nkept logs and data directories in {}", folder.keep().display());
+    }
+}
+
+fn api(cluster: &Cluster, node: usize) -> &Api {
+    cluster.nodes()[node].api()
+}
+
+async fn put(api: &Api, key: &str, value: &[u8]) -> i64 {
+    let (key, value) = (key.to_owned().into(), value.to_vec().into());
+    let request = pb::PutRequest { key, value, ..Default::default() };
+    // A put fails if the leader changes meanwhile.
+    let deadline = Instant::now() + testenv::TIMEOUT;
+    loop {
+        match api.put(request.clone()).await {
+            Ok(response) => return response.header.unwrap().revision,
+            Err(refusal) => assert!(Instant::now() < deadline, "{refusal:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn read_victim() -> pb::RangeRequest {
+    pb::RangeRequest { key: "victim".into(), serializable: true, ..Default::default() }
+}
+
+async fn restart(cluster: &mut Cluster, node: usize, scrubs: bool) -> Result<()> {
+    cluster.stop_node(node).await?;
+    cluster.set_flags(flags(scrubs));
+    cluster.start_node(node)
+}
+
+async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) -> Result<()> {
+    let deadline = Instant::now() + testenv::TIMEOUT;
+    while !is_true().await {
+        ensure!(Instant::now() < deadline, "timed out waiting for {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
+async fn until_logged(cluster: &Cluster, node: usize, message: &str) -> Result<()> {
+    until(message, async || cluster.logged(node, message).unwrap() > 0).await
+}
+
+/// Returns the status code and the body.
+fn http(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
+    let address = cluster.nodes()[node].client_url.strip_prefix("http://").unwrap();
+    let (head, body) = get(address, path);
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), body)
+}
+
+fn metric(cluster: &Cluster, node: usize, series: &str) -> Option<f64> {
+    let (_, page) = http(cluster, node, "/metrics");
+    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}
+
+fn file(cluster: &Cluster, node: usize, name: &str) -> PathBuf {
+    cluster.nodes()[node].data_dir().join("member").join(name)
+}
+
+/// Flips a bit for each copy of [`VALUE`] in the first megabyte of a file. `place` maps the copy's offset to that of the bit.
+fn flip(path: &Path, place: fn(usize) -> usize) {
+    let file = std::fs::File::options().read(true).write(true).open(path).unwrap();
+    let mut content = vec![0; 1 << 20];
+    let len = file.read_at(&mut content, 0).unwrap();
+    let copies = content[..len].windows(VALUE.len()).enumerate().filter(|(_, at)| *at == VALUE);
+    let places: Vec<usize> = copies.map(|(offset, _)| place(offset)).collect();
+    assert!(!places.is_empty(), "the value is not in {}", path.display());
+    for at in places {
+        file.write_all_at(&[content[at] ^ 0x20], at as u64).unwrap();
+    }
+}
+
+async fn damage_database(cluster: &Cluster, node: usize, place: fn(usize) -> usize) -> Result<()> {
+    cluster.wait_revision(node, cluster.revision().await?).await?;
+    // This commits all rows.
+    api(cluster, node).defragment().await.unwrap();
+    flip(&file(cluster, node, "snap/db"), place);
+    Ok(())
+}
+
+/// Waits for the quarantine of the first member, and checks what clients and operators see.
+async fn check_quarantine(cluster: &Cluster) -> Result<()> {
+    until("the marker", async || file(cluster, 0, "QUARANTINED").exists()).await?;
+    until("a status", async || api(cluster, 0).status().await.is_ok()).await?;
+    let refusal = api(cluster, 0).range(read_victim()).await.unwrap_err();
+    assert_eq!(refusal.code, tonic::Code::Unavailable);
+    assert!(refusal.message.contains("quarantined"), "{refusal:?}");
+    assert!(api(cluster, 0).status().await.unwrap().errors.contains(&refusal.message));
+    assert_eq!(api(cluster, 0).member_list(false).await.unwrap().len(), 3);
+    let codes = ["/livez", "/readyz", "/health"].map(|path| http(cluster, 0, path).0);
+    assert_eq!(codes, [200, 503, 503]);
+    assert_eq!(metric(cluster, 0, "retcd_scrub_quarantined"), Some(1.0));
+    let advice = format!("etcdctl member remove {:x}", cluster.nodes()[0].id);
+    let log = || std::fs::read_to_string(cluster.nodes()[0].log_path()).unwrap();
+    until("the advice", async || log().contains(&advice)).await?;
+    until("another leader", async || cluster.leader().await.is_some_and(|node| node != 0)).await?;
+    for node in [1, 2] {
+        let revision = put(api(cluster, node), "later", b"1").await;
+        cluster.wait_revision(0, revision).await?;
+        assert_eq!(api(cluster, node).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
+        assert_eq!(api(cluster, node).status().await.unwrap().errors, [""; 0], "no alarm");
+    }
+    Ok(())
+}
+
+#[test]
+fn follower_with_a_flipped_byte_stops_serving_until_its_marker_is_deleted() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        cluster.move_leader(1).await?;
+        let key = "idle".into();
+        let watch = api(cluster, 0).watch(pb::WatchCreateRequest { key, ..Default::default() });
+        let mut watch = watch.await.unwrap();
+        damage_database(cluster, 0, |value| value).await?;
+        assert!(watch.next().await.unwrap_err().message.contains("quarantined"));
+        check_quarantine(cluster).await?;
+
+        restart(cluster, 0, false).await?;
+        check_quarantine(cluster).await?;
+        // The quorum now needs the quarantined member, as a voter and not as the leader.
+        cluster.kill_node(1)?;
+        cluster.wait_writes_accepted(&[2], testenv::TIMEOUT).await?;
+        assert_eq!(cluster.leader().await, Some(2));
+
+        std::fs::remove_file(file(cluster, 0, "QUARANTINED"))?;
+        restart(cluster, 0, false).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        assert_ne!(api(cluster, 0).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
+        assert!(!http(cluster, 0, "/metrics").1.contains("retcd_scrub_"));
+        Ok(())
+    });
+}
+
+#[test]
+fn leader_with_a_flipped_byte_hands_over_also_when_its_last_revision_is_compacted() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        cluster.move_leader(0).await?;
+        let compact = pb::CompactionRequest { revision: cluster.revision().await?, physical: true };
+        api(cluster, 0).call(Request::Compact(compact)).await.unwrap();
+        damage_database(cluster, 0, |value| value).await?;
+        check_quarantine(cluster).await
+    });
+}
+
+#[test]
+fn leader_with_a_flipped_byte_is_outvoted_by_etcd_which_ignores_the_marker() {
+    if !embed::are_there_or_skip() {
+        return;
+    }
+    with_cluster(&["ours-3.5", "etcd-3.5", "etcd-3.6"], async |cluster| {
+        cluster.move_leader(0).await?;
+        let compact = pb::CompactionRequest { revision: 5, physical: true };
+        api(cluster, 0).call(Request::Compact(compact)).await.unwrap();
+        let checks = || metric(cluster, 0, "retcd_scrub_checks_total{check=\"hash\"}").unwrap();
+        let before = checks();
+        until("comparisons", async || checks() >= before + 2.0).await?;
+        assert_eq!(metric(cluster, 0, "retcd_scrub_damage_found{check=\"hash\"}"), Some(0.0));
+        damage_database(cluster, 0, |value| value).await?;
+        check_quarantine(cluster).await?;
+
+        cluster.set_flags(flags(false));
+        cluster.replace_program(0, &Kind::parse("etcd-3.5")?).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        // Only the member that does not scrub has the flipped byte now. Another one reports it.
+        cluster.set_flags(flags(true));
+        cluster.replace_program(1, &Kind::parse("ours-3.5")?).await?;
+        until_logged(cluster, 1, OTHERS_DIFFER).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await.map(drop)
+    });
+}
+
+#[test]
+fn member_with_a_damaged_page_of_keys_is_quarantined() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        // The first byte of a page is its number.
+        damage_database(cluster, 0, |value| value - value % rustix::param::page_size()).await?;
+        check_quarantine(cluster).await
+    });
+}
+
+#[test]
+fn damage_without_a_majority_is_only_reported() {
+    with_cluster(&["ours"; 2], async |cluster| {
+        damage_database(cluster, 0, |value| value).await?;
+        flip(&file(cluster, 0, "wal/0000000000000000-0000000000000000.wal"), |value| value);
+        until_logged(cluster, 0, "scrubbing found damage in the WAL").await?;
+        until_logged(cluster, 0, NO_MAJORITY).await?;
+        until_logged(cluster, 1, NO_MAJORITY).await?;
+        damage_database(cluster, 1, |value| value - value % rustix::param::page_size()).await?;
+        until_logged(cluster, 1, "scrubbing found damage in the database").await?;
+        let found = |node, check| {
+            metric(cluster, node, &format!("retcd_scrub_damage_found{{check=\"{check}\"}}"))
+                .unwrap()
+        };
+        assert_eq!(["database", "hash", "wal"].map(|check| found(0, check)), [0.0, 1.0, 1.0]);
+        assert_eq!(["database", "hash", "wal"].map(|check| found(1, check)), [1.0, 1.0, 0.0]);
+        cluster.wait_healthy(testenv::TIMEOUT).await.map(drop)
+    });
+}
+
+#[test]
+fn healthy_cluster_has_no_finding_during_writes_compactions_defragmentations_and_a_snapshot() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        let mut with_snapshots = flags(true);
+        with_snapshots.extend(
+            ["--snapshot-count=10", "--experimental-snapshot-catchup-entries=5"].map(str::to_owned),
+        );
+        cluster.set_flags(with_snapshots);
+        for node in 0..3 {
+            cluster.stop_node(node).await?;
+            cluster.start_node(node)?;
+        }
+        cluster.move_leader(0).await?;
+        cluster.stop_node(2).await?;
+        let deadline = Instant::now() + testenv::TIMEOUT;
+        for round in 0_usize.. {
+            let mut revision = 0;
+            for number in 0..20 {
+                revision = put(api(cluster, 0), &format!("k{number}"), &[b'v'; 3000]).await;
+            }
+            let (key, range_end) = ("k1".into(), "k2".into());
+            let delete = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
+            // Both may fail during an election, which is harmless here. Every other compaction is at a tombstone.
+            let _ = api(cluster, 1).call(Request::DeleteRange(delete)).await;
+            revision += i64::from(round % 2 == 0);
+            let compact = pb::CompactionRequest { revision, physical: false };
+            let _ = api(cluster, 1).call(Request::Compact(compact)).await;
+            if round == 3 {
+                cluster.start_node(2)?;
+                cluster.wait_healthy(testenv::TIMEOUT).await?;
+            }
+            let running = cluster.running();
+            api(cluster, running[round % running.len()]).defragment().await.unwrap();
+            let is_checked = |node| {
+                ["database", "hash", "wal"].iter().all(|check| {
+                    let series = format!("retcd_scrub_checks_total{{check=\"{check}\"}}");
+                    metric(cluster, node, &series) >= Some(5.0)
+                })
+            };
+            if round > 3 && (0..3).all(is_checked) {
+                break;
+            }
+            ensure!(Instant::now() < deadline, "scrubbing makes no progress");
+        }
+        cluster.wait_logged(2, "applied snapshot").await?;
+        for node in 0..3 {
+            let suspicions = ["scrubbing reads a file again after an error", QUARANTINED];
+            for message in suspicions.into_iter().chain([OTHERS_DIFFER, NO_MAJORITY]) {
+                assert_eq!(cluster.logged(node, message)?, 0, "{message}");
+            }
+        }
+        Ok(())
+    });
+}
