@@ -19,6 +19,7 @@
 //! For tools, [`restore()`] makes the directories of a new member from a backup. The others work on a stopped member: [`check`]
 //! tells whether it will start, and why not, [`migrate()`] prepares its directories for another etcd version, [`backup()`] copies
 //! them, [`find_v2_content`] examines them, and [`save_with_v2_keys`] moves keys of the v2 API into a backup.
+//! [`quorum_loss`] combines the directories of several stopped members into the first member of a new cluster.
 //!
 //! Invariants
 //! - a member that has run before emulates the etcd version of its cluster, unless the operator asks for another (`version`);
@@ -40,6 +41,7 @@ pub mod check;
 mod error;
 mod migrate;
 mod prepared;
+pub mod quorum_loss;
 mod recovery;
 mod replay;
 mod restore;

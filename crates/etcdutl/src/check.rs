@@ -139,7 +139,7 @@ fn check_dir(data: &Path, wal: &str, options: &CheckOptions) -> Report {
 }
 
 /// Opens the directories of a member. As at a start, those in the data directory may be missing.
-fn open(data: &Path, wal: &Path) -> Result<Dirs, (PathBuf, io::Error)> {
+pub(crate) fn open(data: &Path, wal: &Path) -> Result<Dirs, (PathBuf, io::Error)> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |error| (path, error)

@@ -27,6 +27,7 @@ mod migrate;
 mod migrate_v2;
 mod output;
 mod places;
+mod recover;
 mod restore;
 mod rows;
 mod spec;
@@ -117,6 +118,7 @@ fn dispatch(arguments: &[OsString]) -> Outcome {
         Action::Defrag => defrag::command(&invocation),
         Action::HashKv => hashkv::hashkv(&invocation),
         Action::Bbolt(action) => bbolt::run(&invocation, action),
+        Action::Recover => recover::recover(&invocation),
         Action::Backup => backup::backup(&invocation),
         Action::CheckV2Store => check_v2store::check_v2store(&invocation),
         Action::Migrate => migrate::migrate(&invocation),

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use pflag::Flags;
+
 use crate::Invocation;
 
 /// Interval at which the lock is tried.
@@ -14,18 +16,23 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// Waits for the database that a command works on. After the timeout, or if there is no such file, the command reports the reason.
 pub(crate) fn wait(invocation: &Invocation<'_>) {
-    if !invocation.flags.is_given("timeout") {
-        return;
-    }
     let data_dir = invocation.flags.text("data-dir");
     let path = match invocation.arguments.first() {
         Some(path) if data_dir.is_empty() => PathBuf::from(OsStr::from_bytes(path)),
         _ => Path::new(&data_dir).join("member/snap").join(backend::DB_FILE),
     };
+    wait_for(&invocation.flags, &path);
+}
+
+/// Waits for this database, if `--timeout` is set.
+pub(crate) fn wait_for(flags: &Flags, path: &Path) {
+    if !flags.is_given("timeout") {
+        return;
+    }
     // As in etcd, 0 stands for no limit.
-    let timeout = Some(invocation.flags.duration("timeout")).filter(|timeout| !timeout.is_zero());
+    let timeout = Some(flags.duration("timeout")).filter(|timeout| !timeout.is_zero());
     let begun = Instant::now();
-    while timeout.is_none_or(|timeout| begun.elapsed() < timeout) && is_locked(&path) {
+    while timeout.is_none_or(|timeout| begun.elapsed() < timeout) && is_locked(path) {
         sleep(POLL);
     }
 }

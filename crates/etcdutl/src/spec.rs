@@ -37,6 +37,8 @@ pub(crate) enum Action {
     Migrate,
     /// `migrate-v2`
     MigrateV2,
+    /// `recover`
+    Recover,
     /// `backup`
     Backup,
     /// A command of the group `bbolt`.
@@ -282,6 +284,16 @@ pub(crate) fn root() -> Command {
             crate::migrate_v2::FLAGS,
             Action::MigrateV2,
         ),
+        Command {
+            long: crate::recover::HELP,
+            ..command(
+                "recover",
+                " <data directory>...",
+                "Writes a new cluster's first member from the directories left after a lost quorum",
+                crate::recover::FLAGS,
+                Action::Recover,
+            )
+        },
         group("snapshot", "Restores and examines snapshots", snapshot),
         command("version", "", "Shows the version of etcdutl", &[], Action::Version),
     ];

@@ -18,6 +18,7 @@ mod http;
 mod kill;
 mod metrics;
 mod point_in_time;
+mod recover;
 mod released;
 mod scheduled_backups;
 mod scrub;
