@@ -71,7 +71,7 @@ step_tests() {
     has_shared raft-testdata upstream_scripts || optional+=" shared"
     has_shared formats/fixtures check_data_reports_no_problem_for_shared_fixtures || optional+=" shared"
     CI=true RETCD_OPTIONAL=$optional RETCD_CLUSTERS=apart RETCD_BIN_DIR="$bin" RETCD_SHARED="$shared" \
-        cargo test --locked --workspace
+        cargo test --locked --workspace --no-fail-fast
 }
 
 # Releases, packages and the manual
@@ -280,4 +280,5 @@ step_memory() {
 step_bench() {
     "$bin/bench" compare real "$bin/etcd" --rounds 1 --seconds 0.5 --warmup 0.2 --folder "$scratch" \
         --load-keys 20000 --load-rounds 1
+    "$bin/bench" defrag real "$bin/etcd" --file-mb 60 --rate 500 --seconds 1 --folder "$scratch"
 }

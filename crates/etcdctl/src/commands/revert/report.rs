@@ -87,9 +87,11 @@ impl Report {
         self.summary.error = error;
         let summary = self.summary;
         terminal::out_line(&if self.is_json { summary.json().to_string() } else { summary.text() });
-        match summary.exit() {
-            Exit::Success => Ok(()),
-            exit => Err(Failure { exit, text: summary.error }),
+        let exit = summary.exit();
+        if matches!(exit, Exit::Success) {
+            Ok(())
+        } else {
+            Err(Failure { exit, text: summary.error })
         }
     }
 }
