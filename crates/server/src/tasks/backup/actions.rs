@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use archive::{Manifest, Point};
 use archive_store::{Location, Options, Store};
-use stages::backup::{Action, Capture, Event, Peer, Settings, Survey, check_space};
+use stages::backup::{Action, Capture, Event, Peer, Settings, SpoolError, Survey, check_space};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
@@ -159,17 +159,38 @@ impl Actions {
     async fn check_folder_space(&self, len_bytes: u64) -> Result<(), Error> {
         let Some(folder) = self.location.folder().map(Path::to_owned) else { return Ok(()) };
         let own = [self.snap_dir.path().to_owned(), self.server.config.wal_path()];
-        let database_bytes = self.server.storage.backend.size().total_bytes;
         let checking = spawn_blocking(move || -> Result<(), Error> {
             let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
             // The folder does not exist before the first backup.
             let folder_device = std::path::absolute(folder)?.ancestors().find_map(device);
             if let Some(path) = own.iter().find(|path| device(path) == folder_device) {
-                check_space(&*RealDir::open(path)?, len_bytes, database_bytes)?;
+                check_lasting_space(&*RealDir::open(path)?, len_bytes)?;
             }
             Ok(())
         });
         let checked = tokio::time::timeout(self.options.timeout, checking).await;
         checked.map_err(|_| format!("{} does not respond", self.location))??
+    }
+}
+
+/// Checks the space for an object that stays on the disk. Unlike a temporary copy, it leaves the whole reserve even if the
+/// database is small: the archived log can be far larger than the database.
+fn check_lasting_space(dir: &dyn vfs::Dir, len_bytes: u64) -> Result<(), SpoolError> {
+    check_space(dir, len_bytes, backend::DISK_RESERVE_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use vfs::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn backup_folder_leaves_room_for_two_wal_segments() {
+        let disk = SimDisk::new();
+        disk.set_capacity(Some((128 << 20) + 1000));
+        let dir = disk.dir();
+        check_lasting_space(&*dir, 1000).unwrap();
+        assert!(matches!(check_lasting_space(&*dir, 1001), Err(SpoolError::NoSpace { .. })));
     }
 }
