@@ -35,7 +35,8 @@ impl RetiredFile {
 
     /// Truncates the file by `bytes`, unless it is in use. Returns true if nothing is left to do.
     ///
-    /// A file that still has a name, such as an operator's hard link, is left unchanged.
+    /// A file that still has a name, such as an operator's hard link, is left unchanged. So is one that another process has open,
+    /// such as `cp`: its space is released when that process closes it.
     pub fn shrink(&self, bytes: u64) -> Result<bool, Error> {
         if self.is_in_use() {
             return Ok(false);
@@ -43,7 +44,7 @@ impl RetiredFile {
         // Orders the last accesses of the readers before the truncation.
         fence(Ordering::Acquire);
         let named = &self.file;
-        if !named.io("measure", named.file.is_unlinked())? {
+        if !named.io("measure", named.file.is_private())? {
             return Ok(true);
         }
         let len_bytes = named.io("measure", named.file.len_bytes())?.saturating_sub(bytes);

@@ -40,8 +40,9 @@ pub trait File: Send + Sync + fmt::Debug {
         Ok(std::iter::once(offset..self.len_bytes()?).filter(|rest| !rest.is_empty()).collect())
     }
 
-    /// Returns true if the file is known to have no name left, not even a hard link in another directory.
-    fn is_unlinked(&self) -> io::Result<bool> {
+    /// Returns true if only this handle can reach the file: it has no name left, not even a hard link in another directory, and no
+    /// process has opened it separately. Returns false if that is unknown.
+    fn is_private(&self) -> io::Result<bool> {
         Ok(false)
     }
 

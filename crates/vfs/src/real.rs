@@ -15,7 +15,7 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -371,8 +371,8 @@ impl File for RealFile {
         Ok(self.file.metadata()?.len())
     }
 
-    fn is_unlinked(&self) -> io::Result<bool> {
-        Ok(self.file.metadata()?.nlink() == 0)
+    fn is_private(&self) -> io::Result<bool> {
+        Ok(self.file.metadata()?.nlink() == 0 && is_only_open_description(&self.file)?)
     }
 
     fn data_ranges(&self, mut offset: u64) -> io::Result<Vec<Range<u64>>> {
@@ -481,7 +481,28 @@ impl RealFile {
     }
 }
 
-#[allow(unsafe_code, reason = "a memory map is the one thing here that has no safe form")]
+/// Returns true if nobody else has the file open or mapped. Linux grants a write lease only then, so this takes one and returns it.
+/// Without leases (some network file systems, or a file of another user), the result is false.
+#[allow(unsafe_code, reason = "neither rustix nor nix wraps file leases")]
+fn is_only_open_description(file: &fs::File) -> io::Result<bool> {
+    use nix::libc::{F_SETLEASE, F_UNLCK, F_WRLCK, SIGURG, c_int, fcntl};
+
+    /// The crate libc lacks this constant.
+    const F_SETSIG: c_int = 10;
+
+    let set = |command: c_int, value: c_int| {
+        // SAFETY: the descriptor is open, and both commands take an integer and access no memory.
+        nix::errno::Errno::result(unsafe { fcntl(file.as_raw_fd(), command, value) })
+    };
+    // An open during the lease sends a signal. The default, SIGIO, would end the process; SIGURG is ignored.
+    if set(F_SETSIG, SIGURG).and_then(|_| set(F_SETLEASE, F_WRLCK)).is_err() {
+        return Ok(false);
+    }
+    set(F_SETLEASE, F_UNLCK)?;
+    Ok(true)
+}
+
+#[allow(unsafe_code, reason = "a memory map has no safe form")]
 fn map_file(file: &fs::File, len: usize) -> io::Result<Map> {
     // The kernel refuses an empty mapping.
     if len == 0 {
@@ -489,7 +510,8 @@ fn map_file(file: &fs::File, len: usize) -> io::Result<Map> {
     }
     // SAFETY: the mapping is read-only and shared. A `&[u8]` into it is sound if the bytes under a live reference do not change
     // and stay inside the file. `bolt` guarantees both: it holds the exclusive file lock, never writes to a page that an open
-    // transaction can reach, and never truncates the file. The documentation of `Map::bytes` demands the same of every caller.
+    // transaction can reach, and truncates the file only after its last transaction. The documentation of `Map::bytes` demands the
+    // same of every caller.
     let map = unsafe { memmap2::MmapOptions::new().len(len).map(file)? };
     Ok(Map { inner: MapInner::Live(map) })
 }
@@ -506,15 +528,15 @@ mod tests {
     }
 
     #[test]
-    fn file_with_a_hard_link_is_not_unlinked() {
+    fn file_with_a_hard_link_is_not_private() {
         let tmp = tempfile::tempdir().unwrap();
         let dir = RealDir::open(tmp.path()).unwrap();
         let file = dir.open("a", OpenMode::Create).unwrap();
         fs::hard_link(tmp.path().join("a"), tmp.path().join("b")).unwrap();
         dir.remove("a").unwrap();
-        assert!(!file.is_unlinked().unwrap());
+        assert!(!file.is_private().unwrap());
         dir.remove("b").unwrap();
-        assert!(file.is_unlinked().unwrap());
+        assert!(file.is_private().unwrap());
     }
 
     #[test]

@@ -591,7 +591,7 @@ impl File for SimFile {
         Ok(self.handle.live()?.state.file(self.handle.node)?.written.len_bytes())
     }
 
-    fn is_unlinked(&self) -> io::Result<bool> {
+    fn is_private(&self) -> io::Result<bool> {
         let names_it = |node: &Node| match node {
             Node::Dir(dir) => dir.written.values().any(|&id| id == self.handle.node),
             Node::File(_) => false,

@@ -112,16 +112,26 @@ fn old_file_is_truncated_in_steps_after_its_last_view() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = RealDir::open(tmp.path()).unwrap();
     let (mut writer, reader) = half_free(&dir);
-    let file = dir.open("db", vfs::OpenMode::Read).unwrap();
-    let (view, len_bytes) = (reader.view(), file.len_bytes().unwrap());
+    let (view, len_bytes) = (reader.view(), tmp.path().join("db").metadata().unwrap().len());
     let old = defragment(&mut writer);
     assert!(old.is_in_use() && !old.shrink(u64::MAX).unwrap());
     assert!(content(&view) == content(&reader.view()));
     drop(view);
     assert!(!old.shrink(4096).unwrap());
-    assert_eq!(file.len_bytes().unwrap(), len_bytes - 4096);
-    assert!(old.shrink(u64::MAX).unwrap());
-    assert_eq!(file.len_bytes().unwrap(), 0);
+    assert!(!old.shrink(len_bytes - 2 * 4096).unwrap());
+    assert!(old.shrink(4096).unwrap());
+}
+
+#[test]
+fn program_that_has_the_old_file_open_reads_all_of_it() {
+    let tmp = tempfile::tempdir().unwrap();
+    let (mut writer, _reader) = half_free(&RealDir::open(tmp.path()).unwrap());
+    let path = tmp.path().join("db");
+    let (expected, mut file) = (std::fs::read(&path).unwrap(), std::fs::File::open(&path).unwrap());
+    assert!(defragment(&mut writer).shrink(u64::MAX).unwrap());
+    let mut copy = Vec::new();
+    std::io::copy(&mut file, &mut copy).unwrap();
+    assert!(copy == expected, "{} of {} bytes", copy.len(), expected.len());
 }
 
 #[test]

@@ -408,7 +408,7 @@ fn free_space_follows_capacity_and_names() {
     disk.set_capacity(Some(1000));
     let file = dir.open("a", OpenMode::Create).unwrap();
     file.write_at(&[1; 300], 0).unwrap();
-    assert_eq!((dir.free_bytes().unwrap(), file.is_unlinked().unwrap()), (Some(700), false));
+    assert_eq!((dir.free_bytes().unwrap(), file.is_private().unwrap()), (Some(700), false));
     dir.remove("a").unwrap();
-    assert_eq!((dir.free_bytes().unwrap(), file.is_unlinked().unwrap()), (Some(1000), true));
+    assert_eq!((dir.free_bytes().unwrap(), file.is_private().unwrap()), (Some(1000), true));
 }
