@@ -91,6 +91,10 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
 fn check_member(call: &Call, is_serializable: bool) -> Result<(), Status> {
     let server = call.server();
     if server.quarantine.is_active() && !call.method().in_quarantine {
+        // `etcdctl snapshot save` has one endpoint and no timeout, and would retry `Unavailable` silently for ever.
+        if call.method().path == "/etcdserverpb.Maintenance/Snapshot" {
+            return Err(Status::failed_precondition(quarantine::MESSAGE));
+        }
         return Err(Status::unavailable(quarantine::MESSAGE));
     }
     let learner_serves = match call.method().learner {

@@ -152,5 +152,8 @@ async fn quarantine_ends_streams_and_leaves_only_the_methods_for_operators() {
     }
     let expected = "MemberList MemberRemove Status Alarm Hash HashKV Authenticate Check List Watch";
     assert_eq!(served.join(" "), expected);
+    let snapshot = "/etcdserverpb.Maintenance/Snapshot";
+    let refused = refusal(router.services().unwrap(), snapshot, &[], b"").await.unwrap();
+    assert_eq!(refused.code(), Code::FailedPrecondition);
     member.stop().await;
 }
