@@ -41,6 +41,8 @@ pub enum Request<W> {
     Commit(W),
     /// Defragment the database.
     Defragment(W),
+    /// Finish the requested defragmentations as fast as possible.
+    HurryDefrag,
     /// The committer has finished a step of a defragmentation.
     DefragStepped(Box<Stepped<W>>),
     /// Send the state to a member that is too far behind: this message, brought up to date.
@@ -284,6 +286,7 @@ impl<W> ApplyStage<W> {
             Request::JobEnded => self.saved_snapshot = self.last_snapshot,
             Request::Commit(waiter) => self.after_commit.push(AfterCommit::Answer(waiter)),
             Request::Defragment(waiter) => self.defrag.request(waiter),
+            Request::HurryDefrag => self.defrag.is_hurried = true,
             Request::DefragStepped(stepped) => {
                 self.defrag.step_ended(*stepped, self.machine.applied(), env.now());
             }

@@ -12,7 +12,8 @@
 //!
 //! A step copies [`DefragPolicy::copy_bytes`] plus the bytes committed since the last one, so the copy catches up under any load.
 //! Each step syncs its own writes: the disk never has a large backlog in front of a WAL sync. While entries are being applied, a
-//! pause follows each step. An idle member copies at full speed.
+//! pause follows each step. An idle member copies at full speed. When a caller's timeout is running out, steps are larger and have
+//! no pauses.
 //!
 //! An error before the swap only fails the defragmentation. Shutdown cancels it. The installation of a snapshot cancels it too, and
 //! it starts again on the new database.
@@ -30,6 +31,9 @@ const PAUSE_FACTOR: u32 = 3;
 
 /// Longest pause, so that a single slow sync does not delay the copy further.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// Size of a hurried step, in normal steps.
+const HURRY_FACTOR: u64 = 32;
 
 /// Interval at which a replaced file is checked for remaining views.
 const IN_USE_INTERVAL: Duration = Duration::from_secs(1);
@@ -169,6 +173,8 @@ pub(crate) struct Scheduler<W> {
     has_step: bool,
     /// Whether the last job was a commit, so that a step goes before the next commit.
     has_turn: bool,
+    /// Whether a caller is short of time. It lasts until all requested defragmentations have ended.
+    pub(crate) is_hurried: bool,
     /// End of the pause.
     next_step: Duration,
     /// The applied index when the last step ended.
@@ -186,6 +192,7 @@ impl<W> Scheduler<W> {
             retired: Vec::new(),
             has_step: false,
             has_turn: false,
+            is_hurried: false,
             next_step: Duration::ZERO,
             applied: 0,
             committed_bytes: 0,
@@ -222,7 +229,9 @@ impl<W> Scheduler<W> {
 
     /// Starts a requested defragmentation. `compactions` are the revisions of the first and the last unfinished compaction.
     pub(crate) fn advance(&mut self, compactions: Option<(i64, i64)>) {
-        if matches!(self.phase, Phase::Idle) && !self.waiting.is_empty() {
+        if matches!(self.phase, Phase::Idle) && self.waiting.is_empty() {
+            self.is_hurried = false;
+        } else if matches!(self.phase, Phase::Idle) {
             let last = compactions.map_or(0, |(_, last)| last);
             self.phase = Phase::Compacting(last, mem::take(&mut self.waiting));
         }
@@ -264,7 +273,9 @@ impl<W> Scheduler<W> {
             (Work::Release(self.retired.remove(at)), self.policy.release_bytes)
         } else if let Phase::Copying(run) = mem::replace(&mut self.phase, Phase::Stepping) {
             let committed_bytes = mem::take(&mut self.committed_bytes);
-            (Work::Copy(run), self.policy.copy_bytes.saturating_add(committed_bytes))
+            let factor = if self.is_hurried { HURRY_FACTOR } else { 1 };
+            let bytes = self.policy.copy_bytes.saturating_mul(factor);
+            (Work::Copy(run), bytes.saturating_add(committed_bytes))
         } else {
             unreachable!("the phase was checked above")
         };
@@ -280,7 +291,15 @@ impl<W> Scheduler<W> {
         }
         self.retired.extend(stepped.retired);
         let is_serving = mem::replace(&mut self.applied, applied) != applied;
-        self.next_step = if is_serving { now + pause_after(stepped.took) } else { now };
+        self.next_step = if is_serving { now + self.pause_after(stepped.took) } else { now };
+    }
+
+    /// Returns the pause after a step that took this long.
+    pub(crate) fn pause_after(&self, took: Duration) -> Duration {
+        if self.is_hurried {
+            return Duration::ZERO;
+        }
+        took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX)
     }
 
     /// Returns when the next step may be due. `now` is the time of the last call of [`Scheduler::take_step`].
@@ -309,9 +328,4 @@ impl<W> Scheduler<W> {
         };
         self.waiting.extend(waiters);
     }
-}
-
-/// Returns the pause after a step that took this long.
-pub(crate) fn pause_after(took: Duration) -> Duration {
-    took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX)
 }

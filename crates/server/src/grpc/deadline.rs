@@ -28,6 +28,10 @@ impl Deadline {
         Ok(timeout.and_then(|timeout| Instant::now().checked_add(timeout)).map(Self))
     }
 
+    pub(super) fn remaining(self) -> std::time::Duration {
+        self.0.saturating_duration_since(Instant::now())
+    }
+
     pub(super) fn has_passed(self) -> bool {
         self.0 <= Instant::now()
     }

@@ -16,6 +16,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::Call;
+use super::deadline::Deadline;
 use super::{response, status};
 use crate::observe::log_format::Transfer;
 use crate::ops::downgrade::{self, DowngradeError};
@@ -42,7 +43,7 @@ pub(super) async fn defragment(
     call: &Call,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Status> {
-    maintenance::defragment(call.server()).await?;
+    maintenance::defragment(call.server(), call.deadline().map(Deadline::remaining)).await?;
     Ok(DefragmentResponse { header: None })
 }
 

@@ -19,7 +19,7 @@ async fn maintenance_needs_no_client() {
 
     let before = maintenance::hash_kv(server, 0).await.unwrap().hashed;
     let health = server.storage.defragmentations.subscribe();
-    maintenance::defragment(server).await.unwrap();
+    maintenance::defragment(server, None).await.unwrap();
     assert!(health.has_changed().unwrap());
     assert_eq!(*health.borrow(), 0);
     assert_eq!(maintenance::hash_kv(server, 0).await.unwrap().hashed, before);

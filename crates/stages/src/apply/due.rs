@@ -6,7 +6,7 @@ use machine::StorageMigration;
 
 use super::{ApplyStage, Output};
 use crate::commit::{AfterCommit, Job};
-use crate::defrag::{self, Cancellation};
+use crate::defrag::Cancellation;
 use crate::{CompactionDone, Environment};
 
 impl<W> ApplyStage<W> {
@@ -89,7 +89,7 @@ impl<W> ApplyStage<W> {
         env.compaction_stepped(rows, end.saturating_sub(begin));
         if rows > 0 && self.defrag.waits_for_compaction() {
             // The caller of the defragmentation waits, often with a short timeout.
-            pause = pause.min(defrag::pause_after(end.saturating_sub(begin)));
+            pause = pause.min(self.defrag.pause_after(end.saturating_sub(begin)));
         }
         if has_finished {
             self.compactions.pop_front();

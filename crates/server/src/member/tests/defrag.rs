@@ -1,6 +1,7 @@
 //! Defragmentation beside commits, compactions and shutdown, and its automatic start.
 
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -38,12 +39,19 @@ struct Gate {
     reached: Arc<Notify>,
     open: mpsc::Sender<()>,
     events: Arc<Mutex<Vec<&'static str>>>,
+    copy_syncs: Arc<AtomicUsize>,
 }
 
 impl Gate {
     fn new(disk: &FaultyDisk) -> Self {
         let (open, opened) = mpsc::channel::<()>();
-        let gate = Self { reached: Arc::default(), open, events: Arc::default() };
+        let gate = Self {
+            reached: Arc::default(),
+            open,
+            events: Arc::default(),
+            copy_syncs: Arc::default(),
+        };
+        let copy_syncs = Arc::clone(&gate.copy_syncs);
         let (reached, events) = (Arc::clone(&gate.reached), Arc::clone(&gate.events));
         let opened = Mutex::new(opened);
         disk.set_rule(move |step, name| -> io::Result<()> {
@@ -57,6 +65,8 @@ impl Gate {
                 events.lock().unwrap().push("swap");
             } else if step == Step::Sync && name == "db" {
                 events.lock().unwrap().push("commit");
+            } else if step == Step::Sync && is_copy {
+                copy_syncs.fetch_add(1, Ordering::Relaxed);
             }
             Ok(())
         });
@@ -71,7 +81,7 @@ async fn commits_continue_during_the_copy_and_a_compaction_waits_for_it() {
     let (member, _) = unconnected::start_on_disk(quiet_config(dir.path()), &disk).await;
     let server = Arc::clone(&member.server);
     fill(&server, |_| "key".to_owned()).await;
-    let Gate { reached, open, events } = Gate::new(&disk);
+    let Gate { reached, open, events, .. } = Gate::new(&disk);
     let defragmentation = defrag::rewrite(&server);
     reached.notified().await;
     let revision = compact(&server).await;
@@ -92,13 +102,38 @@ async fn commits_continue_during_the_copy_and_a_compaction_waits_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn copy_takes_larger_steps_only_while_a_caller_is_short_of_time() {
+    let _watchdog = testenv::watchdog();
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+    let (member, _) = unconnected::start_on_disk(quiet_config(dir.path()), &disk).await;
+    let server = Arc::clone(&member.server);
+    fill(&server, |index| format!("key{index}")).await;
+    let Gate { reached, open, copy_syncs, .. } = Gate::new(&disk);
+    let release = async {
+        reached.notified().await;
+        // The caller's timer fires before this one, so its request is ahead of the put.
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        put_bytes(&server, "meanwhile", 1).await.unwrap();
+        drop(open);
+    };
+    tokio::join!(biased; defrag::defragment(&server, Some(Duration::ZERO)), release).0.unwrap();
+    let hurried = copy_syncs.swap(0, Ordering::Relaxed);
+    // The end of the last step reaches the apply stage before this commit ends.
+    server.raft.commit().await.unwrap();
+    defrag::defragment(&server, None).await.unwrap();
+    let paced = copy_syncs.load(Ordering::Relaxed);
+    assert!(hurried + 4 <= paced, "{hurried} and {paced} syncs");
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shutdown_cancels_the_copy_and_removes_it() {
     let _watchdog = testenv::watchdog();
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
     let (member, _) = unconnected::start_on_disk(quiet_config(dir.path()), &disk).await;
     let server = Arc::clone(&member.server);
     fill(&server, |index| format!("key{index}")).await;
-    let Gate { reached, open, events } = Gate::new(&disk);
+    let Gate { reached, open, events, .. } = Gate::new(&disk);
     let defragmentation = defrag::rewrite(&server);
     reached.notified().await;
     server.pipeline.node.send_all([Work::Node(stages::node::Input::Stop)]);

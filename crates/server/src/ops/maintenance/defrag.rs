@@ -2,6 +2,8 @@
 //!
 //! [`stages::defrag`] describes the rewrite itself.
 
+use std::time::Duration;
+
 use stages::apply;
 use tokio::sync::{oneshot, watch};
 
@@ -9,20 +11,30 @@ use super::MaintenanceError;
 use crate::state::jobs::Jobs;
 use crate::state::{Refusal, Server};
 
-/// Defragments the database for a client.
+/// Defragments the database for a client. After a tenth of the client's timeout, the copy runs at full speed: a paced copy takes
+/// several times as long, and `etcdctl defrag` waits only 5 s by default.
 ///
 /// With `StopGRPCServiceOnDefrag`, the health service reports `NOT_SERVING` until the defragmentation ends.
-pub(crate) async fn defragment(server: &Server) -> Result<(), MaintenanceError> {
+pub(crate) async fn defragment(
+    server: &Server,
+    timeout: Option<Duration>,
+) -> Result<(), MaintenanceError> {
     let announcement = Announcement::new(server);
     let stops_serving = server.config.stops_grpc_on_defrag;
     let not_serving = stops_serving.then(|| NotServing::begin(&server.storage.defragmentations));
     let done = rewrite(server);
     // A separate task, so that the status lasts as long as the defragmentation, even if the caller stops waiting.
-    tokio::spawn(async move {
+    let mut task = tokio::spawn(async move {
         let _status = (announcement, not_serving);
         done.await
-    })
-    .await?
+    });
+    if let Some(timeout) = timeout {
+        if let Ok(result) = tokio::time::timeout(timeout / 10, &mut task).await {
+            return result?;
+        }
+        server.pipeline.node.send_all([apply::Request::HurryDefrag.into()]);
+    }
+    task.await?
 }
 
 /// Starts to rewrite the database file without its free pages, and returns the result. Reads, writes and commits continue.
