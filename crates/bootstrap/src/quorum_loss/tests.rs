@@ -396,6 +396,21 @@ fn torn_wal_and_wal_behind_its_database_are_used_but_prove_nothing() {
 }
 
 #[test]
+fn wal_behind_its_database_proves_nothing_after_a_snapshot_from_the_leader() {
+    let entries = log(&[(2, 30)]);
+    let lagging = Old::new("c", &entries[..6], 6, 6);
+    for (last, loss) in [(25, Loss::Possible), (30, Loss::None)] {
+        let joined = Old::with_database("b", &entries);
+        let mut wal = joined.create_wal();
+        let conf_state = Some(raftpb::ConfState::default());
+        wal.save_snapshot(&walpb::Snapshot { index: 20, term: 2, conf_state }).unwrap();
+        append(&mut wal, &entries[20..last], 22);
+        let (recovery, values) = recover(&[&joined, &lagging]);
+        assert_eq!((values, recovery.loss), (values_of(&entries), loss));
+    }
+}
+
+#[test]
 fn changed_value_is_outvoted_by_two_databases_and_refused_with_one() {
     let entries = log(&[(2, 20)]);
     let [a, b, c] = [("a", 18), ("b", 12), ("c", 11)]

@@ -164,16 +164,22 @@ impl WalScan {
         self.runs.last().and_then(|run| run.position(run.last_index()))
     }
 
-    /// Reports a WAL that ends before the last entry of its database. Only a database from the leader may be ahead.
+    /// Reports a WAL that ends before the last entry of its database. A database from the leader may be ahead of a sound WAL for a
+    /// moment, but that cannot be told from a loss.
     pub(super) fn check_reaches(&mut self, applied: u64) {
         let last = self.last().map_or(self.commit, |last| last.index);
-        let is_from_leader = self.runs.last().is_some_and(|run| run.after_term.is_some())
-            || self.snapshots.iter().any(|snapshot| snapshot.index > last);
-        if self.problems.is_empty() && last < applied && !is_from_leader {
-            self.problems.push(format!(
-                "the WAL is damaged: it ends at entry {last}, and the database has applied entry {applied}"
-            ));
+        let is_reached =
+            last >= applied || self.snapshots.iter().any(|snapshot| snapshot.index >= applied);
+        if is_reached || !self.problems.is_empty() {
+            return;
         }
+        let has_received = self.runs.last().is_some_and(|run| run.after_term.is_some())
+            || self.snapshots.iter().any(|snapshot| snapshot.index > last);
+        let doubt =
+            if has_received { ", unless the member had just received a snapshot" } else { "" };
+        self.problems.push(format!(
+            "the WAL is damaged{doubt}: it ends at entry {last}, and the database has applied entry {applied}"
+        ));
     }
 
     fn add_damage(&mut self, error: &wal::Error) -> Result<(), RecoverError> {
