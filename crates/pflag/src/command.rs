@@ -15,6 +15,8 @@ const SUGGESTION_DISTANCE_MAX: usize = 2;
 pub struct Command<A> {
     /// Its word on the command line.
     pub name: &'static str,
+    /// Length of its shortest abbreviation. A new command sets it to leave shorter ones to the command that had them.
+    pub abbreviation_min: usize,
     /// Its arguments in the usage line.
     pub arguments: &'static str,
     /// Its description in lists of commands.
@@ -35,7 +37,10 @@ impl<A> Command<A> {
         if let Some(exact) = self.commands.iter().find(|child| child.name == word) {
             return Some(exact);
         }
-        let mut starting = self.commands.iter().filter(|child| child.name.starts_with(word));
+        let mut starting = self
+            .commands
+            .iter()
+            .filter(|child| word.len() >= child.abbreviation_min && child.name.starts_with(word));
         starting.next().filter(|_| starting.next().is_none())
     }
 }
@@ -48,7 +53,16 @@ pub fn leaf<A>(
     flags: &'static [Flag],
     action: A,
 ) -> Command<A> {
-    Command { name, arguments, short, long: "", flags, commands: Vec::new(), action }
+    Command {
+        name,
+        abbreviation_min: 0,
+        arguments,
+        short,
+        long: "",
+        flags,
+        commands: Vec::new(),
+        action,
+    }
 }
 
 /// Makes a group of commands. Its action is the default one, which shows its help.

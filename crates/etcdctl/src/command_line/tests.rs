@@ -26,6 +26,8 @@ fn command_is_found_among_flags_and_by_prefix() {
     check("get --prefix foo", "get | foo");
     check("get --prefix false", "get | false");
     check("-w json en st", "endpoint status |");
+    check("r list", "role list |");
+    check("re", "revert |");
     check("mem --hex list", "member list |");
     check("lease keep-alive --once 12", "lease keep-alive | 12");
     check("put -- -k -v", "put | -k -v");

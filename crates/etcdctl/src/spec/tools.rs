@@ -71,6 +71,8 @@ pub(super) fn make_mirror() -> Command {
 
 pub(super) fn revert() -> Command {
     Command {
+        // `r` is `role`, as in etcd.
+        abbreviation_min: 2,
         long: "Writes back the values and leases that keys had at an earlier revision, while the cluster keeps serving.\n\n\
                Keys that change while the command runs, and keys whose lease is gone, are skipped and listed.\n\
                Keys that did not exist at that revision are kept, unless --delete-new is given.\n\
