@@ -8,10 +8,15 @@ use crate::{Exit, Failure};
 
 /// Writes to standard output. If the reader is gone, the process exits quietly, as SIGPIPE would end it.
 pub(crate) fn out(bytes: &[u8]) {
-    let mut stdout = std::io::stdout().lock();
-    if stdout.write_all(bytes).and_then(|()| stdout.flush()).is_err() {
+    if try_out(bytes).is_err() {
         std::process::exit(Exit::Error.code());
     }
+}
+
+/// Writes to standard output, for a command that must not end halfway.
+pub(crate) fn try_out(bytes: &[u8]) -> std::io::Result<()> {
+    let mut stdout = std::io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush())
 }
 
 pub(crate) fn out_line(line: &str) {

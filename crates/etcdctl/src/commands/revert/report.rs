@@ -40,12 +40,32 @@ pub(super) struct Report {
     is_verbose: bool,
     progress: Progress,
     planned_writes: u64,
+    /// Writes to standard output; `None` after a failure.
+    out: Option<Out>,
 }
+
+type Out = fn(&[u8]) -> std::io::Result<()>;
 
 impl Report {
     pub(super) fn new(summary: Summary, is_json: bool, is_verbose: bool) -> Self {
         let is_verbose = is_verbose || summary.settings.is_dry_run;
-        Self { summary, is_json, is_verbose, progress: Progress::new(), planned_writes: 0 }
+        let out: Option<Out> = Some(terminal::try_out);
+        Self { summary, is_json, is_verbose, progress: Progress::new(), planned_writes: 0, out }
+    }
+
+    /// Prints a line, and returns false if standard output has failed, as after `| head`. That ends only a dry run: otherwise the
+    /// keys would stay half reverted.
+    fn print(&mut self, line: &str) -> bool {
+        if self.summary.settings.is_dry_run {
+            terminal::out_line(line);
+        } else if let Some(Err(error)) = self.out.map(|out| out(format!("{line}\n").as_bytes())) {
+            let error = gotext::system_error(&error);
+            terminal::error_line(&format!(
+                "Warning: write to standard output: {error}. The revert continues without listing keys."
+            ));
+            self.out = None;
+        }
+        self.out.is_some()
     }
 
     /// Names the undo revision before the first write, in case the process is killed.
@@ -69,7 +89,7 @@ impl Report {
         if is_problem || self.is_verbose {
             let row = ROWS.iter().find(|row| row.0 == verdict);
             let (_, name, _) = row.expect("every verdict has a row");
-            terminal::out_line(&if self.is_json {
+            self.print(&if self.is_json {
                 json!({ "key": STANDARD.encode(key), "result": name }).to_string()
             } else {
                 format!("{name:<11} {}", strconv::quote(key))
@@ -85,8 +105,11 @@ impl Report {
     /// Prints the summary. `error` is the reason for an early stop.
     pub(super) fn finish(mut self, error: Option<String>) -> Outcome {
         self.summary.error = error;
+        let text = if self.is_json { self.summary.json().to_string() } else { self.summary.text() };
+        if !self.print(&text) {
+            terminal::error_line(&text);
+        }
         let summary = self.summary;
-        terminal::out_line(&if self.is_json { summary.json().to_string() } else { summary.text() });
         let exit = summary.exit();
         if matches!(exit, Exit::Success) {
             Ok(())
@@ -280,6 +303,20 @@ mod tests {
         check(&[Verdict::Left], Some("denied"), 1);
         check(&[Verdict::Delete, Verdict::Left], Some("denied"), 5);
         check(&[Verdict::Unknown], Some("timeout"), 5);
+    }
+
+    #[test]
+    fn closed_output_neither_ends_the_revert_nor_changes_its_exit_code() {
+        for (verdict, code) in [(Verdict::Restore, 0), (Verdict::Changed, 6)] {
+            let mut report = Report::new(summary(&[], None), false, true);
+            report.out = Some(|_| Err(std::io::ErrorKind::BrokenPipe.into()));
+            report.record(verdict, b"it's/k");
+            assert!(report.out.is_none());
+            assert_eq!(
+                report.finish(None).map_or_else(|failure| failure.exit.code(), |()| 0),
+                code
+            );
+        }
     }
 
     #[test]
