@@ -236,6 +236,9 @@ impl Summary {
             lines.push(format!("To continue, run the command again with {flag}."));
         }
         if self.may_have_written() {
+            lines.push(
+                "An undo also reverts what other clients wrote during this run: try it with --dry-run first.".to_owned(),
+            );
             lines.push(format!("To undo this: {}", self.undo_command()));
         }
         lines.join("\n")
@@ -327,6 +330,7 @@ mod tests {
        1 conflict    (skipped, changed after revision 8)
        1 remaining   (not written, from key "it's/k" on)
 To continue, run the command again with --keep-changes-after 8.
+An undo also reverts what other clients wrote during this run: try it with --dry-run first.
 To undo this: etcdctl revert --prefix 'it'\''s/' --to-revision 9 --keep-changes-after 12"#;
         assert_eq!(stopped.text(), expected);
         let undo = summary(&[Verdict::Unknown], Some("x")).undo_command();
