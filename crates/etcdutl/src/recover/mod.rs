@@ -170,10 +170,16 @@ fn source_paths(invocation: &Invocation<'_>) -> Result<Vec<(PathBuf, PathBuf)>, 
 /// Returns the absolute path, with the symlinks resolved in the part that exists.
 fn resolve(path: &Path) -> PathBuf {
     let path = path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let resolved = path.ancestors().find_map(|existing| {
-        Some(existing.canonicalize().ok()?.join(path.strip_prefix(existing).ok()?))
-    });
-    resolved.unwrap_or(path)
+    let mut resolved = PathBuf::new();
+    for part in path.components() {
+        if part == path::Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(part);
+            resolved = resolved.canonicalize().unwrap_or(resolved);
+        }
+    }
+    resolved
 }
 
 /// Checks that the new directories are free, and outside the files of the old members.
