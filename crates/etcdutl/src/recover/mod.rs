@@ -349,6 +349,14 @@ mod tests {
     }
 
     #[test]
+    fn path_through_a_missing_directory_resolves_to_its_target() {
+        let dir = tempfile::tempdir().unwrap();
+        let old = dir.path().canonicalize().unwrap().join("old");
+        std::fs::create_dir(&old).unwrap();
+        assert_eq!(resolve(&dir.path().join("missing/../old/member/x")), old.join("member/x"));
+    }
+
+    #[test]
     fn printed_commands_are_safe_to_paste() {
         assert_eq!(shell_word("http://a:1,http://b:2"), "http://a:1,http://b:2");
         assert_eq!(shell_word("it's $HOME"), r"'it'\''s $HOME'");
