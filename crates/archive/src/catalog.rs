@@ -288,6 +288,7 @@ impl Chain {
             (old.index <= new.index && old.revision > new.revision)
                 || (old.index >= new.index && old.revision < new.revision)
                 || (old.index > new.index && new.time.since(old.time) > tolerance)
+                || (old.revision > 1 && backup.empty_at.is_some_and(|time| old.time < time))
         };
         let ends = self.segments.iter().chain(&self.stranded).map(|segment| segment.end);
         backup.cluster_id == self.manifest.cluster_id

@@ -28,6 +28,8 @@ pub struct Manifest {
     pub term: u64,
     /// The state in the backup, and the time at which the copy started.
     pub point: Point,
+    /// When the member last saw the cluster empty although the store had backups with keys. This backup does not continue those.
+    pub empty_at: Option<Time>,
     /// Size of the snapshot, including its trailer.
     pub size_bytes: u64,
     /// SHA-256 of the snapshot without its trailer. The trailer has the same value.
@@ -47,6 +49,8 @@ struct Document {
     index: u64,
     revision: i64,
     time_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    empty_at_ms: Option<u64>,
     size_bytes: u64,
     sha256: String,
     checksum: u32,
@@ -73,6 +77,7 @@ impl Manifest {
             index: self.point.index,
             revision: self.point.revision,
             time_ms: self.point.time.0,
+            empty_at_ms: self.empty_at.map(|time| time.0),
             size_bytes: self.size_bytes,
             sha256: self.sha256.iter().map(|byte| format!("{byte:02x}")).collect(),
             checksum: self.checksum(),
@@ -107,6 +112,7 @@ impl Manifest {
             version: document.version,
             term,
             point: Point { index, revision, time: Time(time_ms) },
+            empty_at: document.empty_at_ms.map(Time),
             size_bytes,
             sha256: parse_hash(&document.sha256)
                 .ok_or_else(|| FormatError::malformed("invalid SHA-256"))?,
@@ -147,7 +153,8 @@ impl Manifest {
             self.size_bytes,
         ];
         let crc = crc32c::crc32c(numbers.map(u64::to_le_bytes).as_flattened());
-        crc32c::crc32c_append(crc, &self.sha256)
+        let crc = crc32c::crc32c_append(crc, &self.sha256);
+        self.empty_at.map_or(crc, |time| crc32c::crc32c_append(crc, &time.0.to_le_bytes()))
     }
 }
 

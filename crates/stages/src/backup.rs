@@ -227,6 +227,8 @@ pub struct Backups {
     vacant_since: Option<Duration>,
     /// The last time at which the member was [current](Standing::is_current).
     current_at: Duration,
+    /// See [`Manifest::empty_at`].
+    empty_at: Option<Time>,
     is_stopping: bool,
 }
 
@@ -247,6 +249,7 @@ impl Backups {
             ask_peers_at: Some(now),
             vacant_since: settings.log_interval.map(|_| now),
             current_at: now,
+            empty_at: None,
             is_stopping: false,
             settings,
         }
@@ -319,7 +322,8 @@ impl Backups {
             }
             Event::Surveyed(Ok(survey)) => return self.surveyed(&survey, now),
             Event::Surveyed(Err(error)) => self.survey_failed(&error, now),
-            Event::Captured(Ok(capture)) => {
+            Event::Captured(Ok(mut capture)) => {
+                capture.empty_at = self.empty_at;
                 let prunes = self.step == Step::Capturing { prunes: true };
                 self.step = Step::Publishing { chain: capture.chain, began: now, prunes };
                 self.chains.begin(capture.chain, capture.point, now);
@@ -408,6 +412,7 @@ impl Backups {
             (decision == Decision::Defer).then(|| self.deferred_since.unwrap_or(now));
         match decision {
             Decision::Refuse { stored_revision } => {
+                self.empty_at = Some(survey.current.time);
                 let error = format!(
                     "the cluster is empty, but the store has a backup at revision {stored_revision}: restore it with `etcdutl \
                      snapshot restore`, or use another --backup-url"

@@ -24,6 +24,7 @@ pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
         version: "3.5.16".to_owned(),
         term: 2,
         point: Point { index: number * 10, revision: number.cast_signed() * 10, time },
+        empty_at: None,
         size_bytes: snapshot.len() as u64,
         sha256,
     };

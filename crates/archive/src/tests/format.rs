@@ -20,6 +20,7 @@ fn golden_archive_of_format_1_is_read_and_written_unchanged() {
         version: "3.5.16".to_owned(),
         term: 2,
         point: point(5, 2, 0),
+        empty_at: None,
         size_bytes: snapshot.len() as u64,
         sha256: *snapshot.last_chunk().unwrap(),
     };

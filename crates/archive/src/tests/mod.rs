@@ -40,6 +40,7 @@ fn backup(cluster_id: u64, point: Point) -> (Manifest, Vec<u8>) {
         version: "3.5.16".to_owned(),
         term: 2,
         point,
+        empty_at: None,
         size_bytes: snapshot.len() as u64,
         sha256,
     };

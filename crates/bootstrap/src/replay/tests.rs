@@ -46,6 +46,7 @@ impl Live {
             version,
             term: 2,
             point,
+            empty_at: None,
             size_bytes: 0,
             sha256: [0; 32],
         };

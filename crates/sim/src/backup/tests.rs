@@ -227,6 +227,25 @@ fn empty_cluster_leaves_good_backups_alone() {
 }
 
 #[test]
+fn emptied_cluster_that_overtakes_the_old_one_before_its_first_backup_keeps_the_old_backups() {
+    let mut good = World::new(1, |_| ());
+    good.run_for(seconds(10));
+    let objects = good.store.objects.clone();
+    let old = good.store.catalog().chains.iter().map(archive::Chain::end).max().unwrap();
+    let mut emptied = World::new(2, |_| ());
+    (emptied.store, emptied.now, emptied.write_percent) = (good.store, good.now, 0);
+    emptied.run_for(seconds(10));
+    emptied.write_percent = 100;
+    while emptied.applied() < 4 * old.index {
+        emptied.maybe_write();
+    }
+    emptied.write_percent = 50;
+    emptied.run_for(seconds(20));
+    assert_eq!(emptied.store.catalog().timeline_count(), 2);
+    assert!(objects.keys().all(|name| emptied.store.objects.contains_key(name)));
+}
+
+#[test]
 fn archiver_notices_a_deleted_segment() {
     let (mut world, archiver) = World::archiving(|settings| settings.retention = 5);
     let segment = world.store.catalog().chains[0].segments[0];

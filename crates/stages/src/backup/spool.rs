@@ -62,6 +62,8 @@ pub fn check_space(dir: &dyn Dir, len_bytes: u64, database_bytes: u64) -> Result
 pub struct Capture {
     pub(super) chain: ChainId,
     pub(super) point: Point,
+    /// See [`Manifest::empty_at`].
+    pub(super) empty_at: Option<Time>,
     term: u64,
     database: backend::Snapshot,
 }
@@ -81,6 +83,7 @@ impl Capture {
         Ok(Self {
             chain: ChainId::new(time, random),
             point: Point { index: meta::consistent_index(&view)?, revision, time },
+            empty_at: None,
             term: meta::term(&view)?,
             database: view.snapshot(),
         })
@@ -96,7 +99,7 @@ impl Capture {
         dir: &Arc<dyn Dir>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<(Manifest, Spool), SpoolError> {
-        let Self { chain, point, term, database } = self;
+        let Self { chain, point, empty_at, term, database } = self;
         // Both retcd and etcd remove files with this prefix when they start.
         let name = format!("db.tmp.backup-{chain}");
         let len_bytes = database.len_bytes();
@@ -117,6 +120,7 @@ impl Capture {
             version: settings.version.clone(),
             term,
             point,
+            empty_at,
             size_bytes: len_bytes + sha256.len() as u64,
             sha256,
         };

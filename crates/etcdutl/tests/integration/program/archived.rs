@@ -51,6 +51,7 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
         version: machine.version().to_string(),
         term: 2,
         point: point(start),
+        empty_at: None,
         size_bytes: backup.len() as u64,
         sha256,
     };
