@@ -37,7 +37,6 @@ use super::methods::{Kind, Method};
 use super::services::Services;
 use super::{admission, receive, response};
 use crate::access::{ConnectionInfo, Credentials};
-use crate::observe::log_format::shown_key;
 use crate::observe::metrics::calls::CallRecord;
 use crate::observe::slow::{self, Outcome, Timer};
 use crate::observe::traces::CallSpan;
@@ -289,6 +288,7 @@ impl Drop for Call {
             span.end(code, error.unwrap_or_default());
         }
         if let Some(error) = error {
+            // The key itself may be a secret, and the caller may not be authenticated.
             let key_range = self.key_range.as_ref();
             tracing::debug!(
                 method = self.method.path,
@@ -296,8 +296,8 @@ impl Drop for Call {
                 error,
                 remote = self.remote().map(tracing::field::display),
                 user = self.credentials.user(),
-                key = key_range.map(|(key, _)| shown_key(key)),
-                range_end = key_range.map(|(_, end)| shown_key(end)),
+                key_bytes = key_range.map(|(key, _)| key.len()),
+                range_end_bytes = key_range.map(|(_, end)| end.len()),
                 "gRPC call failed"
             );
         }

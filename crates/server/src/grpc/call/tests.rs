@@ -61,9 +61,10 @@ async fn end_of_a_call_knows_its_user_and_key() {
     locks.unlock(unconnected::by(&user, unlock)).await.unwrap_err();
     drop(guard);
     for method in ["KV/Put", "KV/Range", "Lock/Unlock"] {
-        let parts = ["gRPC call failed", method, "u1", "forbidden", "permission denied"];
+        let parts = ["gRPC call failed", method, "u1", "key_bytes", "permission denied"];
         assert_eq!(lines.with(&parts), 1, "{method}");
     }
+    assert_eq!(lines.with(&["gRPC call failed", "forbidden"]), 0);
     assert_eq!(lines.with(&["gRPC call failed"]), 3, "inner calls are not logged");
     member.stop().await;
 }
