@@ -268,6 +268,7 @@ fn healthy_cluster_has_no_finding_during_writes_compactions_defragmentations_and
         cluster.move_leader(0).await?;
         cluster.stop_node(2).await?;
         let deadline = Instant::now() + testenv::TIMEOUT;
+        let (mut stopped_at, mut downtime) = (Some(Instant::now()), Duration::from_secs(1));
         for round in 0_usize.. {
             let mut revision = 0;
             for number in 0..20 {
@@ -280,9 +281,15 @@ fn healthy_cluster_has_no_finding_during_writes_compactions_defragmentations_and
             revision += i64::from(round % 2 == 0);
             let compact = pb::CompactionRequest { revision, physical: false };
             let _ = api(cluster, 1).call(Request::Compact(compact)).await;
-            if round == 3 {
+            if stopped_at.is_some_and(|at| at.elapsed() >= downtime) {
                 cluster.start_node(2)?;
                 cluster.wait_healthy(testenv::TIMEOUT).await?;
+                stopped_at = None;
+                // The leader keeps the entries for a follower that it has heard from recently.
+                if cluster.logged(2, "applied snapshot")? == 0 {
+                    cluster.stop_node(2).await?;
+                    (stopped_at, downtime) = (Some(Instant::now()), 2 * downtime);
+                }
             }
             let running = cluster.running();
             api(cluster, running[round % running.len()]).defragment().await.unwrap();
@@ -292,7 +299,7 @@ fn healthy_cluster_has_no_finding_during_writes_compactions_defragmentations_and
                     metric(cluster, node, &series) >= Some(5.0)
                 })
             };
-            if round > 3 && (0..3).all(is_checked) {
+            if stopped_at.is_none() && (0..3).all(is_checked) {
                 break;
             }
             ensure!(Instant::now() < deadline, "scrubbing makes no progress");
