@@ -123,6 +123,7 @@ fn old_file_is_truncated_in_steps_after_its_last_view() {
 }
 
 #[test]
+#[expect(clippy::disallowed_types, reason = "the test plays another process that reads the file")]
 fn program_that_has_the_old_file_open_reads_all_of_it() {
     let tmp = tempfile::tempdir().unwrap();
     let (mut writer, _reader) = half_free(&RealDir::open(tmp.path()).unwrap());
