@@ -31,7 +31,7 @@ pub(super) struct Taken {
     pub(super) interruption: Option<&'static str>,
 }
 
-/// The queue. See the [module's documentation](self).
+/// The bounded queue of applied entries that wait to be archived.
 #[derive(Debug)]
 pub struct Feed {
     bytes_max: usize,
