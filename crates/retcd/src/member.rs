@@ -54,7 +54,7 @@ impl Member {
     /// As with any etcd client, a call waits while the member does not serve; [`Client::with_timeout`] limits that.
     ///
     /// # Errors
-    /// Those of [`Client::connect`].
+    /// Fails if [`Client::connect`] fails.
     pub async fn client(&self) -> Result<Client, client::Error> {
         Client::connect([&self.client_url], client::Options::default()).await
     }

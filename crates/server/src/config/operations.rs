@@ -36,7 +36,7 @@ impl Backup {
     /// Checks the URLs, without any I/O.
     ///
     /// # Errors
-    /// One of them can never work. The message does not contain it.
+    /// The backup URL or the S3 endpoint is invalid. The message omits the URL, which may contain credentials.
     pub fn check(&self) -> Result<(), String> {
         let location = archive_store::Location::parse(&self.url)
             .map_err(|error| format!("--backup-url: {error}"))?;
