@@ -147,7 +147,6 @@ impl Channels {
     }
 
     /// Returns true if the member reads both streams.
-    #[cfg(test)]
     pub(crate) fn is_read(&self) -> bool {
         self.appends.is_connected() && self.messages.is_connected()
     }

@@ -468,6 +468,15 @@ impl Transport {
         self.read().peers.get(&id)?.active_since()
     }
 
+    /// Returns the peers that this member reaches, but that have not dialled it. They may know only an old address of this member.
+    #[must_use]
+    pub fn one_way_peers(&self) -> Vec<u64> {
+        let known = self.read();
+        let peers = known.peers.iter();
+        let one_way = peers.filter(|(_, peer)| peer.active_since().is_some() && !peer.is_read());
+        one_way.map(|(id, _)| *id).collect()
+    }
+
     /// Returns the prober's measurements of a peer; `None` if the id is not a peer's.
     #[cfg(test)]
     fn health(&self, id: u64) -> Option<prober::Health> {

@@ -82,7 +82,6 @@ impl Outgoing {
     }
 
     /// Returns true if the peer reads this stream.
-    #[cfg(test)]
     pub(crate) fn is_connected(&self) -> bool {
         self.lock().queue.is_some()
     }

@@ -394,3 +394,23 @@ async fn forwarded_proposal_of_a_name_too_long_for_the_database_is_dropped() {
         assert!(members[1].next().await == longest);
     }
 }
+
+#[tokio::test]
+async fn peer_with_an_old_address_of_this_member_is_one_way_until_it_dials() {
+    let (moved, other) = (Member::start(1).await, Member::start(2).await);
+    // It accepts connections and never responds, like the address of a deleted pod.
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let old = [format!("http://{}", silent.local_addr().unwrap())];
+    other.transport.add_peer(1, &old);
+    moved.knows(&other);
+    // A peer that is down does not count.
+    moved.transport.add_peer(3, &old);
+    until("one way", || moved.transport.one_way_peers() == [2]).await;
+
+    other.transport.update_peer(1, &moved.urls());
+    drop(silent);
+    until("streams", || moved.is_read_by(2)).await;
+    assert!(moved.transport.one_way_peers().is_empty());
+    moved.stop().await;
+    other.stop().await;
+}

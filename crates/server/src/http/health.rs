@@ -4,13 +4,16 @@
 //! /health                    alarms, a leader, a read                  for older load balancers
 //! /livez                     serializable_read                         restart it if this fails
 //! /readyz                    data_corruption, serializable_read,       send it no requests if this fails
-//!                            linearizable_read, non_learner, disk
+//!                            linearizable_read, non_learner, disk,
+//!                            peers
 //! /livez/NAME, /readyz/NAME  one check
 //! ```
 //!
 //! Upstream: server/etcdserver/api/etcdhttp/health.go (3.5.30). Differs: the lines of `?verbose` have an order. etcd has
-//! no check `disk`; `/readyz?verbose` lists it only when it fails. A quarantined member fails `/health` and `data_corruption`. It
-//! passes `serializable_read` without reading: a restart would not repair it.
+//! no checks `disk` and `peers` ([`address_wait`]); `/readyz?verbose` lists them only when they fail. A quarantined member fails
+//! `/health` and `data_corruption`. It passes `serializable_read` without reading: a restart would not repair it.
+
+use std::time::Instant;
 
 use address::percent;
 use axum::http::{Method, StatusCode, header};
@@ -21,6 +24,7 @@ use serde_json::json;
 use super::{error, method_not_allowed, not_found};
 use crate::grpc;
 use crate::ops::alarms;
+use crate::pipeline::address_wait;
 use crate::state::{Server, quarantine};
 
 /// A condition for this member to be healthy.
@@ -31,6 +35,7 @@ enum Check {
     LinearizableRead,
     NonLearner,
     Disk,
+    Peers,
 }
 
 impl Check {
@@ -41,6 +46,7 @@ impl Check {
             Self::LinearizableRead => "linearizable_read",
             Self::NonLearner => "non_learner",
             Self::Disk => "disk",
+            Self::Peers => "peers",
         }
     }
 
@@ -62,6 +68,7 @@ impl Check {
                 Some(stage) => Err(format!("{} is stalled", stage.name())),
                 None => Ok(()),
             },
+            Self::Peers => peers_have_connected(server),
             Self::SerializableRead => read(server),
             Self::LinearizableRead => {
                 server.raft.linearizable().await.map_err(|refusal| grpc::text_of(&refusal))?;
@@ -69,6 +76,25 @@ impl Check {
             }
         }
     }
+}
+
+/// Fails while a member that has just started waits for its peers to find its address.
+fn peers_have_connected(server: &Server) -> Result<(), String> {
+    let Some(transport) = server.peers.transport() else { return Ok(()) };
+    if server.peers.address_wait.is_over(Instant::now())
+        || !server.config.initial_advertise_peer_urls.iter().any(address_wait::can_move)
+    {
+        return Ok(());
+    }
+    let ids: Vec<String> = transport.one_way_peers().iter().map(|id| format!("{id:x}")).collect();
+    if ids.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "waiting for connections from members {}, at most {} s after the start: DNS may still return this member's old address",
+        ids.join(", "),
+        address_wait::LIMIT.as_secs()
+    ))
 }
 
 /// Reads a key from this member's state.
@@ -96,6 +122,8 @@ const ENDPOINTS: [Endpoint; 2] = [
             Check::SerializableRead,
             Check::LinearizableRead,
             Check::NonLearner,
+            // After the read, which waits until this member is connected to the cluster.
+            Check::Peers,
         ],
     },
 ];
@@ -167,7 +195,7 @@ async fn run(
         let result = check.run(server).await;
         server.metrics.checks.checked(endpoint.name, name, result.is_ok());
         match result {
-            Ok(()) if *check == Check::Disk && checks.len() > 1 => {}
+            Ok(()) if matches!(check, Check::Disk | Check::Peers) && checks.len() > 1 => {}
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(what) => {
                 is_healthy = false;
@@ -179,6 +207,9 @@ async fn run(
     if !is_healthy {
         tracing::error!(path, reason = lines, status_code = 503, "Health check error");
         return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
+    }
+    if checks.contains(&Check::Peers) && checks.contains(&Check::LinearizableRead) {
+        server.peers.address_wait.finish();
     }
     tracing::debug!(path, reason = lines, status_code = 200, "Health check OK");
     let is_verbose = values(query, "verbose").next().is_some();

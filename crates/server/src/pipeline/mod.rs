@@ -3,6 +3,7 @@
 //!
 //! The documentation of each part says which thread writes it and who may wait for it.
 
+pub(crate) mod address_wait;
 pub(crate) mod cluster_view;
 pub(crate) mod mailbox;
 pub(crate) mod peers;

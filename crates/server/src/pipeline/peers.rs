@@ -3,6 +3,7 @@
 //! The stages send through [`Peers`]. Without a transport (in some tests) all messages are lost, as on a network that is down.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use machine::{Membership, PeerChange};
 use peer::{Delivery, Dialler, Host, MemberRow, PeerClient, Transport};
@@ -10,6 +11,7 @@ use raft::{Message, NodeId};
 use replica::Input;
 use tokio::sync::watch;
 
+use super::address_wait::AddressWait;
 use super::cluster_view::ClusterView;
 use crate::pipeline::Work;
 use crate::pipeline::mailbox::{SendError, Sender};
@@ -23,6 +25,7 @@ pub(crate) struct Peers {
     client: PeerClient,
     /// Set when this member no longer belongs to the cluster.
     removed: watch::Sender<bool>,
+    pub(crate) address_wait: AddressWait,
 }
 
 impl Peers {
@@ -34,6 +37,7 @@ impl Peers {
             transport: OnceLock::new(),
             client: PeerClient::new(dialler),
             removed: watch::channel(false).0,
+            address_wait: AddressWait::new(Instant::now()),
         }
     }
 
