@@ -26,8 +26,11 @@ jobs:
         run: cargo xtask pgo
       - name: Build the packages
         run: cargo xtask dist --pgo target/etcd.profdata
-      - name: Check that the tag matches the version
-        run: test -f "target/packages/linux-amd64/etcd-$GITHUB_REF_NAME-linux-amd64.tar.gz"
+      - name: Check that the archive and the images have the tag's version
+        run: |
+          for ending in tar.gz oci.tar all-images.tar; do
+            test -f "target/packages/linux-amd64/etcd-$GITHUB_REF_NAME-linux-amd64.$ending"
+          done
       - uses: actions/upload-artifact@v4
         with:
           name: packages

@@ -1,4 +1,4 @@
-//! The container image, as an archive of an OCI layout.
+//! The container images, as archives of OCI layouts.
 //!
 //! ```text
 //! index.json ─► manifest ─┬─► configuration: user, command, ports
@@ -7,6 +7,9 @@
 //!
 //! `manifest.json` is for `docker load` of older versions of Docker, which know no OCI layout. There is no shell and no library in the
 //! image, so programs that are linked dynamically do not run in it.
+//!
+//! There is a [`Variant`] for each emulated version and user. All have the same layers. The default variant also has an archive of its
+//! own, because skopeo and podman need a tag to read an archive with several images.
 
 use std::fs;
 use std::path::Path;
@@ -16,6 +19,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::content::{ENTRYPOINT, PROGRAMS};
+use super::release::Release;
 use super::tools::Owner;
 use super::{Packages, tools};
 
@@ -28,68 +32,115 @@ const WORKING_DIRECTORY: &str = "var/lib/etcd";
 /// Folders that belong to the user. New volumes get the owner of the folder that they are mounted on.
 const USER_FOLDERS: &[&str] = &[WORKING_DIRECTORY, "bitnami/etcd"];
 
-/// Builds `etcd-v…-linux-amd64.oci.tar`.
+/// An image's tag, and the settings in which it differs from the others.
+struct Variant {
+    tag: String,
+    /// The version to emulate, such as `3.6`. With `None`, a member keeps the version of its cluster.
+    emulated: Option<String>,
+    /// Runs as root like etcd's image, for manifests whose keys and data belong to root.
+    is_root: bool,
+}
+
+impl Variant {
+    /// Returns all variants, the default first.
+    fn all(release: &Release) -> Vec<Self> {
+        let later = release.later_etcd.iter();
+        let later = later.map(|etcd| (etcd, etcd.rsplit_once('.').map(|(minor, _)| minor)));
+        let mut variants = Vec::new();
+        for (etcd, emulated) in std::iter::once((&release.etcd, None)).chain(later) {
+            for (suffix, is_root) in [("", false), ("-root", true)] {
+                let tag = format!("{etcd}-{}{suffix}", release.own);
+                variants.push(Self { tag, emulated: emulated.map(str::to_owned), is_root });
+            }
+        }
+        variants
+    }
+}
+
+/// Builds `etcd-v…-linux-amd64.oci.tar` with the default variant, and `etcd-v…-linux-amd64.all-images.tar`.
 pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
-    let Packages { release, content, output, .. } = packages;
+    let Packages { release, output, .. } = packages;
+    let layout = Layout { folder: scratch.join("layout") };
+    let layers = add_layers(packages, &layout, scratch)?;
+    let blobs: Vec<&Value> = layers.iter().map(|layer| &layer.blob).collect();
+    let paths: Vec<String> = blobs.iter().copied().map(path_of).collect();
+
+    let (mut manifests, mut docker) = (Vec::new(), Vec::new());
+    let variants = Variant::all(release);
+    let (default, others) = variants.split_at(1);
+    for (variants, ending) in [(default, "oci.tar"), (others, "all-images.tar")] {
+        for variant in variants {
+            let config = layout.add_json("config", &configuration(packages, variant, &layers)?)?;
+            let manifest = json!({
+                "schemaVersion": 2,
+                "mediaType": "application/vnd.oci.image.manifest.v1+json",
+                "config": config,
+                "layers": blobs,
+            });
+            let mut manifest = layout.add_json("manifest", &manifest)?;
+            let name = format!("retcd:{}", variant.tag);
+            manifest["annotations"] = json!({
+                "org.opencontainers.image.ref.name": variant.tag,
+                // containerd does not complete a short name on import, but the kubelet asks for the complete one.
+                "io.containerd.image.name": format!("docker.io/library/{name}"),
+            });
+            manifest["platform"] =
+                json!({ "architecture": release.architecture.go, "os": "linux" });
+            manifests.push(manifest);
+            docker.push(json!({ "Config": path_of(&config), "RepoTags": [name], "Layers": paths }));
+        }
+        let index = json!({
+            "schemaVersion": 2,
+            "mediaType": "application/vnd.oci.image.index.v1+json",
+            "manifests": manifests,
+        });
+        for (name, value) in [
+            ("oci-layout", json!({ "imageLayoutVersion": "1.0.0" })),
+            ("index.json", index),
+            ("manifest.json", json!(docker)),
+        ] {
+            tools::put(&layout.folder.join(name), value.to_string())?;
+        }
+        let file = output.join(format!("{}.{ending}", release.name()));
+        tools::tar(&layout.folder, ".", &Owner::ROOT, release, &file)?;
+    }
+    Ok(())
+}
+
+fn add_layers(packages: &Packages<'_>, layout: &Layout, scratch: &Path) -> Result<Vec<Layer>> {
+    let content = packages.content;
     let programs = scratch.join("programs");
     for program in PROGRAMS.iter().chain([&ENTRYPOINT]) {
         tools::copy(&content.program(program), &programs.join("usr/local/bin").join(program))?;
     }
     tools::put(&programs.join("usr/share/doc/retcd/LICENSES-third-party.txt"), &content.licences)?;
 
-    let layout = Layout { folder: scratch.join("layout") };
     let mut layers = vec![layout.add_layer(packages, &programs, ".", &Owner::ROOT)?];
     for folder in USER_FOLDERS {
         let data = scratch.join("data");
         fs::create_dir_all(data.join(folder)).context("create a folder of the image")?;
         layers.push(layout.add_layer(packages, &data, folder, &USER)?);
     }
-
-    let config = layout.add_json("config", &configuration(packages, &layers)?)?;
-    let blobs: Vec<&Value> = layers.iter().map(|layer| &layer.blob).collect();
-    let manifest = json!({
-        "schemaVersion": 2,
-        "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": config,
-        "layers": blobs,
-    });
-    let mut manifest = layout.add_json("manifest", &manifest)?;
-    manifest["annotations"] = json!({ "org.opencontainers.image.ref.name": release.version() });
-    manifest["platform"] = json!({ "architecture": release.architecture.go, "os": "linux" });
-    let index = json!({
-        "schemaVersion": 2,
-        "mediaType": "application/vnd.oci.image.index.v1+json",
-        "manifests": [manifest],
-    });
-    let docker = json!([{
-        "Config": path_of(&config),
-        "RepoTags": [format!("retcd:{}", release.version())],
-        "Layers": blobs.into_iter().map(path_of).collect::<Vec<_>>(),
-    }]);
-    for (name, value) in [
-        ("oci-layout", json!({ "imageLayoutVersion": "1.0.0" })),
-        ("index.json", index),
-        ("manifest.json", docker),
-    ] {
-        tools::put(&layout.folder.join(name), value.to_string())?;
-    }
-    let file = output.join(format!("{}.oci.tar", release.name()));
-    tools::tar(&layout.folder, ".", &Owner::ROOT, release, &file)
+    Ok(layers)
 }
 
-fn configuration(packages: &Packages<'_>, layers: &[Layer]) -> Result<Value> {
+fn configuration(packages: &Packages<'_>, variant: &Variant, layers: &[Layer]) -> Result<Value> {
     let release = packages.release;
     let time = format!("--date=@{}", release.time);
     let time = tools::text_of(Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%SZ", &time]))?;
     let sums: Vec<&String> = layers.iter().map(|layer| &layer.unpacked_sum).collect();
+    let user = if variant.is_root { Owner::ROOT } else { USER };
+    // Not a flag: kubeadm's manifest replaces the entrypoint and the command.
+    let mut variables = vec!["PATH=/usr/local/bin".to_owned()];
+    variables.extend(variant.emulated.iter().map(|minor| format!("ETCD_EMULATED_VERSION={minor}")));
     Ok(json!({
         "created": time,
         "architecture": release.architecture.go,
         "os": "linux",
         "config": {
-            "User": format!("{}:{}", USER.user, USER.group),
+            "User": format!("{}:{}", user.user, user.group),
             "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
-            "Env": ["PATH=/usr/local/bin"],
+            "Env": variables,
             "Entrypoint": [format!("/usr/local/bin/{ENTRYPOINT}")],
             "Cmd": ["etcd"],
             "WorkingDir": format!("/{WORKING_DIRECTORY}"),
@@ -97,7 +148,7 @@ fn configuration(packages: &Packages<'_>, layers: &[Layer]) -> Result<Value> {
                 "org.opencontainers.image.title": "retcd",
                 "org.opencontainers.image.description": "etcd, written in Rust",
                 "org.opencontainers.image.licenses": "Apache-2.0",
-                "org.opencontainers.image.version": release.version(),
+                "org.opencontainers.image.version": variant.tag,
             },
         },
         "rootfs": { "type": "layers", "diff_ids": sums },

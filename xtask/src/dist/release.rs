@@ -18,6 +18,8 @@ const ETCD_VERSION_START: &str = "emulated: Version::v3(";
 pub(super) struct Release {
     /// Number of the emulated etcd release, `3.5.36`.
     pub(super) etcd: String,
+    /// Numbers of the later releases that can be emulated, oldest first.
+    pub(super) later_etcd: Vec<String>,
     /// Our own number with our name, `retcd0.1`.
     pub(super) own: String,
     pub(super) architecture: &'static Architecture,
@@ -45,8 +47,10 @@ impl Release {
         let Some(architecture) = ARCHITECTURES.iter().find(|known| known.rust == rust) else {
             bail!("no packages for {target}: x86_64 and aarch64 are known");
         };
+        let (etcd, later_etcd) = etcd_versions(&source)?;
         Ok(Self {
-            etcd: etcd_version(&source)?,
+            etcd,
+            later_etcd,
             own: own_version(env!("CARGO_PKG_VERSION")),
             architecture,
             time: tools::commit_time(root)?,
@@ -69,16 +73,19 @@ impl Release {
     }
 }
 
-/// Returns the number of the first emulated release, which is the one for new clusters.
-fn etcd_version(source: &str) -> Result<String> {
-    let (_, after) = source
-        .split_once(ETCD_VERSION_START)
-        .with_context(|| format!("{ETCD_VERSION_FILE} has no {ETCD_VERSION_START:?}"))?;
-    let numbers = after.split_once(')').map(|(numbers, _)| numbers.split_once(", "));
-    let Some(Some((minor, patch))) = numbers else {
-        bail!("{ETCD_VERSION_FILE} has no numbers after {ETCD_VERSION_START:?}")
-    };
-    Ok(format!("3.{minor}.{patch}"))
+/// Returns the number of the first emulated release, which is the one for new clusters, and those of the others.
+fn etcd_versions(source: &str) -> Result<(String, Vec<String>)> {
+    let mut versions = source.split(ETCD_VERSION_START).skip(1).map(|after| {
+        let numbers = after.split_once(')').and_then(|(numbers, _)| numbers.split_once(", "));
+        let (minor, patch) = numbers.with_context(|| {
+            format!("{ETCD_VERSION_FILE} has no numbers after {ETCD_VERSION_START:?}")
+        })?;
+        Ok(format!("3.{minor}.{patch}"))
+    });
+    let first = versions.next();
+    let first =
+        first.with_context(|| format!("{ETCD_VERSION_FILE} has no {ETCD_VERSION_START:?}"))?;
+    Ok((first?, versions.collect::<Result<_>>()?))
 }
 
 /// Returns our own number with our name, without a patch level of 0.
@@ -92,9 +99,12 @@ mod tests {
 
     #[test]
     fn release_names_begin_with_the_version_of_etcd() {
+        let source = "emulated: Version::v3(5, 36), emulated: Version::v3(6, 17)";
+        let (etcd, later_etcd) = etcd_versions(source).unwrap();
+        assert_eq!(later_etcd, ["3.6.17"]);
         let release = Release {
-            etcd: etcd_version("emulated: Version::v3(5, 36), emulated: Version::v3(6, 17)")
-                .unwrap(),
+            etcd,
+            later_etcd,
             own: own_version("0.1.0"),
             architecture: &ARCHITECTURES[0],
             time: String::new(),
@@ -108,7 +118,7 @@ mod tests {
     fn release_version_is_found_in_the_source_tree() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let source = fs::read_to_string(root.join(ETCD_VERSION_FILE)).unwrap();
-        let version = etcd_version(&source).unwrap();
+        let (version, _) = etcd_versions(&source).unwrap();
         assert!(version.split('.').all(|number| number.parse::<u32>().is_ok()), "{version}");
     }
 }
