@@ -1,0 +1,80 @@
+{{- if .Values.backups.files }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ .Release.Name }}-backups
+  labels: {{- include "retcd.labels" . | nindent 4 }}
+  annotations:
+    # Keep the backups after `helm uninstall`.
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with .Values.backups.class }}
+  storageClassName: {{ . }}
+  {{- end }}
+  resources:
+    requests:
+      storage: {{ .Values.backups.size }}
+{{- end }}
+{{- range $file, $schedule := .Values.backups.files }}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $.Release.Name }}-backup-{{ $file }}
+  labels: {{- include "retcd.labels" $ | nindent 4 }}
+spec:
+  schedule: {{ $schedule | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      template:
+        metadata:
+          labels:
+            {{- include "retcd.labels" $ | nindent 12 }}
+            app.kubernetes.io/component: backup
+        spec:
+          restartPolicy: Never
+          enableServiceLinks: false
+          securityContext: {{- include "retcd.pod-security" $ | nindent 12 }}
+          imagePullSecrets: {{- toYaml $.Values.pullSecrets | nindent 12 }}
+          nodeSelector: {{- toYaml $.Values.nodeSelector | nindent 12 }}
+          tolerations: {{- toYaml $.Values.tolerations | nindent 12 }}
+          containers:
+            - name: etcdctl
+              image: {{ include "retcd.image" $ }}
+              imagePullPolicy: {{ $.Values.image.pullPolicy }}
+              securityContext: {{- include "retcd.security" $ | nindent 16 }}
+              # The old snapshot is replaced only when the new one is complete.
+              args: [etcdctl, snapshot, save, /backups/{{ $file }}.db]
+              env:
+                - name: ETCDCTL_ENDPOINTS
+                  value: {{ include "retcd.scheme" $ }}://{{ $.Release.Name }}.{{ $.Release.Namespace }}.svc:2379
+                {{- if $.Values.tls.secret }}
+                - { name: ETCDCTL_CACERT, value: /certificates/ca.crt }
+                - { name: ETCDCTL_CERT, value: /certificates/tls.crt }
+                - { name: ETCDCTL_KEY, value: /certificates/tls.key }
+                {{- end }}
+                {{- if $.Values.authentication.secret }}
+                - { name: ETCDCTL_USER, value: root }
+                # Read from a file, as the members do, so that a trailing newline is ignored.
+                - { name: ETCDCTL_PASSWORD_FILE, value: /authentication/password }
+                {{- end }}
+              volumeMounts:
+                - { name: backups, mountPath: /backups }
+                {{- if $.Values.tls.secret }}
+                - { name: certificates, mountPath: /certificates, readOnly: true }
+                {{- end }}
+                {{- if $.Values.authentication.secret }}
+                - { name: authentication, mountPath: /authentication, readOnly: true }
+                {{- end }}
+          volumes:
+            - { name: backups, persistentVolumeClaim: { claimName: {{ $.Release.Name }}-backups } }
+            {{- with $.Values.tls.secret }}
+            - { name: certificates, secret: { secretName: {{ . }} } }
+            {{- end }}
+            {{- with $.Values.authentication.secret }}
+            - { name: authentication, secret: { secretName: {{ . }} } }
+            {{- end }}
+{{- end }}

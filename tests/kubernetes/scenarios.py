@@ -1,0 +1,146 @@
+"""The scenarios. Each operation of a `Release` checks the clients' history, so a scenario only lists the operations."""
+
+import math
+import time
+
+import s3
+from history import History, Violation
+from kube import HERE, Failure, Json, require, wait
+from release import Case, Release
+
+FIRST_CHART = HERE / "first-chart"
+
+
+def scale(case: Case) -> None:
+    release = Release(case)
+    release.install(1)
+    for members in (3, 5, 3, 1):
+        release.scale(members)
+    # The new pods find the volumes of the removed members.
+    release.scale(3)
+
+
+def scale_briefly(case: Case) -> None:
+    release = Release(case)
+    release.install(1)
+    release.scale(3)
+    release.scale(1)
+
+
+def roll_back(case: Case) -> None:
+    release = Release(case)
+    release.install(1)
+    release.scale(5)
+    release.roll_back(1)
+
+
+def lost_volume(case: Case) -> None:
+    release = Release(case)
+    release.install(3)
+    release.lose_volume(1)
+    # The first member bootstrapped the cluster, and must not do that again.
+    release.lose_volume(0)
+    release.stop_and_start()
+    # Helm still controls the number of pods after `kubectl scale`.
+    release.scale(1)
+
+
+def update(case: Case) -> None:
+    release = Release(case)
+    release.install(3)
+    release.restart()
+    # The DNS cache still has addresses from the first update.
+    release.restart()
+
+
+def lost_volume_and_update(case: Case) -> None:
+    release = Release(case)
+    release.install(3)
+    release.lose_volume(0)
+    release.restart()
+
+
+def upgrade(case: Case) -> None:
+    release = Release(case)
+    release.install(3, FIRST_CHART)
+    release.upgrade("upgrade from the first chart")
+    release.lose_volume(0)
+
+
+def upgrade_and_scale(case: Case) -> None:
+    """Upgrades and scales with one command, and then restores a snapshot that the first chart's CronJob has saved."""
+    release = Release(case)
+    release.install(1, FIRST_CHART, backups={"files": {"daily": "0 0 29 2 *"}})
+    release.stop_clients()
+    case.namespace.run("kubectl", "create", "job", "backup", "--from=cronjob/kv-backup-daily")
+    wait(lambda: require(case.namespace.list("jobs", "apis/batch/v1")["backup"]["status"].get("succeeded"), "no snapshot"))
+    saved = release.history.fork()
+    release.start_clients()
+    release.upgrade("upgrade from the first chart, and scale 1 to 3", members=3)
+    release.uninstall()
+    Release(case, "restored", saved).install(3, restore={"claim": "kv-backups", "path": "daily.db"})
+
+
+def restore_s3(case: Case) -> None:
+    _back_up_and_restore(case, *_s3_store(case))
+
+
+def restore_volume(case: Case) -> None:
+    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    case.namespace.create("PersistentVolumeClaim", "archive", spec=spec)
+    _back_up_and_restore(case, {"claim": "archive"}, {})
+
+
+def restore_briefly(case: Case) -> None:
+    store, values = _s3_store(case)
+    source = Release(case)
+    source.install(1, backups=store | {"logInterval": "1s"}, **values)
+    point, history = _point_in_time(source)
+    Release(case, "earlier", history).install(3, restore=store | {"toTime": point}, **values)
+
+
+def split_is_detected(case: Case) -> None:
+    """Proves that the checks can fail: the first chart starts a second cluster when it scales from one member to three."""
+    release = Release(case)
+    release.install(1, FIRST_CHART)
+    try:
+        release.scale(3, FIRST_CHART)
+    except Violation as violation:
+        if "two clusters" not in str(violation):
+            raise
+        case.report(f"detected as expected: {violation}")
+    else:
+        raise Failure("the second cluster was not detected")
+
+
+def _s3_store(case: Case) -> tuple[Json, Json]:
+    """Returns the location of an archive, and the values that give access to it."""
+    s3.start()
+    case.namespace.create("Secret", "s3", stringData=s3.CREDENTIALS)
+    return {"url": f"s3://{s3.BUCKET}/{case.namespace.name}"}, {"s3": {"secret": "s3", "endpoint": s3.ENDPOINT}}
+
+
+def _back_up_and_restore(case: Case, store: Json, values: Json) -> None:
+    source = Release(case)
+    source.install(3, backups=store | {"logInterval": "1s"}, **values)
+    source.archive()
+    point, history = _point_in_time(source)
+    source.uninstall()
+    Release(case, "earlier", history).install(1, restore=store | {"toTime": point}, **values)
+    latest = Release(case, "latest", source.history.fork())
+    latest.install(3, restore=store, **values)
+    # The restore values are still set, but the member must join the others.
+    latest.lose_volume(0)
+
+
+def _point_in_time(source: Release) -> tuple[str, History]:
+    """Returns a time between two archived writes, and the history until then. Leaves the clients stopped."""
+    source.stop_clients()
+    source.wait_for_archive()
+    history, point = source.history.fork(), math.ceil(time.time())
+    wait(lambda: require(time.time() > point + 1, "the point in time is not past"))
+    source.start_clients()
+    wait(lambda: require(source.history.seen.revision > history.seen.revision + 10, "the clients do not write"))
+    source.stop_clients()
+    source.wait_for_archive()
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(point)), history
