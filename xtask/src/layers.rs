@@ -138,6 +138,7 @@ const LAYERS: &[Layer] = &[
             "vfs",
             "rpc",
             "peer",
+            "client",
             "address",
             "dial",
             "memory",

@@ -6,6 +6,7 @@
 //!
 //! A flag or a variable that the operator set is never changed, except `ETCD_DATA_DIR` if the data is elsewhere ([`data_dir`]).
 
+mod auto_join;
 mod config_keys;
 mod data_dir;
 
@@ -16,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+
+pub(crate) use self::auto_join::AutoJoin;
 
 /// Variables that mean nothing to etcd, which would warn about them, or log the password.
 const OWN_VARIABLES: &[&str] = &[
@@ -54,7 +57,7 @@ const ETCD_VARIABLES: &[&str] = &[
 /// Features of Bitnami's image that changed the cluster by themselves, and what to do instead.
 const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("ETCD_DISASTER_RECOVERY", "restore a snapshot with ETCD_START_FROM_SNAPSHOT"),
-    ("ETCD_ON_K8S", "a new member of a running cluster is added with `etcdctl member add`"),
+    ("ETCD_ON_K8S", "set ETCD_AUTO_JOIN=true, or add a new member with `etcdctl member add`"),
 ];
 
 /// Places of Bitnami's image.
@@ -74,6 +77,8 @@ pub(crate) struct Member {
     pub(crate) snapshot: Option<PathBuf>,
     /// The password for the user root, if authentication has to be enabled.
     pub(crate) root_password: Option<String>,
+    /// Set if the member runs with `--auto-join`. It replaces `snapshot`.
+    pub(crate) auto_join: Option<AutoJoin>,
     /// Notes for the operator.
     pub(crate) notes: Vec<String>,
 }
@@ -101,6 +106,7 @@ impl Member {
         if member.value("config-file").is_none() && config_file.is_file() {
             member.arguments.push(format!("--config-file={}", config_file.display()));
         }
+        let password_file = member.variables.get("ETCD_ROOT_PASSWORD_FILE").cloned();
         member.read_files()?;
         member.find_bitnami_data(root)?;
         member.rename_config_variables()?;
@@ -123,6 +129,9 @@ impl Member {
                     "ETCD_ROOT_PASSWORD cannot be used with a configuration file: enable authentication with etcdctl"
                 );
             }
+            if member.joins_automatically() && member.text("ETCD_RESTORE_URL").is_some() {
+                bail!("ETCD_RESTORE_URL cannot be used with a configuration file");
+            }
         } else {
             if is_bitnami {
                 member.set_default("listen-client-urls", "http://0.0.0.0:2379");
@@ -133,8 +142,12 @@ impl Member {
                 member.set_default("data-dir", &data.display().to_string());
             }
             member.complete_initial_cluster();
-            member.snapshot = member.find_snapshot()?;
             member.root_password = password;
+            if member.joins_automatically() {
+                member.auto_join = Some(member.read_auto_join(password_file)?);
+            } else {
+                member.snapshot = member.find_snapshot()?;
+            }
         }
         for (name, instead) in WITHOUT_EFFECT {
             if member.is_yes(name) {
@@ -206,6 +219,11 @@ impl Member {
         if self.value(flag).is_none() {
             self.variables.insert(variable_of(flag), value.to_owned());
         }
+    }
+
+    /// Returns a variable, unless it is empty.
+    fn text(&self, variable: &str) -> Option<&str> {
+        self.variables.get(variable).map(String::as_str).filter(|value| !value.is_empty())
     }
 
     fn is_yes(&self, variable: &str) -> bool {
@@ -299,15 +317,20 @@ impl Member {
         if !self.is_yes("ETCD_START_FROM_SNAPSHOT") || data_dir::has_data(&self.data_dir()) {
             return Ok(None);
         }
-        let text = |name: &str| self.variables.get(name).filter(|value| !value.is_empty());
-        let folder = text("ETCD_INIT_SNAPSHOTS_DIR").map_or(SNAPSHOTS, String::as_str);
-        let name = text("ETCD_INIT_SNAPSHOT_FILENAME")
-            .context("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME")?;
-        let path = Path::new(folder).join(name);
+        let path = self.snapshot_path()?;
         if !path.is_file() {
             bail!("the snapshot {} of ETCD_START_FROM_SNAPSHOT does not exist", path.display());
         }
         Ok(Some(path))
+    }
+
+    /// Returns the file of `ETCD_START_FROM_SNAPSHOT`.
+    fn snapshot_path(&self) -> Result<PathBuf> {
+        let folder = self.text("ETCD_INIT_SNAPSHOTS_DIR").unwrap_or(SNAPSHOTS);
+        let name = self
+            .text("ETCD_INIT_SNAPSHOT_FILENAME")
+            .context("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME")?;
+        Ok(Path::new(folder).join(name))
     }
 
     /// Returns whether this is the first member of the initial cluster.

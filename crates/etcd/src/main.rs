@@ -105,20 +105,32 @@ fn refuse(args: &[String], stop: &Stop) -> ExitCode {
 }
 
 /// `etcd ask-peers`: prints whether the other members have seen this one run. See [`server::Verdict`].
+///
+/// With `--auto-join` it prints whether this member bootstraps; see [`server::ask_auto_join`]. After `new`, it answers the probes
+/// until its standard input is closed, so that the caller has time to restore a backup.
 fn ask_peers(config: &server::Config) -> ExitCode {
     // The log goes to standard error, whatever the flags say.
     log::install_default(log::Level::Info);
-    let ask = || -> anyhow::Result<server::Verdict> {
+    let print = |verdict: server::Verdict| print_stdout(&format!("{}\n", verdict.name()));
+    let report = async |verdict| {
+        print(verdict);
+        if verdict == server::Verdict::New {
+            // An error ends the wait, like the end of the input.
+            let wait = || std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+            let _ = tokio::task::spawn_blocking(wait).await;
+        }
+    };
+    let ask = || -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let verdict = runtime.block_on(server::ask_peers(config));
+        let asked = match &config.auto_join {
+            Some(settings) => runtime.block_on(server::ask_auto_join(config, settings, report)),
+            None => runtime.block_on(server::ask_peers(config)).map(print),
+        };
         runtime.shutdown_background();
-        Ok(verdict?)
+        Ok(asked?)
     };
     match ask() {
-        Ok(verdict) => {
-            print_stdout(&format!("{}\n", verdict.name()));
-            ExitCode::SUCCESS
-        }
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let error = with_causes(&error);
             tracing::error!(zap_level = "fatal", error, "failed to ask the other members");
@@ -237,7 +249,7 @@ fn serve(
         .build()
         .map_err(|error| Failure::Start(error.into()))?;
     let ended = runtime.block_on(async {
-        if is_new && discovery.is_none() && v2_proxy.is_none() {
+        if is_new && discovery.is_none() && v2_proxy.is_none() && config.auto_join.is_none() {
             // This may wait for DNS. It runs on a thread that does not delay the end of the process.
             let own = config.clone();
             let (sender, checking) = tokio::sync::oneshot::channel();
@@ -286,6 +298,7 @@ async fn run_member(
 ) -> Result<Option<server::signal::Stop>, Failure> {
     let not_started = |error: server::StartError| Failure::Start(error.into());
     let failed = |error: server::Failure| Failure::Run(error.into());
+    let rejoins = config.auto_join.as_ref().is_some_and(|settings| settings.after_removal);
     let mut signals = StopSignals::listen().map_err(not_started)?;
     let bound = BoundMember::bind(config).await.map_err(not_started)?;
     let mut member = match signals.unless_received(bound.start()).await {
@@ -310,6 +323,10 @@ async fn run_member(
         }
     };
     member.shutdown().await.map_err(failed)?;
+    if signal.is_none() && rejoins {
+        // The member joins again at its next start, and systemd restarts only a service that has failed.
+        return Err(Failure::Logged);
+    }
     Ok(signal)
 }
 
@@ -360,8 +377,8 @@ fn check_data_dir(data_dir: &std::path::Path) -> anyhow::Result<DataDir> {
                 tracing::info!(data_dir, dir_type = kind, "server has already been initialized");
                 found = if kind == "member" { DataDir::Member } else { DataDir::Proxy };
             }
-            // Holds generated certificates.
-            "fixtures" => {}
+            // These hold generated certificates, and the data that `--auto-join` has moved aside.
+            "fixtures" | "removed" => {}
             _ => {
                 tracing::warn!(filename = name, data_dir, "found invalid file under data directory")
             }
@@ -390,6 +407,10 @@ fn log_arguments(args: &[String]) {
     tracing::info!(args = ?without_secrets(args), "Running: ");
 }
 
+/// Flags whose value is a password, or may be written as `user:password`.
+const SECRET_FLAGS: [&str; 4] =
+    ["discovery-password", "discovery-user", "auto-join-password", "auto-join-user"];
+
 /// Returns the command line without passwords.
 fn without_secrets(args: &[String]) -> Vec<String> {
     let mut is_secret = false;
@@ -406,12 +427,9 @@ fn without_secrets(args: &[String]) -> Vec<String> {
                 Some((name, value)) if flags::without_store_credentials(name, value) != value => {
                     format!("--{name}=***")
                 }
-                Some((name @ ("discovery-password" | "discovery-user"), _)) => {
-                    format!("--{name}=***")
-                }
+                Some((name, _)) if SECRET_FLAGS.contains(&name) => format!("--{name}=***"),
                 _ => {
-                    is_secret = arg.starts_with('-')
-                        && matches!(bare, "discovery-password" | "discovery-user");
+                    is_secret = arg.starts_with('-') && SECRET_FLAGS.contains(&bare);
                     log::without_passwords(arg)
                 }
             }

@@ -43,6 +43,7 @@ pub use access::TokenOptionsError;
 pub use config::Config;
 pub use driver::Failure;
 pub use member::ask_peers::{Verdict, ask_peers};
+pub use member::auto_join::ask_auto_join;
 pub use member::bootstrap::StartError;
 pub use member::{BoundMember, Member, RunError, signal, systemd};
 pub use v2_proxy::{V2ProxyOptions, run_v2_proxy};

@@ -234,3 +234,39 @@ fn image_says_which_variables_have_no_effect() {
     assert_eq!(member.notes.len(), 1);
     assert!(member.notes[0].starts_with("ETCD_DISASTER_RECOVERY has no effect"));
 }
+
+#[test]
+fn image_gives_the_password_of_root_to_auto_join() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(file.path(), "secret\n").unwrap();
+    let path = file.path().to_str().unwrap();
+    let from_file =
+        member(&["--auto-join", "--name=a"], &[("ETCD_ROOT_PASSWORD_FILE", path)]).unwrap();
+    assert_eq!(from_file.value("auto-join-password-file"), Some(path));
+    assert!(!variables(&from_file).iter().any(|(_, value)| *value == "secret"));
+
+    let plain = [("ETCD_ROOT_PASSWORD", "secret"), ("ETCD_AUTO_JOIN", "true")];
+    assert_eq!(member(&[], &plain).unwrap().value("auto-join-password"), Some("secret"));
+    assert_eq!(member(&["--auto-join-user=a"], &plain).unwrap().value("auto-join-password"), None);
+    let off = member(&["--auto-join=false", "--auto-join-after-removal"], &plain[..1]).unwrap();
+    assert!(off.auto_join.is_none() && off.value("auto-join-password").is_none());
+}
+
+#[test]
+fn image_restores_a_backup_only_with_auto_join() {
+    let given = [
+        ("ETCD_RESTORE_URL", "s3://b/p"),
+        ("ETCD_RESTORE_TO_REVISION", "7"),
+        ("ETCD_RESTORE_TO_TIME", ""),
+        ("ETCD_RESTORE_S3_REGION", "here"),
+        ("ETCD_BACKUP_S3_REGION", "there"),
+        ("ETCD_BACKUP_S3_ENDPOINT", "http://s3:1"),
+    ];
+    assert!(member(&[], &given).unwrap().auto_join.is_none());
+    let member = member(&["--auto-join"], &given).unwrap();
+    assert_eq!(member.removed.len(), 4);
+    assert_eq!(
+        member.auto_join.unwrap().backup.unwrap(),
+        ["s3://b/p", "--to-revision=7", "--s3-endpoint=http://s3:1", "--s3-region=here"]
+    );
+}

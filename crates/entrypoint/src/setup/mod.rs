@@ -3,6 +3,7 @@
 //! Both may wait for other members without a time limit. SIGTERM and SIGINT end the wait, and the child process with it.
 
 mod authentication;
+mod auto_join;
 mod snapshot;
 
 use std::fs::DirBuilder;
@@ -24,10 +25,17 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// Runs the steps that the member needs.
 pub(crate) fn run(member: &mut Member) -> Result<()> {
-    if member.snapshot.is_none() && member.root_password.is_none() {
+    let auto_join = member.auto_join.take();
+    let restores = member.snapshot.is_some()
+        || auto_join.as_ref().is_some_and(|auto_join| auto_join.backup.is_some());
+    if !restores && member.root_password.is_none() {
         return Ok(());
     }
     let signals = Signals::register()?;
+    if let Some(auto_join) = auto_join {
+        auto_join::prepare(member, &auto_join, &signals)?;
+        return signals.check();
+    }
     if let Some(snapshot) = member.snapshot.take() {
         snapshot::restore(member, &snapshot, &signals)?;
     }

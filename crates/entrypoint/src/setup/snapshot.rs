@@ -24,11 +24,7 @@ const SCRATCH: &str = "ask-peers.tmp";
 /// Writes the member's data directory from a snapshot, or lets the member join its cluster if that runs already.
 pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -> Result<()> {
     let data = create_data_dir(&member.data_dir())?;
-    // A refused start leaves these behind, empty.
-    for folder in ["member/snap", "member"] {
-        allow_missing(fs::remove_dir(data.join(folder)))
-            .with_context(|| format!("remove {folder} in {}", data.display()))?;
-    }
+    remove_empty_member(&data)?;
     match ask_peers(member, &data, signals)?.trim() {
         "new" => {}
         "added" => {
@@ -52,18 +48,32 @@ pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -
         ),
         other => bail!("unexpected output of etcd ask-peers: {other:?}"),
     }
+    let status = signals
+        .wait(&mut restore_command(member, &data).arg(snapshot).spawn().context("run etcdutl")?)?;
+    ensure!(status.success(), "etcdutl could not restore {}: {status}", snapshot.display());
+    Ok(())
+}
 
+/// Removes the empty folders that a refused or interrupted start leaves behind.
+pub(super) fn remove_empty_member(data: &Path) -> Result<()> {
+    for folder in ["member/snap", "member"] {
+        allow_missing(fs::remove_dir(data.join(folder)))
+            .with_context(|| format!("remove {folder} in {}", data.display()))?;
+    }
+    Ok(())
+}
+
+/// Returns `etcdutl snapshot restore` with this member's flags. The caller adds the source.
+pub(super) fn restore_command(member: &Member, data: &Path) -> Command {
     let mut command = Command::new("etcdutl");
-    command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(&data);
+    command.args(["snapshot", "restore", "--data-dir"]).arg(data);
     if let Some(wal) = member.wal_dir() {
         command.arg("--wal-dir").arg(wal);
     }
     for flag in RESTORE_FLAGS {
         command.args(member.value(flag).map(|value| format!("--{flag}={value}")));
     }
-    let status = signals.wait(&mut command.spawn().context("run etcdutl")?)?;
-    ensure!(status.success(), "etcdutl could not restore {}: {status}", snapshot.display());
-    Ok(())
+    command
 }
 
 /// Returns the output of `etcd ask-peers`, which waits until a majority of the members is there.
@@ -87,7 +97,7 @@ fn ask_peers(member: &Member, data: &Path, signals: &Signals) -> Result<String> 
     Ok(verdict)
 }
 
-fn allow_missing(removed: io::Result<()>) -> io::Result<()> {
+pub(super) fn allow_missing(removed: io::Result<()>) -> io::Result<()> {
     removed
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

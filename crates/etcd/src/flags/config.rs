@@ -13,7 +13,9 @@ use super::gates::Gates;
 use super::parse::{Source, Values};
 use super::security::IsSecure;
 use super::table::{Support, V2_API, find};
-use super::{Notice, advertised_host, discovery, go, operations, paths, security, suggest};
+use super::{
+    Notice, advertised_host, auto_join, discovery, go, operations, paths, security, suggest,
+};
 use crate::discovery::{Discovery, V2Discovery};
 
 /// The default of `--name`.
@@ -294,6 +296,7 @@ pub(super) fn build(
             _ => ClusterState::New,
         },
         initial_cluster_token: get.text("initial-cluster-token"),
+        auto_join: auto_join::build(&get, discovery.is_some())?,
         emulated_version,
         force_new_cluster: get.boolean("force-new-cluster")?,
         max_learners: usize::try_from(get.integer::<i64>("max-learners")?)

@@ -145,8 +145,8 @@ pub(super) fn is_known(key: &str) -> bool {
 /// Returns a value without passwords, for the log.
 pub(super) fn redacted(name: &str, value: &str) -> String {
     match name {
-        "discovery-password" => "***".to_owned(),
-        "discovery-user" => match value.split_once(':') {
+        "discovery-password" | "auto-join-password" => "***".to_owned(),
+        "discovery-user" | "auto-join-user" => match value.split_once(':') {
             Some((user, _)) => format!("{user}:***"),
             None => value.to_owned(),
         },

@@ -17,6 +17,7 @@
 //! is an error that names the flag: a member must not start without something its operator asked for.
 
 mod advertised_host;
+mod auto_join;
 mod config;
 mod discovery;
 mod env;

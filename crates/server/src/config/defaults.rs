@@ -27,6 +27,7 @@ impl Config {
             initial_cluster: vec![("default".to_owned(), peer_urls)],
             initial_cluster_state: ClusterState::New,
             initial_cluster_token: "etcd-cluster".to_owned(),
+            auto_join: None,
             emulated_version: None,
             force_new_cluster: false,
             max_learners: 1,

@@ -3,6 +3,7 @@
 //! The `etcd` binary turns its flags into a [`Config`]; the server itself reads no flags. Units are in the types: intervals
 //! are [`Duration`]s, sizes are bytes.
 
+mod auto_join;
 mod defaults;
 mod initial_cluster;
 mod operations;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use machine::Version;
 
 pub use address::{Url, UrlError, parse_initial_cluster};
+pub use auto_join::{AutoJoin, JoinPassword};
 pub use operations::{AutoDefrag, Backup};
 pub use otlp::PER_MILLION_MAX as TRACES_PER_MILLION_MAX;
 pub use peer::Timeouts as PeerTimeouts;
@@ -118,6 +120,8 @@ pub struct Config {
     pub initial_cluster_state: ClusterState,
     /// Token that is hashed into the IDs of the cluster and its founding members.
     pub initial_cluster_token: String,
+    /// Whether a member without data joins the running cluster by itself; `None` if it does not.
+    pub auto_join: Option<AutoJoin>,
     /// The etcd version to emulate; `None` for that of the cluster.
     pub emulated_version: Option<Version>,
     /// Whether to continue as a cluster of one, without the other members.

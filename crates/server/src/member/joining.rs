@@ -189,7 +189,10 @@ async fn join(
 }
 
 /// Chooses the etcd version to emulate in the cluster that this member joins.
-async fn ask_version(config: &Config, client: &PeerClient) -> Result<Version, JoinError> {
+pub(super) async fn ask_version(
+    config: &Config,
+    client: &PeerClient,
+) -> Result<Version, JoinError> {
     let mut clusters = Vec::new();
     let mut is_downgrading = None;
     for url in other_urls(config) {

@@ -10,6 +10,7 @@
 //! signal. Nothing on this path changes the process, so several members can share one; [`process`] has the signals and systemd.
 
 pub(crate) mod ask_peers;
+pub(crate) mod auto_join;
 pub(crate) mod bootstrap;
 #[cfg(test)]
 pub(crate) mod faulty;

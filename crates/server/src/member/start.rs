@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::bootstrap::{self, StartError};
 use super::serve::Listeners;
 use super::tls_setup::MemberTls;
-use super::{Member, joining};
+use super::{Member, auto_join, joining};
 use crate::access::Tokens;
 use crate::config::{ClusterState, Config, Url};
 use crate::listen::{self, Listener};
@@ -75,18 +75,22 @@ impl BoundMember {
 
     /// Opens the data directory, starts the stages, and serves peers and metrics. Call [`Member::ready`] next.
     ///
-    /// Nothing is served before this returns, so the process may end at any point, as in a crash.
+    /// With `--auto-join`, a member without data first waits for its cluster, and adds itself. No client is served before this
+    /// returns, so the process may end at any point, as in a crash.
     ///
     /// # Errors
     /// The configuration, the data directory and the cluster do not fit together.
     pub async fn start(self) -> Result<Member, StartError> {
-        let Self { config, tls, tokens, listeners } = self;
+        let Self { mut config, tls, tokens, mut listeners } = self;
+        let joined = auto_join::prepare(&mut config, &tls, &mut listeners).await?;
         let unix_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(0));
-        let (parts, joining) = open(&config, &tls.dialler, &listeners.peer, unix_ms).await?;
+        let (parts, joining) =
+            open(&config, &tls.dialler, &listeners.peer, joined, unix_ms).await?;
         let (mut member, watching) =
             Member::start_stages(config, (&tls.dialler, tokens), parts, joining, unix_ms)?;
+        member.tasks.spawn(auto_join::finish(Arc::clone(&member.server), tls.dialler.clone()));
         member.serve(listeners, tls, watching);
         Ok(member)
     }
@@ -101,11 +105,12 @@ async fn open(
     config: &Config,
     dialler: &peer::Dialler,
     peer_listeners: &[Listener],
+    joined: Option<joining::Joining>,
     seed: u64,
 ) -> Result<(::bootstrap::Member, Option<joining::Joining>), StartError> {
     let own_config = config.clone();
     let has_begun = run_blocking(move || bootstrap::has_begun(&own_config)).await?;
-    let opened = open_files(config, dialler, seed, has_begun);
+    let opened = open_files(config, dialler, joined, seed, has_begun);
     if has_begun || config.initial_cluster_state == ClusterState::Existing {
         return opened.await;
     }
@@ -118,10 +123,15 @@ async fn open(
 async fn open_files(
     config: &Config,
     dialler: &peer::Dialler,
+    joined: Option<joining::Joining>,
     seed: u64,
     has_begun: bool,
 ) -> Result<(::bootstrap::Member, Option<joining::Joining>), StartError> {
-    let joining = if has_begun { None } else { joining::ask_members(config, dialler).await? };
+    let joining = if has_begun || joined.is_some() {
+        joined
+    } else {
+        joining::ask_members(config, dialler).await?
+    };
     let own_config = config.clone();
     // Dropped with this future, which ends the thread's wait for the database lock.
     let waiting = Arc::new(());
@@ -141,7 +151,7 @@ async fn open_files(
 }
 
 /// Runs a function that reads and writes files on a thread that may block.
-async fn run_blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
 ) -> Result<T, StartError> {
     tokio::task::spawn_blocking(work).await.map_err(|error| StartError::System {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::Member;
+use super::{Member, auto_join};
 use crate::driver::Failure;
 use crate::observe::{log_format, traces};
 use crate::pipeline::Work;
@@ -58,6 +58,7 @@ impl Member {
     /// A stage failed meanwhile, for example during the last commit. Everything else has ended nevertheless.
     pub async fn shutdown(mut self) -> Result<(), Failure> {
         if *self.server.peers.removal().borrow() {
+            auto_join::record_removal(&self.server.config).await;
             // If this member leads, it must still tell the others about the removal.
             tokio::time::sleep(REMOVAL_GRACE).await;
             tracing::error!(

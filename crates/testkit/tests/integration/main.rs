@@ -4,6 +4,7 @@
 
 mod auth;
 mod auto_defrag;
+mod auto_join;
 mod cli;
 mod cluster;
 mod commands;

@@ -1,0 +1,364 @@
+//! `--auto-join`: a member without data joins the running cluster as a learner, under a new id, and then promotes itself.
+//!
+//! ```text
+//! each round: GET /members at the peer URLs of --initial-cluster ─► plan::survey ─┬─► bootstrap, alone
+//!                                                                                 ├─► wait, and say why
+//!             linearizable member list through the client API ◄───────────────────┘
+//!             └─► plan::next_change ─► remove the former self, or add a learner ─► start ─► finish: promote
+//! ```
+//!
+//! [`plan`] makes the decisions, [`requests`] talks to the other members, [`waiting`] answers peers and probes meanwhile, and
+//! [`record`] keeps the progress on disk.
+//!
+//! The process may be killed at any point. Until it has a WAL, the next start begins again: it removes the learner that the last one
+//! added, because it cannot know whether that id has acknowledged entries. After that, the record says what is left to do.
+//!
+//! Failures of other members and of the network are retried without a time limit. Unusable files and settings end the start.
+
+mod plan;
+mod record;
+mod requests;
+mod waiting;
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use peer::{Dialler, MemberRow};
+use tokio::time::{Instant, sleep};
+
+use self::plan::{Change, Cluster, Found, Own, Wait};
+use self::record::Record;
+use self::requests::Requests;
+use self::waiting::Waiting;
+use super::ask_peers::Verdict;
+use super::bootstrap::{self, StartError};
+use super::joining::{self, Joining};
+use super::serve::Listeners;
+use super::start::run_blocking;
+use super::tls_setup::MemberTls;
+use crate::config::{AutoJoin, ClusterState, Config};
+use crate::listen;
+use crate::state::Server;
+
+/// Limits of the pause between two rounds. It grows with the time spent waiting.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A reason for waiting is logged again after this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Decides how the member starts, and changes the cluster if it joins. Returns the cluster to which it was added. If it bootstraps,
+/// `config` describes the new cluster afterwards.
+pub(super) async fn prepare(
+    config: &mut Config,
+    tls: &MemberTls,
+    listeners: &mut Listeners,
+) -> Result<Option<Joining>, StartError> {
+    let Some(settings) = config.auto_join.clone() else { return Ok(None) };
+    let (has_log, record) =
+        with_files(config, |config| Ok((bootstrap::has_begun(config)?, record::read(config)?)))
+            .await?;
+    if has_log && !rejoins(config, &settings, record.as_ref()) {
+        // The first start may have been killed before the WAL had the cluster's first entry.
+        if let Some(Record::Bootstrapping { token }) = record {
+            bootstrap_alone(config, token);
+        }
+        return Ok(None);
+    }
+
+    let mut newcomer = Newcomer::new(config, &settings, &tls.dialler, record.as_ref())?;
+    let mut waiting = Waiting::new(config, tls);
+    waiting.serve_peers(std::mem::take(&mut listeners.peer), &newcomer.own.greeting);
+    waiting.serve_probes(std::mem::take(&mut listeners.metrics));
+    let joined = tokio::select! {
+        joined = newcomer.join(&waiting) => joined?,
+        never = listen::turn_away(&listeners.client) => match never {},
+    };
+    waiting.stop().await;
+    listeners.peer = listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await?;
+    listeners.metrics = listen::bind(&config.listen_metrics_urls, config.socket_reuse_port).await?;
+
+    let record = match &joined {
+        Some(joined) => {
+            config.initial_cluster_state = ClusterState::Existing;
+            Record::Learner { id: joined.member_id }
+        }
+        None => {
+            // With the token as it is, the cluster and this member would get the ids of any earlier cluster with these settings.
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let token = format!("{}-{}", config.initial_cluster_token, now.as_nanos());
+            tracing::info!("auto-join: no other member has data; bootstrapping a new cluster");
+            bootstrap_alone(config, token.clone());
+            Record::Bootstrapping { token }
+        }
+    };
+    with_files(config, move |config| record::write(config, &record)).await?;
+    Ok(joined)
+}
+
+/// Finds out whether the member would bootstrap ([`Verdict::New`]), join or finish joining ([`Verdict::Added`]), or start from its
+/// data ([`Verdict::Started`]). Changes nothing in the cluster. The probes are answered until `report` returns.
+///
+/// # Errors
+/// The settings, the certificates or the data directory cannot be used, or a listener cannot be opened.
+pub async fn ask_auto_join(
+    config: &Config,
+    settings: &AutoJoin,
+    report: impl AsyncFnOnce(Verdict),
+) -> Result<(), StartError> {
+    // These calls read files, but nothing is served yet.
+    let record = record::read(config)?;
+    if config.has_log() && !rejoins(config, settings, record.as_ref()) {
+        let is_joining =
+            matches!(record, Some(Record::Learner { .. })) && !config.force_new_cluster;
+        report(if is_joining { Verdict::Added } else { Verdict::Started }).await;
+        return Ok(());
+    }
+    let tls = MemberTls::load(config)?;
+    let mut newcomer = Newcomer::new(config, settings, &tls.dialler, record.as_ref())?;
+    if newcomer.own.greeting.first != config.name {
+        report(Verdict::Added).await;
+        return Ok(());
+    }
+    let (mut peers, mut probes) = (Waiting::new(config, &tls), Waiting::new(config, &tls));
+    let reuse_port = config.socket_reuse_port;
+    let listeners = listen::bind(&config.listen_peer_urls, reuse_port).await?;
+    peers.serve_peers(listeners, &newcomer.own.greeting);
+    probes.serve_probes(listen::bind(&config.listen_metrics_urls, reuse_port).await?);
+    let found = newcomer.find_quorum(&probes).await;
+    peers.stop().await;
+    if found.is_some() {
+        report(Verdict::Added).await;
+        return Ok(());
+    }
+    probes.set_reason("preparing a new cluster".to_owned());
+    report(Verdict::New).await;
+    Ok(())
+}
+
+/// Completes the work that the record names: waits until the member has started, and promotes it if it joined as a learner.
+pub(super) async fn finish(server: Arc<Server>, dialler: Dialler) {
+    let config = &*server.config;
+    let Some(settings) = &config.auto_join else { return };
+    let finished = async {
+        match with_files(config, record::read).await? {
+            None | Some(Record::Removed) => return Ok(()),
+            Some(Record::Learner { id }) if id == server.local.member_id => {
+                if !promote(&server, Requests::new(config, settings, &dialler)).await {
+                    return Ok(());
+                }
+            }
+            Some(Record::Bootstrapping { .. } | Record::Learner { .. }) => {
+                while own_row(&server).is_none_or(|row| row.name.is_empty()) {
+                    sleep(PAUSE_MIN).await;
+                }
+            }
+        }
+        with_files(config, record::clear).await
+    };
+    if let Err::<(), StartError>(error) = finished.await {
+        tracing::error!(
+            ?error,
+            "auto-join: failed to read or delete its file in the data directory"
+        );
+    }
+}
+
+/// Records that the member was removed, and says what its next start does.
+pub(super) async fn record_removal(config: &Config) {
+    let Some(settings) = &config.auto_join else { return };
+    if let Err(error) = with_files(config, |config| record::write(config, &Record::Removed)).await {
+        tracing::error!(?error, "auto-join: failed to record the removal");
+    }
+    if settings.after_removal {
+        tracing::warn!(
+            "auto-join: at its next start, this member joins again if --initial-cluster and --auto-join-only still name it"
+        );
+    } else {
+        tracing::warn!(
+            "auto-join: a removed member stays removed. To join again, start it with an empty data directory, or with \
+             --auto-join-after-removal"
+        );
+    }
+}
+
+/// Returns true if a member with a WAL gives up its data and joins again.
+fn rejoins(config: &Config, settings: &AutoJoin, record: Option<&Record>) -> bool {
+    record == Some(&Record::Removed)
+        && settings.after_removal
+        && !config.force_new_cluster
+        && settings.check_member(config).is_ok()
+}
+
+fn bootstrap_alone(config: &mut Config, token: String) {
+    config.initial_cluster =
+        vec![(config.name.clone(), config.initial_advertise_peer_urls.clone())];
+    config.initial_cluster_state = ClusterState::New;
+    config.initial_cluster_token = token;
+}
+
+/// Runs a function that reads or writes the member's files on a thread that may block.
+async fn with_files<T: Send + 'static>(
+    config: &Config,
+    work: impl FnOnce(&Config) -> Result<T, StartError> + Send + 'static,
+) -> Result<T, StartError> {
+    let config = config.clone();
+    run_blocking(move || work(&config)).await
+}
+
+/// A member that has no usable data.
+struct Newcomer<'a> {
+    config: &'a Config,
+    own: Own,
+    /// The member's directory has data from an earlier membership.
+    has_data_to_move: bool,
+    requests: Requests<'a>,
+    rounds: Rounds,
+}
+
+impl<'a> Newcomer<'a> {
+    fn new(
+        config: &'a Config,
+        settings: &'a AutoJoin,
+        dialler: &Dialler,
+        record: Option<&Record>,
+    ) -> Result<Self, StartError> {
+        settings.check_member(config).map_err(|why| StartError::System {
+            what: "--auto-join",
+            source: io::Error::other(why),
+        })?;
+        let has_data_to_move = match record {
+            Some(Record::Removed) => true,
+            Some(Record::Bootstrapping { .. } | Record::Learner { .. }) => false,
+            // The WAL is lost. A start with `--auto-join` writes the record before it creates a database.
+            None => config.db_path().exists(),
+        };
+        let has_old_data = has_data_to_move || record::old_data_dir(config).exists();
+        let own = Own::new(config, settings, has_old_data, rand::random());
+        let requests = Requests::new(config, settings, dialler);
+        Ok(Self { config, own, has_data_to_move, requests, rounds: Rounds::new() })
+    }
+
+    /// Waits until a cluster with a quorum has listed its members. Returns `None` if this member is to bootstrap.
+    async fn find_quorum(&mut self, waiting: &Waiting) -> Option<(Cluster, Vec<MemberRow>)> {
+        loop {
+            let wait = match plan::survey(&self.own, &self.requests.ask_peers().await) {
+                Ok(Found::NoCluster) => return None,
+                Ok(Found::Cluster(cluster)) => match self.requests.list(&cluster).await {
+                    Ok(members) => return Some((cluster, members)),
+                    Err(wait) => wait,
+                },
+                Err(wait) => wait,
+            };
+            waiting.set_reason(wait.to_string());
+            self.rounds.pause(&wait).await;
+        }
+    }
+
+    /// Returns when the member was added as a learner, or with `None` if it is to bootstrap.
+    async fn join(&mut self, waiting: &Waiting) -> Result<Option<Joining>, StartError> {
+        while let Some((cluster, members)) = self.find_quorum(waiting).await {
+            let changed = match self.plan_change(&cluster, &members).await {
+                Ok((Change::Remove(id), _)) => self.requests.remove(id).await.map(|()| None),
+                Ok((Change::Add, version)) => {
+                    // Only now, because a cluster with a quorum has newer data than any copy here.
+                    if std::mem::take(&mut self.has_data_to_move) {
+                        with_files(self.config, record::move_data_aside).await?;
+                    }
+                    let added = self.requests.add(&self.own.peer_urls).await;
+                    added.map(|(member_id, members)| {
+                        Some(Joining { cluster_id: cluster.id, member_id, members, version })
+                    })
+                }
+                Err(wait) => Err(wait),
+            };
+            match changed {
+                Ok(Some(joining)) => return Ok(Some(joining)),
+                Ok(None) => {}
+                Err(wait) => {
+                    waiting.set_reason(wait.to_string());
+                    self.rounds.pause(&wait).await;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the next change, and the version to emulate. A member that could not run in the cluster changes nothing.
+    async fn plan_change(
+        &self,
+        cluster: &Cluster,
+        members: &[MemberRow],
+    ) -> Result<(Change, machine::Version), Wait> {
+        let change = plan::next_change(&self.own, members)?;
+        let mut running = self.config.clone();
+        running.initial_cluster.retain(|(name, _)| cluster.running.contains(name));
+        let version = joining::ask_version(&running, self.requests.peer_client()).await;
+        Ok((change, version.map_err(|error| Wait::Refused(error.to_string()))?))
+    }
+}
+
+/// Asks for this learner's promotion until it is a voter. Returns false if it was removed instead.
+async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
+    let id = server.local.member_id;
+    let mut rounds = Rounds::new();
+    while own_row(server).is_none_or(|row| row.is_learner) {
+        let attempt = async {
+            // The leader's own check would accept a learner that lacks a tenth of the log.
+            let is_published = own_row(server).is_some_and(|row| !row.name.is_empty());
+            let has_caught_up = is_published && server.raft.linearizable().await.is_ok();
+            let peers = requests.ask_peers().await;
+            let cluster =
+                plan::find_own_cluster(&server.config.name, server.local.cluster_id, &peers)?;
+            if requests.list(&cluster).await?.iter().all(|member| member.id != id) {
+                return Ok(false);
+            }
+            if !has_caught_up {
+                return Err(Wait::CatchingUp);
+            }
+            requests.promote(id).await.map(|()| true)
+        };
+        match attempt.await {
+            // This member applies its promotion a moment later.
+            Ok(true) => sleep(PAUSE_MIN).await,
+            // A learner that has received no entries knows no peer that could tell it.
+            Ok(false) => {
+                server.peers.removed();
+                return false;
+            }
+            Err(wait) => rounds.pause(&wait).await,
+        }
+    }
+    tracing::info!(local_member_id = format!("{id:x}"), "auto-join: this member is a voter now");
+    true
+}
+
+/// Returns this member as it has applied the membership.
+fn own_row(server: &Server) -> Option<MemberRow> {
+    server.cluster.get().membership.member(server.local.member_id).map(MemberRow::from)
+}
+
+/// Paces the rounds, and logs why they go on.
+struct Rounds {
+    begun: Instant,
+    /// The reasons that were logged within the last [`LOG_INTERVAL`].
+    logged: Vec<(Instant, Wait)>,
+}
+
+impl Rounds {
+    fn new() -> Self {
+        Self { begun: Instant::now(), logged: Vec::new() }
+    }
+
+    async fn pause(&mut self, wait: &Wait) {
+        self.logged.retain(|(time, _)| time.elapsed() < LOG_INTERVAL);
+        if self.logged.iter().all(|(_, logged)| logged != wait) {
+            tracing::warn!(reason = %wait, "auto-join: waiting");
+            self.logged.push((Instant::now(), wait.clone()));
+        }
+        // Each failed login costs the other member a bcrypt hash.
+        let is_login = matches!(wait, Wait::Credentials(_));
+        let pause = if is_login { PAUSE_MAX } else { self.begun.elapsed() / 50 };
+        sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+}

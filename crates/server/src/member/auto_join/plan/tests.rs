@@ -1,0 +1,262 @@
+//! Tests of the decisions: all combinations of responses, and a seeded simulation of members that are killed at any step.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+
+fn url(member: usize) -> String {
+    format!("http://m{member}:2380")
+}
+
+fn own(member: usize, process: u64) -> Own {
+    let greeting = Greeting {
+        name: format!("m{member}"),
+        first: "m0".to_owned(),
+        token: "t".to_owned(),
+        process,
+        has_old_data: false,
+    };
+    Own { greeting, peer_urls: vec![url(member)], may_bootstrap: true, learners_max: 1 }
+}
+
+fn row(member: usize, id: u64, is_learner: bool) -> MemberRow {
+    MemberRow {
+        id,
+        peer_urls: vec![url(member)],
+        is_learner,
+        name: format!("m{member}"),
+        client_urls: vec![format!("http://m{member}:2379")],
+    }
+}
+
+fn peers(replies: impl IntoIterator<Item = Reply>) -> Vec<Peer> {
+    let peer =
+        |(member, reply)| Peer { name: format!("m{member}"), urls: vec![url(member)], reply };
+    replies.into_iter().enumerate().map(peer).collect()
+}
+
+fn waiting(member: usize) -> Reply {
+    Reply::Waiting(own(member, 0).greeting)
+}
+
+fn running(cluster_id: u64, members: &[usize]) -> Reply {
+    let members = members.iter().map(|&member| row(member, member as u64, false)).collect();
+    Reply::Running { cluster_id, members }
+}
+
+fn silent() -> Reply {
+    Reply::Silent("no such host".to_owned())
+}
+
+#[test]
+fn auto_join_bootstraps_only_if_every_member_says_that_it_has_no_data() {
+    let replies = |member| {
+        let greeting = || own(member, 0).greeting;
+        [
+            waiting(member),
+            running(1, &[0, 1, 2]),
+            running(2, &[0, 1, 2]),
+            // The cluster of another release, and a learner that has no entries yet.
+            running(3, &[7]),
+            running(1, &[]),
+            silent(),
+            waiting((member + 1) % 3),
+            Reply::Waiting(Greeting { first: "m2".to_owned(), ..greeting() }),
+            Reply::Waiting(Greeting { token: "other".to_owned(), ..greeting() }),
+            Reply::Waiting(Greeting { has_old_data: true, ..greeting() }),
+        ]
+    };
+    for (member, combination) in (0..3).flat_map(|member| (0..1000).map(move |all| (member, all))) {
+        let kinds = [combination % 10, combination / 10 % 10, combination / 100];
+        let peers = peers((0..3).map(|peer| replies(peer)[kinds[peer]].clone()));
+        let found = survey(&own(member, 0), &peers);
+        assert_eq!(found == Ok(Found::NoCluster), member == 0 && combination == 0, "{peers:?}");
+        let joins = kinds[member] == 0 && kinds.contains(&1) != kinds.contains(&2);
+        assert_eq!(matches!(found, Ok(Found::Cluster(_))), joins, "m{member}: {peers:?}");
+    }
+}
+
+#[test]
+fn auto_join_bootstraps_a_list_of_one_unless_that_is_forbidden_or_hides_old_data() {
+    let mut own = own(0, 0);
+    assert_eq!(survey(&own, &[]), Ok(Found::NoCluster));
+    own.greeting.has_old_data = true;
+    assert_eq!(survey(&own, &[]), Err(Wait::OldData("m0".to_owned())));
+    own.may_bootstrap = false;
+    assert_eq!(survey(&own, &[]), Err(Wait::BootstrapForbidden));
+}
+
+#[test]
+fn auto_join_removes_no_member_that_may_be_alive() {
+    let cluster = || running(1, &[0, 1, 2]);
+    for at_own_url in [cluster(), Reply::Waiting(own(0, 1).greeting)] {
+        let peers = peers([at_own_url, cluster(), cluster()]);
+        assert_eq!(survey(&own(0, 0), &peers), Err(Wait::Duplicate));
+    }
+    let elsewhere = MemberRow { peer_urls: vec![url(9)], ..row(0, 5, false) };
+    let change = next_change(&own(0, 0), &[elsewhere, row(1, 6, false)]);
+    assert_eq!(change, Err(Wait::NameTaken { id: 5, urls: url(9) }));
+}
+
+#[test]
+fn auto_join_prefers_voters_that_respond_and_notices_a_lost_quorum() {
+    let find = |replies: [Reply; 3]| find_own_cluster("m0", 1, &peers(replies)).unwrap();
+    let found = find([waiting(0), silent(), running(1, &[0, 1, 2])]);
+    assert_eq!(
+        (found.endpoints, found.has_lost_quorum),
+        (vec!["http://m2:2379".to_owned()], false)
+    );
+    assert!(find([waiting(0), waiting(1), running(1, &[0, 1, 2])]).has_lost_quorum);
+    assert!(find([waiting(0), silent(), running(1, &[0, 2])]).has_lost_quorum);
+}
+
+/// The next step of a simulated process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Down,
+    Survey,
+    /// The member list that decided on this change may be out of date by now.
+    Change(Change),
+    CreateWal(u64),
+    Run(u64),
+}
+
+/// Members on an unreliable network, and a model of the cluster's checks.
+struct World {
+    steps: Vec<Step>,
+    /// The member id in each WAL.
+    disks: Vec<Option<u64>>,
+    members: Vec<MemberRow>,
+    /// Ids with which a WAL was created.
+    used_ids: BTreeSet<u64>,
+    last_id: u64,
+    random: StdRng,
+}
+
+impl World {
+    fn is_up(&self, id: u64) -> bool {
+        self.steps.contains(&Step::Run(id))
+    }
+
+    /// Returns whether a majority of the voters has this property.
+    fn has_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
+        let voters = || self.members.iter().filter(|row| !row.is_learner);
+        2 * voters().filter(|row| counts(row.id)).count() > voters().count()
+    }
+
+    fn can_commit(&self) -> bool {
+        self.has_quorum(|id| self.is_up(id))
+    }
+
+    fn reply(&self, member: usize) -> Reply {
+        match self.steps[member] {
+            Step::Down | Step::CreateWal(_) => silent(),
+            Step::Survey | Step::Change(_) => waiting(member),
+            Step::Run(_) => Reply::Running { cluster_id: 1, members: self.members.clone() },
+        }
+    }
+
+    fn survey(&mut self, member: usize, has_faults: bool) -> Step {
+        let count = self.steps.len();
+        let mut replies = Vec::new();
+        for peer in 0..count {
+            let stale_address = self.random.random_range(0..count);
+            replies.push(match self.random.random_range(0..10) {
+                0 if has_faults => silent(),
+                1 if has_faults => self.reply(stale_address),
+                _ => self.reply(peer),
+            });
+        }
+        let own = own(member, 0);
+        match survey(&own, &peers(replies)) {
+            Ok(Found::NoCluster) => {
+                assert!(self.disks.iter().all(Option::is_none), "a second cluster");
+                self.last_id += 1;
+                self.members = vec![row(member, self.last_id, false)];
+                Step::CreateWal(self.last_id)
+            }
+            Ok(Found::Cluster(_)) if self.can_commit() => {
+                next_change(&own, &self.members).map_or(Step::Survey, Step::Change)
+            }
+            Ok(Found::Cluster(_)) | Err(_) => Step::Survey,
+        }
+    }
+
+    fn change(&mut self, member: usize, change: Change) -> Step {
+        let blocks = |row: &MemberRow| row.is_learner || row.peer_urls == [url(member)];
+        match change {
+            _ if !self.can_commit() => {}
+            Change::Remove(id) => {
+                assert!(!self.disks.contains(&Some(id)), "removed a member that has its data");
+                self.members.retain(|row| row.id != id);
+            }
+            Change::Add if self.members.iter().any(blocks) => {}
+            Change::Add => {
+                self.last_id += 1;
+                let (name, client_urls) = Default::default();
+                self.members.push(MemberRow {
+                    name,
+                    client_urls,
+                    ..row(member, self.last_id, true)
+                });
+                return Step::CreateWal(self.last_id);
+            }
+        }
+        Step::Survey
+    }
+
+    fn step(&mut self, has_faults: bool) {
+        let member = self.random.random_range(0..self.steps.len());
+        if has_faults && self.random.random_ratio(1, 8) {
+            self.steps[member] = Step::Down;
+            // Without a majority of the disks, only an operator can help.
+            let lost = self.disks[member];
+            let survives = self.has_quorum(|id| lost != Some(id) && self.disks.contains(&Some(id)));
+            let is_learner = self.members.iter().any(|row| row.is_learner && lost == Some(row.id));
+            if (survives || is_learner) && self.random.random_ratio(1, 2) {
+                self.disks[member] = None;
+            }
+            return;
+        }
+        self.steps[member] = match self.steps[member] {
+            Step::Down => self.disks[member].map_or(Step::Survey, Step::Run),
+            Step::Survey => self.survey(member, has_faults),
+            Step::Change(change) => self.change(member, change),
+            Step::CreateWal(id) => {
+                assert!(self.used_ids.insert(id), "an old id");
+                self.disks[member] = Some(id);
+                Step::Run(id)
+            }
+            Step::Run(id) => {
+                if self.can_commit() {
+                    let own = self.members.iter_mut().find(|row| row.id == id).unwrap();
+                    *own = row(member, id, false);
+                }
+                Step::Run(id)
+            }
+        };
+    }
+}
+
+#[test]
+fn auto_join_ends_with_one_cluster_of_voters_after_kills_and_lost_disks() {
+    for seed in 0..300 {
+        let count = [2, 3, 5][usize::try_from(seed % 3).unwrap()];
+        let mut world = World {
+            steps: vec![Step::Down; count],
+            disks: vec![None; count],
+            members: Vec::new(),
+            used_ids: BTreeSet::new(),
+            last_id: 0,
+            random: StdRng::seed_from_u64(seed),
+        };
+        for step in 0..800 {
+            world.step(step < seed);
+        }
+        let mut members = world.members.clone();
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        let voters = (0..count).map(|member| row(member, world.disks[member].unwrap_or(0), false));
+        assert_eq!(members, voters.collect::<Vec<_>>(), "seed {seed}: {:?}", world.steps);
+    }
+}

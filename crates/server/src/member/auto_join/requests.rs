@@ -1,0 +1,234 @@
+//! The requests of `--auto-join`. The peer port only shows whether there is a cluster. All changes use the client API, so the
+//! cluster checks the same permissions as for `etcdctl member add`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use client::Client;
+use peer::{Answer, Dialler, MemberRow, PeerClient, Question, answers};
+use proto::etcdserverpb::MemberAddRequest;
+use rpc::errors::Error as Etcd;
+use tokio::task::JoinSet;
+
+use super::plan::{Cluster, Peer, Reply, Wait};
+use crate::config::{AutoJoin, Config, JoinPassword};
+
+/// The connections to the other members.
+pub(super) struct Requests<'a> {
+    config: &'a Config,
+    settings: &'a AutoJoin,
+    peers: Arc<PeerClient>,
+    /// Clients that have logged in and listed the members, by endpoint.
+    clients: BTreeMap<String, Client>,
+    /// The endpoint of the last member list, which also gets the next change.
+    endpoint: String,
+    /// Each failure moves on to the next endpoint.
+    failures: usize,
+}
+
+impl<'a> Requests<'a> {
+    pub(super) fn new(config: &'a Config, settings: &'a AutoJoin, dialler: &Dialler) -> Self {
+        Self {
+            config,
+            settings,
+            peers: Arc::new(PeerClient::new(dialler.clone())),
+            clients: BTreeMap::new(),
+            endpoint: String::new(),
+            failures: 0,
+        }
+    }
+
+    pub(super) fn peer_client(&self) -> &PeerClient {
+        &self.peers
+    }
+
+    /// Sends `GET /members` to all entries of `--initial-cluster` at once. A list of one has no peer, so nothing is sent.
+    pub(super) async fn ask_peers(&self) -> Vec<Peer> {
+        if self.config.initial_cluster.len() < 2 {
+            return Vec::new();
+        }
+        let limit = self.config.peer_dial_limit();
+        let mut requests = JoinSet::new();
+        for (name, urls) in &self.config.initial_cluster {
+            let (name, client) = (name.clone(), Arc::clone(&self.peers));
+            let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
+            requests.spawn(async move {
+                let mut reply = Reply::Silent("no peer URL".to_owned());
+                for url in &urls {
+                    reply = match client.call(url, Question::get("/members"), limit).await {
+                        Ok(response) => read_reply(&response),
+                        Err(error) => Reply::Silent(error.to_string()),
+                    };
+                    if !matches!(reply, Reply::Silent(_)) {
+                        break;
+                    }
+                }
+                Peer { name, urls, reply }
+            });
+        }
+        let mut peers = requests.join_all().await;
+        peers.sort_by(|one, other| one.name.cmp(&other.name));
+        peers
+    }
+
+    /// Returns the linearizable member list, which only a cluster with a quorum can give.
+    pub(super) async fn list(&mut self, cluster: &Cluster) -> Result<Vec<MemberRow>, Wait> {
+        self.try_list(cluster).await.map_err(|wait| {
+            // A new client reads the password again, and does not wait for the backoff of a failed connection.
+            self.clients.remove(&self.endpoint);
+            self.failures = self.failures.wrapping_add(1);
+            let is_unreachable = matches!(wait, Wait::NoQuorum(_) | Wait::NoEndpoint);
+            if is_unreachable && cluster.has_lost_quorum { Wait::LostQuorum } else { wait }
+        })
+    }
+
+    async fn try_list(&mut self, cluster: &Cluster) -> Result<Vec<MemberRow>, Wait> {
+        self.clients.retain(|endpoint, _| cluster.endpoints.contains(endpoint));
+        let index = self.failures.checked_rem(cluster.endpoints.len()).ok_or(Wait::NoEndpoint)?;
+        self.endpoint.clone_from(&cluster.endpoints[index]);
+        let client = match self.clients.get(&self.endpoint) {
+            Some(client) => client.clone(),
+            None => self.connect().await?,
+        };
+        let list = client.member_list(true).await.map_err(|error| self.explain(&error))?;
+        let id = list.header.map_or(0, |header| header.cluster_id);
+        if id != cluster.id {
+            return Err(Wait::Refused(format!(
+                "the advertised client URL {} leads to cluster {id:x} instead of {:x}",
+                self.endpoint, cluster.id
+            )));
+        }
+        self.clients.insert(self.endpoint.clone(), client);
+        Ok(list.members.into_iter().map(MemberRow::from).collect())
+    }
+
+    async fn connect(&self) -> Result<Client, Wait> {
+        let password = match &self.settings.password {
+            Some(JoinPassword::File(path)) => Some(read_password(path).await?),
+            Some(JoinPassword::Text(text)) => Some(text.clone()),
+            None => None,
+        };
+        let user = password.map(|password| (self.settings.user.clone(), password));
+        let own = &self.config.client_tls;
+        let trusted_ca = self.settings.trusted_ca.clone().or_else(|| own.trusted_ca.clone());
+        let pairs = [&self.settings.certificate, &own.client_pair, &own.pair];
+        let tls = tls::Settings {
+            pair: pairs.into_iter().flatten().next().cloned(),
+            // Generated certificates are not signed by a CA, so they cannot be checked.
+            skip_server_check: self.config.client_auto_tls
+                && !own.has_pair()
+                && trusted_ca.is_none(),
+            trusted_ca,
+            versions: own.versions,
+            ciphers: own.ciphers.clone(),
+            ..tls::Settings::default()
+        };
+        let limit = self.config.peer_dial_limit() + self.config.election;
+        let options = client::Options {
+            tls: Some(tls),
+            tls_needs_scheme: true,
+            user,
+            dial_timeout: limit,
+            timeout: Some(limit),
+            ..client::Options::default()
+        };
+        Client::connect([&self.endpoint], options).await.map_err(|error| self.explain(&error))
+    }
+
+    /// Removes this member's former self.
+    pub(super) async fn remove(&mut self, id: u64) -> Result<(), Wait> {
+        let removed = self.client()?.member_remove(id).await;
+        removed.map_err(|error| self.change_failed(&error))?;
+        tracing::info!(
+            removed_member_id = format!("{id:x}"),
+            "auto-join: removed the member that had this member's peer URL"
+        );
+        Ok(())
+    }
+
+    /// Adds a learner. Returns its id, and all members.
+    pub(super) async fn add(
+        &mut self,
+        peer_urls: &[String],
+    ) -> Result<(u64, Vec<MemberRow>), Wait> {
+        let request = MemberAddRequest { peer_urls: peer_urls.to_vec(), is_learner: true };
+        let added = self.client()?.member_add(request).await;
+        let added = added.map_err(|error| self.change_failed(&error))?;
+        let no_member = || Wait::Refused("the response to `member add` has no member".to_owned());
+        let id = added.member.ok_or_else(no_member)?.id;
+        tracing::info!(
+            local_member_id = format!("{id:x}"),
+            "auto-join: added this member as a learner"
+        );
+        Ok((id, added.members.into_iter().map(MemberRow::from).collect()))
+    }
+
+    /// Promotes a learner. It is no error if the leader or an operator was faster.
+    pub(super) async fn promote(&mut self, id: u64) -> Result<(), Wait> {
+        match self.client()?.member_promote(id).await {
+            Err(error) if error.etcd() != Some(Etcd::MemberNotLearner) => {
+                Err(self.change_failed(&error))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns the client for a change, which may take longer than a read.
+    fn client(&self) -> Result<Client, Wait> {
+        let client = self.clients.get(&self.endpoint).ok_or(Wait::NoEndpoint)?;
+        Ok(client.clone().with_timeout(Some(self.config.request_timeout())))
+    }
+
+    /// Another member may accept the change: an etcd follower, for example, cannot forward the user of a certificate.
+    fn change_failed(&mut self, error: &client::Error) -> Wait {
+        self.failures = self.failures.wrapping_add(1);
+        self.explain(error)
+    }
+
+    fn explain(&self, error: &client::Error) -> Wait {
+        let text = format!("{}: {}", self.endpoint, error.message());
+        let is = |errors: &[Etcd]| error.etcd().is_some_and(|found| errors.contains(&found));
+        if is(&[Etcd::AuthFailed, Etcd::UserEmpty, Etcd::PermissionDenied])
+            || error.message().starts_with("auth: ")
+            || matches!(error, client::Error::Tls(_))
+        {
+            Wait::Credentials(text)
+        } else if is(&[Etcd::Unhealthy, Etcd::MemberNotEnoughStarted]) {
+            Wait::Unhealthy(error.message())
+        } else if is(&[Etcd::LearnerNotReady]) {
+            Wait::CatchingUp
+        } else if matches!(error.code(), client::Code::Unavailable | client::Code::DeadlineExceeded)
+        {
+            Wait::NoQuorum(text)
+        } else {
+            Wait::Refused(text)
+        }
+    }
+}
+
+async fn read_password(path: &Path) -> Result<String, Wait> {
+    let file = path.to_owned();
+    let read = tokio::task::spawn_blocking(|| std::fs::read_to_string(file)).await;
+    match read.unwrap_or_else(|error| Err(error.into())) {
+        Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
+        Err(error) => Err(Wait::Credentials(format!("read {}: {error}", path.display()))),
+    }
+}
+
+fn read_reply(response: &Answer) -> Reply {
+    let running = || {
+        let id = response.headers.get("x-etcd-cluster-id")?.to_str().ok()?;
+        let cluster_id = u64::from_str_radix(id, 16).ok()?;
+        Some(Reply::Running { cluster_id, members: answers::members(&response.body).ok()? })
+    };
+    let reply = match response.status {
+        StatusCode::OK => running(),
+        StatusCode::SERVICE_UNAVAILABLE => {
+            serde_json::from_slice(&response.body).ok().map(Reply::Waiting)
+        }
+        _ => None,
+    };
+    reply.unwrap_or_else(|| Reply::Silent(format!("unexpected response: {}", response.status)))
+}
