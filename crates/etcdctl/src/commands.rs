@@ -77,6 +77,8 @@ pub(crate) fn dispatch(invocation: &Invocation<'_>) -> Outcome {
         Action::MemberUpdate => member::update(invocation),
         Action::MemberList => member::list(invocation),
         Action::MemberPromote => member::promote(invocation),
+        Action::MemberReplace => member::replace(invocation),
+        Action::MemberShrink => member::shrink(invocation),
         Action::EndpointHealth => endpoint::health(invocation),
         Action::EndpointStatus => endpoint::status(invocation),
         Action::EndpointHashKv => endpoint::hash_kv(invocation),

@@ -4,7 +4,8 @@
 //! gets a warning, and a value that does not parse is ignored. The `endpoint` commands also read `ETCDCTL_CLUSTER`.
 //!
 //! `--command-timeout` limits a command as a whole, however many calls it makes. `defrag` has that time for each member, and
-//! `revert` for each call. Commands that wait or follow (`watch`, `lock`, `elect`, `lease keep-alive`) have no limit.
+//! `revert`, `member replace` and `member shrink` for each call.
+//! Commands that wait or follow (`watch`, `lock`, `elect`, `lease keep-alive`) have no limit.
 //!
 //! With `--discovery-srv`, the endpoints are those of the domain's SRV records. An attacker who can forge DNS answers controls them,
 //! so with `--insecure-discovery=false` only endpoints with TLS count, and their certificates must be for the domain.
@@ -52,7 +53,8 @@ pub struct Globals {
     pub has_command_timeout: bool,
     /// When a short command ends.
     deadline: Instant,
-    dial_timeout: Duration,
+    /// Limit for a connection to be established.
+    pub(crate) dial_timeout: Duration,
     keepalive_time: Duration,
     keepalive_timeout: Duration,
     tls: tls::Settings,
@@ -127,9 +129,15 @@ impl Globals {
     /// A client for a command that finds the server's limits by trial: it does not log failed calls, and sends requests of any
     /// size unless `--max-request-bytes` is given. Each call has `--command-timeout`.
     pub(crate) async fn quiet_client(&self) -> Result<Client, Failure> {
+        let client = self.quiet_client_at(&self.endpoints).await;
+        client.map_err(|error| Failure::new(Exit::BadConnection, error))
+    }
+
+    /// Like [`Globals::quiet_client`], for other endpoints and for a caller that retries.
+    pub(crate) async fn quiet_client_at(&self, endpoints: &[String]) -> client::Result<Client> {
         let request_bytes_max = self.request_bytes_max.unwrap_or(usize::MAX);
         let options = Options { observer: None, request_bytes_max, ..self.options(None, "") };
-        Ok(connect(&self.endpoints, options).await?.with_timeout(Some(self.command_timeout)))
+        Ok(Client::connect(endpoints, options).await?.with_timeout(Some(self.command_timeout)))
     }
 
     /// A client whose calls end with the command, see the module's documentation.

@@ -3,6 +3,7 @@
 //! The commands are in the order in which etcd registers them, since suggestions for a mistyped command follow that order. Help
 //! sorts by name.
 
+mod member;
 mod tools;
 
 use pflag::completion::{Shell, completion};
@@ -47,6 +48,10 @@ pub enum Action {
     MemberList,
     /// `member promote`
     MemberPromote,
+    /// `member replace`
+    MemberReplace,
+    /// `member shrink`
+    MemberShrink,
     /// `endpoint health`
     EndpointHealth,
     /// `endpoint status`
@@ -577,6 +582,8 @@ fn member() -> Command {
                 &[],
                 Action::MemberPromote,
             ),
+            member::replace(),
+            member::shrink(),
         ],
     )
 }

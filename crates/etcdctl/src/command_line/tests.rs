@@ -28,6 +28,9 @@ fn command_is_found_among_flags_and_by_prefix() {
     check("-w json en st", "endpoint status |");
     check("r list", "role list |");
     check("re", "revert |");
+    check("member r 1", "member remove | 1");
+    check("member re 1", "member remove | 1");
+    check("member rep 1 a", "member replace | 1 a");
     check("mem --hex list", "member list |");
     check("lease keep-alive --once 12", "lease keep-alive | 12");
     check("put -- -k -v", "put | -k -v");

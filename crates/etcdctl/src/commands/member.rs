@@ -1,4 +1,12 @@
-//! `member list`, `add`, `remove`, `update` and `promote`.
+//! `member list`, `add`, `remove`, `update` and `promote`. The commands of several steps are in `reconfigure`.
+
+mod cluster;
+mod plan;
+mod reconfigure;
+mod report;
+mod view;
+
+pub(super) use reconfigure::{replace, shrink};
 
 use gotext::strconv;
 use proto::etcdserverpb::{MemberAddRequest, MemberAddResponse, MemberUpdateRequest};
@@ -51,18 +59,33 @@ fn too_many(arguments: &[Vec<u8>]) -> Failure {
 /// one has no quorum until the new member runs.
 fn environment_of_new_member(name: &str, urls: &str, added: &MemberAddResponse) -> String {
     let id = added.member.as_ref().map_or(0, |member| member.id);
-    let mut cluster = Vec::new();
-    for member in &added.members {
-        let shown = if member.id == id { name } else { &member.name };
-        cluster.extend(member.peer_urls.iter().map(|url| format!("{shown}={url}")));
-    }
-    let quote = |text: &str| strconv::quote(text.as_bytes());
-    format!(
-        "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-        quote(name),
-        quote(&cluster.join(",")),
-        quote(urls)
-    )
+    let members = added.members.iter().map(|member| {
+        (if member.id == id { name } else { member.name.as_str() }, member.peer_urls.as_slice())
+    });
+    format!("\n{}", environment_text(&variables_of_new_member(name, urls, members)))
+}
+
+/// `members` has the names and peer URLs of all members, including the new one.
+fn variables_of_new_member<'m>(
+    name: &str,
+    urls: &str,
+    members: impl Iterator<Item = (&'m str, &'m [String])>,
+) -> [(&'static str, String); 4] {
+    let cluster: Vec<String> = members
+        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
+        .collect();
+    [
+        ("ETCD_NAME", name.to_owned()),
+        ("ETCD_INITIAL_CLUSTER", cluster.join(",")),
+        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", urls.to_owned()),
+        ("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()),
+    ]
+}
+
+fn environment_text(variables: &[(&str, String)]) -> String {
+    let line =
+        |(name, value): &(&str, String)| format!("{name}={}\n", strconv::quote(value.as_bytes()));
+    variables.iter().map(line).collect()
 }
 
 pub(super) fn remove(invocation: &Invocation<'_>) -> Outcome {
@@ -93,7 +116,10 @@ pub(super) fn promote(invocation: &Invocation<'_>) -> Outcome {
 }
 
 fn member_id(invocation: &Invocation<'_>) -> Result<u64, Failure> {
-    let argument = only_argument(invocation, "member ID is not provided")?;
+    parse_id(only_argument(invocation, "member ID is not provided")?)
+}
+
+fn parse_id(argument: &[u8]) -> Result<u64, Failure> {
     strconv::parse_uint(&text(argument), 16).map_err(|error| {
         Failure::arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
     })

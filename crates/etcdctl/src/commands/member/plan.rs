@@ -1,0 +1,218 @@
+//! Decides the next step of `member shrink` and `member replace`.
+//!
+//! A step depends only on the goal and on the cluster's current state. A command that is interrupted and run again therefore
+//! continues where it stopped.
+
+use address::Url;
+
+use super::view::{Member, View};
+
+/// Number of entries that a learner may lack when it is promoted. etcd's own limit is a tenth of the log, which can be millions.
+const LAG_MAX: u64 = 250;
+
+const NO_QUORUM: &str = "the cluster has no quorum";
+
+/// The membership that a command is to reach.
+#[derive(Clone, Debug)]
+pub(super) enum Goal {
+    /// The cluster has no members besides these.
+    Shrink(Vec<Identity>),
+    /// The member `old` is gone, and `new` is a healthy voter.
+    Replace { old: u64, new: Identity },
+}
+
+/// A member as the command line describes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Identity {
+    pub(super) name: String,
+    /// Only these identify a member that has not started. `--keep` may omit them.
+    pub(super) peer_urls: Vec<Url>,
+}
+
+impl Identity {
+    fn matches(&self, member: &Member) -> bool {
+        member.name == self.name || self.peer_urls.iter().any(|url| member.has_peer_url(url))
+    }
+
+    fn has_same_urls(&self, member: &Member) -> bool {
+        self.peer_urls.len() == member.peer_urls.len()
+            && self.peer_urls.iter().all(|url| member.has_peer_url(url))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Change(Change),
+    /// Tell the user how to start this new member, and wait for it.
+    AwaitStart(Member),
+    /// Look at the cluster again later, for this reason.
+    Wait(String),
+    /// Fail with this message, because waiting would not help.
+    Refuse(String),
+    Done,
+}
+
+/// A request that changes the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    MoveLeader(Member),
+    Remove(Member),
+    AddLearner(Identity),
+    Promote(Member),
+}
+
+impl Goal {
+    pub(super) fn next_step(&self, view: &View) -> Step {
+        match self {
+            Self::Shrink(keep) => shrink(view, keep),
+            Self::Replace { old, new } => match view.member(*old) {
+                Some(old) => remove_old(view, old, new),
+                None => add_new(view, *old, new),
+            },
+        }
+    }
+
+    /// Returns the steps if every change succeeds and nothing else happens. Only the last one is not a change.
+    pub(super) fn preview(&self, mut view: View) -> Vec<Step> {
+        let mut steps = Vec::new();
+        loop {
+            let step = self.next_step(&view);
+            steps.push(step.clone());
+            let Step::Change(change) = step else { return steps };
+            match change {
+                Change::MoveLeader(to) => view.leader = to.id,
+                Change::Remove(removed) => view.members.retain(|member| member.id != removed.id),
+                // The rest depends on the new member.
+                Change::AddLearner(_) | Change::Promote(_) => return steps,
+            }
+        }
+    }
+}
+
+fn shrink(view: &View, keep: &[Identity]) -> Step {
+    let (staying, surplus): (Vec<&Member>, Vec<&Member>) =
+        view.members.iter().partition(|member| keep.iter().any(|kept| kept.matches(member)));
+    // Learners go first, and then unhealthy voters, whose removal makes the cluster stronger.
+    let order = |member: &&&Member| (!member.is_learner, member.is_healthy());
+    let Some(&next) = surplus.iter().min_by_key(order) else { return Step::Done };
+    let Some(&successor) = staying.first() else {
+        let members: Vec<String> = surplus.iter().map(ToString::to_string).collect();
+        return Step::Refuse(format!(
+            "--keep names none of the members, which are {}",
+            members.join(", ")
+        ));
+    };
+    if !view.has_quorum {
+        return Step::Wait(NO_QUORUM.to_owned());
+    }
+    let mut missing = keep.iter().filter(|kept| !staying.iter().any(|member| kept.matches(member)));
+    // The name may be mistyped, or belong to a member that has not started. That member must not count as surplus.
+    if let Some(Identity { name, .. }) = missing.clone().find(|kept| kept.peer_urls.is_empty()) {
+        return Step::Refuse(format!(
+            "no member is named {name}; if it has not started yet, use --keep {name}=PEER_URL"
+        ));
+    }
+    // This comes before the other checks, because a surplus learner can prevent a missing member from joining.
+    if next.is_learner {
+        return Step::Change(Change::Remove(next.clone()));
+    }
+    if let Some(Identity { name, .. }) = missing.next() {
+        return Step::Wait(format!("{name} is in --keep, but is not a member"));
+    }
+    let obstacle = |member: &&Member| {
+        let is_learner =
+            || member.is_learner.then(|| format!("member {member} is still a learner"));
+        member.complaint().or_else(is_learner)
+    };
+    if let Some(obstacle) = staying.iter().find_map(obstacle) {
+        return Step::Wait(obstacle);
+    }
+    if surplus.iter().any(|member| can_hand_over(view, member)) {
+        return Step::Change(Change::MoveLeader(successor.clone()));
+    }
+    Step::Change(Change::Remove(next.clone()))
+}
+
+/// The first half of `member replace`. It also checks that the new member can be added afterwards.
+fn remove_old(view: &View, old: &Member, new: &Identity) -> Step {
+    let others = || view.members.iter().filter(|member| member.id != old.id);
+    if let Some(other) = others().find(|member| new.matches(member)) {
+        return name_or_url_in_use(other);
+    }
+    if !view.has_quorum {
+        return Step::Refuse(format!(
+            "{NO_QUORUM}; start the members that are down, or use `etcdutl recover` if they are lost"
+        ));
+    }
+    if old.is_learner {
+        return Step::Change(Change::Remove(old.clone()));
+    }
+    let voters: Vec<&Member> = others().filter(|member| !member.is_learner).collect();
+    let Some(&successor) = voters.iter().find(|voter| voter.is_healthy()).or(voters.first()) else {
+        return Step::Refuse(format!(
+            "member {old} is the only voter; add and promote the new member first, then remove this one"
+        ));
+    };
+    if let Some(complaint) = voters.iter().find_map(|voter| voter.complaint()) {
+        if voters.iter().filter(|voter| voter.is_healthy()).count() <= voters.len() / 2 {
+            return Step::Refuse(format!(
+                "removing member {old} would lose the quorum, because {complaint}"
+            ));
+        }
+        // etcd may refuse to add the new member until the failed one is back.
+        if old.is_healthy() {
+            return Step::Refuse(format!("{complaint}; repair or replace that member first"));
+        }
+    }
+    // The API does not tell how many learners are allowed, and the default is one.
+    if let Some(learner) = others().find(|member| member.is_learner && old.is_healthy()) {
+        return Step::Refuse(format!(
+            "the cluster already has the learner {learner}; promote or remove it first, \
+             or stop the old member if --max-learners allows another learner"
+        ));
+    }
+    if can_hand_over(view, old) {
+        return Step::Change(Change::MoveLeader(successor.clone()));
+    }
+    Step::Change(Change::Remove(old.clone()))
+}
+
+/// The second half of `member replace`.
+fn add_new(view: &View, old: u64, new: &Identity) -> Step {
+    if !view.has_quorum {
+        return Step::Wait(NO_QUORUM.to_owned());
+    }
+    let Some(added) = view.members.iter().find(|member| new.has_same_urls(member)) else {
+        return match view.members.iter().find(|member| new.matches(member)) {
+            Some(other) => name_or_url_in_use(other),
+            None => Step::Change(Change::AddLearner(new.clone())),
+        };
+    };
+    if !added.has_started() {
+        return Step::AwaitStart(added.clone());
+    }
+    match (added.is_learner, added.complaint()) {
+        (false, None) => Step::Done,
+        // The ID may be mistyped, so that this is still the old member.
+        (false, Some(complaint)) => Step::Wait(format!(
+            "{complaint}; to replace that member, give its ID instead of {old:x}"
+        )),
+        (true, Some(complaint)) => Step::Wait(complaint),
+        (true, None) if added.lag > LAG_MAX => {
+            Step::Wait(format!("member {added} is {} entries behind", added.lag))
+        }
+        (true, None) => Step::Change(Change::Promote(added.clone())),
+    }
+}
+
+fn name_or_url_in_use(other: &Member) -> Step {
+    Step::Refuse(format!("member {other} already has the new member's name or peer URL"))
+}
+
+/// Returns true if the member leads, and can be asked to transfer leadership. Removing a leader costs an election timeout.
+fn can_hand_over(view: &View, member: &Member) -> bool {
+    member.id == view.leader && member.is_reachable
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,65 @@
+//! The members of a cluster and their health, at one moment.
+
+use std::fmt;
+
+use address::Url;
+
+/// The state of the cluster on which the next step is decided.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct View {
+    pub(super) members: Vec<Member>,
+    /// False if no linearizable request succeeded. The member list may then be out of date.
+    pub(super) has_quorum: bool,
+    /// ID of the leader; 0 if it is unknown.
+    pub(super) leader: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Member {
+    pub(super) id: u64,
+    /// Empty until the member has started.
+    pub(super) name: String,
+    pub(super) peer_urls: Vec<String>,
+    pub(super) is_learner: bool,
+    /// Whether it responded to a status request.
+    pub(super) is_reachable: bool,
+    /// Why it is not healthy.
+    pub(super) problem: Option<String>,
+    /// Number of committed entries that it has not applied.
+    pub(super) lag: u64,
+}
+
+impl View {
+    pub(super) fn member(&self, id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+}
+
+impl Member {
+    pub(super) fn has_started(&self) -> bool {
+        !self.name.is_empty()
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.problem.is_none()
+    }
+
+    pub(super) fn has_peer_url(&self, url: &Url) -> bool {
+        self.peer_urls.iter().any(|own| Url::parse(own).is_ok_and(|own| own.is_same_place(url)))
+    }
+
+    /// Returns a sentence about the member if it is not healthy.
+    pub(super) fn complaint(&self) -> Option<String> {
+        self.problem.as_ref().map(|problem| format!("member {self} is not healthy: {problem}"))
+    }
+}
+
+/// Writes the ID, and the name or else the peer URLs.
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.has_started() {
+            true => write!(f, "{:x} ({})", self.id, self.name),
+            false => write!(f, "{:x} ({})", self.id, self.peer_urls.join(",")),
+        }
+    }
+}
