@@ -13,7 +13,7 @@ use machine::Version;
 use vfs::{Dir, File, Lock, OpenMode};
 
 use super::wal_scan::INDEX_MAX;
-use super::{Examined, Position, RecoverError, Source};
+use super::{Examined, Position, QUARANTINE_MARKER, RecoverError, Source};
 use crate::FileReader;
 
 /// A database whose pages and rows are sound.
@@ -161,7 +161,7 @@ pub(super) fn discard_quarantined(sources: &mut [Examined]) {
         if source.is_quarantined && databases.best.take().is_some() {
             databases.problems.push(format!(
                 "the database of {} is left out, because its member is quarantined as corrupt; to use it anyway, remove \
-                 member/QUARANTINED from a copy of the directory",
+                 member/{QUARANTINE_MARKER} from a copy of the directory",
                 source.path.display()
             ));
         }

@@ -52,6 +52,9 @@ use crate::{Dirs, FoundingOptions, RestoreOptions, RestoreTarget, restore_in_pla
 pub use error::RecoverError;
 pub use replay::{Change, UncertainWrite};
 
+/// Name of the file in the `member` directory that marks a member as quarantined.
+pub const QUARANTINE_MARKER: &str = "QUARANTINED";
+
 /// The directories of a member of the old cluster. Any of its files may be missing or damaged.
 #[derive(Clone)]
 pub struct Source {

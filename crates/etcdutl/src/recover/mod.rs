@@ -109,7 +109,7 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
         lock::wait_for(flags, &data.join("member/snap").join(backend::DB_FILE));
         let dirs = check::open(&data, &wal)
             .map_err(|(path, error)| failure("open", path.display(), &error))?;
-        let is_quarantined = data.join("member/QUARANTINED").exists();
+        let is_quarantined = data.join("member").join(quorum_loss::QUARANTINE_MARKER).exists();
         sources.push(Source { path: data, dirs, is_quarantined });
     }
     log::info(CALLER, "checking databases and WALs", &[("directories", sources.len().to_string())]);

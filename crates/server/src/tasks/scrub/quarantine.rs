@@ -9,20 +9,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bootstrap::quorum_loss::QUARANTINE_MARKER;
 use vfs::OpenMode;
 use vfs::real::RealDir;
 
 use crate::config::Config;
 use crate::state::Server;
 
-const MARKER: &str = "QUARANTINED";
-
 /// Pause between two attempts to write the marker.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Returns the path of the marker file.
 pub(crate) fn marker_path(config: &Config) -> PathBuf {
-    config.member_dir().join(MARKER)
+    config.member_dir().join(QUARANTINE_MARKER)
 }
 
 /// Continues the quarantine of an earlier run, if there is a marker. Call it before the member's threads start.
@@ -47,7 +46,7 @@ pub(super) async fn impose(server: &Arc<Server>, evidence: &str) {
         let (dir, text) = (server.config.member_dir(), text.clone());
         let written = tokio::task::spawn_blocking(move || {
             let dir = RealDir::open(dir)?;
-            let file = dir.open(MARKER, OpenMode::Truncate)?;
+            let file = dir.open(QUARANTINE_MARKER, OpenMode::Truncate)?;
             // The name counts, so it becomes durable first: a full disk may have no room for the text.
             dir.sync()?;
             file.write_at(text.as_bytes(), 0)?;
