@@ -19,6 +19,9 @@ const SKIPPED: Exit = Exit::OfCommand(6);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+const UNDO_WARNING: &str =
+    "An undo also reverts what other clients wrote during this run: try it with --dry-run first.";
+
 /// Each verdict with its name in key lines and JSON, and its meaning in the summary.
 const ROWS: [(Verdict, &str, &str); 10] = [
     (Verdict::Restore, "restored", "had been deleted"),
@@ -236,9 +239,7 @@ impl Summary {
             lines.push(format!("To continue, run the command again with {flag}."));
         }
         if self.may_have_written() {
-            lines.push(
-                "An undo also reverts what other clients wrote during this run: try it with --dry-run first.".to_owned(),
-            );
+            lines.push(UNDO_WARNING.to_owned());
             lines.push(format!("To undo this: {}", self.undo_command()));
         }
         lines.join("\n")
@@ -258,6 +259,7 @@ impl Summary {
             "last_revision": self.last_revision,
             "undo_revision": has_undo.then_some(self.compared_at),
             "undo_command": has_undo.then(|| self.undo_command()),
+            "undo_warning": has_undo.then_some(UNDO_WARNING),
             "error": self.error,
         })
     }
@@ -320,6 +322,14 @@ mod tests {
                 code
             );
         }
+    }
+
+    #[test]
+    fn json_warns_of_concurrent_writes_if_it_has_an_undo_command() {
+        let written = summary(&[Verdict::Restore], None).json();
+        assert!(written["undo_command"].is_string());
+        assert_eq!(written["undo_warning"], UNDO_WARNING);
+        assert!(summary(&[Verdict::Keep], None).json()["undo_warning"].is_null());
     }
 
     #[test]
