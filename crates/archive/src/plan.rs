@@ -93,6 +93,20 @@ pub enum PlanError {
         /// A chain of each timeline.
         choices: Vec<Choice>,
     },
+    /// The revision lies in a gap of one timeline, and another timeline has a revision with that number.
+    #[error(
+        "{target} is ambiguous, because it lies in a gap of timeline {timeline}, and only a different history has it; to restore \
+         that history, choose one of these chains:{}",
+        list(choices)
+    )]
+    OnlyInOtherTimeline {
+        /// The target.
+        target: Target,
+        /// The timeline with the gap.
+        timeline: usize,
+        /// A chain of each timeline that has the target.
+        choices: Vec<Choice>,
+    },
     /// An object that the target needs is missing or damaged.
     #[error("cannot restore {target}: {reason}{}", mention("last restorable point", *last))]
     Broken {
@@ -156,6 +170,13 @@ impl Catalog {
         if candidates.is_empty() {
             return Err(not_covered(&chains, &problems, target));
         }
+        if let (Target::Revision(revision), None) = (target, only)
+            && let Some(timeline) = (1..=self.timeline_count())
+                .find(|timeline| self.spans(*timeline, revision) && best_of(*timeline).is_none())
+        {
+            let choices = choices(&candidates);
+            return Err(PlanError::OnlyInOtherTimeline { target, timeline, choices });
+        }
         let chain = self.choose(&candidates, target)?;
         if let Some(problem) = problems.iter().find(|problem| self.hides(problem, chain, target)) {
             return Err(broken(target, problem, Some(chain)));
@@ -176,6 +197,12 @@ impl Catalog {
         Ok(Plan { manifest: chain.manifest.clone(), segments, target, gap })
     }
 
+    /// Returns true if the timeline has passed through this revision since its first backup.
+    fn spans(&self, timeline: usize, revision: i64) -> bool {
+        self.timeline(timeline).any(|chain| chain.start().revision <= revision)
+            && self.timeline(timeline).any(|chain| revision <= chain.furthest().revision)
+    }
+
     /// Chooses between the best chains of several timelines. A timeline wins only if it began after all others had ended, and at
     /// no lower revision, as it does after a restore with a revision bump. A revision must be in exactly one timeline.
     fn choose<'a>(&self, candidates: &[&'a Chain], target: Target) -> Result<&'a Chain, PlanError> {
@@ -188,16 +215,7 @@ impl Catalog {
         let winner = candidates.iter().copied().find(|new| {
             candidates.iter().all(|old| old.timeline == new.timeline || supersedes(new, old))
         });
-        let choice = |chain: &&Chain| Choice {
-            chain: chain.manifest.chain,
-            cluster_id: chain.manifest.cluster_id,
-            start: chain.start(),
-            end: chain.end(),
-        };
-        winner.ok_or_else(|| PlanError::Ambiguous {
-            target,
-            choices: candidates.iter().map(choice).collect(),
-        })
+        winner.ok_or_else(|| PlanError::Ambiguous { target, choices: choices(candidates) })
     }
 
     /// Returns true if the damaged chain may have come closer to the target than the chosen chain does.
@@ -214,6 +232,16 @@ impl Catalog {
             Target::Time(time) => reaches_further && started <= time && end.time < time,
         }
     }
+}
+
+fn choices(chains: &[&Chain]) -> Vec<Choice> {
+    let choice = |chain: &&Chain| Choice {
+        chain: chain.manifest.chain,
+        cluster_id: chain.manifest.cluster_id,
+        start: chain.start(),
+        end: chain.end(),
+    };
+    chains.iter().map(choice).collect()
 }
 
 /// Returns the chain of a timeline that comes closest to the target, with the shortest replay.

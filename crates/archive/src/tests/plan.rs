@@ -119,6 +119,23 @@ fn diverged_timelines_need_a_choice() {
 }
 
 #[test]
+fn revision_in_a_gap_or_hole_is_not_taken_from_another_timeline_without_a_choice() {
+    let (mut archive, [_, second]) = with_gap();
+    let other = archive.chain(2, point(45, 45, 200), 5);
+    archive.remove(archive.catalog().plan(Target::Latest, Some(second)).unwrap().segments[0]);
+    let catalog = archive.catalog();
+    for target in [50, 65, 80].map(Target::Revision) {
+        let result = catalog.plan(target, None);
+        let Err(PlanError::OnlyInOtherTimeline { timeline: 1, choices, .. }) = result else {
+            panic!("{result:?}")
+        };
+        assert!(choices.iter().map(|choice| choice.chain).eq([other]));
+        assert_eq!(catalog.plan(target, Some(other)).unwrap().manifest.chain, other);
+    }
+    assert_eq!(replay(&archive, Target::Revision(85)), Ok((other, 85)));
+}
+
+#[test]
 fn cluster_restored_with_a_revision_bump_is_the_latest() {
     for cluster_id in [1, 2] {
         let (mut archive, _) = with_gap();

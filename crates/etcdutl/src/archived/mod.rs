@@ -155,7 +155,7 @@ impl Archive {
                     "{location} has no backups: compare it with --backup-url"
                 ));
             }
-            PlanError::Ambiguous { .. } => {
+            PlanError::Ambiguous { .. } | PlanError::OnlyInOtherTimeline { .. } => {
                 format!("Pass one of them as --chain; {list} shows all.")
             }
             PlanError::Broken { last: Some(last), chain: Some(chain), .. } => format!(

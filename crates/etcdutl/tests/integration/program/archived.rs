@@ -185,6 +185,10 @@ fn ambiguous_timelines_need_a_choice() {
     }
     assert_eq!(restore(&folder, "--chain 000b").2, 18);
     assert!(etcdutl(&folder, "snapshot list b").1.contains("different histories"));
+
+    write_chain(&folder, 0xb, 30, 0);
+    let error = refusal(&folder, "b --to-revision 22");
+    assert!(error.contains("a gap of timeline 2") && error.contains("--chain"), "{error}");
 }
 
 #[test]
