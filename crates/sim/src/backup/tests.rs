@@ -270,6 +270,31 @@ fn stopping_member_uploads_its_last_entries_at_once() {
 }
 
 #[test]
+fn shutdown_at_any_moment_of_a_backup_leaves_no_gap() {
+    for ticks in 0.. {
+        let mut world = World::new(1, |settings| {
+            (settings.log_interval, settings.retention) = (Some(HOUR), 5);
+        });
+        while world.copies.len() < 2 {
+            world.run_for(TICK);
+        }
+        world.write_percent = 0;
+        world.run_for(ticks * TICK);
+        let archiver = world.archivers()[0];
+        let is_last = !world.members[archiver].backups.status().is_backing_up;
+        world.members[archiver].backups.stop();
+        while world.members[archiver].backups.has_unarchived_entries() {
+            world.run_for(TICK);
+        }
+        assert_eq!(world.store.catalog().gaps(), [], "after {ticks} ticks");
+        assert_eq!(world.store.latest(), world.applied(), "after {ticks} ticks");
+        if is_last {
+            break;
+        }
+    }
+}
+
+#[test]
 fn copy_that_would_use_the_disk_reserve_is_refused() {
     let mut world = World::new(1, |_| ());
     let settings = world.members[0].settings.clone();

@@ -153,8 +153,11 @@ impl Chains {
         self.chains.iter().rfind(|chain| chain.is_published).and_then(Chain::waiting_since)
     }
 
+    /// The last segments of the previous chain count too: without them, a gap precedes the newest backup.
     pub(super) fn has_unarchived_entries(&self) -> bool {
-        self.waiting_since().is_some() || (self.live().is_none() && self.wants_entries())
+        self.waiting_since().is_some()
+            || self.is_finishing()
+            || (self.live().is_none() && self.wants_entries())
     }
 
     /// Returns true if the last segments of an ended chain are about to be uploaded.
