@@ -30,7 +30,7 @@ fn logged_at(member: &Member, message: &str) -> String {
 }
 
 #[test]
-fn full_cluster_defragments_in_turns_and_accepts_writes_again() {
+fn full_cluster_defragments_in_turns_with_the_leader_last_and_accepts_writes_again() {
     let _cluster = common::cluster_lock();
     let folder = tempfile::tempdir().unwrap();
     let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
@@ -42,6 +42,22 @@ fn full_cluster_defragments_in_turns_and_accepts_writes_again() {
         for member in &members {
             apis.push(Api::connect(&member.url()).await.unwrap());
         }
+        // Followers go in the order of their IDs, so the lowest ID goes last only because it leads.
+        let mut ids = Vec::new();
+        for api in &apis {
+            ids.push(api.status().await.unwrap().header.unwrap().member_id);
+        }
+        let leader = (0..ids.len()).min_by_key(|at| ids[*at]).unwrap();
+        let term = loop {
+            let status = apis[leader].status().await.unwrap();
+            match ids.iter().position(|id| *id == status.leader) {
+                Some(at) if at == leader => break status.raft_term,
+                // The next status shows whether it worked.
+                Some(at) => drop(apis[at].move_leader(ids[leader]).await),
+                None => {}
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        };
         // The alarm follows a moment after the first refusal.
         let revision = loop {
             let is_refused = apis[0].put(put(100_000)).await.is_err();
@@ -71,16 +87,20 @@ fn full_cluster_defragments_in_turns_and_accepts_writes_again() {
         for api in &apis {
             assert_eq!(api.hash_kv(revision).await.unwrap().hash, hash);
         }
+        // An overloaded machine can cause an election.
+        (apis[leader].status().await.unwrap().raft_term == term).then_some(leader)
     };
-    common::runtime().block_on(async { tokio::time::timeout(PATIENCE, run).await }).unwrap();
+    let leader =
+        common::runtime().block_on(async { tokio::time::timeout(PATIENCE, run).await }).unwrap();
 
     let mut turns = Vec::new();
-    for member in &members {
+    for (at, member) in members.iter().enumerate() {
         let begun = logged_at(member, "starting automatic defragmentation");
-        turns.push((begun, logged_at(member, "finished defragment")));
+        turns.push((begun, logged_at(member, "finished defragment"), at));
     }
     turns.sort();
     assert!(turns.windows(2).all(|pair| pair[0].1 <= pair[1].0), "{turns:?}");
+    assert!(leader.is_none_or(|leader| turns[2].2 == leader), "{leader:?} leads: {turns:?}");
 }
 
 #[test]
