@@ -22,6 +22,7 @@ const FAILURES: &str = "retcd_backup_failures_total{operation=\"backup\"}";
 const LAST_SUCCESS: &str = "retcd_backup_last_success_timestamp_seconds";
 const ACTIVE: &str = "retcd_backup_log_active";
 const ARCHIVED: &str = "retcd_backup_log_revision";
+const READ_TIMEOUTS: &str = "etcd_server_slow_read_indexes_total";
 const SECRET: &str = "very/secret";
 
 struct Site {
@@ -231,17 +232,20 @@ fn peer_takes_over_archiving_in_a_cluster_with_a_go_member() {
 fn member_without_a_quorum_takes_no_backup() {
     let _lock = common::cluster_lock();
     let mut site = Site::new();
-    site.set(&[("ETCD_BACKUP_INTERVAL", "400ms")]);
+    // A member without a leader makes no attempt, so the leader must outlast the delay between two attempts.
+    site.set(&[("ETCD_BACKUP_INTERVAL", "100ms"), ("ETCD_ELECTION_TIMEOUT", "2000")]);
+    // This file makes the store unusable while the cluster has its quorum.
+    fs::write(&site.url, "").unwrap();
     let mut members = member::start_cluster(&site.options("cluster", &[]), 2).unwrap();
-    reach(&members[0], LAST_SUCCESS, 1.0);
-    members.pop().unwrap().kill().unwrap();
-    let alone = &members[0];
-    until(alone, || {
-        metric(alone, "etcd_server_has_leader") + metric(alone, "retcd_backup_inflight") == 0.0
-    });
-    let files = site.files();
-    std::thread::sleep(Duration::from_millis(1200));
-    assert_eq!(site.files(), files);
+    reach(&members[0], FAILURES, 1.0);
+    let alone = members.remove(0);
+    let timeouts = metric(&alone, READ_TIMEOUTS);
+    members.remove(0).kill().unwrap();
+    fs::remove_file(&site.url).unwrap();
+    let failures = metric(&alone, FAILURES);
+    reach(&alone, READ_TIMEOUTS, timeouts + 1.0);
+    reach(&alone, FAILURES, failures + 1.0);
+    assert!(!Path::new(&site.url).exists());
 }
 
 #[test]
