@@ -2,7 +2,7 @@
 //!
 //! A timeline is a set of chains that can belong to one history. The cluster id is not enough to tell: a cluster that was
 //! restored, or started empty by accident, often has its old id. So a chain joins a timeline only if its backup contradicts no
-//! point that is known of that timeline.
+//! point that is known of that timeline, and shares one of its [`HistoryIds`](crate::HistoryIds).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -227,7 +227,9 @@ impl Catalog {
         for at in 0..self.chains.len() {
             let backup = &self.chains[at].manifest;
             let continued = timelines.iter().rposition(|(_, earlier)| {
-                earlier.iter().rev().all(|&earlier| self.chains[earlier].agrees_with(backup))
+                let mut earlier = earlier.iter().rev().map(|&earlier| &self.chains[earlier]);
+                shares_history(earlier.clone(), backup)
+                    && earlier.all(|earlier| earlier.agrees_with(backup))
             });
             let (number, mut members) = match continued {
                 Some(position) => timelines.remove(position),
@@ -238,6 +240,15 @@ impl Catalog {
             timelines.push((number, members));
         }
     }
+}
+
+/// Returns true if the backup shares a history id with one of the chains, or if either side has none to compare.
+fn shares_history<'a>(chains: impl Iterator<Item = &'a Chain>, backup: &Manifest) -> bool {
+    let mut known =
+        chains.map(|chain| &chain.manifest.history_ids).filter(|ids| !ids.is_empty()).peekable();
+    backup.history_ids.is_empty()
+        || known.peek().is_none()
+        || known.any(|ids| ids.overlaps(&backup.history_ids))
 }
 
 impl Chain {

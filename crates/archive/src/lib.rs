@@ -17,6 +17,7 @@
 //! - [`Catalog::prune`] returns only names of this format, and only chains that the verified backup supersedes.
 
 mod catalog;
+mod history;
 mod manifest;
 mod name;
 mod plan;
@@ -27,6 +28,7 @@ mod segment;
 mod tests;
 
 pub use catalog::{Catalog, Chain, Damage, Gap, Object, Problem};
+pub use history::HistoryIds;
 pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck};
 pub use name::{ChainId, Name, SegmentName, TEMPORARY_SUFFIX};
 pub use plan::{Choice, Plan, PlanError, Target};

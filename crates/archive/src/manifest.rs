@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::{ChainId, FORMAT, FormatError, Point, Time};
+use crate::{ChainId, FORMAT, FormatError, HistoryIds, Point, Time};
 
 /// Largest manifest. Real ones have about 500 bytes.
 pub const MANIFEST_BYTES_MAX: usize = 64 * 1024;
@@ -30,6 +30,9 @@ pub struct Manifest {
     pub point: Point,
     /// When the member last saw the cluster empty although the store had backups with keys. This backup does not continue those.
     pub empty_at: Option<Time>,
+    /// The ids that the member knew. The checksum leaves them out, because earlier releases must compute the same one; a damaged id
+    /// only fails to match.
+    pub history_ids: HistoryIds,
     /// Size of the snapshot, including its trailer.
     pub size_bytes: u64,
     /// SHA-256 of the snapshot without its trailer. The trailer has the same value.
@@ -51,6 +54,8 @@ struct Document {
     time_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     empty_at_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "HistoryIds::is_empty")]
+    history_ids: HistoryIds,
     size_bytes: u64,
     sha256: String,
     checksum: u32,
@@ -78,6 +83,7 @@ impl Manifest {
             revision: self.point.revision,
             time_ms: self.point.time.0,
             empty_at_ms: self.empty_at.map(|time| time.0),
+            history_ids: self.history_ids.clone(),
             size_bytes: self.size_bytes,
             sha256: self.sha256.iter().map(|byte| format!("{byte:02x}")).collect(),
             checksum: self.checksum(),
@@ -113,6 +119,7 @@ impl Manifest {
             term,
             point: Point { index, revision, time: Time(time_ms) },
             empty_at: document.empty_at_ms.map(Time),
+            history_ids: document.history_ids,
             size_bytes,
             sha256: parse_hash(&document.sha256)
                 .ok_or_else(|| FormatError::malformed("invalid SHA-256"))?,

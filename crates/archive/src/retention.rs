@@ -2,7 +2,8 @@
 //!
 //! Only whole chains of the new backup's own timeline are deleted, and none that reaches beyond it. So a cluster that is empty,
 //! was restored to an earlier point, or merely shares the prefix, never displaces good backups. Chains with an unusable manifest
-//! or snapshot neither count nor are deleted.
+//! or snapshot neither count nor are deleted. A backup with history ids deletes no chain without them: nothing proves that it
+//! continues such a chain.
 
 use std::time::Duration;
 
@@ -37,6 +38,7 @@ impl Catalog {
         let is_superseded = |chain: &&&Chain| {
             let end = chain.furthest();
             chain.manifest.chain != verified
+                && chain.manifest.history_ids.is_empty() == new.manifest.history_ids.is_empty()
                 && end.index <= new.end().index
                 && end.revision <= new.end().revision
                 && now.since(end.time) >= retention.min_age

@@ -15,7 +15,7 @@ use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Manifest, Name, Point, Time};
+use archive::{HistoryIds, Manifest, Name, Point, Time};
 use backend::schema::meta;
 use bytes::Bytes;
 use proto::etcdserverpb::internal_raft_request::Request;
@@ -140,6 +140,7 @@ impl World {
                 cluster_id: 7,
                 member_id,
                 member_name: format!("m{member_id}"),
+                history_ids: HistoryIds::new(seed * 10 + member_id),
                 version: "3.5.30".to_owned(),
                 interval: Duration::from_secs(3),
                 retention: 1,
@@ -389,7 +390,8 @@ impl World {
         });
         let peer = |member: &Member| {
             let backup::Status { is_backing_up, is_archiving, .. } = member.backups.status();
-            Peer { id: member.settings.member_id, is_backing_up, is_archiving }
+            let history_ids = member.backups.history_ids().clone();
+            Peer { id: member.settings.member_id, is_backing_up, is_archiving, history_ids }
         };
         reachable.map(peer).collect()
     }

@@ -32,7 +32,7 @@ mod spool;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Catalog, ChainId, Manifest, Point, Retention, SegmentName, Time};
+use archive::{Catalog, ChainId, HistoryIds, Manifest, Point, Retention, SegmentName, Time};
 use bytes::Bytes;
 
 use chains::Chains;
@@ -67,6 +67,8 @@ pub struct Settings {
     pub member_id: u64,
     /// Name of this member.
     pub member_name: String,
+    /// The history ids in the member's data directory at its start.
+    pub history_ids: HistoryIds,
     /// The etcd version that this member emulates.
     pub version: String,
     /// Time between two full backups.
@@ -101,7 +103,7 @@ pub struct Standing {
 }
 
 /// The status of another member that responded.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Peer {
     /// Its id.
     pub id: u64,
@@ -109,6 +111,8 @@ pub struct Peer {
     pub is_backing_up: bool,
     /// See [`Status::is_archiving`].
     pub is_archiving: bool,
+    /// See [`Backups::history_ids`].
+    pub history_ids: HistoryIds,
 }
 
 /// The result of [`Action::Survey`].
@@ -229,6 +233,7 @@ pub struct Backups {
     current_at: Duration,
     /// See [`Manifest::empty_at`].
     empty_at: Option<Time>,
+    history_ids: HistoryIds,
     is_stopping: bool,
 }
 
@@ -250,6 +255,7 @@ impl Backups {
             vacant_since: settings.log_interval.map(|_| now),
             current_at: now,
             empty_at: None,
+            history_ids: settings.history_ids.clone(),
             is_stopping: false,
             settings,
         }
@@ -265,6 +271,12 @@ impl Backups {
     #[must_use]
     pub fn status(&self) -> Status {
         self.status
+    }
+
+    /// Returns the member's history ids, merged with those of its peers. The caller shows them to the peers, and saves them.
+    #[must_use]
+    pub fn history_ids(&self) -> &HistoryIds {
+        &self.history_ids
     }
 
     /// Starts no more backups, and uploads the remaining entries at once. Call this after the apply stage has ended.
@@ -324,6 +336,7 @@ impl Backups {
             Event::Surveyed(Err(error)) => self.survey_failed(&error, now),
             Event::Captured(Ok(mut capture)) => {
                 capture.empty_at = self.empty_at;
+                capture.history_ids = self.history_ids.clone();
                 let prunes = self.step == Step::Capturing { prunes: true };
                 self.step = Step::Publishing { chain: capture.chain, began: now, prunes };
                 self.chains.begin(capture.chain, capture.point, now);
@@ -376,8 +389,9 @@ impl Backups {
         }
     }
 
-    /// Notes whether a member archives. If two do, the one with the higher id stops.
+    /// Notes the peers' history ids, and whether a member archives. If two do, the one with the higher id stops.
     fn note_peers(&mut self, peers: &[Peer], now: Duration) {
+        peers.iter().for_each(|peer| self.history_ids.merge(&peer.history_ids));
         if self.settings.log_interval.is_none() {
             return;
         }

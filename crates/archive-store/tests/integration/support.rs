@@ -25,6 +25,7 @@ pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
         term: 2,
         point: Point { index: number * 10, revision: number.cast_signed() * 10, time },
         empty_at: None,
+        history_ids: archive::HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256,
     };

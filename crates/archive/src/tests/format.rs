@@ -21,6 +21,7 @@ fn golden_archive_of_format_1_is_read_and_written_unchanged() {
         term: 2,
         point: point(5, 2, 0),
         empty_at: None,
+        history_ids: HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256: *snapshot.last_chunk().unwrap(),
     };
@@ -101,6 +102,17 @@ fn flipped_bit_in_a_manifest_never_changes_a_number() {
         let (member_name, version) = (manifest.member_name.clone(), manifest.version.clone());
         assert_eq!(Manifest { member_name, version, ..found }, manifest);
     }
+}
+
+#[test]
+fn history_ids_do_not_change_the_checksum_that_earlier_releases_compute() {
+    let (plain, _) = backup(1, point(5, 2, 0));
+    let manifest = Manifest { history_ids: HistoryIds::new(0xab), ..plain.clone() };
+    assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest.clone()));
+    let mut json: serde_json::Value = serde_json::from_slice(&manifest.encode()).unwrap();
+    assert_eq!(json["history_ids"], serde_json::json!(["ab"]));
+    json.as_object_mut().unwrap().remove("history_ids");
+    assert_eq!(Manifest::decode(json.to_string().as_bytes()), Ok(plain));
 }
 
 #[test]

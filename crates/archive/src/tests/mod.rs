@@ -41,6 +41,7 @@ fn backup(cluster_id: u64, point: Point) -> (Manifest, Vec<u8>) {
         term: 2,
         point,
         empty_at: None,
+        history_ids: HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256,
     };

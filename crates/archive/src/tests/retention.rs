@@ -58,6 +58,42 @@ fn empty_restored_or_other_cluster_never_displaces_good_backups() {
     }
 }
 
+/// Takes the backup of this hour with these history ids, and prunes.
+fn back_up_with(archive: &mut Archive, history_ids: &HistoryIds, hour: u64) -> ChainId {
+    let id = archive.chain(1, hourly(hour), 0);
+    let manifest = Manifest { history_ids: history_ids.clone(), ..backup(1, hourly(hour)).0 };
+    archive.put(Name::Manifest(id), manifest.encode());
+    for name in archive.catalog().prune(&KEEP_TWO, id, manifest.point.time) {
+        archive.remove(name);
+    }
+    id
+}
+
+#[test]
+fn emptied_cluster_that_was_never_seen_behind_the_old_one_displaces_no_backup() {
+    // An earlier release wrote no ids.
+    for (old, timelines) in [(HistoryIds::new(1), 2), (HistoryIds::default(), 1)] {
+        let mut archive = Archive::default();
+        let good = [1, 2].map(|hour| back_up_with(&mut archive, &old, hour));
+        for hour in 3..12 {
+            back_up_with(&mut archive, &HistoryIds::new(2), hour);
+        }
+        assert_eq!(archive.ids()[..2], good);
+        assert!(archive.ids().len() <= 5, "the new chains are pruned too");
+        assert_eq!(archive.catalog().timeline_count(), timelines);
+    }
+}
+
+#[test]
+fn retention_continues_when_replaced_members_have_displaced_all_ids() {
+    let (mut archive, mut known) = (Archive::default(), HistoryIds::default());
+    for hour in 1..=20 {
+        (0..3).for_each(|member| known.merge(&HistoryIds::new(1000 - 3 * hour - member)));
+        back_up_with(&mut archive, &known, hour);
+    }
+    assert_eq!((archive.ids().len(), Vec::from(known).len()), (2, 16));
+}
+
 #[test]
 fn nothing_is_deleted_without_a_verified_backup_or_beyond_it() {
     let mut archive = Archive::default();

@@ -47,6 +47,7 @@ impl Live {
             term: 2,
             point,
             empty_at: None,
+            history_ids: archive::HistoryIds::default(),
             size_bytes: 0,
             sha256: [0; 32],
         };

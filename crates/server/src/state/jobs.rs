@@ -3,6 +3,7 @@
 //! Members use each other's status to take turns. This coordination is advisory: it is not replicated, a status may be out of
 //! date when it arrives, and two members that do the same job must be harmless. Each field is written by one task.
 
+use archive::HistoryIds;
 use serde::{Deserialize, Serialize};
 
 /// The path of the status on the peer port.
@@ -23,6 +24,9 @@ pub(crate) struct Jobs {
     pub(crate) is_backing_up: bool,
     /// The member archives its applied entries.
     pub(crate) is_archiving: bool,
+    /// The ids that the member puts into its backups; none if it takes no backups.
+    #[serde(skip_serializing_if = "HistoryIds::is_empty")]
+    pub(crate) history_ids: HistoryIds,
     /// Scrubbing found that the member's data is damaged. It does not serve, lead or take backups.
     pub(crate) is_quarantined: bool,
 }

@@ -4,6 +4,7 @@
 //! thread also outlives the stages at a shutdown, for the upload of the last entries.
 
 mod actions;
+pub(crate) mod history_file;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -80,10 +81,13 @@ impl BackupThread {
             log_interval = config.log_interval.map(gotext::format_duration),
             "backups are enabled"
         );
+        let history_ids = history_file::load(&server.config);
+        server.jobs.send_modify(|jobs| jobs.history_ids = history_ids.clone());
         let settings = Settings {
             cluster_id: server.local.cluster_id,
             member_id: server.local.member_id,
             member_name: server.config.name.clone(),
+            history_ids,
             version: server.local.version.to_string(),
             interval: config.interval,
             retention: config.retention,
@@ -149,11 +153,20 @@ async fn run(mut backups: Backups, actions: Arc<Actions>, mut stopped: oneshot::
     let clocks = Clocks(Instant::now());
     let mut running = JoinSet::new();
     let mut deadline = None;
+    let saved = backups.history_ids().clone();
+    // It ends with this thread's runtime.
+    tokio::spawn(history_file::keep_saved(Arc::clone(&actions.server), saved));
     loop {
         for action in backups.poll(&clocks, standing(&actions.server)) {
             running.spawn(Arc::clone(&actions).run(action));
         }
         share(&actions.server, backups.status(), &clocks);
+        if actions.server.jobs.borrow().history_ids != *backups.history_ids() {
+            actions
+                .server
+                .jobs
+                .send_modify(|jobs| jobs.history_ids = backups.history_ids().clone());
+        }
         if let Some(deadline) = deadline {
             if !backups.has_unarchived_entries() {
                 break;

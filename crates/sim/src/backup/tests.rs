@@ -228,21 +228,40 @@ fn empty_cluster_leaves_good_backups_alone() {
 
 #[test]
 fn emptied_cluster_that_overtakes_the_old_one_before_its_first_backup_keeps_the_old_backups() {
-    let mut good = World::new(1, |_| ());
-    good.run_for(seconds(10));
-    let objects = good.store.objects.clone();
-    let old = good.store.catalog().chains.iter().map(archive::Chain::end).max().unwrap();
-    let mut emptied = World::new(2, |_| ());
-    (emptied.store, emptied.now, emptied.write_percent) = (good.store, good.now, 0);
-    emptied.run_for(seconds(10));
-    emptied.write_percent = 100;
-    while emptied.applied() < 4 * old.index {
-        emptied.maybe_write();
+    for time_seen_empty in [seconds(10), Duration::ZERO] {
+        let mut good = World::new(1, |_| ());
+        good.run_for(seconds(10));
+        let objects = good.store.objects.clone();
+        let old = good.store.catalog().chains.iter().map(archive::Chain::end).max().unwrap();
+        let mut emptied = World::new(2, |_| ());
+        (emptied.store, emptied.now, emptied.write_percent) = (good.store, good.now, 0);
+        emptied.run_for(time_seen_empty);
+        emptied.write_percent = 100;
+        while emptied.applied() < 4 * old.index {
+            emptied.maybe_write();
+        }
+        emptied.write_percent = 50;
+        emptied.run_for(seconds(20));
+        assert_eq!(emptied.store.catalog().timeline_count(), 2);
+        assert!(objects.keys().all(|name| emptied.store.objects.contains_key(name)));
     }
-    emptied.write_percent = 50;
-    emptied.run_for(seconds(20));
-    assert_eq!(emptied.store.catalog().timeline_count(), 2);
-    assert!(objects.keys().all(|name| emptied.store.objects.contains_key(name)));
+}
+
+#[test]
+fn retention_continues_if_all_members_are_replaced_between_two_backups() {
+    let mut world = World::new(1, |settings| {
+        (settings.log_interval, settings.interval) = (None, seconds(60));
+    });
+    world.write_percent = 2;
+    world.run_for(seconds(1));
+    for at in 0..3 {
+        let history_ids = HistoryIds::new(100 + at as u64);
+        let settings = Settings { history_ids, ..world.members[at].settings.clone() };
+        world.members[at] = Member::start(settings, world.now.0);
+        world.run_for(seconds(10));
+    }
+    world.run_for(seconds(40));
+    assert_eq!((world.copies.len(), world.store.catalog().chains.len()), (2, 1));
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use archive::{ChainId, Manifest, Point, Time};
+use archive::{ChainId, HistoryIds, Manifest, Point, Time};
 use backend::schema::meta;
 use sha2::{Digest as _, Sha256};
 use vfs::{Dir, File, OpenMode};
@@ -64,6 +64,7 @@ pub struct Capture {
     pub(super) point: Point,
     /// See [`Manifest::empty_at`].
     pub(super) empty_at: Option<Time>,
+    pub(super) history_ids: HistoryIds,
     term: u64,
     database: backend::Snapshot,
 }
@@ -84,6 +85,7 @@ impl Capture {
             chain: ChainId::new(time, random),
             point: Point { index: meta::consistent_index(&view)?, revision, time },
             empty_at: None,
+            history_ids: HistoryIds::default(),
             term: meta::term(&view)?,
             database: view.snapshot(),
         })
@@ -99,7 +101,7 @@ impl Capture {
         dir: &Arc<dyn Dir>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<(Manifest, Spool), SpoolError> {
-        let Self { chain, point, empty_at, term, database } = self;
+        let Self { chain, point, empty_at, history_ids, term, database } = self;
         // Both retcd and etcd remove files with this prefix when they start.
         let name = format!("db.tmp.backup-{chain}");
         let len_bytes = database.len_bytes();
@@ -121,6 +123,7 @@ impl Capture {
             term,
             point,
             empty_at,
+            history_ids,
             size_bytes: len_bytes + sha256.len() as u64,
             sha256,
         };

@@ -170,6 +170,40 @@ fn backups_are_ordinary_snapshots_and_an_empty_cluster_displaces_none() {
 }
 
 #[test]
+fn retention_continues_after_a_restart_but_not_in_an_emptied_cluster_with_a_higher_revision() {
+    let site = Site::new();
+    let flags = ["--backup-interval=200ms", "--backup-retention=1"];
+    let back_up = || {
+        let member = site.start("data", &flags);
+        // The first backup has finished its pruning when the second one is counted.
+        reach(&member, SUCCESSES, 2.0);
+        stop(member);
+        let is_complete = |snapshot: &PathBuf| snapshot.with_extension("json").exists();
+        site.snapshots().into_iter().filter(is_complete).collect::<Vec<_>>()
+    };
+    let write_without_backups = |puts| {
+        let options = Options { environment: Vec::new(), ..site.options("data", &[]) };
+        let member = Member::start(&options).unwrap();
+        for _ in 0..puts {
+            site.etcdctl(&member, "put k v");
+        }
+        stop(member);
+    };
+    write_without_backups(1);
+    let before_restart = back_up();
+    let good = back_up();
+    assert!(!good.is_empty() && before_restart.iter().all(|path| !path.exists()), "{good:?}");
+
+    // The ids of cluster and member stay the same, and so do the other files in `member`.
+    for name in ["snap", "wal"] {
+        fs::remove_dir_all(site.folder.path().join("data/member").join(name)).unwrap();
+    }
+    write_without_backups(15);
+    let all = back_up();
+    assert!(good.iter().all(|path| all.contains(path)), "{good:?} {all:?}");
+}
+
+#[test]
 fn shutdown_uploads_the_last_entries_without_their_secrets() {
     let site = Site::new();
     let member =
@@ -224,6 +258,9 @@ fn peer_takes_over_archiving_in_a_cluster_with_a_go_member() {
     site.etcdctl(&go, "put b 2");
     reach(&successor, ARCHIVED, 3.0);
     drop((go, successor));
+    let list = format!("snapshot list {}", site.url);
+    let listed = site.run(site.ours.etcdutl.as_deref().unwrap(), &list);
+    assert!(!listed.contains("different histories"), "{listed}");
     let restored = site.restore(&site.url, &embed::find("3.5").unwrap());
     assert_eq!(site.etcdctl(&restored, "get a c"), "a\n1\nb\n2\n");
 }

@@ -52,6 +52,7 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
         term: 2,
         point: point(start),
         empty_at: None,
+        history_ids: archive::HistoryIds::default(),
         size_bytes: backup.len() as u64,
         sha256,
     };

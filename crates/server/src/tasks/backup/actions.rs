@@ -94,6 +94,7 @@ impl Actions {
                 id,
                 is_backing_up: jobs.is_backing_up,
                 is_archiving: jobs.is_archiving,
+                history_ids: jobs.history_ids,
             }),
             PeerJobs::Unsupported | PeerJobs::Unreachable => None,
         });
