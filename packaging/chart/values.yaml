@@ -1,4 +1,4 @@
-# Number of members: 1, 3 or 5. It cannot be changed after installation.
+# Number of members: 1, 3 or 5. Change it with `helm upgrade`, not with `kubectl scale`.
 members: 3
 
 image:
@@ -13,10 +13,14 @@ storage:
   # Empty: the cluster's default StorageClass.
   class: ""
 
-# etcd flags as environment variables: ETCD_AUTO_COMPACTION_RETENTION is --auto-compaction-retention. Values are strings.
+# etcd flags as environment variables: ETCD_AUTO_COMPACTION_RETENTION is --auto-compaction-retention.
+# They override the variables that the chart sets.
 settings:
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h
+
+# Defragment the database in the background when half of it stays free.
+autoDefrag: true
 
 tls:
   # Name of a Secret with ca.crt, tls.crt and tls.key, as cert-manager creates it, for client and peer TLS. The certificate must
@@ -30,7 +34,20 @@ authentication:
   secret: ""
 
 backups:
-  # File names and their cron schedules. Each CronJob overwrites its file, so one snapshot per entry is kept. Empty: no backups.
+  # The members write backups to one of these two. Both empty: they write none.
+  # s3://BUCKET/PREFIX; see `s3`.
+  url: ""
+  # Name of an existing PersistentVolumeClaim. All members mount it, so it must be ReadWriteMany if they run on several nodes.
+  claim: ""
+  # Time between two full backups, and how many to keep.
+  interval: 12h
+  retention: 5
+  # Also archive every write, for point-in-time restore.
+  log: true
+  logInterval: 10s
+
+  # Independent of the above: CronJobs that save snapshot files to the claim RELEASE-backups, which has this size and class.
+  # File names and their cron schedules. Each CronJob overwrites its file, so one snapshot per entry is kept.
   files: {}
   #  hourly: "7 * * * *"
   #  daily: "17 1 * * *"
@@ -38,10 +55,60 @@ backups:
   size: 8Gi
   class: ""
 
+# The backup that a new cluster starts from. A cluster that has data ignores it.
+restore:
+  # Set this to false when the cluster runs. Otherwise a cluster that loses all its volumes returns to this backup.
+  enabled: true
+  # s3://BUCKET/PREFIX, as in backups.url; see `s3`.
+  url: ""
+  # Or the name of a PersistentVolumeClaim, and a snapshot file or backup directory in it. Empty path: the directory of backups.claim.
+  claim: ""
+  path: ""
+  # At most one of these, such as "2026-01-31T14:05:00Z" or 1234. Both empty: the latest state.
+  toTime: ""
+  toRevision: ""
+  # A chain from `etcdutl snapshot list`, if several hold that point.
+  chain: ""
+
+# For backups.url and restore.url.
+s3:
+  # Name of a Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, optionally, AWS_SESSION_TOKEN.
+  secret: ""
+  # Instead of a Secret, use the credentials of the node or of serviceAccountName.
+  instanceCredentials: false
+  # URL of an S3-compatible server. Empty: AWS.
+  endpoint: ""
+  region: ""
+  # Name of a Secret with the endpoint's CA in the key `ca.crt`.
+  caSecret: ""
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  # Labels by which your Prometheus selects ServiceMonitors.
+  labels: {}
+  # Empty: Prometheus's default.
+  interval: ""
+
+# The hook Job that removes members before `helm upgrade` or `helm rollback` deletes their pods.
+scaleDown:
+  # false: no Job, and `helm upgrade` refuses to lower `members`.
+  enabled: true
+  # Keep it a minute below Helm's --timeout, which is 5m by default.
+  timeoutSeconds: 240
+
+# A terminating member keeps serving this long, until all nodes have removed it from the Service. Needs Kubernetes 1.30.
+shutdownDelaySeconds: 5
+# Extra pause after each member in a rolling update.
+minReadySeconds: 0
+
+# With limits.memory (at least 128Mi), a member sizes its buffers to stay below that limit.
 resources:
   requests:
     cpu: 100m
     memory: 256Mi
 
+# An existing ServiceAccount for the members. Empty: the namespace's default.
+serviceAccountName: ""
 nodeSelector: {}
 tolerations: []

@@ -4,7 +4,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{- define "retcd.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ .Values.image.repository }}:{{ include "retcd.text" (.Values.image.tag | default .Chart.AppVersion) }}
 {{- end }}
 
 {{- define "retcd.scheme" -}}
@@ -33,4 +33,55 @@ allowPrivilegeEscalation: false
 readOnlyRootFilesystem: true
 capabilities:
   drop: [ALL]
+{{- end }}
+
+{{/* A value as it was written. Helm reads numbers as floats, and would print 8589934592 as 8.589934592e+09. */}}
+{{- define "retcd.text" -}}
+{{- if not (kindIs "float64" .) }}
+{{- . }}
+{{- else if or (ge . 9007199254740992.0) (le . -9007199254740992.0) }}
+{{- fail (printf "Helm has rounded the number %v: put it in quotes" .) }}
+{{- else if eq . (floor .) }}
+{{- int64 . }}
+{{- else }}
+{{- . }}
+{{- end }}
+{{- end }}
+
+{{- define "retcd.credential-volumes" -}}
+{{- with .Values.tls.secret }}
+- { name: certificates, secret: { secretName: {{ . }} } }
+{{- end }}
+{{- with .Values.authentication.secret }}
+- { name: authentication, secret: { secretName: {{ . }} } }
+{{- end }}
+{{- end }}
+
+{{- define "retcd.credential-mounts" -}}
+{{- if .Values.tls.secret }}
+- { name: certificates, mountPath: /certificates, readOnly: true }
+{{- end }}
+{{- if .Values.authentication.secret }}
+- { name: authentication, mountPath: /authentication, readOnly: true }
+{{- end }}
+{{- end }}
+
+{{/* Variables for etcdctl in a Job. */}}
+{{- define "retcd.etcdctl-credentials" -}}
+{{- if .Values.tls.secret }}
+- { name: ETCDCTL_CACERT, value: /certificates/ca.crt }
+- { name: ETCDCTL_CERT, value: /certificates/tls.crt }
+- { name: ETCDCTL_KEY, value: /certificates/tls.key }
+{{- end }}
+{{- if .Values.authentication.secret }}
+- { name: ETCDCTL_USER, value: root }
+# Read from a file, as the members do, so that a trailing newline is ignored.
+- { name: ETCDCTL_PASSWORD_FILE, value: /authentication/password }
+{{- end }}
+{{- end }}
+
+{{/* The `restore` values as JSON, or none if they are turned off. */}}
+{{- define "retcd.restore" -}}
+{{- $restore := .Values.restore | default dict }}
+{{- ternary $restore dict (dig "enabled" true $restore) | toJson }}
 {{- end }}

@@ -51,30 +51,11 @@ spec:
               env:
                 - name: ETCDCTL_ENDPOINTS
                   value: {{ include "retcd.scheme" $ }}://{{ $.Release.Name }}.{{ $.Release.Namespace }}.svc:2379
-                {{- if $.Values.tls.secret }}
-                - { name: ETCDCTL_CACERT, value: /certificates/ca.crt }
-                - { name: ETCDCTL_CERT, value: /certificates/tls.crt }
-                - { name: ETCDCTL_KEY, value: /certificates/tls.key }
-                {{- end }}
-                {{- if $.Values.authentication.secret }}
-                - { name: ETCDCTL_USER, value: root }
-                # Read from a file, as the members do, so that a trailing newline is ignored.
-                - { name: ETCDCTL_PASSWORD_FILE, value: /authentication/password }
-                {{- end }}
+                {{- include "retcd.etcdctl-credentials" $ | nindent 16 }}
               volumeMounts:
                 - { name: backups, mountPath: /backups }
-                {{- if $.Values.tls.secret }}
-                - { name: certificates, mountPath: /certificates, readOnly: true }
-                {{- end }}
-                {{- if $.Values.authentication.secret }}
-                - { name: authentication, mountPath: /authentication, readOnly: true }
-                {{- end }}
+                {{- include "retcd.credential-mounts" $ | nindent 16 }}
           volumes:
             - { name: backups, persistentVolumeClaim: { claimName: {{ $.Release.Name }}-backups } }
-            {{- with $.Values.tls.secret }}
-            - { name: certificates, secret: { secretName: {{ . }} } }
-            {{- end }}
-            {{- with $.Values.authentication.secret }}
-            - { name: authentication, secret: { secretName: {{ . }} } }
-            {{- end }}
+            {{- include "retcd.credential-volumes" $ | nindent 12 }}
 {{- end }}

@@ -1,14 +1,9 @@
-{{- if not (has (int .Values.members) (list 1 3 5)) }}
-{{- fail "members must be 1, 3 or 5: an even number tolerates no more failures than one member less" }}
-{{- end }}
-{{- $scheme := include "retcd.scheme" . }}
-{{- $own := include "retcd.host" (dict "name" "$(ETCD_NAME)" "root" .) }}
-{{- $cluster := list }}
-{{- range $number := until (int .Values.members) }}
-{{- $name := printf "%s-%d" $.Release.Name $number }}
-{{- $host := include "retcd.host" (dict "name" $name "root" $) }}
-{{- $cluster = append $cluster (printf "%s=%s://%s:2380" $name $scheme $host) }}
-{{- end }}
+{{- include "retcd.validate" . }}
+{{- $delay := int (dig "shutdownDelaySeconds" 5 .Values.AsMap) }}
+{{- $backups := .Values.backups | default dict }}
+{{- $restore := include "retcd.restore" . | fromJson }}
+{{- $s3 := .Values.s3 | default dict }}
+{{- $restoreVolume := and $restore.claim (ne $restore.claim ($backups.claim | default "")) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,8 +11,11 @@ metadata:
   labels: {{- include "retcd.labels" . | nindent 4 }}
 spec:
   serviceName: {{ .Release.Name }}-members
-  replicas: {{ .Values.members }}
-  # A member is ready when it has a quorum, so the pods must start in parallel.
+  replicas: {{ int .Values.members }}
+  {{- with .Values.minReadySeconds }}
+  minReadySeconds: {{ int . }}
+  {{- end }}
+  # A member is ready when it has a quorum, and the first bootstraps when all others have answered, so the pods must start in parallel.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -31,6 +29,10 @@ spec:
     spec:
       # Otherwise a Service named etcd injects ETCD_* variables, which look like flags.
       enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ add $delay 30 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       securityContext: {{- include "retcd.pod-security" . | nindent 8 }}
       imagePullSecrets: {{- toYaml .Values.pullSecrets | nindent 8 }}
       nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
@@ -55,61 +57,58 @@ spec:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
-          env:
-            - { name: ETCD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-            - { name: ETCD_DATA_DIR, value: /var/lib/etcd/data }
-            - { name: ETCD_LISTEN_CLIENT_URLS, value: "{{ $scheme }}://0.0.0.0:2379" }
-            - { name: ETCD_ADVERTISE_CLIENT_URLS, value: "{{ $scheme }}://{{ $own }}:2379" }
-            - { name: ETCD_LISTEN_PEER_URLS, value: "{{ $scheme }}://0.0.0.0:2380" }
-            - { name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "{{ $scheme }}://{{ $own }}:2380" }
-            - { name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381" }
-            - { name: ETCD_INITIAL_CLUSTER_TOKEN, value: "{{ .Release.Namespace }}-{{ .Release.Name }}" }
-            - { name: ETCD_INITIAL_CLUSTER, value: "{{ join "," $cluster }}" }
-            {{- if .Values.tls.secret }}
-            - { name: ETCD_CERT_FILE, value: /certificates/tls.crt }
-            - { name: ETCD_KEY_FILE, value: /certificates/tls.key }
-            - { name: ETCD_TRUSTED_CA_FILE, value: /certificates/ca.crt }
-            - { name: ETCD_CLIENT_CERT_AUTH, value: "true" }
-            - { name: ETCD_PEER_CERT_FILE, value: /certificates/tls.crt }
-            - { name: ETCD_PEER_KEY_FILE, value: /certificates/tls.key }
-            - { name: ETCD_PEER_TRUSTED_CA_FILE, value: /certificates/ca.crt }
-            - { name: ETCD_PEER_CLIENT_CERT_AUTH, value: "true" }
-            {{- end }}
-            {{- if .Values.authentication.secret }}
-            - { name: ETCD_ROOT_PASSWORD_FILE, value: /authentication/password }
-            {{- end }}
-            {{- range $name, $value := .Values.settings }}
-            - { name: {{ $name }}, value: {{ $value | quote }} }
-            {{- end }}
+          # A container reads these at every start, so scaling restarts no pod.
+          envFrom:
+            - configMapRef: { name: {{ .Release.Name }}-members }
+            - configMapRef: { name: {{ .Release.Name }}-next-members, optional: true }
+          env: {{- include "retcd.environment" . | trim | nindent 12 }}
+          {{- if and $delay (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
+          # The pod leaves the Service first. At SIGTERM the member completes its requests and transfers leadership.
+          lifecycle:
+            preStop:
+              sleep: { seconds: {{ $delay }} }
+          {{- end }}
           # At startup a member may wait a long time for a quorum or a snapshot.
           startupProbe:
             httpGet: { path: /livez, port: metrics }
-            periodSeconds: 5
-            failureThreshold: 720
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 1800
           livenessProbe:
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # A learner is not ready, so it gets no requests from the Service, and a rolling update waits until it votes.
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 5
+            failureThreshold: 5
           volumeMounts:
             - { name: data, mountPath: /var/lib/etcd }
-            {{- if .Values.tls.secret }}
-            - { name: certificates, mountPath: /certificates, readOnly: true }
+            {{- include "retcd.credential-mounts" . | nindent 12 }}
+            {{- if $backups.claim }}
+            - { name: backups, mountPath: /backups }
             {{- end }}
-            {{- if .Values.authentication.secret }}
-            - { name: authentication, mountPath: /authentication, readOnly: true }
+            {{- if $restoreVolume }}
+            - { name: restore, mountPath: /restore, readOnly: true }
+            {{- end }}
+            {{- if $s3.caSecret }}
+            - { name: s3-ca, mountPath: /s3-ca, readOnly: true }
             {{- end }}
       volumes:
-        {{- if .Values.tls.secret }}
-        - { name: certificates, secret: { secretName: {{ .Values.tls.secret }} } }
+        {{- include "retcd.credential-volumes" . | nindent 8 }}
+        {{- with $backups.claim }}
+        - { name: backups, persistentVolumeClaim: { claimName: {{ quote . }} } }
         {{- end }}
-        {{- if .Values.authentication.secret }}
-        - { name: authentication, secret: { secretName: {{ .Values.authentication.secret }} } }
+        {{- if $restoreVolume }}
+        - { name: restore, persistentVolumeClaim: { claimName: {{ quote $restore.claim }}, readOnly: true } }
         {{- end }}
+        {{- with $s3.caSecret }}
+        - { name: s3-ca, secret: { secretName: {{ quote . }} } }
+        {{- end }}
+  # Kubernetes refuses any change below this line in an existing release.
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,0 +1,112 @@
+{{/*
+The variables that the chart sets for a member, as a map. Empty ones are left out.
+`helm upgrade --reuse-values` from an earlier chart does not read values.yaml, so every newer value may be missing.
+*/}}
+{{- define "retcd.variables" -}}
+{{- $scheme := include "retcd.scheme" . }}
+{{- $own := include "retcd.host" (dict "name" "$(RETCD_POD)" "root" .) }}
+{{- $backups := .Values.backups | default dict }}
+{{- $restore := include "retcd.restore" . | fromJson }}
+{{- $s3 := .Values.s3 | default dict }}
+# For etcdutl in `kubectl exec`: the root file system is read-only.
+TMPDIR: /var/lib/etcd
+ETCD_NAME: $(RETCD_POD)
+ETCD_DATA_DIR: /var/lib/etcd/data
+ETCD_LISTEN_CLIENT_URLS: {{ $scheme }}://0.0.0.0:2379
+ETCD_ADVERTISE_CLIENT_URLS: {{ $scheme }}://{{ $own }}:2379
+ETCD_LISTEN_PEER_URLS: {{ $scheme }}://0.0.0.0:2380
+ETCD_INITIAL_ADVERTISE_PEER_URLS: {{ $scheme }}://{{ $own }}:2380
+ETCD_LISTEN_METRICS_URLS: http://0.0.0.0:2381
+ETCD_INITIAL_CLUSTER_TOKEN: "{{ .Release.Namespace }}-{{ .Release.Name }}"
+{{- if not (include "retcd.manual-membership" .) }}
+ETCD_AUTO_JOIN: true
+# The volume of a removed member comes back at the next scale-up.
+ETCD_AUTO_JOIN_AFTER_REMOVAL: true
+{{- end }}
+ETCD_AUTO_DEFRAG: {{ dig "autoDefrag" true .Values.AsMap }}
+{{- if .Values.tls.secret }}
+ETCD_CERT_FILE: /certificates/tls.crt
+ETCD_KEY_FILE: /certificates/tls.key
+ETCD_TRUSTED_CA_FILE: /certificates/ca.crt
+ETCD_CLIENT_CERT_AUTH: true
+ETCD_PEER_CERT_FILE: /certificates/tls.crt
+ETCD_PEER_KEY_FILE: /certificates/tls.key
+ETCD_PEER_TRUSTED_CA_FILE: /certificates/ca.crt
+ETCD_PEER_CLIENT_CERT_AUTH: true
+{{- end }}
+{{- if .Values.authentication.secret }}
+ETCD_ROOT_PASSWORD_FILE: /authentication/password
+{{- end }}
+{{- if or $backups.url $backups.claim }}
+ETCD_BACKUP_URL: {{ $backups.url | default "file:///backups" | toJson }}
+ETCD_BACKUP_INTERVAL: {{ toJson $backups.interval }}
+ETCD_BACKUP_RETENTION: {{ toJson $backups.retention }}
+ETCD_BACKUP_LOG: {{ dig "log" true $backups }}
+{{- if dig "log" true $backups }}
+ETCD_BACKUP_LOG_INTERVAL: {{ toJson $backups.logInterval }}
+{{- end }}
+{{- end }}
+{{- if or $restore.url $restore.claim }}
+{{- $mount := ternary "/backups" "/restore" (eq ($restore.claim | default "") ($backups.claim | default "")) }}
+ETCD_RESTORE_URL: {{ $restore.url | default (clean (print $mount "/" ($restore.path | default ""))) | toJson }}
+ETCD_RESTORE_TO_TIME: {{ toJson $restore.toTime }}
+ETCD_RESTORE_TO_REVISION: {{ toJson $restore.toRevision }}
+ETCD_RESTORE_CHAIN: {{ toJson $restore.chain }}
+{{- end }}
+{{- range $prefix, $url := dict "ETCD_BACKUP" $backups.url "ETCD_RESTORE" $restore.url }}
+{{- if $url }}
+{{ $prefix }}_S3_ENDPOINT: {{ toJson $s3.endpoint }}
+{{ $prefix }}_S3_REGION: {{ toJson $s3.region }}
+{{- if $s3.caSecret }}
+{{ $prefix }}_S3_ENDPOINT_CA: /s3-ca/ca.crt
+{{- end }}
+{{- if $s3.instanceCredentials }}
+{{ $prefix }}_S3_INSTANCE_CREDENTIALS: true
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The `env` of a member. `settings` come last, so that they can refer to the chart's variables as $(NAME). */}}
+{{- define "retcd.environment" -}}
+{{- $settings := .Values.settings | default dict }}
+{{- $variables := include "retcd.variables" . | fromYaml }}
+{{- with $variables.Error }}{{ fail . }}{{ end }}
+- { name: RETCD_POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+{{- if and ((.Values.resources).limits).memory (not (hasKey $settings "ETCD_MEMORY_LIMIT")) }}
+- { name: ETCD_MEMORY_LIMIT, valueFrom: { resourceFieldRef: { resource: limits.memory, divisor: "1" } } }
+{{- end }}
+{{- with $secret := (.Values.s3).secret }}
+{{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" "AWS_SESSION_TOKEN" }}
+{{- if not (hasKey $settings .) }}
+- { name: {{ . }}, valueFrom: { secretKeyRef: { name: {{ quote $secret }}, key: {{ . }}, optional: {{ eq . "AWS_SESSION_TOKEN" }} } } }
+{{- end }}
+{{- end }}
+{{- end }}
+{{- range $name, $value := $variables }}
+{{- if and (not (hasKey $settings $name)) (not (kindIs "invalid" $value)) (ne (toString $value) "") }}
+- { name: {{ $name }}, value: {{ include "retcd.text" $value | quote }} }
+{{- end }}
+{{- end }}
+{{- range $name, $value := $settings }}
+{{- if not (kindIs "invalid" $value) }}
+{{- $text := include "retcd.text" $value }}
+{{- /* Kubernetes resolves references to earlier entries only, and an overridden variable has none. */}}
+{{- range $builtIn, $default := $variables }}
+{{- if and (hasKey $settings $builtIn) (ge $builtIn $name) }}
+{{- $text = replace (printf "$(%s)" $builtIn) (toString $default) $text }}
+{{- end }}
+{{- end }}
+- { name: {{ quote $name }}, value: {{ quote $text }} }
+{{- /*
+Earlier charts listed an overridden variable twice. A client-side patch that removes one entry removes both, and the member would
+start with etcd's default, such as an empty data directory. The entrypoint also reads this other name, which the patch keeps.
+*/}}
+{{- $alias := replace "ETCD_" "ETCD_CFG_" $name }}
+{{- $wasBuiltIn := and (hasKey $variables $name) (not (regexMatch "^ETCD_(AUTO|BACKUP|RESTORE|ROOT)_" $name)) }}
+{{- if and (or $wasBuiltIn (eq $name "ETCD_INITIAL_CLUSTER")) (not (hasKey $settings $alias)) }}
+- { name: {{ $alias }}, value: {{ quote $text }} }
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,42 @@
+{{/* The members in the syntax of --initial-cluster. */}}
+{{- define "retcd.cluster" -}}
+{{- range $number := until (int .Values.members) }}
+{{- $name := printf "%s-%d" $.Release.Name $number }}
+{{- if $number }},{{ end }}{{ $name }}={{ include "retcd.scheme" $ }}://{{ include "retcd.host" (dict "name" $name "root" $) }}:2380
+{{- end }}
+{{- end }}
+
+{{- define "retcd.names" -}}
+{{- range $number := until (int .Values.members) }}
+{{- if $number }},{{ end }}{{ $.Release.Name }}-{{ $number }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if `settings` has its own member list. The chart then leaves the membership to the operator. */}}
+{{- define "retcd.manual-membership" -}}
+{{- if hasKey (.Values.settings | default dict) "ETCD_INITIAL_CLUSTER" }}true{{ end }}
+{{- end }}
+
+{{/*
+The member list of the running release. It is empty in an installation, and without access to the cluster (`helm template`).
+The replicas do not tell: `kubectl scale` changes them.
+*/}}
+{{- define "retcd.running-cluster" -}}
+{{- if .Release.IsUpgrade }}
+{{- $cluster := dig "data" "ETCD_INITIAL_CLUSTER" "" (lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-members")) }}
+{{- if not $cluster }}
+{{- /* Earlier charts had the list in the pod template. */}}
+{{- range dig "spec" "template" "spec" "containers" list (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
+{{- range .env }}
+{{- if eq .name "ETCD_INITIAL_CLUSTER" }}{{ $cluster = .value | default "" }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $cluster }}
+{{- end }}
+{{- end }}
+
+{{/* The number of members in retcd.running-cluster, or 0. */}}
+{{- define "retcd.running-members" -}}
+{{ include "retcd.running-cluster" . | splitList "," | compact | len }}
+{{- end }}

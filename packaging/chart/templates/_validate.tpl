@@ -1,0 +1,30 @@
+{{/* Rules between values. values.schema.json checks each value by itself. */}}
+{{- define "retcd.validate" -}}
+{{- $backups := .Values.backups | default dict }}
+{{- $restore := include "retcd.restore" . | fromJson }}
+{{- $s3 := .Values.s3 | default dict }}
+{{- if not (has (int .Values.members) (list 1 3 5)) }}
+{{- fail "members must be 1, 3 or 5: an even number tolerates no more failures than one member less" }}
+{{- end }}
+{{- if and $backups.url $backups.claim }}
+{{- fail "set backups.url or backups.claim, not both" }}
+{{- end }}
+{{- if and $restore.url $restore.claim }}
+{{- fail "set restore.url or restore.claim, not both" }}
+{{- end }}
+{{- if and $restore.toTime $restore.toRevision }}
+{{- fail "set restore.toTime or restore.toRevision, not both" }}
+{{- end }}
+{{- if and $restore.path (not $restore.claim) }}
+{{- fail "restore.path needs restore.claim, the PersistentVolumeClaim that holds it" }}
+{{- end }}
+{{- if and (or $restore.toTime $restore.toRevision $restore.chain) (not (or $restore.url $restore.claim)) }}
+{{- fail "restore.toTime, restore.toRevision and restore.chain need restore.url or restore.claim: without one, the cluster would start empty" }}
+{{- end }}
+{{- if and (or $restore.url $restore.claim) (include "retcd.manual-membership" .) }}
+{{- fail "restore needs the chart's own member list: remove settings.ETCD_INITIAL_CLUSTER" }}
+{{- end }}
+{{- if and (or $backups.url $restore.url) (not (or $s3.secret $s3.instanceCredentials (.Values.settings).AWS_ACCESS_KEY_ID)) }}
+{{- fail "S3 needs credentials: set s3.secret, or s3.instanceCredentials=true" }}
+{{- end }}
+{{- end }}
