@@ -49,6 +49,9 @@ impl RetiredFile {
         }
         let len_bytes = named.io("measure", named.file.len_bytes())?.saturating_sub(bytes);
         named.io("truncate", named.file.set_len(len_bytes))?;
+        // File systems free and discard the blocks at their next journal commit. Without a sync, those of many calls add up, and a
+        // later sync of another file waits for them all.
+        named.io("sync", named.file.sync_all())?;
         Ok(len_bytes == 0)
     }
 }

@@ -50,7 +50,7 @@ pub struct DefragPolicy {
 impl Default for DefragPolicy {
     fn default() -> Self {
         // A step is about as large as a commit under load, so it delays a WAL sync no longer than a commit does.
-        Self { copy_bytes: 512 << 10, release_bytes: 8 << 20 }
+        Self { copy_bytes: 512 << 10, release_bytes: 4 << 20 }
     }
 }
 
