@@ -189,15 +189,18 @@ impl<'a> Page<'a> {
         u64::from(self.overflow) + 1
     }
 
+    #[cold]
     fn damaged(&self, index: usize) -> Damage {
         Damage::new(self.id, format!("element {index} of {} reaches outside the page", self.count))
     }
 
     /// Returns the offset of an element's key in the page, and its length.
+    #[inline]
     pub(crate) fn key_span(&self, index: usize) -> Result<(usize, usize), Damage> {
         self.key_span_inner(index).ok_or_else(|| self.damaged(index))
     }
 
+    #[inline]
     fn key_span_inner(&self, index: usize) -> Option<(usize, usize)> {
         let at = PAGE_HEADER_BYTES + index.checked_mul(ELEMENT_BYTES)?;
         let element: &[u8; ELEMENT_BYTES] = self.bytes.get(at..)?.first_chunk()?;
@@ -211,12 +214,14 @@ impl<'a> Page<'a> {
     }
 
     /// The key of an element of either kind.
+    #[inline]
     pub(crate) fn key(&self, index: usize) -> Result<&'a [u8], Damage> {
         let (start, len_bytes) = self.key_span(index)?;
         self.bytes.get(start..start + len_bytes).ok_or_else(|| self.damaged(index))
     }
 
     /// The child of a branch element.
+    #[inline]
     pub(crate) fn child(&self, index: usize) -> Result<PageId, Damage> {
         u64_at(self.bytes, PAGE_HEADER_BYTES + index * ELEMENT_BYTES + 8)
             .map(PageId)
@@ -224,6 +229,7 @@ impl<'a> Page<'a> {
     }
 
     /// A leaf element.
+    #[inline]
     pub(crate) fn leaf(&self, index: usize) -> Result<LeafElement<'a>, Damage> {
         let (start, key_bytes) = self.key_span(index)?;
         let at = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, Request, Version, header};
+use http::{HeaderMap, HeaderValue, Request, Version, header};
 
 /// Content type of gRPC calls; some have a suffix (`+proto`).
 const GRPC: &[u8] = b"application/grpc";
 /// Header with the timeout of a call.
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const TIMEOUT: &str = "grpc-timeout";
 /// Most digits of a timeout.
 const DIGITS_MAX: usize = 8;
 
@@ -38,12 +38,20 @@ pub fn is_endless_call(path: &[u8]) -> bool {
     )
 }
 
+/// Returns the first value of a header. A call has few headers and lacks most optional ones, so comparing names is cheaper than
+/// hashing one.
+#[inline]
+#[must_use]
+pub fn find_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
+    headers.keys().any(|present| present.as_str() == name).then(|| headers.get(name))?
+}
+
 /// Reads the timeout of a gRPC call; `None` if it has none.
 ///
 /// # Errors
 /// The header is malformed. The text is grpc-go's.
 pub fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, String> {
-    let Some(value) = headers.get(TIMEOUT) else { return Ok(None) };
+    let Some(value) = find_header(headers, TIMEOUT) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     timeout(&text).map(Some).map_err(|why| format!("malformed grpc-timeout: {why}: {text:?}"))
 }

@@ -18,7 +18,7 @@ mod metrics;
 pub mod profile;
 
 pub use bound::{BoundSocket, ListenOptions, UnixSocket, bind_error, bind_tcp};
-pub use calls::{grpc_timeout, has_grpc_content_type, is_endless_call, is_grpc_call};
+pub use calls::{find_header, grpc_timeout, has_grpc_content_type, is_endless_call, is_grpc_call};
 pub use dial::socket;
 pub use handshake::tls_handshake;
 pub use metrics::metrics_response;

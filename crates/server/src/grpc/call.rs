@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::HeaderName;
 use http_body_util::Full;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use memory::Reservation;
@@ -43,7 +42,7 @@ use crate::observe::traces::CallSpan;
 use crate::state::Server;
 
 /// Metadata of a client that requires a leader.
-const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+const HAS_LEADER: &str = "hasleader";
 
 /// The future of a response.
 pub(crate) type Answer = Pin<Box<dyn Future<Output = Reply<Body>> + Send + 'static>>;
@@ -347,7 +346,8 @@ impl Call {
     }
 
     pub(super) fn requires_leader(&self) -> bool {
-        self.metadata.as_ref().get(HAS_LEADER).is_some_and(|value| value.as_bytes() == b"true")
+        serving::find_header(self.metadata.as_ref(), HAS_LEADER)
+            .is_some_and(|value| value.as_bytes() == b"true")
     }
 
     /// Starts to watch the leader, if the client requires one.

@@ -3,7 +3,7 @@
 use std::future::{Ready, ready};
 
 use bytes::{Buf as _, Bytes};
-use http::{HeaderMap, HeaderName};
+use http::HeaderMap;
 use http_body_util::BodyExt as _;
 use memory::{Pool, Reservation};
 use prost::Message;
@@ -19,7 +19,7 @@ use super::{grpc_go_errors, status};
 use crate::state::Server;
 
 /// Header with the compression of a request's messages.
-const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+const ENCODING: &str = "grpc-encoding";
 
 /// Length of a message's prefix: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
@@ -50,7 +50,7 @@ fn plain_message(headers: &HeaderMap, body: &CallBody, bytes_max: usize) -> Opti
         return None;
     };
     let is_whole = u32::from_be_bytes(*length) as usize == message.len();
-    (is_whole && message.len() <= bytes_max && !headers.contains_key(ENCODING))
+    (is_whole && message.len() <= bytes_max && serving::find_header(headers, ENCODING).is_none())
         .then(|| bytes.slice(PREFIX_BYTES..))
 }
 

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName};
+use http::HeaderMap;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use machine::Version;
 use metrics::{Buckets, Counter, Histogram, MILLISECOND};
@@ -19,7 +19,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 /// Metadata with the client's API version.
-pub(crate) const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+pub(crate) const CLIENT_API_VERSION: &str = "client-api-version";
 
 /// Names of the gRPC codes, by number.
 pub(crate) const CODES: [&str; 17] = [
@@ -214,8 +214,7 @@ impl Calls {
     }
 
     fn count_client(&self, headers: &HeaderMap, is_stream: bool) {
-        let version = headers
-            .get(CLIENT_API_VERSION)
+        let version = serving::find_header(headers, CLIENT_API_VERSION)
             .and_then(|value| std::str::from_utf8(value.as_bytes()).ok())
             .filter(|version| !version.is_empty() && version.len() <= VERSION_BYTES_MAX)
             .unwrap_or(UNKNOWN_VERSION);
