@@ -49,7 +49,7 @@ run_schedule() {
 # lanes before it have ended.
 run_stage() {
     local lane step steps index status all_lanes lanes=() pids=()
-    IFS='|' read -ra all_lanes <<<"$1"
+    IFS='|' read -ra all_lanes <<<"${1//$'\n'/ }"
     for lane in "${all_lanes[@]}"; do
         steps=
         for step in $lane; do

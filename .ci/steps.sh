@@ -183,6 +183,7 @@ step_clients() {
 step_embedding() {
     timeout 120 "$bin/examples/single_member"
     timeout 120 "$bin/examples/three_members"
+    lower_priority
     tests/embedding/run
 }
 
@@ -198,6 +199,7 @@ require_count() {
 
 # Simulated power failures at every file operation: of a whole member, and of the WAL, the database and the backend alone.
 step_cuts() {
+    lower_priority
     local reopenings=$((200000 / scale))
     SIM_CRASH_REOPENINGS=$reopenings WAL_CRASH_REOPENINGS=$((30000 / scale)) \
         BOLT_CRASH_IMAGES="${BOLT_CRASH_IMAGES:-16}" BACKEND_CRASH_IMAGES="${BACKEND_CRASH_IMAGES:-16}" \
