@@ -20,7 +20,7 @@ from kube import Json, NotYet
 SERVICE = "Service"
 
 # The time between two writes of a client. The Service's interval is the resolution of the measured pauses.
-SERVICE_INTERVAL_S = 0.1
+SERVICE_INTERVAL_S = 0.2
 MEMBER_INTERVAL_S = 1.0
 
 # The timeout doubles after each timeout, so that a client leaves a dead pod quickly, but also works on an overloaded machine.

@@ -115,6 +115,7 @@ class Namespace:
                     cwd=self.directory,
                     env=self._environment,
                     timeout=timeout_s,
+                    start_new_session=True,  # For a fair share of the CPU: see `start` in the script `cluster`.
                 ).returncode
             except subprocess.TimeoutExpired:
                 outcome = "a timeout"

@@ -50,6 +50,7 @@ class Release:
         self.name = name
         self.history = history or History()
         self.members = 0
+        self._service_address: str | None = None
         self._case = case
         self._namespace = case.namespace
         self._run = case.namespace.run
@@ -234,8 +235,10 @@ class Release:
 
     def _endpoints(self) -> dict[str, str]:
         endpoints = {pod["status"]["podIP"]: name for name, pod in self._member_pods().items() if "podIP" in pod["status"]}
-        if service := self._namespace.list("services").get(self.name):
-            endpoints[service["spec"]["clusterIP"]] = SERVICE
+        if not self._service_address and (service := self._namespace.list("services").get(self.name)):
+            self._service_address = service["spec"]["clusterIP"]
+        if self._service_address:
+            endpoints[self._service_address] = SERVICE
         return endpoints
 
     def _connect(self, endpoint: str) -> Connection:

@@ -35,7 +35,7 @@ def _start_once() -> None:
         -master.volumeSizeLimitMB=256 -volume.max=32 -volume.minFreeSpace=0
         -s3 -s3.config=users.json -s3.port.iceberg=0 -s3.localSocket=s3.sock -filer.localSocket=filer.sock"""
     with open(directory / "log", "w") as log:
-        server = subprocess.Popen(command.split(), cwd=directory, stdout=log, stderr=log)
+        server = subprocess.Popen(command.split(), cwd=directory, stdout=log, stderr=log, start_new_session=True)
     atexit.register(server.kill)
 
     def serves() -> None:

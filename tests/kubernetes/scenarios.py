@@ -41,8 +41,6 @@ def lost_volume(case: Case) -> None:
     # The first member bootstrapped the cluster, and must not do that again.
     release.lose_volume(0)
     release.stop_and_start()
-    # Helm still controls the number of pods after `kubectl scale`.
-    release.scale(1)
 
 
 def update(case: Case) -> None:
