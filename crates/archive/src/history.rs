@@ -13,7 +13,7 @@ const IDS_MAX: usize = 16;
 
 /// Random ids of data directories that have held the same history. In JSON, an array of hexadecimal strings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "Vec<String>", try_from = "Vec<String>")]
+#[serde(into = "Vec<String>", from = "Vec<String>")]
 pub struct HistoryIds(BTreeSet<u64>);
 
 impl HistoryIds {
@@ -45,10 +45,10 @@ impl From<HistoryIds> for Vec<String> {
     }
 }
 
-impl TryFrom<Vec<String>> for HistoryIds {
-    type Error = std::num::ParseIntError;
-
-    fn try_from(texts: Vec<String>) -> Result<Self, Self::Error> {
-        texts.iter().map(|text| u64::from_str_radix(text, 16)).collect::<Result<_, _>>().map(Self)
+/// Skips damaged ids, which must not make a good backup unusable, and keeps the lowest ones, as a merge does.
+impl From<Vec<String>> for HistoryIds {
+    fn from(texts: Vec<String>) -> Self {
+        let ids = texts.iter().filter_map(|text| u64::from_str_radix(text, 16).ok());
+        Self(BTreeSet::from_iter(ids).into_iter().take(IDS_MAX).collect())
     }
 }

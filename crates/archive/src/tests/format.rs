@@ -116,6 +116,19 @@ fn history_ids_do_not_change_the_checksum_that_earlier_releases_compute() {
 }
 
 #[test]
+fn damaged_or_surplus_history_ids_are_ignored() {
+    let (plain, _) = backup(1, point(5, 2, 0));
+    let mut json: serde_json::Value = serde_json::from_slice(&plain.encode()).unwrap();
+    let mut read = |ids: serde_json::Value| {
+        json["history_ids"] = ids;
+        Vec::from(Manifest::decode(json.to_string().as_bytes()).unwrap().history_ids)
+    };
+    assert_eq!(read(serde_json::json!(["ar", "ab"])), ["ab"]);
+    let hex = |id: u64| format!("{id:x}");
+    assert_eq!(read((0..100).rev().map(hex).collect()), Vec::from_iter((0..16).map(hex)));
+}
+
+#[test]
 fn newer_formats_and_oversized_manifests_are_refused_and_new_fields_are_ignored() {
     assert_eq!(Manifest::decode(br#"{"format": 2}"#), Err(FormatError::Version(2)));
     let large = vec![b' '; MANIFEST_BYTES_MAX + 1];
