@@ -19,6 +19,8 @@ use crate::http::get;
 
 const SUCCESSES: &str = "retcd_backup_successes_total";
 const FAILURES: &str = "retcd_backup_failures_total{operation=\"backup\"}";
+const LOG_FAILURES: &str = "retcd_backup_failures_total{operation=\"log\"}";
+const LAG: &str = "retcd_backup_log_lag_seconds";
 const LAST_SUCCESS: &str = "retcd_backup_last_success_timestamp_seconds";
 const ACTIVE: &str = "retcd_backup_log_active";
 const ARCHIVED: &str = "retcd_backup_log_revision";
@@ -304,24 +306,70 @@ fn s3_store_gets_the_log_and_wrong_credentials_only_fail_the_backups() {
     let member = site.start("other", &flags);
     reach(&member, FAILURES, 2.0);
     site.etcdctl(&member, "put k v");
-    assert!(metric(&member, "retcd_backup_log_lag_seconds") > 0.0);
+    assert!(metric(&member, LAG) > 0.0);
     assert_eq!(stop(member).matches("cannot take backups").count(), 1);
 }
 
 #[test]
-fn store_that_hangs_delays_neither_requests_nor_the_shutdown() {
+fn store_that_hangs_is_reported_and_delays_neither_requests_nor_the_shutdown() {
     let store = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut site = Site::new();
     site.url = "s3://bucket".to_owned();
     site.set(&[("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", SECRET)]);
     let endpoint = format!("--backup-s3-endpoint=http://{}", store.local_addr().unwrap());
     let member = site.start("data", &["--backup-log", &endpoint]);
-    let _request = testenv::accept(&store).unwrap();
+    let request = testenv::accept(&store).unwrap();
     site.etcdctl(&member, "put k v");
     assert_eq!(site.etcdctl(&member, "get k"), "k\nv\n");
     // The request has not timed out, so nothing has waited for it.
     assert_eq!((metric(&member, FAILURES), metric(&member, LAST_SUCCESS)), (0.0, 0.0));
-    assert!(!stop(member).contains("cannot take backups"));
+    assert!(metric(&member, LAG) > 0.0);
+
+    // The timeout takes a minute, so the store now closes each connection without a response.
+    drop(request);
+    store.set_nonblocking(true).unwrap();
+    until(&member, || {
+        drop(store.accept());
+        metric(&member, FAILURES) > 0.0
+    });
+    site.etcdctl(&member, "put k v");
+    // The store hangs again during the shutdown.
+    let _request = testenv::accept(&store).unwrap();
+    assert_eq!(stop(member).matches("cannot take backups").count(), 1);
+}
+
+#[test]
+fn folder_that_becomes_unwritable_fails_only_backups_and_uploads() {
+    let site = Site::new();
+    // Permissions do not stop root, so a link points to a folder or to a file.
+    let path = |name| site.folder.path().join(name);
+    let point_to = |name| {
+        std::os::unix::fs::symlink(path(name), path("link")).unwrap();
+        fs::rename(path("link"), &site.url).unwrap();
+    };
+    fs::create_dir(path("folder")).unwrap();
+    fs::write(path("file"), "").unwrap();
+    point_to("folder");
+    let flags = ["--backup-interval=1s", "--backup-log", "--backup-log-interval=100ms"];
+    let member = site.start("data", &flags);
+    reach(&member, ACTIVE, 1.0);
+
+    point_to("file");
+    site.etcdctl(&member, "put k v");
+    reach(&member, LOG_FAILURES, 1.0);
+    reach(&member, FAILURES, 1.0);
+    site.etcdctl(&member, "put k later");
+    assert_eq!(site.etcdctl(&member, "get k"), "k\nlater\n");
+    assert!(metric(&member, LAG) > 0.0);
+
+    point_to("folder");
+    reach(&member, ARCHIVED, 3.0);
+    let log = stop(member);
+    assert!(log.contains("failed to upload a log segment"), "{log}");
+    assert!(
+        log.contains("cannot take backups") || log.contains("failed to take a backup"),
+        "{log}"
+    );
 }
 
 #[test]

@@ -84,6 +84,39 @@ async fn restart(cluster: &mut Cluster, node: usize, scrubs: bool) -> Result<()>
     cluster.start_node(node)
 }
 
+/// Restarts a member with frequent backups to a folder of its own.
+async fn restart_with_backups(cluster: &mut Cluster, node: usize, scrubs: bool) -> Result<()> {
+    cluster.stop_node(node).await?;
+    let url = format!("--backup-url={}", backup_folder(cluster, node).display());
+    cluster.set_flags([flags(scrubs), vec![url, "--backup-interval=200ms".to_owned()]].concat());
+    cluster.start_node(node)
+}
+
+fn backup_folder(cluster: &Cluster, node: usize) -> PathBuf {
+    cluster.nodes()[node].data_dir().with_extension("backups")
+}
+
+async fn until_backed_up(cluster: &Cluster, node: usize, more: f64) -> Result<()> {
+    let count = || metric(cluster, node, "retcd_backup_successes_total").unwrap();
+    let before = count();
+    until("backups", async || count() >= before + more).await
+}
+
+/// Checks that the first member takes no backup while the second one takes several.
+async fn check_no_backups(cluster: &Cluster) -> Result<()> {
+    let newest_manifest = || {
+        let entries = std::fs::read_dir(backup_folder(cluster, 0)).unwrap();
+        let paths = entries.map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|end| end == "json")).max()
+    };
+    let is_idle = async || metric(cluster, 0, "retcd_backup_inflight") == Some(0.0);
+    until("the end of a running backup", is_idle).await?;
+    let newest = newest_manifest().unwrap();
+    until_backed_up(cluster, 1, 4.0).await?;
+    assert_eq!(newest_manifest(), Some(newest));
+    Ok(())
+}
+
 async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) -> Result<()> {
     let deadline = Instant::now() + testenv::TIMEOUT;
     while !is_true().await {
@@ -160,8 +193,13 @@ async fn check_quarantine(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn follower_with_a_flipped_byte_stops_serving_until_its_marker_is_deleted() {
+fn follower_with_a_flipped_byte_stops_serving_and_backing_up_until_its_marker_is_deleted() {
     with_cluster(&["ours"; 3], async |cluster| {
+        for node in [0, 1] {
+            restart_with_backups(cluster, node, true).await?;
+        }
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        until_backed_up(cluster, 0, 1.0).await?;
         cluster.move_leader(1).await?;
         let key = "idle".into();
         let watch = api(cluster, 0).watch(pb::WatchCreateRequest { key, ..Default::default() });
@@ -169,9 +207,11 @@ fn follower_with_a_flipped_byte_stops_serving_until_its_marker_is_deleted() {
         damage_database(cluster, 0, |value| value).await?;
         assert!(watch.next().await.unwrap_err().message.contains("quarantined"));
         check_quarantine(cluster).await?;
+        check_no_backups(cluster).await?;
 
-        restart(cluster, 0, false).await?;
+        restart_with_backups(cluster, 0, false).await?;
         check_quarantine(cluster).await?;
+        check_no_backups(cluster).await?;
         // The quorum now needs the quarantined member, as a voter and not as the leader.
         cluster.kill_node(1)?;
         cluster.wait_writes_accepted(&[2], testenv::TIMEOUT).await?;
