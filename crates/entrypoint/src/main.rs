@@ -8,8 +8,11 @@
 //! arguments, environment ─► member::Member ─► snapshot restored ─► authentication enabled ─► etcd
 //!                           (decides)         (setup::snapshot)     (setup::authentication)
 //! ```
+//!
+//! The image also has this binary under the names of Bitnami's scripts ([`scripts`]).
 
 mod member;
+mod scripts;
 mod setup;
 
 use std::os::unix::process::CommandExt as _;
@@ -24,9 +27,18 @@ use self::member::Member;
 const FAILED: u8 = 1;
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match run(arguments) {
-        Ok(never) => match never {},
+    let mut arguments = std::env::args();
+    let path = arguments.next().unwrap_or_default();
+    let result = match path.rsplit('/').next().unwrap_or_default() {
+        "healthcheck.sh" => scripts::health_check(),
+        "prestop.sh" => scripts::pre_stop(),
+        "preupgrade.sh" => scripts::pre_upgrade(),
+        "snapshot.sh" => scripts::snapshot(),
+        // Also `entrypoint.sh` and `run.sh`.
+        _ => run(arguments.collect()).map(|never| match never {}),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("entrypoint: {error:#}");
             ExitCode::from(FAILED)

@@ -12,6 +12,7 @@
 //! own, because skopeo and podman need a tag to read an archive with several images.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
@@ -31,6 +32,11 @@ const WORKING_DIRECTORY: &str = "var/lib/etcd";
 
 /// Folders that belong to the user. New volumes get the owner of the folder that they are mounted on.
 const USER_FOLDERS: &[&str] = &[WORKING_DIRECTORY, "bitnami/etcd"];
+
+/// The directory of Bitnami's scripts, and those that are links to the entrypoint.
+const SCRIPTS_DIRECTORY: &str = "opt/bitnami/scripts/etcd";
+const SCRIPTS: &[&str] =
+    &["entrypoint.sh", "healthcheck.sh", "prestop.sh", "preupgrade.sh", "run.sh", "snapshot.sh"];
 
 /// An image's tag, and the settings in which it differs from the others.
 struct Variant {
@@ -114,6 +120,12 @@ fn add_layers(packages: &Packages<'_>, layout: &Layout, scratch: &Path) -> Resul
         tools::copy(&content.program(program), &programs.join("usr/local/bin").join(program))?;
     }
     tools::put(&programs.join("usr/share/doc/retcd/LICENSES-third-party.txt"), &content.licences)?;
+    let scripts = programs.join(SCRIPTS_DIRECTORY);
+    fs::create_dir_all(&scripts).context("create a folder of the image")?;
+    for script in SCRIPTS {
+        symlink(format!("../../../../usr/local/bin/{ENTRYPOINT}"), scripts.join(script))
+            .with_context(|| format!("create the link {script}"))?;
+    }
 
     let mut layers = vec![layout.add_layer(packages, &programs, ".", &Owner::ROOT)?];
     for folder in USER_FOLDERS {
