@@ -13,6 +13,9 @@ use super::settings::{Settings, split_url};
 const REMOVAL_LIMIT: Duration = Duration::from_secs(12);
 const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 
+/// Time for which the first pod keeps voting, so that pods that stop with it can remove their members.
+const FIRST_POD_DELAY: Duration = Duration::from_secs(7);
+
 /// `prestop.sh`. The chart runs it whenever a pod stops, so a member that would not join again stays in the cluster. Otherwise a
 /// rolling update would remove all members.
 pub(crate) fn pre_stop() -> Result<()> {
@@ -22,6 +25,12 @@ pub(crate) fn pre_stop() -> Result<()> {
         return Ok(());
     }
     let name = settings.get("ETCD_NAME").context("ETCD_NAME is not set")?;
+    // Scaling down also restarts the pods that stay. If the first one left too, the last member could be in a deleted pod.
+    if settings.pod(0).is_some_and(|(first, _)| first == name) {
+        eprintln!("entrypoint: this member stays in the cluster: scaling down keeps the first pod");
+        std::thread::sleep(FIRST_POD_DELAY);
+        return Ok(());
+    }
     let mut list = settings.etcdctl_for_own_member();
     list.args(["member", "list"]).stdin(Stdio::null()).stderr(Stdio::inherit());
     let list = list.output().context("run etcdctl")?;
