@@ -166,6 +166,18 @@ fn auto_join_after_a_removal_needs_permission_and_keeps_the_old_data() {
 }
 
 #[test]
+fn auto_join_sends_no_password_without_tls_if_clients_use_tls() {
+    let mut site = Site::new(2, &["--auto-join", "--auto-join-password=s3cret"]);
+    site.start(0, &[&format!("--initial-cluster=m0={}", site.peer_url(0))]);
+    for flag in ["--advertise-client-urls=https://m1.invalid:1", "--auto-join-trusted-ca-file=ca"] {
+        site.start(1, &[flag]);
+        site.wait_for_log(1, "The password is not sent there");
+        site.kill(1);
+    }
+    site.wait_for_voters(0, 1);
+}
+
+#[test]
 fn auto_join_logs_in_to_a_cluster_of_real_etcd() {
     let Some(real) = programs::real_or_skip() else { return };
     let newer = embed::NEWER.iter().filter_map(|version| embed::find(version));

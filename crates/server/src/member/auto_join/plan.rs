@@ -150,6 +150,11 @@ pub(super) enum Wait {
     #[error("no voter of the cluster has published a client URL yet")]
     NoEndpoint,
     #[error(
+        "the voters advertise only client URLs without TLS ({0}). The password is not sent there, because this member's own client \
+         URLs use TLS, or --auto-join-trusted-ca-file is set"
+    )]
+    NoTls(String),
+    #[error(
         "the cluster has no quorum, or its client URL cannot be reached ({0}). Start its other members; if a majority is lost for \
          good, run `etcdutl recover` on a remaining member"
     )]

@@ -13,7 +13,7 @@ use rpc::errors::Error as Etcd;
 use tokio::task::JoinSet;
 
 use super::plan::{Cluster, Peer, Reply, Wait};
-use crate::config::{AutoJoin, Config, JoinPassword};
+use crate::config::{AutoJoin, Config, JoinPassword, Url};
 
 /// The connections to the other members.
 pub(super) struct Requests<'a> {
@@ -86,8 +86,13 @@ impl<'a> Requests<'a> {
 
     async fn try_list(&mut self, cluster: &Cluster) -> Result<Vec<MemberRow>, Wait> {
         self.clients.retain(|endpoint, _| cluster.endpoints.contains(endpoint));
-        let index = self.failures.checked_rem(cluster.endpoints.len()).ok_or(Wait::NoEndpoint)?;
-        self.endpoint.clone_from(&cluster.endpoints[index]);
+        let endpoints: Vec<&String> =
+            cluster.endpoints.iter().filter(|endpoint| self.may_use(endpoint)).collect();
+        if endpoints.is_empty() && !cluster.endpoints.is_empty() {
+            return Err(Wait::NoTls(cluster.endpoints.join(",")));
+        }
+        let index = self.failures.checked_rem(endpoints.len()).ok_or(Wait::NoEndpoint)?;
+        self.endpoint.clone_from(endpoints[index]);
         let client = match self.clients.get(&self.endpoint) {
             Some(client) => client.clone(),
             None => self.connect().await?,
@@ -102,6 +107,16 @@ impl<'a> Requests<'a> {
         }
         self.clients.insert(self.endpoint.clone(), client);
         Ok(list.members.into_iter().map(MemberRow::from).collect())
+    }
+
+    /// Returns false if the password would be sent in clear although clients are meant to use TLS. The endpoints come from the
+    /// peer port, which may have no TLS.
+    fn may_use(&self, endpoint: &str) -> bool {
+        let expects_tls = self.settings.trusted_ca.is_some()
+            || self.config.advertise_client_urls.iter().all(Url::is_secure);
+        self.settings.password.is_none()
+            || !expects_tls
+            || Url::parse(endpoint).is_ok_and(|url| url.is_secure())
     }
 
     async fn connect(&self) -> Result<Client, Wait> {
