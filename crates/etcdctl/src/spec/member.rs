@@ -50,7 +50,8 @@ pub(super) fn replace() -> Command {
 pub(super) fn shrink() -> Command {
     Command {
         long: "Removes the members one at a time: learners, then unhealthy voters, then the rest. Leadership moves to a member that stays.\n\n\
-               No voter is removed until all members in --keep are healthy voters. After an interruption, run the command again to continue.",
+               No voter is removed until all members in --keep are healthy voters. After an interruption, run the command again to continue.\n\n\
+               If a surplus member of --previous has not joined yet, the command watches for it for ten seconds.",
         ..leaf(
             "shrink",
             " --keep <members> [options]",

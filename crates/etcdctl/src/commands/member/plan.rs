@@ -1,7 +1,9 @@
 //! Decides the next step of `member shrink` and `member replace`.
 //!
-//! A step depends only on the goal and on the cluster's current state. A command that is interrupted and run again therefore
-//! continues where it stopped.
+//! Changes follow from the goal and the cluster's current state. A command that is interrupted and run again therefore continues
+//! where it stopped. Earlier views only tell whether a missing member needs extra care.
+
+use std::time::Duration;
 
 use address::Url;
 
@@ -10,15 +12,24 @@ use super::view::{Member, View};
 /// Number of entries that a learner may lack when it is promoted. etcd's own limit is a tenth of the log, which can be millions.
 const LAG_MAX: u64 = 250;
 
+/// Time without surplus members after which no member is expected to join. With `--auto-join`, a member tries every few seconds.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
+
 const NO_QUORUM: &str = "the cluster has no quorum";
 
 /// The membership that a command is to reach.
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
-    /// The cluster has no members besides these.
-    Shrink(Vec<Identity>),
+    /// The cluster has no members besides `keep`.
+    Shrink {
+        keep: Vec<Identity>,
+        /// Surplus members of `--previous` that no view has shown as started. They may be waiting for their turn to join.
+        joiners: Vec<Identity>,
+        /// The time since which the views have had no surplus member.
+        quiet_since: Option<Duration>,
+    },
     /// The member `old` is gone, and `new` is a healthy voter.
-    Replace { old: u64, new: Identity },
+    Replace { old: u64, new: Identity, has_seen_old: bool },
 }
 
 /// A member as the command line describes it.
@@ -62,21 +73,58 @@ pub(super) enum Change {
 }
 
 impl Goal {
-    pub(super) fn next_step(&self, view: &View) -> Step {
+    /// `previous` has the members that were configured before; it may be empty.
+    pub(super) fn shrink(keep: Vec<Identity>, mut previous: Vec<Identity>) -> Self {
+        previous.retain(|member| keep.iter().all(|kept| kept.name != member.name));
+        Self::Shrink { keep, joiners: previous, quiet_since: None }
+    }
+
+    pub(super) fn replace(old: u64, new: Identity) -> Self {
+        Self::Replace { old, new, has_seen_old: false }
+    }
+
+    /// `now` is the time since any fixed moment.
+    pub(super) fn next_step(&mut self, view: &View, now: Duration) -> Step {
         match self {
-            Self::Shrink(keep) => shrink(view, keep),
-            Self::Replace { old, new } => match view.member(*old) {
-                Some(old) => remove_old(view, old, new),
-                None => add_new(view, *old, new),
+            Self::Shrink { keep, joiners, quiet_since } => {
+                // A member that has started exits when it is removed.
+                joiners.retain(|joiner| {
+                    !view
+                        .members
+                        .iter()
+                        .any(|member| member.has_started() && joiner.matches(member))
+                });
+                let (step, since) = (shrink(view, keep), quiet_since.take());
+                let (Step::Done, Some(joiner)) = (&step, joiners.first()) else { return step };
+                if !view.has_quorum {
+                    return Step::Wait(NO_QUORUM.to_owned());
+                }
+                if now.saturating_sub(*quiet_since.insert(since.unwrap_or(now))) < QUIET_PERIOD {
+                    return Step::Wait(format!(
+                        "{} of --previous may be about to join",
+                        joiner.name
+                    ));
+                }
+                step
+            }
+            Self::Replace { old, new, has_seen_old } => match view.member(*old) {
+                Some(old) => {
+                    *has_seen_old = true;
+                    remove_old(view, old, new)
+                }
+                None => add_new(view, *old, new, *has_seen_old),
             },
         }
     }
 
     /// Returns the steps if every change succeeds and nothing else happens. Only the last one is not a change.
     pub(super) fn preview(&self, mut view: View) -> Vec<Step> {
-        let mut steps = Vec::new();
+        let (mut goal, mut steps) = (self.clone(), Vec::new());
+        if let Self::Shrink { joiners, .. } = &mut goal {
+            joiners.clear();
+        }
         loop {
-            let step = self.next_step(&view);
+            let step = goal.next_step(&view, Duration::ZERO);
             steps.push(step.clone());
             let Step::Change(change) = step else { return steps };
             match change {
@@ -178,13 +226,19 @@ fn remove_old(view: &View, old: &Member, new: &Identity) -> Step {
 }
 
 /// The second half of `member replace`.
-fn add_new(view: &View, old: u64, new: &Identity) -> Step {
+fn add_new(view: &View, old: u64, new: &Identity, has_seen_old: bool) -> Step {
     if !view.has_quorum {
         return Step::Wait(NO_QUORUM.to_owned());
     }
     let Some(added) = view.members.iter().find(|member| new.has_same_urls(member)) else {
+        // The API does not tell a removed ID from a mistyped one. A cluster of the usual odd size has an even size after a removal.
+        let voters = view.members.iter().filter(|member| !member.is_learner).count();
         return match view.members.iter().find(|member| new.matches(member)) {
             Some(other) => name_or_url_in_use(other),
+            None if !has_seen_old && !voters.is_multiple_of(2) => Step::Refuse(format!(
+                "no member has the ID {old:x}; if it was removed already, add the new member with \
+                 `member add --learner` and run this command again"
+            )),
             None => Step::Change(Change::AddLearner(new.clone())),
         };
     };

@@ -11,7 +11,7 @@
 //!
 //! A member can fail between a view and the change. The server's `--strict-reconfig-check` is then the last protection.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use address::Url;
 
@@ -45,7 +45,7 @@ pub(in crate::commands) fn shrink(invocation: &Invocation<'_>) -> Outcome {
         new_report(invocation, &Globals::read(invocation)?)?.skipped();
         return Ok(());
     }
-    reconfigure(invocation, &Goal::Shrink(keep))
+    reconfigure(invocation, Goal::shrink(keep, previous))
 }
 
 pub(in crate::commands) fn replace(invocation: &Invocation<'_>) -> Outcome {
@@ -59,7 +59,7 @@ pub(in crate::commands) fn replace(invocation: &Invocation<'_>) -> Outcome {
         return Err(Failure::arguments("the new member's name is empty, or contains ',' or '='"));
     }
     let peer_urls = Url::parse_list(&peer_urls(invocation)?).map_err(Failure::arguments)?;
-    reconfigure(invocation, &Goal::Replace { old, new: Identity { name, peer_urls } })
+    reconfigure(invocation, Goal::replace(old, Identity { name, peer_urls }))
 }
 
 /// Parses items of the forms `NAME` and `NAME=PEER_URL`. A name with several URLs occurs several times.
@@ -92,12 +92,13 @@ fn new_report(invocation: &Invocation<'_>, globals: &Globals) -> Result<Report, 
     Ok(Report::new(is_json, invocation.flags.bool("dry-run")))
 }
 
-fn reconfigure(invocation: &Invocation<'_>, goal: &Goal) -> Outcome {
+fn reconfigure(invocation: &Invocation<'_>, goal: Goal) -> Outcome {
     let flags = &invocation.flags;
     let (timeout, is_dry_run) = (flags.duration("timeout"), flags.bool("dry-run"));
     run(invocation, async |globals| {
         let mut run = Run {
             goal,
+            epoch: Instant::now(),
             cluster: Cluster::new(&globals),
             report: new_report(invocation, &globals)?,
             waits_for_start: !flags.bool("no-wait"),
@@ -120,7 +121,8 @@ fn reconfigure(invocation: &Invocation<'_>, goal: &Goal) -> Outcome {
 }
 
 struct Run<'a> {
-    goal: &'a Goal,
+    goal: Goal,
+    epoch: Instant,
     cluster: Cluster<'a>,
     report: Report,
     waits_for_start: bool,
@@ -148,7 +150,7 @@ impl Run<'_> {
     /// Takes one step. Returns true if the command has finished.
     async fn round(&mut self) -> Result<bool, Error> {
         let view = self.cluster.view().await?;
-        let step = self.goal.next_step(&view);
+        let step = self.goal.next_step(&view, self.epoch.elapsed());
         let was_refused = std::mem::replace(&mut self.was_refused, matches!(step, Step::Refuse(_)));
         match step {
             Step::Change(change) => {
@@ -157,7 +159,7 @@ impl Run<'_> {
                 Ok(false)
             }
             Step::AwaitStart(member) => {
-                if let Goal::Replace { new, .. } = self.goal
+                if let Goal::Replace { new, .. } = &self.goal
                     && self.announced.replace(member.id) != Some(member.id)
                 {
                     self.report.start(&view, &member, new);
@@ -185,7 +187,7 @@ impl Run<'_> {
     async fn preview(&mut self) -> Outcome {
         let view = self.cluster.view().await.map_err(|error| Failure::error(error.text()))?;
         for (index, step) in self.goal.preview(view.clone()).into_iter().enumerate() {
-            match (step, self.goal) {
+            match (step, &self.goal) {
                 (Step::Change(change), _) => self.report.changed(&change, None),
                 (Step::Wait(reason) | Step::Refuse(reason), _) => {
                     return Err(Failure::error(reason));

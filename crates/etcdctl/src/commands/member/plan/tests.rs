@@ -32,11 +32,11 @@ fn identity(id: u64) -> Identity {
 }
 
 fn keep(ids: &[u64]) -> Goal {
-    Goal::Shrink(ids.iter().copied().map(identity).collect())
+    Goal::shrink(ids.iter().copied().map(identity).collect(), Vec::new())
 }
 
 fn replace(old: u64, new: u64) -> Goal {
-    Goal::Replace { old, new: identity(new) }
+    Goal::replace(old, identity(new))
 }
 
 /// Compares the beginning of the steps, as text.
@@ -93,7 +93,7 @@ fn shrink_refuses_names_that_match_no_member() {
         "refuse: --keep names none of the members, which are 1 (m1), 2",
     );
     let by_name = |id| Identity { peer_urls: Vec::new(), ..identity(id) };
-    let goal = Goal::Shrink(vec![by_name(1), by_name(2)]);
+    let goal = Goal::shrink(vec![by_name(1), by_name(2)], Vec::new());
     check(&goal, view("1* 2ul"), "refuse: no member is named m2");
     check(&goal, view("1* 2 3ul"), "remove 3, done");
 }
@@ -135,6 +135,33 @@ fn replace_keeps_a_working_member_if_the_new_one_could_not_be_added() {
 #[test]
 fn replace_with_a_mistyped_id_does_not_report_a_failed_member_as_replaced() {
     check(&replace(9, 3), view("1* 2 3d"), "wait: member 3 (m3) is not healthy: down; to replace");
-    let moved = Goal::Replace { old: 9, new: Identity { name: "m3".to_owned(), ..identity(4) } };
+    let moved = Goal::replace(9, Identity { name: "m3".to_owned(), ..identity(4) });
     check(&moved, view("1* 2 3d"), "refuse: member 3 (m3) already has");
+}
+
+#[test]
+fn replace_with_a_mistyped_id_adds_no_member() {
+    check(&replace(9, 4), view("1* 2 3d"), "refuse: no member has the ID 9");
+    check(&replace(9, 4), view("1* 2 3 4l"), "promote 4");
+    check(&replace(4, 5), view("1* 2 3 4"), "remove 4, add m5");
+}
+
+#[test]
+fn shrink_waits_for_previous_members_that_may_still_join() {
+    let start = || Goal::shrink(vec![identity(1)], [1, 2, 3].map(identity).into());
+    let run = |views: &[(u64, View)]| {
+        let mut goal = start();
+        let step =
+            |(second, view): &(u64, View)| goal.next_step(view, Duration::from_secs(*second));
+        views.iter().map(step).collect::<Vec<_>>().pop().unwrap()
+    };
+    let waits = Step::Wait("m3 of --previous may be about to join".to_owned());
+    assert_eq!(run(&[(0, view("1* 2 3")), (1, view("1*"))]), Step::Done);
+    assert_eq!(run(&[(0, view("1* 2l")), (1, view("1*")), (10, view("1*"))]), waits);
+    assert_eq!(run(&[(0, view("1* 2l")), (1, view("1*")), (11, view("1*"))]), Step::Done);
+    // The period starts again after each removal.
+    let late = [(0, view("1* 2l")), (1, view("1*")), (9, view("1* 3ul")), (11, view("1*"))];
+    assert_eq!(run(&late), waits);
+    let stale = [(0, without_quorum("1")), (20, without_quorum("1"))];
+    assert_eq!(run(&stale), Step::Wait(NO_QUORUM.to_owned()));
 }
