@@ -1,7 +1,7 @@
 //! Feature gates, set by `--feature-gates=A=true,B=false` or by their old boolean flags.
 //!
 //! A gate may be set by `--feature-gates` or by its flag of 3.5, but not by both. `AllAlpha` and `AllBeta` switch all gates of
-//! that stage that are not set individually.
+//! that stage that are not set individually, except for those that only retcd has.
 
 use server::config::Feature;
 use server::version::Version;
@@ -32,8 +32,11 @@ pub(super) struct Gate {
     pub(super) name: &'static str,
     pub(super) default: bool,
     pub(super) stage: Stage,
-    /// The flag of 3.5 and 3.6 that it replaces.
+    /// The flag of 3.5 and 3.6 that it replaces, or the other name of a gate that only retcd has.
     flag: Option<&'static str>,
+    /// No emulated version has this gate. It works in all of them, but only if it is set by name: `AllAlpha` keeps the meaning that
+    /// it has in etcd. The log and the metrics list it only while it is on.
+    pub(super) is_retcd_only: bool,
     /// Its description in `--help` and in the manual.
     pub(super) help: &'static str,
 }
@@ -45,11 +48,20 @@ const fn gate(
     flag: Option<&'static str>,
     help: &'static str,
 ) -> Gate {
-    Gate { name, default, stage, flag, help }
+    Gate { name, default, stage, flag, is_retcd_only: false, help }
 }
 
-/// The gates of 3.6 and 3.7.
+/// The gates of 3.6 and 3.7, and those of retcd.
 pub(super) const GATES: &[Gate] = &[
+    Gate {
+        name: "AutoPromoteLearners",
+        default: false,
+        stage: Stage::Alpha,
+        // etcd does not start with an unknown gate, but ignores the variable and the file key of this flag.
+        flag: Some("auto-promote-learners"),
+        is_retcd_only: true,
+        help: "As the leader, promote learners that have kept up for ten election timeouts. AllAlpha does not enable it.",
+    },
     gate(
         "CompactHashCheck",
         false,
@@ -167,9 +179,11 @@ impl Gates {
             };
             let on = from_flag
                 .or_else(|| named(gate.name))
-                .or_else(|| bulk(gate.stage))
+                .or_else(|| bulk(gate.stage).filter(|_| !gate.is_retcd_only))
                 .unwrap_or(gate.default);
-            features.push(Feature { name: gate.name, stage: gate.stage.name(), is_on: on });
+            if on || !gate.is_retcd_only {
+                features.push(Feature { name: gate.name, stage: gate.stage.name(), is_on: on });
+            }
         }
         let gates = Self(features);
         if gates.is_on("LeaseCheckpointPersist") && !gates.is_on("LeaseCheckpoint") {
@@ -221,5 +235,5 @@ pub(super) fn parse(text: &str) -> Result<Vec<(String, bool)>, String> {
 
 /// Returns the gate that an old flag sets.
 pub(super) fn of_flag(flag: &str) -> Option<&'static str> {
-    GATES.iter().find(|gate| gate.flag == Some(flag)).map(|gate| gate.name)
+    GATES.iter().find(|gate| gate.flag == Some(flag) && !gate.is_retcd_only).map(|gate| gate.name)
 }

@@ -24,7 +24,7 @@ fn flag_reference_page_is_current() {
             code(gate.name),
             stage,
             code(&gate.default.to_string()),
-            versions.join(", "),
+            if gate.is_retcd_only { "**retcd only**".to_owned() } else { versions.join(", ") },
             gate.help.to_owned(),
         ]
     });

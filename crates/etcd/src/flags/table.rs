@@ -727,6 +727,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("proxy-dial-timeout", Unsigned(64), "1000", Full, "Dial timeout of the v2 proxy (ms).").until(5),
     flag("proxy-write-timeout", Unsigned(64), "5000", Ignored, "Write timeout of the v2 proxy.").until(5),
     flag("proxy-read-timeout", Unsigned(64), "0", Ignored, "Read timeout of the v2 proxy.").until(5),
+    flag("auto-promote-learners", Bool, "false", Full, "Another name of the feature gate AutoPromoteLearners. etcd ignores its variable and its key.").retcd_only(),
     flag("feature-gates", Text, "", Full, "Feature gates to enable or disable: A=true,B=false.").since(6),
     flag("unsafe-no-fsync", Bool, "false", Full, "Disable fsync; a power failure then loses data."),
     flag("config-file", Text, "", Full, "Configuration file. Other flags and variables are then ignored.").no_key(),

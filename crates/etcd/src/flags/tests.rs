@@ -980,6 +980,23 @@ fn config_file_fuzz_corpus_passes() {
 }
 
 #[test]
+fn automatic_promotion_is_enabled_only_by_name_and_in_every_version() {
+    for version in ["3.5", "3.6", "3.7"] {
+        let version = format!("--emulated-version={version}");
+        let is_on = |flag| run(&[&version, flag]).unwrap().config.auto_promote_learners;
+        assert!(is_on("--feature-gates=AutoPromoteLearners=true"), "{version}");
+        assert!(is_on("--auto-promote-learners"), "{version}");
+        assert!(!is_on("--feature-gates=AllAlpha=true"), "{version}");
+        let variable = [("ETCD_AUTO_PROMOTE_LEARNERS", "true")];
+        let parsed = run_with(&[&version], &variable).unwrap();
+        assert!(parsed.config.auto_promote_learners, "{version}");
+        assert!(!format!("{:?}", parsed.notices).contains("deprecated"), "{version}");
+    }
+    let keys = "emulated-version: '3.7'\nfeature-gates: AllBeta=true\nauto-promote-learners: true";
+    assert!(file(keys).unwrap().config.auto_promote_learners);
+}
+
+#[test]
 fn feature_gates_are_set_by_name_by_stage_and_by_old_flags() {
     let of = |args: &[&str]| run(args).unwrap().config;
     assert!(of(&["--feature-gates=LeaseCheckpoint=true"]).lease_checkpoint_interval.is_some());

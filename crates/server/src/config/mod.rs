@@ -233,6 +233,8 @@ pub struct Config {
     pub socket_reuse_port: bool,
     /// Whether the health service reports NOT_SERVING while the database is defragmented.
     pub stops_grpc_on_defrag: bool,
+    /// Whether this member, as the leader, promotes learners that have caught up.
+    pub auto_promote_learners: bool,
     /// Whether lease revocations are still proposed when the state machine is too far behind the log for other requests
     /// (3.7).
     pub prioritizes_revocations: bool,

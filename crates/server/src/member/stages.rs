@@ -47,7 +47,7 @@ use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
-use crate::tasks::{auto_defrag, scrub};
+use crate::tasks::{auto_defrag, auto_promote, scrub};
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -311,6 +311,7 @@ impl Member {
         tasks.spawn(old_patch_versions::watch(Arc::clone(&server)));
         tasks.spawn(stall::watch(Arc::clone(&server), activities));
         tasks.spawn(auto_defrag::run(Arc::clone(&server)));
+        tasks.spawn(auto_promote::run(Arc::clone(&server)));
         tasks.spawn(scrub::run(Arc::clone(&server), wal_scrubber));
         tasks.spawn(descriptors::watch());
         tasks.spawn(v2_expiry::run(Arc::clone(&server)));

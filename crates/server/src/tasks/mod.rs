@@ -4,6 +4,7 @@
 //! A task decides when to act. Work that a client can request too is in [`crate::ops`].
 
 pub(crate) mod auto_defrag;
+pub(crate) mod auto_promote;
 pub(crate) mod backup;
 pub(crate) mod cluster_version;
 pub(crate) mod compactor;
