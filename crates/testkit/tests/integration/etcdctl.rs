@@ -15,6 +15,7 @@ mod check;
 mod endpoints;
 mod later_versions;
 mod make_mirror;
+mod members;
 mod offline;
 mod proxies;
 mod revert;

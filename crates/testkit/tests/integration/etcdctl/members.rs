@@ -1,0 +1,309 @@
+//! `member shrink`, `member replace` and automatic promotion, in clusters of real processes.
+//!
+//! Most of the time goes into waiting: etcd refuses many changes until the members have been connected for five seconds.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use proto::etcdserverpb as pb;
+use serde_json::Value;
+use testkit::api::Api;
+use testkit::embed;
+use tokio::net::TcpSocket;
+
+use super::*;
+use crate::common;
+
+/// A member's name and addresses, and its process while it runs.
+struct Node {
+    name: String,
+    client_url: String,
+    peer_url: String,
+    process: Option<Member>,
+    /// These sockets never listen. They keep the kernel from handing out the ports while the member is down.
+    _ports: [TcpSocket; 2],
+}
+
+struct Cluster {
+    nodes: Vec<Node>,
+    folder: tempfile::TempDir,
+    program: PathBuf,
+    /// More flags for every etcdctl command.
+    flags: Vec<&'static str>,
+}
+
+fn reserve_port() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    (socket, url)
+}
+
+impl Cluster {
+    /// Starts the members `m0` to `m{count - 1}`, and prepares one more.
+    fn start(program: &Path, count: usize, flags: &[&str]) -> Self {
+        let node = |index| {
+            let ((client, client_url), (peer, peer_url)) = (reserve_port(), reserve_port());
+            let name = format!("m{index}");
+            Node { name, client_url, peer_url, process: None, _ports: [client, peer] }
+        };
+        let mut cluster = Self {
+            nodes: (0..=count).map(node).collect(),
+            folder: tempfile::tempdir().unwrap(),
+            program: program.to_owned(),
+            flags: vec!["--command-timeout=30s"],
+        };
+        let initial = format!("--initial-cluster={}", cluster.list(0..count));
+        for index in 0..count {
+            cluster.spawn(index, "first", &[&[initial.as_str()], flags].concat());
+        }
+        for member in cluster.nodes.iter().flat_map(|node| &node.process) {
+            member.wait_ready().unwrap();
+        }
+        cluster
+    }
+
+    fn spawn(&mut self, index: usize, directory: &str, flags: &[&str]) {
+        let node = &mut self.nodes[index];
+        let data = self.folder.path().join(format!("{}-{directory}", node.name));
+        let options = Options { name: node.name.clone(), ..Options::new(&self.program, &data) };
+        let options = options.with(&[
+            &format!("--listen-client-urls={}", node.client_url),
+            &format!("--advertise-client-urls={}", node.client_url),
+            &format!("--listen-peer-urls={}", node.peer_url),
+            &format!("--initial-advertise-peer-urls={}", node.peer_url),
+            "--unsafe-no-fsync",
+            "--bcrypt-cost=4",
+        ]);
+        node.process = Some(Member::spawn(&options.with(flags)).unwrap());
+    }
+
+    /// Starts a member that was added, with an empty data directory.
+    fn join(&mut self, index: usize, initial_cluster: &str, flags: &[&str]) {
+        let initial = format!("--initial-cluster={initial_cluster}");
+        let joining = [initial.as_str(), "--initial-cluster-state=existing"];
+        self.spawn(index, "second", &[&joining, flags].concat());
+    }
+
+    /// Returns members in the form of `--initial-cluster`.
+    fn list(&self, indexes: std::ops::Range<usize>) -> String {
+        let entry = |node: &Node| format!("{}={}", node.name, node.peer_url);
+        self.nodes[indexes].iter().map(entry).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns an etcdctl command with one member as its endpoint.
+    fn at(&self, index: usize, line: &str) -> Command {
+        let words: Vec<&str> = line.split(' ').chain(self.flags.iter().copied()).collect();
+        etcdctl(&self.nodes[index].client_url, &words)
+    }
+
+    fn id(&self, index: usize) -> String {
+        let list = output(self.at(0, "member list"));
+        let url = format!(" {},", self.nodes[index].peer_url);
+        let line = list.lines().find(|line| line.contains(&url)).unwrap();
+        line.split(',').next().unwrap().to_owned()
+    }
+
+    /// Returns the sorted names of the members, with `?` after a learner.
+    fn names(&self) -> String {
+        let list = output(self.at(0, "member list"));
+        let name = |line: &str| {
+            let mark = if line.ends_with("true") { "?" } else { "" };
+            format!("{}{mark}", line.split(", ").nth(2).unwrap())
+        };
+        let mut names: Vec<String> = list.lines().map(name).collect();
+        names.sort();
+        names.join(" ")
+    }
+
+    fn make_leader(&self, index: usize) {
+        let running = self.nodes.iter().filter(|node| node.process.is_some());
+        let endpoints = running.map(|node| node.client_url.as_str()).collect::<Vec<_>>().join(",");
+        let id = self.id(index);
+        until("the leader", || {
+            let mut command =
+                etcdctl(&endpoints, &[&["move-leader", &id], &self.flags[..]].concat());
+            command.timed_output().unwrap().status.success()
+        });
+    }
+
+    fn add_learner(&self, index: usize) {
+        let Node { name, peer_url, .. } = &self.nodes[index];
+        let add = format!("member add {name} --learner --peer-urls={peer_url}");
+        until("the learner", || self.at(0, &add).timed_output().unwrap().status.success());
+    }
+}
+
+fn ours() -> PathBuf {
+    programs::ours().unwrap().etcd
+}
+
+/// Parses JSON output into `event name` for each line.
+fn events(output: &str) -> Vec<String> {
+    let event = |line| {
+        let event: Value = serde_json::from_str(line).unwrap();
+        let name = event["member"]["name"].as_str().unwrap_or_default();
+        format!("{} {name}", event["event"].as_str().unwrap()).trim().to_owned()
+    };
+    output.lines().map(event).collect()
+}
+
+/// Writes new keys until `stop` is set, and returns those that were acknowledged.
+fn write_until(url: &str, stop: &AtomicBool) -> Vec<String> {
+    common::runtime().block_on(async {
+        let api = Api::connect(url).await.unwrap();
+        let (mut written, deadline) = (Vec::new(), Instant::now() + PATIENCE);
+        for number in
+            (0..).take_while(|_| !stop.load(Ordering::Relaxed) && Instant::now() < deadline)
+        {
+            let key = format!("k{number}");
+            let put = api.put(pb::PutRequest { key: key.clone().into(), ..Default::default() });
+            // A proposal can get lost in a leadership transfer.
+            if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(1), put).await {
+                written.push(key);
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        written
+    })
+}
+
+#[test]
+fn shrink_goes_from_five_members_to_three_and_to_one_while_a_client_writes() {
+    let mut cluster = Cluster::start(&ours(), 5, &[]);
+    cluster.flags.push("--dial-timeout=1s");
+    cluster.add_learner(5);
+    cluster.make_leader(3);
+    cluster.nodes[4].process = None;
+    let stop = AtomicBool::new(false);
+    let url = cluster.nodes[0].client_url.clone();
+    let written = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| write_until(&url, &stop));
+        // The command's only endpoint is among the members that it removes.
+        let to_three = format!("member shrink -w json --keep={}", cluster.list(0..3));
+        let done = events(&output(cluster.at(3, &to_three)));
+        assert!(done[1].starts_with("move-leader m"), "{done:?}");
+        let removed: Vec<_> = done.iter().filter(|event| event.starts_with("remove")).collect();
+        assert_eq!(removed, ["remove", "remove m4", "remove m3"]);
+        assert_eq!(events(&output(cluster.at(0, &to_three))), ["done"]);
+
+        let planned = output(cluster.at(0, "member shrink --keep=m0 --dry-run"));
+        assert_eq!(planned.matches("Would remove member ").count(), 2, "{planned}");
+        assert_eq!(cluster.names(), "m0 m1 m2");
+        let printed = output(cluster.at(0, "member shrink --keep=m0"));
+        assert!(printed.ends_with(&format!("Done. The members are {} (m0)\n", cluster.id(0))));
+        stop.store(true, Ordering::Relaxed);
+        writer.join().unwrap()
+    });
+    let stored = output(cluster.at(0, "get k --prefix --keys-only"));
+    assert!(!written.is_empty());
+    assert!(written.iter().all(|key| stored.lines().any(|line| line == key)));
+}
+
+#[test]
+fn shrink_and_replace_change_nothing_while_a_member_that_stays_is_down() {
+    let mut cluster = Cluster::start(&ours(), 3, &[]);
+    cluster.flags.push("--dial-timeout=500ms");
+    cluster.make_leader(0);
+    cluster.nodes[1].process = None;
+    let refused = |line: &str, part: &str| {
+        let (code, text) = failure(cluster.at(0, line));
+        assert!(code == Some(1) && text.contains(part), "{line}: {code:?} {text}");
+    };
+    refused("member shrink --keep=m0,m1 --dry-run", "(m1) is not healthy");
+    refused("member shrink --keep=m0,m1 --timeout=2s", "not finished after 2s");
+    refused("member shrink --keep=other", "--keep names none of the members");
+    let (id, url) = (cluster.id(2), &cluster.nodes[2].peer_url);
+    refused(&format!("member replace {id} m2 --peer-urls={url}"), "would lose the quorum");
+    assert_eq!(cluster.names(), "m0 m1 m2");
+
+    // An upgrade that removes no member must not depend on the cluster's health.
+    cluster.nodes[2].process = None;
+    until("the lost quorum", || {
+        output(cluster.at(0, "endpoint status")).contains("etcdserver: no leader")
+    });
+    assert!(output(cluster.at(0, "member shrink --keep=m0,m1,m2,m3")).starts_with("Done."));
+    let unchanged = output(cluster.at(1, "member shrink --keep=m0,m1 --previous=m0"));
+    assert!(unchanged.starts_with("Nothing to remove"), "{unchanged}");
+}
+
+#[test]
+fn shrink_refuses_endpoints_of_two_clusters() {
+    let clusters = [(); 2].map(|()| Cluster::start(&ours(), 1, &[]));
+    let second = format!("member shrink --keep=m0 --endpoints={}", clusters[1].nodes[0].client_url);
+    let (_, text) = failure(clusters[0].at(0, &second));
+    assert!(text.contains("different clusters"), "{text}");
+}
+
+/// Replaces the leader of three members, with authentication on. `is_interrupted` starts from a removal without an addition.
+fn replace_member(program: &Path, is_interrupted: bool) {
+    let mut cluster = Cluster::start(program, 3, &[]);
+    for line in ["put key value", "user add root:secret", "auth enable"] {
+        output(cluster.at(0, line));
+    }
+    cluster.flags.extend(["--user=root:secret", "--dial-timeout=10s"]);
+    cluster.make_leader(2);
+    let old = cluster.id(2);
+    let replace =
+        format!("member replace {old} m2 -w json --peer-urls={}", cluster.nodes[2].peer_url);
+    let wrong = [&replace.split(' ').collect::<Vec<_>>()[..], &["--user=root:wrong"]].concat();
+    let (_, text) = failure(etcdctl(&cluster.nodes[0].client_url, &wrong));
+    assert!(text.contains("authentication failed"), "{text}");
+
+    let mut expected = vec!["remove m2", "add m2", "start"];
+    if is_interrupted {
+        output(cluster.at(0, "member shrink --keep=m0,m1"));
+        expected.remove(0);
+    }
+    let mut first = events(&output(cluster.at(0, &format!("{replace} --no-wait"))));
+    first.retain(|event| !event.starts_with("move-leader"));
+    assert_eq!(first, expected);
+    cluster.nodes[2].process = None;
+
+    let mut second = Running::of(cluster.at(0, &replace));
+    let mut lines = testenv::lines(second.0.stdout.take().unwrap()).map(Result::unwrap);
+    let start: Value = serde_json::from_str(&lines.next().unwrap()).unwrap();
+    cluster.join(2, start["environment"]["ETCD_INITIAL_CLUSTER"].as_str().unwrap(), &[]);
+    assert_eq!(events(&lines.collect::<Vec<_>>().join("\n")), ["promote m2", "done"]);
+    assert_eq!(second.exit_code(), Some(0));
+
+    // The new member has the old name and URL, but is not replaced again.
+    assert_eq!(events(&output(cluster.at(0, &replace))), ["done"]);
+    assert_eq!(cluster.names(), "m0 m1 m2");
+    assert_ne!(cluster.id(2), old);
+    assert_eq!(output(cluster.at(2, "get key")), "key\nvalue\n");
+}
+
+#[test]
+fn replace_continues_after_interruptions_in_retcd_and_real_etcd() {
+    let mut cases = vec![(ours(), false), (ours(), true)];
+    if embed::are_there_or_skip() {
+        cases.extend(embed::VERSIONS.iter().map(|version| (embed::find(version).unwrap(), false)));
+    }
+    let _cluster = common::cluster_lock();
+    std::thread::scope(|scope| {
+        for (program, is_interrupted) in &cases {
+            let thread = std::thread::Builder::new().name(program.display().to_string());
+            thread.spawn_scoped(scope, || replace_member(program, *is_interrupted)).unwrap();
+        }
+    });
+}
+
+#[test]
+fn leader_promotes_a_running_learner_only_with_the_feature_gate() {
+    let timing = ["--heartbeat-interval=30", "--election-timeout=300"];
+    let gate = [&timing[..], &["--feature-gates=AutoPromoteLearners=true"]].concat();
+    let [mut off, mut on, absent] =
+        [&timing[..], &gate, &gate].map(|flags| Cluster::start(&ours(), 1, flags));
+    absent.add_learner(1);
+    off.add_learner(1);
+    off.join(1, &off.list(0..2), &timing);
+    until("the learner", || off.names() == "m0 m1?");
+    // Real etcd has no status for the leader to read.
+    on.program = embed::find("3.5").unwrap_or_else(ours);
+    on.add_learner(1);
+    on.join(1, &on.list(0..2), &timing);
+    until("the promotion", || on.names() == "m0 m1");
+    assert_eq!((off.names().as_str(), absent.names().as_str()), ("m0 m1?", "? m0"));
+}
