@@ -37,10 +37,10 @@ apt_install() {
     DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends "$@"
 }
 
-# conda_install COMMAND PACKAGE: installs a package from conda-forge below the target directory, and adds it to this step's PATH.
+# conda_install COMMAND PACKAGE...: installs packages from conda-forge below the target directory, and adds them to this step's PATH.
 conda_install() {
     local prefix="$CARGO_TARGET_DIR/$1"
-    [ -x "$prefix/bin/$1" ] || micromamba create -y -q -p "$prefix" -c conda-forge "$2"
+    [ -x "$prefix/bin/$1" ] || micromamba create -y -q -p "$prefix" -c conda-forge "${@:2}"
     PATH="$prefix/bin:$PATH"
 }
 

@@ -9,10 +9,12 @@ step_format() {
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
     shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test tests/embedding/run \
-        crates/testkit/tests/fixtures/released/add
+        crates/testkit/tests/fixtures/released/add tests/kubernetes/{cluster,add-volumes,scripts/*}
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
+    conda_install ruff ruff
+    ruff check --no-cache --config tests/kubernetes/ruff.toml tests/kubernetes/{run,*.py} tests/chart/run
 }
 
 step_lint() {
@@ -92,6 +94,22 @@ step_packages() {
     conda_install helm kubernetes-helm
     packages=$("$bin/xtask" dist --programs "$bin")
     .ci/packages "$packages"
+}
+
+# Installs, scales, heals, updates and restores the chart on a real cluster, with the image that is built from the test binaries.
+step_kubernetes() {
+    local missing=() packages
+    installed containerd || missing+=(containerd)
+    installed runc || missing+=(runc)
+    installed rpmbuild || missing+=(rpm)
+    installed iptables || [ -x /usr/sbin/iptables ] || missing+=(iptables)
+    [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
+    apt_install "${missing[@]}"
+    conda_install kubelet kubernetes-{server,node,client,helm} coredns
+    conda_install weed seaweedfs
+    python3 -B tests/kubernetes/test_history.py
+    packages=$("$bin/xtask" dist --programs "$bin")
+    tests/kubernetes/run "$packages" --seed "$seed"
 }
 
 step_manual() {
