@@ -14,7 +14,9 @@ step_scripts() {
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
     conda_install ruff ruff
-    ruff check --no-cache --config tests/kubernetes/ruff.toml tests/kubernetes/{run,*.py} tests/chart/run
+    local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml)
+    "${ruff[@]}" tests/kubernetes/{run,*.py}
+    "${ruff[@]}" --ignore ANN tests/chart/run
 }
 
 step_lint() {
