@@ -18,6 +18,7 @@ def scale(case: Case) -> None:
         release.scale(members)
     # The new pods find the volumes of the removed members.
     release.scale(3)
+    release.roll_back(1)
 
 
 def scale_briefly(case: Case) -> None:
@@ -27,31 +28,19 @@ def scale_briefly(case: Case) -> None:
     release.scale(1)
 
 
-def roll_back(case: Case) -> None:
-    release = Release(case)
-    release.install(1)
-    release.scale(5)
-    release.roll_back(1)
-
-
-def lost_volume(case: Case) -> None:
+def heal_and_update(case: Case) -> None:
     release = Release(case)
     release.install(3)
     release.lose_volume(1)
     # The first member bootstrapped the cluster, and must not do that again.
     release.lose_volume(0)
-    release.stop_and_start()
-
-
-def update(case: Case) -> None:
-    release = Release(case)
-    release.install(3)
     release.restart()
     # The DNS cache still has addresses from the first update.
     release.restart()
+    release.stop_and_start()
 
 
-def lost_volume_and_update(case: Case) -> None:
+def heal_and_update_briefly(case: Case) -> None:
     release = Release(case)
     release.install(3)
     release.lose_volume(0)
@@ -80,13 +69,30 @@ def upgrade_and_scale(case: Case) -> None:
 
 
 def restore_s3(case: Case) -> None:
-    _back_up_and_restore(case, *_s3_store(case))
+    store, values = _s3_store(case)
+    source = Release(case)
+    source.install(3, backups=store | {"logInterval": "1s"}, **values)
+    source.archive()
+    point, history = _point_in_time(source)
+    source.uninstall()
+    earlier = Release(case, "earlier", history)
+    earlier.install(1, restore=store | {"toTime": point}, **values)
+    earlier.uninstall()
+    latest = Release(case, "latest", source.history.fork())
+    latest.install(3, restore=store, **values)
+    # The restore values are still set, but the member must join the others.
+    latest.lose_volume(0)
 
 
 def restore_volume(case: Case) -> None:
     spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     case.namespace.create("PersistentVolumeClaim", "archive", spec=spec)
-    _back_up_and_restore(case, {"claim": "archive"}, {})
+    source = Release(case)
+    source.install(3, backups={"claim": "archive", "logInterval": "1s"})
+    source.archive()
+    point, history = _point_in_time(source)
+    source.uninstall()
+    Release(case, "earlier", history).install(3, restore={"claim": "archive", "toTime": point})
 
 
 def restore_briefly(case: Case) -> None:
@@ -116,19 +122,6 @@ def _s3_store(case: Case) -> tuple[Json, Json]:
     s3.start()
     case.namespace.create("Secret", "s3", stringData=s3.CREDENTIALS)
     return {"url": f"s3://{s3.BUCKET}/{case.namespace.name}"}, {"s3": {"secret": "s3", "endpoint": s3.ENDPOINT}}
-
-
-def _back_up_and_restore(case: Case, store: Json, values: Json) -> None:
-    source = Release(case)
-    source.install(3, backups=store | {"logInterval": "1s"}, **values)
-    source.archive()
-    point, history = _point_in_time(source)
-    source.uninstall()
-    Release(case, "earlier", history).install(1, restore=store | {"toTime": point}, **values)
-    latest = Release(case, "latest", source.history.fork())
-    latest.install(3, restore=store, **values)
-    # The restore values are still set, but the member must join the others.
-    latest.lose_volume(0)
 
 
 def _point_in_time(source: Release) -> tuple[str, History]:
