@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use self::plan::{Change, Cluster, Found, Own, Wait};
 use self::record::Record;
 use self::requests::Requests;
-use self::waiting::Waiting;
+use self::waiting::{Dialled, Waiting};
 use super::ask_peers::Verdict;
 use super::bootstrap::{self, StartError};
 use super::joining::{self, Joining};
@@ -68,7 +68,11 @@ pub(super) async fn prepare(
 
     let mut newcomer = Newcomer::new(config, &settings, &tls.dialler, record.as_ref())?;
     let mut waiting = Waiting::new(config, tls);
-    waiting.serve_peers(std::mem::take(&mut listeners.peer), &newcomer.own.greeting);
+    waiting.serve_peers(
+        std::mem::take(&mut listeners.peer),
+        &newcomer.own.greeting,
+        &newcomer.dialled,
+    );
     waiting.serve_probes(std::mem::take(&mut listeners.metrics));
     let joined = tokio::select! {
         joined = newcomer.join(&waiting) => joined?,
@@ -123,7 +127,7 @@ pub async fn ask_auto_join(
     let (mut peers, mut probes) = (Waiting::new(config, &tls), Waiting::new(config, &tls));
     let reuse_port = config.socket_reuse_port;
     let listeners = listen::bind(&config.listen_peer_urls, reuse_port).await?;
-    peers.serve_peers(listeners, &newcomer.own.greeting);
+    peers.serve_peers(listeners, &newcomer.own.greeting, &newcomer.dialled);
     probes.serve_probes(listen::bind(&config.listen_metrics_urls, reuse_port).await?);
     let found = newcomer.find_quorum(&probes).await;
     peers.stop().await;
@@ -139,8 +143,12 @@ pub async fn ask_auto_join(
 /// Completes the work that the record names: waits until the member has started, and promotes it if it joined as a learner.
 pub(super) async fn finish(server: Arc<Server>, dialler: Dialler) {
     let config = &*server.config;
-    let Some(settings) = &config.auto_join else { return };
     let finished = async {
+        // Whatever the record says, it is about the old cluster.
+        if config.force_new_cluster {
+            return with_files(config, record::clear).await;
+        }
+        let Some(settings) = &config.auto_join else { return Ok(()) };
         match with_files(config, record::read).await? {
             None | Some(Record::Removed) => return Ok(()),
             Some(Record::Learner { id }) if id == server.local.member_id => {
@@ -213,6 +221,7 @@ struct Newcomer<'a> {
     /// The member's directory has data from an earlier membership.
     has_data_to_move: bool,
     requests: Requests<'a>,
+    dialled: Dialled,
     rounds: Rounds,
 }
 
@@ -236,14 +245,28 @@ impl<'a> Newcomer<'a> {
         let has_old_data = has_data_to_move || record::old_data_dir(config).exists();
         let own = Own::new(config, settings, has_old_data, rand::random());
         let requests = Requests::new(config, settings, dialler);
-        Ok(Self { config, own, has_data_to_move, requests, rounds: Rounds::new() })
+        Ok(Self {
+            config,
+            own,
+            has_data_to_move,
+            requests,
+            dialled: Dialled::new(None),
+            rounds: Rounds::new(),
+        })
     }
 
     /// Waits until a cluster with a quorum has listed its members. Returns `None` if this member is to bootstrap.
     async fn find_quorum(&mut self, waiting: &Waiting) -> Option<(Cluster, Vec<MemberRow>)> {
         loop {
             let wait = match plan::survey(&self.own, &self.requests.ask_peers().await) {
-                Ok(Found::NoCluster) => return None,
+                Ok(Found::NoCluster) => {
+                    let dialled = self.dialled.borrow().map(|(id, time)| (id, time.elapsed()));
+                    let listened = self.rounds.begun.elapsed();
+                    match plan::check_not_dialled(listened, self.config.election, dialled) {
+                        Ok(()) => return None,
+                        Err(wait) => wait,
+                    }
+                }
                 Ok(Found::Cluster(cluster)) => match self.requests.list(&cluster).await {
                     Ok(members) => return Some((cluster, members)),
                     Err(wait) => wait,

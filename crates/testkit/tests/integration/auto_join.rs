@@ -178,6 +178,25 @@ fn auto_join_sends_no_password_without_tls_if_clients_use_tls() {
 }
 
 #[test]
+fn auto_join_does_not_bootstrap_while_unlisted_members_dial_it() {
+    let mut site = Site::running(2, &["--auto-join"]);
+    site.wait_for_log(1, "this member is a voter now");
+    site.lose_data(0);
+    // The long timeout gives m1 enough time on a loaded machine.
+    let alone = format!("--initial-cluster=m0={}", site.peer_url(0));
+    site.start(0, &[&alone, "--election-timeout=20000"]);
+    site.wait_for_log(0, "still dial this member's peer URL");
+    assert!(!site.data(0).join("member/wal").exists());
+
+    // A member that becomes a cluster of its own must not take its data for that of a removed member later.
+    site.stop(1);
+    let record = site.data(1).join("member/auto-join");
+    fs::write(&record, r#"{"state":"removed"}"#).unwrap();
+    site.start(1, &["--auto-join=false", "--force-new-cluster"]);
+    eventually("the record is deleted", || !record.exists());
+}
+
+#[test]
 fn auto_join_logs_in_to_a_cluster_of_real_etcd() {
     let Some(real) = programs::real_or_skip() else { return };
     let newer = embed::NEWER.iter().filter_map(|version| embed::find(version));

@@ -1,7 +1,8 @@
 //! The decisions of `--auto-join`, as pure functions of the other members' responses.
 //!
 //! - **One cluster.** Only the first member of `--initial-cluster` bootstraps, and only if every listed member has said that it has
-//!   no data and names the same first member. Silence proves nothing.
+//!   no data and names the same first member. Silence proves nothing. The list may be out of date, so the member also listens
+//!   whether a cluster still dials its peer URL.
 //! - **No old id.** A member always joins under an id that this process has added.
 //! - **No removal of a live member.** The former self is the member with this member's peer URL, and that URL must lead to this
 //!   process. A member with the same name at another URL may only be restarting, so it is left to the operator.
@@ -9,11 +10,15 @@
 //! A stale DNS answer can lead to any other process. So a response counts only if it names the member or the cluster that was meant.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use peer::MemberRow;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{AutoJoin, Config};
+
+/// A cluster that has not dialled for this time counts as gone. Members retry several times a second.
+const DIALLED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The response of a member without data on its peer port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +143,15 @@ pub(super) enum Wait {
     #[error("no running cluster was found, and --auto-join-bootstrap is false")]
     BootstrapForbidden,
     #[error(
+        "no running cluster was found; listening for members that --initial-cluster does not list"
+    )]
+    Listening,
+    #[error(
+        "members of cluster {0:x} still dial this member's peer URL. Add them to --initial-cluster to join them, or stop them to allow \
+         a new cluster"
+    )]
+    Dialled(u64),
+    #[error(
         "no running cluster was found, and {0} has data from an earlier membership. Restore from that data, or empty its data \
          directory to allow a new cluster"
     )]
@@ -215,6 +229,19 @@ pub(super) fn survey(own: &Own, peers: &[Peer]) -> Result<Found, Wait> {
     }
     others().try_for_each(|peer| check_has_no_data(&own.greeting, peer))?;
     Ok(Found::NoCluster)
+}
+
+/// Makes the last check before a bootstrap. `dialled` is the cluster of the latest raft request, and the time since then.
+pub(super) fn check_not_dialled(
+    listened: Duration,
+    election: Duration,
+    dialled: Option<(u64, Duration)>,
+) -> Result<(), Wait> {
+    match dialled {
+        Some((id, since)) if since < DIALLED_WITHIN + 2 * election => Err(Wait::Dialled(id)),
+        Some(_) | None if listened < 2 * election => Err(Wait::Listening),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Describes the cluster with this id from the responses of its members other than `name`.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use client::Client;
 use peer::{Answer, Dialler, MemberRow, PeerClient, Question, answers};
 use proto::etcdserverpb::MemberAddRequest;
@@ -232,10 +232,14 @@ async fn read_password(path: &Path) -> Result<String, Wait> {
     }
 }
 
+/// Returns the cluster that a member names in its request or response.
+pub(super) fn cluster_id(headers: &HeaderMap) -> Option<u64> {
+    u64::from_str_radix(headers.get("x-etcd-cluster-id")?.to_str().ok()?, 16).ok()
+}
+
 fn read_reply(response: &Answer) -> Reply {
     let running = || {
-        let id = response.headers.get("x-etcd-cluster-id")?.to_str().ok()?;
-        let cluster_id = u64::from_str_radix(id, 16).ok()?;
+        let cluster_id = cluster_id(&response.headers)?;
         Some(Reply::Running { cluster_id, members: answers::members(&response.body).ok()? })
     };
     let reply = match response.status {

@@ -2,16 +2,21 @@
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::plan::Greeting;
+use super::requests::cluster_id;
 use crate::config::Config;
 use crate::http::call_router::CallRouter;
 use crate::listen::{self, GrpcOptions, Listener, Traffic};
 use crate::member::tls_setup::MemberTls;
+
+/// The cluster of the latest raft request to the peer port, and its time.
+pub(super) type Dialled = watch::Sender<Option<(u64, Instant)>>;
 
 /// The running listeners. Dropping this closes them.
 pub(super) struct Waiting {
@@ -36,9 +41,20 @@ impl Waiting {
     }
 
     /// Responds to all requests of peers with status 503 and the greeting. For members without `--auto-join`, this one is down.
-    pub(super) fn serve_peers(&mut self, listeners: Vec<Listener>, greeting: &Greeting) {
+    pub(super) fn serve_peers(
+        &mut self,
+        listeners: Vec<Listener>,
+        greeting: &Greeting,
+        dialled: &Dialled,
+    ) {
         let response = (StatusCode::SERVICE_UNAVAILABLE, serde_json::json!(greeting).to_string());
-        let routes = Router::new().fallback(move || std::future::ready(response.clone()));
+        let dialled = dialled.clone();
+        let routes = Router::new().fallback(move |headers: HeaderMap| {
+            if let Some(id) = cluster_id(&headers) {
+                dialled.send_replace(Some((id, Instant::now())));
+            }
+            std::future::ready(response.clone())
+        });
         for listener in listeners {
             let (socket, tls) = listener.into_parts(self.tls.peers.as_ref());
             let stopping = self.stopping.subscribe();
