@@ -40,3 +40,16 @@ The replicas do not tell: `kubectl scale` changes them.
 {{- define "retcd.running-members" -}}
 {{ include "retcd.running-cluster" . | splitList "," | compact | len }}
 {{- end }}
+
+{{/* The claims that an uninstalled release has left, as JSON: `used` by the new members, and `surplus`. */}}
+{{- define "retcd.old-claims" -}}
+{{- $claims := dict "used" list "surplus" list }}
+{{- range $number := until (ternary 5 0 .Release.IsInstall) }}
+{{- $name := printf "data-%s-%d" $.Release.Name $number }}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $name }}
+{{- $kind := ternary "used" "surplus" (lt $number (int $.Values.members)) }}
+{{- $_ := set $claims $kind (append (get $claims $kind) $name) }}
+{{- end }}
+{{- end }}
+{{- toJson $claims }}
+{{- end }}

@@ -6,6 +6,11 @@
 {{- if not (has (int .Values.members) (list 1 3 5)) }}
 {{- fail "members must be 1, 3 or 5: an even number tolerates no more failures than one member less" }}
 {{- end }}
+{{- $claims := include "retcd.old-claims" . | fromJson }}
+{{- if and $claims.surplus (not $claims.used) }}
+{{- $left := join ", " $claims.surplus }}
+{{- fail (printf "an earlier release has left the claims %s. This one would start empty, and their cluster would come back at the next scale-up. Delete them, or install with the earlier number of members" $left) }}
+{{- end }}
 {{- if and $backups.url $backups.claim }}
 {{- fail "set backups.url or backups.claim, not both" }}
 {{- end }}

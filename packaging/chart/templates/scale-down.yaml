@@ -35,7 +35,7 @@ data:
 {{- end }}
 ---
 {{ include "retcd.scale-down" (dict "root" . "name" $name "events" $events "compare" true) }}
-{{- if and .Release.IsInstall (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-%d" .Release.Name $members)) }}
+{{- if (include "retcd.old-claims" . | fromJson).surplus }}
 ---
 # The volumes of an uninstalled release may have more members than this one.
 {{ include "retcd.scale-down" (dict "root" . "name" (print .Release.Name "-scale-down") "events" "post-install" "compare" false) }}
