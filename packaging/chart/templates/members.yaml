@@ -120,7 +120,8 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
-{{- if gt (int .Values.members) 1 }}
+{{- /* A single member needs no PodDisruptionBudget, but Helm cannot roll back a failed upgrade whose manifest lacks a live object. */}}
+{{- if or (gt (int .Values.members) 1) (semverCompare ">=1.27-0" .Capabilities.KubeVersion.Version) }}
 ---
 # Evict one member at a time, to keep the quorum.
 apiVersion: policy/v1
@@ -130,6 +131,9 @@ metadata:
   labels: {{- include "retcd.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  {{- if eq (int .Values.members) 1 }}
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  {{- end }}
   selector:
     matchLabels:
       {{- include "retcd.labels" . | nindent 6 }}
