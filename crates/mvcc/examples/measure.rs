@@ -60,7 +60,7 @@ fn main() {
     let (rounds, mut pairs) = (2000, 0);
     let began = Cpu::now();
     for number in 0..rounds {
-        // Matches about 244 of a million keys, so that counting does not visit the whole index.
+        // Matches about 244 of a million keys.
         let prefix = key(number)[..18].to_owned();
         let range_end = format!("{prefix}~").into();
         let request =
@@ -80,7 +80,7 @@ fn main() {
         ..Default::default()
     };
     black_box(reader.range(&all).expect("readable"));
-    report("count all", began, keys);
+    report("count all", began, 1);
 
     let began = Cpu::now();
     black_box(reader.hash_kv(0).expect("readable"));

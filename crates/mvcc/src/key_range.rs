@@ -36,6 +36,15 @@ impl<'a> KeyRange<'a> {
         }
     }
 
+    /// Returns the part of the range from `start` on, which must be greater than [`KeyRange::start`].
+    pub(crate) fn rest_from(self, start: &'a [u8]) -> Self {
+        match self {
+            KeyRange::Single(_) => KeyRange::Until(start, start),
+            KeyRange::Until(_, end) => KeyRange::Until(start, end),
+            KeyRange::From(_) => KeyRange::From(start),
+        }
+    }
+
     /// Whether the range cannot contain any key.
     #[must_use]
     pub fn is_empty(&self) -> bool {

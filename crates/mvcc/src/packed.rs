@@ -10,18 +10,24 @@
 //!
 //! Each level is a [`Run`]. It stores the bytes of all its keys in one buffer, so that a search touches few cache lines.
 //! A key takes its own bytes, 4 for its end, its value, and about 3 for its share of leaf and branch.
+//! Each run also has a [`Tally`] of its values, so that a range is counted without visiting its keys: see [`count`].
 //!
 //! Measured with `examples/measure.rs` (a million keys of 24 bytes in random order): in a standard `BTreeMap` from boxed
 //! keys to such leaves, searching the separators alone took twice as long as a whole lookup here.
 
+mod count;
 mod merge;
 
 use std::ops::ControlFlow;
 
+#[cfg(test)]
+pub(crate) use self::count::VISITS;
+pub(crate) use self::count::{PartialCount, Tallied, Tally};
+
 /// Maximum number of keys in a leaf.
 ///
 /// An insertion moves half a leaf on average (1 KiB of values, and about as much of keys), which costs less than finding
-/// the leaf. Smaller leaves would only add overhead, about 160 bytes each.
+/// the leaf. Smaller leaves would only add overhead, about 180 bytes each.
 pub(crate) const LEAF_KEYS: usize = 64;
 
 /// Maximum number of leaves in a branch. An insertion (once in 32 new keys) moves half of them, 4 KiB.
@@ -38,6 +44,8 @@ struct Run<T> {
     /// End of each key in `bytes`. A key starts where the previous one ends.
     ends: Vec<u32>,
     values: Vec<T>,
+    /// Sum of the tallies of `values`. Code that changes a value in place must update it.
+    tally: Tally,
 }
 
 type Leaf<T> = Run<T>;
@@ -53,17 +61,17 @@ pub(crate) struct PackedMap<T> {
 
 impl<T> Default for Run<T> {
     fn default() -> Self {
-        Run { bytes: Vec::new(), ends: Vec::new(), values: Vec::new() }
+        Run { bytes: Vec::new(), ends: Vec::new(), values: Vec::new(), tally: Tally::default() }
     }
 }
 
-impl<T> Default for PackedMap<T> {
+impl<T: Tallied> Default for PackedMap<T> {
     fn default() -> Self {
         PackedMap { root: Run::of_one(&[], Box::new(Run::of_one(&[], Run::default()))) }
     }
 }
 
-impl<T> PackedMap<T> {
+impl<T: Tallied> PackedMap<T> {
     /// Number of keys.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
@@ -78,13 +86,12 @@ impl<T> PackedMap<T> {
         leaf.search(key).ok().map(|place| &leaf.values[place])
     }
 
-    /// Returns the value of a key for changing it.
-    pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut T> {
-        let branch = self.root.owner(key);
-        let branch = &mut self.root.values[branch];
-        let leaf = branch.owner(key);
-        let leaf = &mut branch.values[leaf];
-        leaf.search(key).ok().map(|place| &mut leaf.values[place])
+    /// Changes the value of a key. Returns `None` if the key is missing.
+    pub(crate) fn update<R>(&mut self, key: &[u8], update: impl FnOnce(&mut T) -> R) -> Option<R> {
+        self.root.change(self.root.owner(key), |branch| {
+            branch
+                .change(branch.owner(key), |leaf| Some(leaf.change(leaf.search(key).ok()?, update)))
+        })
     }
 
     /// Changes the value of a key, or inserts the key, which is copied.
@@ -95,22 +102,24 @@ impl<T> PackedMap<T> {
         insert: impl FnOnce() -> (T, R),
     ) -> R {
         let branch_place = self.root.owner(key);
-        let branch = &mut self.root.values[branch_place];
-        let leaf_place = branch.owner(key);
-        let leaf = &mut branch.values[leaf_place];
-        let place = match leaf.search(key) {
-            Ok(place) => return update(&mut leaf.values[place]),
-            Err(place) => place,
-        };
-        let (value, result) = insert();
-        if let Some(next) = leaf.insert_or_split(place, key, value, LEAF_KEYS) {
+        let (result, next_branch) = self.root.change(branch_place, |branch| {
+            let leaf_place = branch.owner(key);
+            let (result, next_leaf) = branch.change(leaf_place, |leaf| match leaf.search(key) {
+                Ok(place) => (leaf.change(place, update), None),
+                Err(place) => {
+                    let (value, result) = insert();
+                    (result, leaf.insert_or_split(place, key, value, LEAF_KEYS))
+                }
+            });
+            let Some(next) = next_leaf else { return (result, None) };
+            let leaf = &branch.values[leaf_place];
             let lowest: Box<[u8]> = separator(leaf.key(leaf.len() - 1), next.key(0)).into();
-            if let Some(next) = branch.insert_or_split(leaf_place + 1, &lowest, next, BRANCH_LEAVES)
-            {
-                // Do not shorten this separator: the last leaf of the previous branch may contain keys up to this one.
-                let lowest: Box<[u8]> = next.key(0).into();
-                self.root.insert(branch_place + 1, &lowest, Box::new(next));
-            }
+            (result, branch.insert_or_split(leaf_place + 1, &lowest, next, BRANCH_LEAVES))
+        });
+        if let Some(next) = next_branch {
+            // Do not shorten this separator: the last leaf of the previous branch may contain keys up to this one.
+            let lowest: Box<[u8]> = next.key(0).into();
+            self.root.insert(branch_place + 1, &lowest, Box::new(next));
         }
         result
     }
@@ -118,11 +127,10 @@ impl<T> PackedMap<T> {
     /// Removes a key and returns its value.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<T> {
         let branch_place = self.root.owner(key);
-        let branch = &mut self.root.values[branch_place];
-        let leaf_place = branch.owner(key);
-        let leaf = &mut branch.values[leaf_place];
-        let place = leaf.search(key).ok()?;
-        let value = leaf.remove(place);
+        let leaf_place = self.root.values[branch_place].owner(key);
+        let value = self.root.change(branch_place, |branch| {
+            branch.change(leaf_place, |leaf| Some(leaf.remove(leaf.search(key).ok()?)))
+        })?;
         self.merge_or_drop_leaf(branch_place, leaf_place);
         Some(value)
     }
@@ -141,6 +149,7 @@ impl<T> PackedMap<T> {
         for branch in &self.root.values[branch_place..] {
             for leaf in &branch.values[leaf_place..] {
                 for place in place..leaf.values.len() {
+                    count::record_visits(1);
                     visit(leaf.key(place), &leaf.values[place])?;
                 }
                 place = 0;
@@ -151,16 +160,18 @@ impl<T> PackedMap<T> {
     }
 
     /// Passes each value of the leaf that covers `cursor` to `keep`, and removes those for which it returns false.
-    /// Returns the start of the next leaf, if there is one.
+    /// Returns the start of the next leaf, if there is one. `keep` must not change whether a value is live.
     pub(crate) fn retain_in_leaf(
         &mut self,
         cursor: &[u8],
         keep: impl FnMut(&mut T) -> bool,
     ) -> Option<Box<[u8]>> {
         let branch_place = self.root.owner(cursor);
-        let branch = &mut self.root.values[branch_place];
-        let leaf_place = branch.owner(cursor);
-        let removed = branch.values[leaf_place].retain(keep);
+        let leaf_place = self.root.values[branch_place].owner(cursor);
+        let removed = self
+            .root
+            .change(branch_place, |branch| branch.change(leaf_place, |leaf| leaf.retain(keep)));
+        let branch = &self.root.values[branch_place];
         let next = if leaf_place + 1 < branch.len() {
             Some(branch.key(leaf_place + 1).into())
         } else if branch_place + 1 < self.root.len() {
@@ -181,7 +192,7 @@ impl<T> PackedMap<T> {
             && branch.values[before].has_room_for(&branch.values[leaf_place])
         {
             let leaf = branch.remove(leaf_place);
-            branch.values[before].append(leaf);
+            branch.change(before, |before| before.append(leaf));
         } else if branch.values[leaf_place].len() == 0 && branch.len() > 1 {
             branch.remove(leaf_place);
         } else if branch.values[leaf_place].len() == 0 && self.root.len() > 1 {
@@ -201,7 +212,7 @@ impl<T> PackedMap<T> {
     }
 }
 
-impl<T> Run<T> {
+impl<T: Tallied> Run<T> {
     fn of_one(key: &[u8], value: T) -> Self {
         let mut run = Run::default();
         run.insert(0, key, value);
@@ -259,6 +270,15 @@ impl<T> Run<T> {
         }
     }
 
+    /// Changes a value in place, and updates the tally.
+    fn change<R>(&mut self, place: usize, change: impl FnOnce(&mut T) -> R) -> R {
+        let value = &mut self.values[place];
+        self.tally.subtract(value.tally());
+        let result = change(value);
+        self.tally.add(value.tally());
+        result
+    }
+
     /// Inserts a key at its position.
     fn insert(&mut self, place: usize, key: &[u8], value: T) {
         let start = self.start_of(place);
@@ -281,6 +301,7 @@ impl<T> Run<T> {
         // A run has at most RUN_BYTES before its last key is added, and a message is shorter than 2 GiB.
         let end = u32::try_from(start + key.len()).expect("a run is shorter than 4 GiB");
         self.ends.insert(place, end);
+        self.tally.add(value.tally());
         self.values.insert(place, value);
     }
 
@@ -310,7 +331,7 @@ impl<T> Run<T> {
         Some(next)
     }
 
-    /// Appends a key that is greater than all others. Its value must be appended too.
+    /// Appends a key that is greater than all others. Its value must be appended too, and the tally computed at the end.
     fn push_key(&mut self, key: &[u8]) {
         self.bytes.extend_from_slice(key);
         self.ends.push(u32::try_from(self.bytes.len()).expect("a run is shorter than 4 GiB"));
@@ -319,6 +340,7 @@ impl<T> Run<T> {
     /// Moves the content to a run without unused memory. This one stays as a buffer.
     fn take(&mut self) -> Run<T> {
         let run = Run {
+            tally: Tally::of(&self.values),
             bytes: self.bytes.as_slice().to_vec(),
             ends: self.ends.as_slice().to_vec(),
             values: self.values.drain(..).collect(),
@@ -336,13 +358,16 @@ impl<T> Run<T> {
         for end in &mut self.ends[place..] {
             *end -= len;
         }
+        self.tally.subtract(self.values[place].tally());
         self.values.remove(place)
     }
 
     /// Moves the keys from `place` on to a new run.
     fn split_off(&mut self, place: usize) -> Run<T> {
         let start = self.start_of(place);
+        self.tally = Tally::of(&self.values[..place]);
         let mut tail = Run {
+            tally: Tally::of(&self.values[place..]),
             bytes: self.bytes.split_off(start),
             ends: self.ends.split_off(place),
             values: self.values.split_off(place),
@@ -362,6 +387,7 @@ impl<T> Run<T> {
         self.bytes.append(&mut other.bytes);
         self.ends.extend(other.ends.iter().map(|end| end + offset));
         self.values.append(&mut other.values);
+        self.tally.add(other.tally);
     }
 
     /// Passes each value to `keep`, and removes those for which it returns false. Returns the number of removed values.
@@ -369,7 +395,7 @@ impl<T> Run<T> {
         let is_kept: Vec<bool> = self.values.iter_mut().map(&mut keep).collect();
         let removed = is_kept.iter().filter(|is_kept| !**is_kept).count();
         if removed > 0 {
-            let mut smaller = Run::default();
+            let mut smaller = Run { tally: self.tally, ..Run::default() };
             for (place, value) in std::mem::take(&mut self.values).into_iter().enumerate() {
                 if is_kept[place] {
                     smaller.bytes.extend_from_slice(self.key(place));
@@ -377,6 +403,8 @@ impl<T> Run<T> {
                         .ends
                         .push(u32::try_from(smaller.bytes.len()).expect("no longer than it was"));
                     smaller.values.push(value);
+                } else {
+                    smaller.tally.subtract(value.tally());
                 }
             }
             smaller.shrink();
@@ -411,13 +439,22 @@ mod tests {
 
     use super::*;
 
-    pub(super) fn check_shape<T>(map: &PackedMap<T>) {
+    fn check_tally<T: Tallied>(run: &Run<T>) {
+        let exact = Tally::of(&run.values);
+        assert_eq!(run.tally.live, exact.live);
+        assert!(run.tally.stable_from >= exact.stable_from);
+    }
+
+    pub(super) fn check_shape<T: Tallied>(map: &PackedMap<T>) {
+        check_tally(&map.root);
         let mut last: Option<Vec<u8>> = None;
         let mut len = 0;
         assert!(map.root.len() > 0);
         for branch in &map.root.values {
             assert!(branch.len() > 0 && branch.len() <= BRANCH_LEAVES);
+            check_tally(branch);
             for leaf in &branch.values {
+                check_tally(leaf);
                 assert!(leaf.len() <= LEAF_KEYS);
                 assert!(leaf.len() > 0 || (map.root.len() == 1 && branch.len() == 1));
                 for place in 0..leaf.len() {
@@ -479,7 +516,7 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(map.get(&key), model.get(&key));
-                prop_assert_eq!(map.get_mut(&key).copied(), model.get(&key).copied());
+                prop_assert_eq!(map.update(&key, |value| *value), model.get(&key).copied());
             }
             check_shape(&map);
             prop_assert_eq!(map.len(), model.len());

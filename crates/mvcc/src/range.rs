@@ -2,7 +2,7 @@
 //!
 //! Filters, limits and all sort orders except by value use the index alone. So only rows of the answer are read, and
 //! their bytes are copied into it unchanged. From 3.7 on, requests for keys only need no rows at all. Large responses are
-//! not built in memory: see [`chunks`].
+//! not built in memory: see [`chunks`]. Keys after the limit are counted without being visited, unless the sort order needs them.
 //!
 //! Visible quirks of etcd, all in [`RangePlan`]:
 //! - with a sort target other than the key but no order, the limit cuts the scan in *key order*, and sorting comes after that;
@@ -326,8 +326,11 @@ impl RangePlan {
             return self.answer_from_index(source, range, at);
         }
         let mut kvs = KeyValues::with_capacity(0);
-        let (count, more) =
-            self.select(source, range, at, &mut |run| self.push_all(&mut kvs, source, run))?;
+        let (count, more) = if self.count_only {
+            (source.count(range, at, 0)?, false)
+        } else {
+            self.select(source, range, at, &mut |run| self.push_all(&mut kvs, source, run))?
+        };
         Ok(EncodedRange { revision: source.current, count, more, kvs })
     }
 
@@ -341,7 +344,7 @@ impl RangePlan {
     ) -> Result<(i64, bool), Error> {
         let mut taken = 0;
         let mut want = |_: &[u8], found: Found| {
-            if self.count_only || taken == self.fetch {
+            if taken == self.fetch {
                 Wanted::NoMore
             } else if self.passes(&found) {
                 taken += 1;

@@ -97,7 +97,7 @@ impl Reader {
         )
     }
 
-    /// Like [`Reader::range`], but does not look at keys after the limit. So `count` is only correct if `more` is false:
+    /// Like [`Reader::range`], but does not count the keys after the limit. So `count` is only correct if `more` is false:
     /// then it is the number of pairs. For reading a range in pages.
     ///
     /// # Errors

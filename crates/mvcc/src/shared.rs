@@ -19,6 +19,8 @@
 //!
 //! Lock order: index, then pins or retained views, then those of the backend. None is held while a row is read.
 
+mod count;
+
 use std::{
     collections::BTreeMap,
     ops::ControlFlow,
@@ -33,6 +35,7 @@ use backend::{
     schema::{Revision, RowKey},
 };
 
+use self::count::RecentCounts;
 use crate::{
     Error, KeyRange, RequestError, Rules, StorageError,
     allowance::Allowance,
@@ -63,6 +66,7 @@ pub(crate) struct Shared {
     pins: Mutex<BTreeMap<i64, usize>>,
     pub(crate) hashes: Mutex<HashCache>,
     pub(crate) retained: Retained,
+    recent_counts: RecentCounts,
 }
 
 /// The state that changes as a whole when a raft snapshot is installed.
@@ -89,6 +93,7 @@ impl Shared {
             pins: Mutex::default(),
             hashes: Mutex::default(),
             retained: Retained::default(),
+            recent_counts: RecentCounts::default(),
         }
     }
 
@@ -347,35 +352,23 @@ impl<'s> Source<'s> {
         let mut run = Vec::new();
         // Start of the next run: the last key visited plus a zero byte, which is the next possible key.
         let mut next: Option<Vec<u8>> = None;
-        let mut is_sated = false;
         loop {
-            let rest = match (&next, range) {
-                (None, range) => range,
-                (Some(next), KeyRange::Until(_, end)) => KeyRange::Until(next, end),
-                (Some(next), KeyRange::From(_)) => KeyRange::From(next),
-                (Some(_), KeyRange::Single(_)) => break,
-            };
+            let rest = next.as_deref().map_or(range, |next| range.rest_from(next));
             let mut seen = 0;
+            let mut is_sated = false;
             let mut resume = None;
             let _ = self.content()?.index.visit(rest, at, &mut |key, found| {
                 count += 1;
                 seen += 1;
-                if !is_sated {
-                    match want(key, found) {
-                        Wanted::Yes => run.push(found),
-                        Wanted::No => {}
-                        Wanted::NoMore => is_sated = true,
-                    }
+                match want(key, found) {
+                    Wanted::Yes => run.push(found),
+                    Wanted::No => {}
+                    Wanted::NoMore => is_sated = true,
                 }
-                if is_sated && !self.counts {
-                    return ControlFlow::Break(());
-                }
-                if seen < KEYS_PER_LOCK {
+                if !is_sated && seen < KEYS_PER_LOCK {
                     return ControlFlow::Continue(());
                 }
-                let mut key = key.to_vec();
-                key.push(0);
-                resume = Some(key);
+                resume = Some([key, &[0]].concat());
                 ControlFlow::Break(())
             });
             if !run.is_empty() {
@@ -383,11 +376,16 @@ impl<'s> Source<'s> {
                 run.clear();
             }
             match resume {
+                Some(key) if is_sated => {
+                    if self.counts && self.fits(0) {
+                        count += self.count(range.rest_from(&key), at, count)?;
+                    }
+                    return Ok(count);
+                }
                 Some(key) if self.may_continue() => next = Some(key),
-                Some(_) | None => break,
+                Some(_) | None => return Ok(count),
             }
         }
-        Ok(count)
     }
 
     /// Reads the row for a revision found in the index. To read many rows, use [`Source::rows`].

@@ -15,6 +15,8 @@
 
 use backend::schema::Revision;
 
+use crate::packed::{Tallied, Tally};
+
 /// Result of looking up a key at a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Found {
@@ -253,6 +255,21 @@ impl Entry {
             Entry::History(history) => {
                 history.open.as_ref().or(history.closed.last()).map(|generation| generation.last)
             }
+        }
+    }
+}
+
+/// A compaction may move `stable_from` up to its own revision. The runs need not follow, since no reader is below that.
+impl Tallied for Entry {
+    fn tally(&self) -> Tally {
+        match self {
+            Entry::SinglePut { main, .. } => Tally { live: 1, stable_from: *main },
+            Entry::History(history) => match (&history.open, history.closed.last()) {
+                // Not `created`: it comes from a row on disk, and `find` does not rely on it either.
+                (Some(open), _) => Tally { live: 1, stable_from: open.first().main },
+                (None, Some(closed)) => Tally { live: 0, stable_from: closed.last.main },
+                (None, None) => Tally::default(),
+            },
         }
     }
 }

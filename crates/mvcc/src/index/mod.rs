@@ -11,12 +11,15 @@
 
 mod history;
 
-use std::{cell::Cell, ops::ControlFlow};
+use std::ops::ControlFlow;
 
 use backend::schema::Revision;
 
 use self::history::Entry;
-use crate::{KeyRange, packed::PackedMap};
+use crate::{
+    KeyRange,
+    packed::{PackedMap, PartialCount},
+};
 
 pub(crate) use self::history::{Found, KeptRow};
 
@@ -37,8 +40,6 @@ pub(crate) enum RestoredChange {
 #[derive(Debug, Default)]
 pub(crate) struct KeyIndex {
     keys: PackedMap<Entry>,
-    /// Number of existing keys, whose last change is not a tombstone.
-    live: usize,
     /// Compaction may have removed history below this revision.
     incomplete_below: i64,
 }
@@ -46,7 +47,7 @@ pub(crate) struct KeyIndex {
 impl KeyIndex {
     /// Returns the number of existing keys.
     pub(crate) fn live(&self) -> usize {
-        self.live
+        self.keys.live()
     }
 
     /// Returns the number of keys, including deleted ones that compaction has not removed yet.
@@ -95,6 +96,21 @@ impl KeyIndex {
         })
     }
 
+    /// Counts the keys of `range` that exist at main revision `at`. Stops after about the work of visiting `keys_max` keys.
+    pub(crate) fn count(&self, range: KeyRange<'_>, at: i64, keys_max: usize) -> PartialCount {
+        let end = match range {
+            KeyRange::Single(key) => {
+                return PartialCount {
+                    count: usize::from(self.find(key, at).is_some()),
+                    rest: None,
+                };
+            }
+            KeyRange::Until(_, end) => Some(end),
+            KeyRange::From(_) => None,
+        };
+        self.keys.count(range.start(), end, at, keys_max, |entry| entry.find(at).is_some())
+    }
+
     /// Whether a compaction at `at` would keep any row of any key.
     ///
     /// `with_tombstones` distinguishes two cases in etcd: a compaction keeps the tombstone at its own revision, HashKV
@@ -119,7 +135,7 @@ impl KeyIndex {
 
     /// Records a put. Returns the create revision and the new version of the key.
     pub(crate) fn put(&mut self, key: &[u8], revision: Revision) -> Found {
-        let made = self.keys.update_or_insert(
+        self.keys.update_or_insert(
             key,
             |entry| entry.put(revision),
             || {
@@ -128,16 +144,12 @@ impl KeyIndex {
                     Found { modified: revision, created: revision.main, version: 1 },
                 )
             },
-        );
-        self.live += usize::from(made.version == 1);
-        made
+        )
     }
 
     /// Records a deletion. Returns whether the key existed.
     pub(crate) fn tombstone(&mut self, key: &[u8], revision: Revision) -> bool {
-        let existed = self.keys.get_mut(key).is_some_and(|entry| entry.tombstone(revision));
-        self.live -= usize::from(existed);
-        existed
+        self.keys.update(key, |entry| entry.tombstone(revision)).unwrap_or(false)
     }
 
     /// Adds rows that were read from disk, in ascending order of their keys. The rows of a key must come in the order of their
@@ -146,7 +158,6 @@ impl KeyIndex {
     /// Ignores rows that cannot be right: a tombstone directly after a tombstone, and a row that is not newer than the
     /// previous one. Compactions of older versions may leave the tombstone of a missing key. etcd logs it and continues.
     pub(crate) fn restore<'k>(&mut self, rows: impl Iterator<Item = (&'k [u8], RestoredRow)>) {
-        let live = Cell::new(self.live);
         self.keys.merge(
             rows,
             |entry, RestoredRow { revision, change }| {
@@ -155,23 +166,20 @@ impl KeyIndex {
                 }
                 match change {
                     RestoredChange::Put { .. } => {
-                        let is_created = entry.put(revision).version == 1;
-                        live.set(live.get() + usize::from(is_created));
+                        entry.put(revision);
                     }
                     RestoredChange::Tombstone => {
-                        live.set(live.get() - usize::from(entry.tombstone(revision)));
+                        entry.tombstone(revision);
                     }
                 }
             },
             |RestoredRow { revision, change }| match change {
                 RestoredChange::Put { create_revision, version } => {
-                    live.set(live.get() + 1);
                     Entry::restored(revision, create_revision, version)
                 }
                 RestoredChange::Tombstone => Entry::restored_tombstone(revision),
             },
         );
-        self.live = live.get();
     }
 
     /// Announces a compaction at `at`: from now on, answers below it are incomplete.

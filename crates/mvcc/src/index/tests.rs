@@ -44,6 +44,17 @@ fn collect(index: &KeyIndex, range: KeyRange<'_>, at: i64) -> Vec<(Vec<u8>, Foun
     seen
 }
 
+/// Counts in steps of `keys_max` keys.
+fn count(index: &KeyIndex, range: KeyRange<'_>, at: i64, keys_max: usize) -> usize {
+    let mut part = index.count(range, at, keys_max);
+    let mut count = part.count;
+    while let Some(rest) = part.rest {
+        part = index.count(range.rest_from(&rest), at, keys_max);
+        count += part.count;
+    }
+    count
+}
+
 fn compact(index: &mut KeyIndex, at: i64) {
     index.begin_compaction(at);
     let mut cursor = Box::default();
@@ -132,6 +143,7 @@ proptest! {
                     let (low, high) = (key_of(u16::from(part)), key_of(u16::from(part) * 3));
                     for range in [KeyRange::From(b""), KeyRange::Until(&low, &high), KeyRange::Single(&low)] {
                         prop_assert_eq!(collect(&index, range, at), naive.visit(range, at));
+                        prop_assert_eq!(count(&index, range, at, usize::from(part)), naive.visit(range, at).len());
                     }
                 }
             }
@@ -178,6 +190,7 @@ proptest! {
         for at in from..=revision {
             let all = KeyRange::From(b"");
             prop_assert_eq!(collect(&restored, all, at), collect(&index, all, at), "at {}", at);
+            prop_assert_eq!(count(&restored, all, at, 100), collect(&index, all, at).len(), "at {}", at);
             prop_assert_eq!(restored.keeps_any(at, false), index.keeps_any(at, false));
         }
         prop_assert_eq!((restored.len(), restored.live()), (index.len(), index.live()));

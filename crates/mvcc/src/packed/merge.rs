@@ -5,9 +5,11 @@
 
 use std::vec;
 
-use super::{BRANCH_LEAVES, Branch, LEAF_KEYS, Leaf, PackedMap, RUN_BYTES, Run, separator};
+use super::{
+    BRANCH_LEAVES, Branch, LEAF_KEYS, Leaf, PackedMap, RUN_BYTES, Run, Tallied, separator,
+};
 
-impl<T> PackedMap<T> {
+impl<T: Tallied> PackedMap<T> {
     /// Applies changes, which must be in ascending order of their keys. Those of equal keys are applied one after the other.
     ///
     /// The memory for the old leaves is freed on the way.
@@ -50,7 +52,7 @@ struct SourceLeaf<T> {
     values: vec::IntoIter<T>,
 }
 
-impl<T> Source<T> {
+impl<T: Tallied> Source<T> {
     fn new(map: PackedMap<T>) -> Self {
         Source {
             branches: map.root.values.into_iter(),
@@ -89,7 +91,7 @@ impl<T> Source<T> {
     }
 }
 
-impl<T> SourceLeaf<T> {
+impl<T: Tallied> SourceLeaf<T> {
     fn new(leaf: Leaf<T>) -> Self {
         SourceLeaf { bytes: leaf.bytes, ends: leaf.ends, values: leaf.values.into_iter() }
     }
@@ -129,7 +131,7 @@ struct Builder<T> {
     before: Vec<u8>,
 }
 
-impl<T> Builder<T> {
+impl<T: Tallied> Builder<T> {
     fn new() -> Self {
         Builder {
             root: Run::default(),
@@ -229,7 +231,11 @@ impl<T> Builder<T> {
     fn finish(mut self) -> PackedMap<T> {
         self.close_leaf();
         self.close_branch();
-        if self.root.len() == 0 { PackedMap::default() } else { PackedMap { root: self.root } }
+        if self.root.len() == 0 {
+            PackedMap::default()
+        } else {
+            PackedMap { root: self.root.take() }
+        }
     }
 }
 
@@ -240,9 +246,15 @@ mod tests {
     use proptest::prelude::*;
 
     use crate::packed::{
-        PackedMap,
+        PackedMap, Tallied, Tally,
         tests::{check_shape, key},
     };
+
+    impl Tallied for Vec<u32> {
+        fn tally(&self) -> Tally {
+            Tally { live: self.len() % 2, stable_from: self.last().copied().map_or(0, i64::from) }
+        }
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: crate::cases(24), failure_persistence: None, ..ProptestConfig::default() })]

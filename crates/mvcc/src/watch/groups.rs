@@ -5,10 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::intervals::{Interval, Intervals};
-use crate::packed::PackedMap;
+use crate::packed::{PackedMap, Tallied, Tally};
 
 /// Number of a group.
 pub(super) type GroupId = u32;
+
+/// Groups have no history: each is live for as long as it is in the map.
+impl Tallied for GroupId {
+    fn tally(&self) -> Tally {
+        Tally { live: 1, stable_from: 0 }
+    }
+}
 
 /// The key or interval that a group watches.
 #[derive(Debug, Clone, PartialEq, Eq)]

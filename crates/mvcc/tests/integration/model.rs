@@ -560,12 +560,17 @@ fn range_if_little_gives_up_large_requests() {
     for number in 2000..2100 {
         fixture.put(&put(number, 1), &BTreeSet::new()).unwrap();
     }
-    assert_eq!(fixture.reader.range_if_quick(&all(true, 1)).unwrap(), None, "it counts them all");
+    let page = fixture.reader.range_if_quick(&all(true, 1)).unwrap().expect("counting is quick");
+    assert_eq!((page.kvs.len(), page.count), (1, 2100));
+    let filtered = RangeRequest { min_mod_revision: i64::MAX, ..all(true, 1) };
+    assert_eq!(fixture.reader.range_if_quick(&filtered).unwrap(), None, "it visits every key");
     let page = fixture.reader.range_page(&all(true, 1)).unwrap();
     assert_eq!((page.kvs.len(), page.more), (1, true));
-    let ops = vec![op(Request::RequestRange(all(false, 1)))];
-    let txn = TxnRequest { success: ops, ..TxnRequest::default() };
-    assert_eq!(fixture.reader.txn_if_quick(&txn).unwrap(), None);
+    for (request, is_quick) in [(all(true, 1), true), (filtered, false)] {
+        let ops = vec![op(Request::RequestRange(request))];
+        let txn = TxnRequest { success: ops, ..TxnRequest::default() };
+        assert_eq!(fixture.reader.txn_if_quick(&txn).unwrap().is_some(), is_quick);
+    }
 }
 
 /// Returns a store whose pairs end at many places near the end of a chunk, and the request for all of them.
