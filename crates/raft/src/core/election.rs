@@ -123,9 +123,15 @@ impl<S: Storage> Core<S> {
         }
         self.election_elapsed = self.election_elapsed.saturating_add(1);
         let timeout = self.election_timeout.saturating_add(self.campaign_delay());
-        if self.is_promotable() && self.election_elapsed >= timeout {
+        if self.election_elapsed < timeout {
+            return;
+        }
+        if self.is_promotable() {
             self.election_elapsed = 0;
             self.campaign();
+        } else if self.is_learner && self.config.compat == CompatMode::Hardened {
+            // A voter forgets its leader when it campaigns. Clients that require a leader must leave a cut-off learner too.
+            self.forget_leader();
         }
     }
 
