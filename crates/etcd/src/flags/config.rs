@@ -367,6 +367,7 @@ pub(super) fn build(
         unsafe_no_fsync: get.boolean("unsafe-no-fsync")?,
         socket_reuse_port: get.boolean("socket-reuse-port")?,
         stops_grpc_on_defrag: gates.is_on("StopGRPCServiceOnDefrag"),
+        learner_serve_reads: get.boolean("learner-serve-reads")?,
         auto_promote_learners: gates.is_on("AutoPromoteLearners"),
         prioritizes_revocations: gates.is_on("PriorityRequest"),
         binds_advertised_address: gates.is_on("SetMemberLocalAddr"),

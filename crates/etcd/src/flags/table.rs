@@ -451,6 +451,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "Start as a single-member cluster, and remove the other members.",
     ),
     flag("max-learners", Signed, "1", Full, "Maximum number of learners in the cluster, from 3.6 on.").since(6),
+    flag("learner-serve-reads", Bool, "false", Full, "As a learner, serve linearizable reads and watches, and stay a learner until promoted by hand.").retcd_only(),
     flag(
         "emulated-version",
         Text,

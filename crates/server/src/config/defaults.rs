@@ -84,6 +84,7 @@ impl Config {
             unsafe_no_fsync: false,
             socket_reuse_port: false,
             stops_grpc_on_defrag: false,
+            learner_serve_reads: false,
             auto_promote_learners: false,
             prioritizes_revocations: false,
             binds_advertised_address: false,

@@ -233,6 +233,8 @@ pub struct Config {
     pub socket_reuse_port: bool,
     /// Whether the health service reports NOT_SERVING while the database is defragmented.
     pub stops_grpc_on_defrag: bool,
+    /// Whether this member, as a learner, serves linearizable reads and watches, and is not promoted automatically.
+    pub learner_serve_reads: bool,
     /// Whether this member, as the leader, promotes learners that have caught up.
     pub auto_promote_learners: bool,
     /// Whether lease revocations are still proposed when the state machine is too far behind the log for other requests

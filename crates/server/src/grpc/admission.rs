@@ -51,7 +51,8 @@ pub(super) async fn reserve_memory(
     let Some(shape) = shape.filter(|shape| shape.elements > MANY_ELEMENTS) else {
         return Ok((message.len() >= LARGE_BYTES).then(|| pool.force(message.len())));
     };
-    check_member(call, false)?;
+    // The transaction may be read-only. It is checked again when it is decoded.
+    check_member(call, false, &|| true)?;
     if shape.longest_list > server.config.max_txn_ops as usize {
         return Err(Error::TooManyOps.into());
     }
@@ -62,7 +63,7 @@ pub(super) async fn reserve_memory(
 /// Makes all checks that follow decoding.
 pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Status> {
     let (server, method) = (call.server(), call.method());
-    check_member(call, request.is_serializable())?;
+    check_member(call, request.is_serializable(), &|| request.is_read_only())?;
     if method.checks_quota {
         check_quota(server, request.cost_bytes())?;
     }
@@ -71,7 +72,7 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
     let allowed = match method.permission {
         Permission::Anyone | Permission::Keys | Permission::OnApply => return Ok(()),
         Permission::User => access.require_identity(credentials).await,
-        Permission::RootToChange if request.only_lists() => {
+        Permission::RootToChange if request.is_read_only() => {
             access.require_identity(credentials).await
         }
         Permission::Root | Permission::RootRawErrors | Permission::RootToChange => {
@@ -88,7 +89,11 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
 }
 
 /// Checks that this member may serve the call now.
-fn check_member(call: &Call, is_serializable: bool) -> Result<(), Status> {
+fn check_member(
+    call: &Call,
+    is_serializable: bool,
+    is_read_only: &dyn Fn() -> bool,
+) -> Result<(), Status> {
     let server = call.server();
     if server.quarantine.is_active() && !call.method().in_quarantine {
         // `etcdctl snapshot save` has one endpoint and no timeout, and would retry `Unavailable` silently for ever.
@@ -97,12 +102,14 @@ fn check_member(call: &Call, is_serializable: bool) -> Result<(), Status> {
         }
         return Err(Status::unavailable(quarantine::MESSAGE));
     }
-    let learner_serves = match call.method().learner {
+    let learner_serves = || match call.method().learner {
         Learner::Never => false,
-        Learner::Serializable => is_serializable,
+        Learner::Serializable => is_serializable || server.config.learner_serve_reads,
+        Learner::WithFlag => server.config.learner_serve_reads,
+        Learner::ReadOnly => server.config.learner_serve_reads && is_read_only(),
         Learner::Always => true,
     };
-    if !learner_serves && server.raft.status.is_learner() {
+    if server.raft.status.is_learner() && !learner_serves() {
         let has_precondition_codes = server.local.version.has_precondition_codes();
         return Err(Error::NotSupportedForLearner.status_with(has_precondition_codes));
     }

@@ -42,7 +42,7 @@ pub(super) trait Request: Message + Default + 'static {
     }
 
     /// Returns true if the request changes nothing, although its method can.
-    fn only_lists(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         false
     }
 
@@ -149,6 +149,10 @@ impl Request for pb::TxnRequest {
         }
     }
 
+    fn is_read_only(&self) -> bool {
+        kv::is_read_only(self)
+    }
+
     fn cost_bytes(&self) -> u64 {
         quota::txn_cost(self)
     }
@@ -176,7 +180,7 @@ impl Request for pb::LeaseGrantRequest {
 }
 
 impl Request for pb::AlarmRequest {
-    fn only_lists(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         self.action == i32::from(AlarmAction::Get)
     }
 }

@@ -79,7 +79,12 @@ pub(super) enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Learner {
     Never,
+    /// Serializable requests, and all with `--learner-serve-reads`.
     Serializable,
+    /// All requests with `--learner-serve-reads`.
+    WithFlag,
+    /// Read-only requests with `--learner-serve-reads`.
+    ReadOnly,
     Always,
 }
 
@@ -165,10 +170,10 @@ pub(super) static METHODS: &[Method] = methods! {
     "etcdserverpb.KV" {
         Range                Unary         Serializable  Keys           kv::range;
         Put                  Unary         Never         Keys           kv::put, memory: Memory::Message, checks_quota: true;
-        Txn                  Unary         Never         Keys           kv::txn, memory: Memory::Operations, checks_quota: true;
+        Txn                  Unary         ReadOnly      Keys           kv::txn, memory: Memory::Operations, checks_quota: true;
         DeleteRange          Unary         Never         Keys           kv::delete_range, memory: Memory::Message;
         Compact              Unary         Never         Root           kv::compact;
-        RangeStream          ServerStream  Never         Keys           range_stream::start, exists_in: Version::has_range_stream;
+        RangeStream          ServerStream  WithFlag      Keys           range_stream::start, exists_in: Version::has_range_stream;
     }
     "etcdserverpb.Lease" {
         LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true;
@@ -178,7 +183,7 @@ pub(super) static METHODS: &[Method] = methods! {
         LeaseLeases          Unary         Never         Keys           lease::lease_leases;
     }
     "etcdserverpb.Watch" {
-        Watch                BidiStream    Never         Keys           watch::start;
+        Watch                BidiStream    WithFlag      Keys           watch::start;
     }
     "etcdserverpb.Cluster" {
         MemberList           Unary         Never         User           cluster::member_list, in_quarantine: true;
@@ -189,7 +194,7 @@ pub(super) static METHODS: &[Method] = methods! {
     }
     "etcdserverpb.Maintenance" {
         Status               Unary         Always        User           maintenance::status, in_quarantine: true;
-        Alarm                Unary         Never         RootToChange   maintenance::alarm, in_quarantine: true;
+        Alarm                Unary         ReadOnly      RootToChange   maintenance::alarm, in_quarantine: true;
         Defragment           Unary         Never         RootRawErrors  maintenance::defragment;
         Hash                 Unary         Never         RootRawErrors  maintenance::hash, in_quarantine: true;
         HashKV               Unary         Never         RootRawErrors  maintenance::hash_kv, in_quarantine: true;
@@ -198,7 +203,7 @@ pub(super) static METHODS: &[Method] = methods! {
         Downgrade            Unary         Never         Root           maintenance::downgrade;
     }
     "etcdserverpb.Auth" {
-        Authenticate         Unary         Never         Anyone         auth::authenticate, in_quarantine: true;
+        Authenticate         Unary         WithFlag      Anyone         auth::authenticate, in_quarantine: true;
         AuthEnable           Unary         Never         OnApply        auth::auth_enable;
         AuthDisable          Unary         Never         OnApply        auth::auth_disable;
         AuthStatus           Unary         Never         OnApply        auth::auth_status;
@@ -228,9 +233,9 @@ pub(super) static METHODS: &[Method] = methods! {
         Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false;
     }
     "grpc.health.v1.Health" {
-        Check                Unary         Never         Anyone         health::check, in_quarantine: true;
-        List                 Unary         Never         Anyone         health::list, in_quarantine: true;
-        Watch                ServerStream  Never         Anyone         health::watch, in_quarantine: true;
+        Check                Unary         WithFlag      Anyone         health::check, in_quarantine: true;
+        List                 Unary         WithFlag      Anyone         health::list, in_quarantine: true;
+        Watch                ServerStream  WithFlag      Anyone         health::watch, in_quarantine: true;
     }
 };
 

@@ -1,4 +1,5 @@
 //! `--auto-join`: a member without data joins the running cluster as a learner, under a new id, and then promotes itself.
+//! With `--learner-serve-reads` it stays a learner.
 //!
 //! ```text
 //! each round: GET /members at the peer URLs of --initial-cluster ─► plan::survey ─┬─► bootstrap, alone
@@ -321,10 +322,12 @@ impl<'a> Newcomer<'a> {
     }
 }
 
-/// Asks for this learner's promotion until it is a voter. Returns false if it was removed instead.
+/// Asks for this learner's promotion until it is a voter; a learner that serves reads only waits until it has caught up. Returns false
+/// if it was removed instead.
 async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
     let id = server.local.member_id;
     let mut rounds = Rounds::new();
+    let stays_a_learner = server.config.learner_serve_reads;
     while own_row(server).is_none_or(|row| row.is_learner) {
         let attempt = async {
             // The leader's own check would accept a learner that lacks a tenth of the log.
@@ -339,9 +342,18 @@ async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
             if !has_caught_up {
                 return Err(Wait::CatchingUp);
             }
-            requests.promote(id).await.map(|()| true)
+            if !stays_a_learner {
+                requests.promote(id).await?;
+            }
+            Ok(true)
         };
         match attempt.await {
+            Ok(true) if stays_a_learner => {
+                tracing::info!(
+                    "auto-join: this member stays a learner, because of --learner-serve-reads"
+                );
+                return true;
+            }
             // This member applies its promotion a moment later.
             Ok(true) => sleep(PAUSE_MIN).await,
             // A learner that has received no entries knows no peer that could tell it.

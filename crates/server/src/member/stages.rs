@@ -35,6 +35,7 @@ use crate::pipeline::proposals::{Backlog, RequestIds, Waiters};
 use crate::pipeline::raft_status::RaftStatus;
 use crate::pipeline::reads::Reads;
 use crate::pipeline::{Pipeline, Work};
+use crate::state::jobs::Jobs;
 use crate::state::leases::Leases;
 use crate::state::v2::V2State;
 use crate::state::{LocalMember, RaftNode, Server, Storage};
@@ -159,7 +160,10 @@ impl Member {
             metrics: Arc::clone(&metrics),
             traces,
             forwarded_promotions: Default::default(),
-            jobs: watch::Sender::default(),
+            jobs: watch::Sender::new(Jobs {
+                learner_serves_reads: config.learner_serve_reads,
+                ..Jobs::default()
+            }),
             quarantine: Default::default(),
             websocket_tasks: Arc::default(),
             config,

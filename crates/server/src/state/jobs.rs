@@ -29,4 +29,7 @@ pub(crate) struct Jobs {
     pub(crate) history_ids: HistoryIds,
     /// Scrubbing found that the member's data is damaged. It does not serve, lead or take backups.
     pub(crate) is_quarantined: bool,
+    /// The member runs with `--learner-serve-reads`. If it is a learner, it is meant to stay one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) learner_serves_reads: bool,
 }

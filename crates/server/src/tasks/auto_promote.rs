@@ -6,6 +6,7 @@
 
 mod policy;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -21,10 +22,11 @@ pub(crate) async fn run(server: Arc<Server>) {
     }
     let mut planner = Planner::new(server.config.election);
     let epoch = Instant::now();
+    let mut exclusions = BTreeMap::new();
     loop {
         tokio::time::sleep(server.config.heartbeat).await;
         if let Some(id) = planner.observe(&sample(&server).await, epoch.elapsed()) {
-            promote(&server, id).await;
+            promote(&server, id, &mut exclusions).await;
         }
     }
 }
@@ -52,12 +54,15 @@ async fn sample(server: &Server) -> Sample {
     sample
 }
 
-async fn promote(server: &Arc<Server>, id: u64) {
+/// `exclusions` has the reason that was last logged for each learner, because a learner may stay one for good.
+async fn promote(server: &Arc<Server>, id: u64, exclusions: &mut BTreeMap<u64, &'static str>) {
     let member_id = format!("{id:x}");
     let statuses = peer_jobs::fetch(server).await;
     let Some((_, status)) = statuses.iter().find(|(peer, _)| *peer == id) else { return };
     if let Some(reason) = policy::exclusion(status) {
-        tracing::info!(member_id, reason, "learner has caught up, but is not promoted");
+        if exclusions.insert(id, reason) != Some(reason) {
+            tracing::info!(member_id, reason, "learner has caught up, but is not promoted");
+        }
         return;
     }
     let promotion = membership::promote_as_leader(server, id);

@@ -105,6 +105,25 @@ impl Trial {
         Ok(())
     }
 
+    /// Adds clients that only read and watch, and only at this node.
+    pub fn add_readers(&mut self, index: usize) -> Result<()> {
+        let api = self.cluster.nodes()[index].api();
+        self.load.as_mut().context("no clients")?.add_readers(index, api);
+        Ok(())
+    }
+
+    /// Waits until a node has answered `count` more linearizable reads.
+    pub async fn wait_reads(&self, index: usize, count: usize) -> Result<()> {
+        let load = self.load.as_ref().context("no clients")?;
+        let target = load.linearizable_reads(index) + count;
+        let deadline = Instant::now() + HEALTHY_TIMEOUT;
+        while load.linearizable_reads(index) < target {
+            ensure!(Instant::now() < deadline, "node {index} answers no linearizable reads");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    }
+
     /// Repairs all links, ends the load, checks everything, and returns the hash that all members agree on.
     pub async fn finish(&mut self) -> Result<HashAt> {
         let mut load = self.load.take().context("no clients")?;

@@ -32,6 +32,9 @@ const WATCH_POLL: Duration = Duration::from_millis(100);
 /// How many revisions a watch may start in the past.
 const BACK_MAX: i64 = 100;
 
+/// Number of clients, and of watches, that [`Workload::add_readers`] adds. Three watches cover all kinds of ranges.
+const READERS: usize = 3;
+
 /// Settings of a workload.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -136,6 +139,7 @@ impl Workload {
             random: Random::new(random.number()),
             id,
             sequence: 0,
+            only_reads_at: None,
         };
         let (readers, leases) = (shared.config.clients, shared.config.leases);
         let mut clients: Vec<_> =
@@ -145,6 +149,34 @@ impl Workload {
             .map(|id| tokio::spawn(client(readers + leases + id).watch()))
             .collect();
         Self { shared, phase, clients, watches }
+    }
+
+    /// Adds clients that only read and watch, and only at this member.
+    pub fn add_readers(&mut self, member: usize, api: &Api) {
+        let mut random = Random::new(self.shared.config.seed);
+        let first = self.clients.len() + self.watches.len();
+        let mut client = |id: usize| Client {
+            shared: Arc::clone(&self.shared),
+            phase: self.phase.subscribe(),
+            random: Random::new(random.number()),
+            id,
+            sequence: 0,
+            only_reads_at: Some((member, api.clone())),
+        };
+        for id in first..first + READERS {
+            self.clients.push(tokio::spawn(client(id).operate()));
+            self.watches.push(tokio::spawn(client(id + READERS).watch()));
+        }
+    }
+
+    /// Number of linearizable reads that a member has answered so far.
+    pub fn linearizable_reads(&self, member: usize) -> usize {
+        let counts = |operation: &&Operation| {
+            operation.member == member
+                && matches!(operation.action, Action::Read { is_serializable: false, .. })
+                && matches!(operation.outcome, Outcome::Done { .. })
+        };
+        lock(&self.shared.recorded).history.operations.iter().filter(counts).count()
     }
 
     /// Replaces the connections after a change of the membership.
@@ -201,6 +233,8 @@ struct Client {
     random: Random,
     id: usize,
     sequence: u64,
+    /// The member of a client that does not write, and never switches.
+    only_reads_at: Option<(usize, Api)>,
 }
 
 impl Client {
@@ -210,6 +244,9 @@ impl Client {
 
     /// Chooses a member: the preferred one, or the next one that was not removed.
     fn member(&self, preferred: usize) -> Option<(usize, Api)> {
+        if self.only_reads_at.is_some() {
+            return self.only_reads_at.clone();
+        }
         let endpoints = lock(&self.shared.endpoints);
         let count = endpoints.len();
         (0..count)
@@ -270,7 +307,8 @@ impl Client {
 
     fn action(&mut self, last_seen: &(Bytes, i64)) -> Action {
         let key = self.key();
-        match self.random.below(100) {
+        let first = if self.only_reads_at.is_some() { 60 } else { 0 };
+        match first + self.random.below(100 - first) {
             0..=24 => Action::Put { key, value: self.unique().into(), lease: 0 },
             25..=31 => {
                 let next =

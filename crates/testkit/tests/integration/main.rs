@@ -17,6 +17,7 @@ mod faulty;
 mod hostile;
 mod http;
 mod kill;
+mod learner_reads;
 mod metrics;
 mod point_in_time;
 mod recover;

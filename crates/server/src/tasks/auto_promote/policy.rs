@@ -71,6 +71,9 @@ pub(super) fn exclusion(status: &PeerJobs) -> Option<&'static str> {
     match status {
         PeerJobs::Unreachable => Some("its status request failed"),
         PeerJobs::Known(jobs) if jobs.is_quarantined => Some("it is quarantined"),
+        PeerJobs::Known(jobs) if jobs.learner_serves_reads => {
+            Some("it runs with --learner-serve-reads")
+        }
         PeerJobs::Known(_) | PeerJobs::Unsupported => None,
     }
 }

@@ -213,6 +213,13 @@ impl Cluster {
         self.config.flags = flags;
     }
 
+    /// Sends this token with all further requests to the present nodes.
+    pub fn set_token(&mut self, token: &str) {
+        for node in &mut self.nodes {
+            node.api = node.api.with_token(Some(token));
+        }
+    }
+
     /// Returns the nodes that were started since the last call, and when.
     pub(crate) fn take_starts(&mut self) -> Vec<(usize, Instant)> {
         std::mem::take(&mut self.starts)
