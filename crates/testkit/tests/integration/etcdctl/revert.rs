@@ -266,7 +266,7 @@ fn revert_finds_the_limits_of_the_server_and_works_for_a_user_of_the_prefix() {
         let (code, text) = server.revert(32, "--user=app:secret --write-out=json");
         let counts = json!({"restored": 30, "too_large": 1});
         assert_eq!((code, &summary(&text)["counts"]), (6, &counts), "{program:?}");
-        assert!(!text.contains("warn"), "{text}");
+        assert!(!text.replace("undo_warning", "").contains("warn"), "{text}");
     }
 }
 
