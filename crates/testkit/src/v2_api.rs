@@ -79,18 +79,28 @@ impl Request {
 
     /// Sends the request on a connection of its own.
     pub(crate) fn send(&self, endpoint: &str) -> Result<BufReader<TcpStream>> {
+        self.send_below("/v2/keys", endpoint)
+    }
+
+    fn send_below(&self, prefix: &str, endpoint: &str) -> Result<BufReader<TcpStream>> {
         let Self { method, target, form } = self;
         let mut stream = TcpStream::connect(endpoint).context("connect")?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         let request = format!(
-            "{method} /v2/keys{target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+            "{method} {prefix}{target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
              Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
             form.len()
         );
         stream.write_all(request.as_bytes())?;
         Ok(BufReader::new(stream))
     }
+}
+
+/// Returns whether the member has set the cluster version. That is a write to the v2 store, which may come after it is ready.
+pub(crate) fn has_cluster_version(endpoint: &str) -> Result<bool> {
+    let answer = Answer::read(Request::get("").send_below("/version", endpoint)?)?;
+    Ok(answer.body["etcdcluster"].as_str().context("no cluster version")? != "not_decided")
 }
 
 /// A response.
@@ -164,7 +174,8 @@ impl Answer {
     }
 }
 
-/// Compares two bodies. The times of a TTL differ a little, and directories that are not sorted have any order.
+/// Compares two bodies. Directories that are not sorted have any order. TTLs differ by the time between the two requests or, in past
+/// events, between the two restarts; the TTLs of different requests are further apart than that.
 fn is_same(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Object(left), Value::Object(right)) => {
@@ -174,7 +185,7 @@ fn is_same(left: &Value, right: &Value) -> bool {
                     ("expiration", Some(_)) => true,
                     ("ttl", Some(other)) => {
                         let seconds = |value: &Value| value.as_i64().unwrap_or(i64::MIN);
-                        seconds(value).abs_diff(seconds(other)) <= 1
+                        seconds(value).abs_diff(seconds(other)) <= TIMEOUT.as_secs()
                     }
                     ("nodes", Some(other)) => is_same(&sorted(value), &sorted(other)),
                     (_, Some(other)) => is_same(value, other),

@@ -12,9 +12,9 @@ use super::run::{start_two, stop};
 use crate::cluster::Kind;
 use crate::member::Member;
 use crate::random::Random;
-use crate::v2_api::{Answer, KEYS, Request};
+use crate::v2_api::{Answer, KEYS, Request, has_cluster_version};
 
-/// Longest wait for a key to expire.
+/// Longest wait for the cluster version, or for a key to expire.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const PHASES: usize = 3;
 
@@ -32,6 +32,7 @@ pub fn run_v2(left: &Kind, right: &Kind, requests: u64, seed: u64) -> Result<u64
     for phase in 0..PHASES {
         let members = start_two(&kinds, folder, &flags)?;
         let pair = Pair { kinds: &kinds, members: &members };
+        pair.wait_for_each("the cluster version", has_cluster_version)?;
         pair.ask("GET", "?recursive=true&sorted=true", "").context("after the start")?;
         for _ in 0..requests / PHASES as u64 {
             refusals += u64::from(pair.step(&mut random)? >= 400);
@@ -118,18 +119,25 @@ impl Pair<'_> {
         Ok(left.0.status)
     }
 
+    fn wait_for_each(&self, what: &str, is_done: impl Fn(&str) -> Result<bool>) -> Result<()> {
+        let begun = Instant::now();
+        for member in self.members {
+            while !is_done(&member.endpoint())? {
+                ensure!(begun.elapsed() < TIMEOUT, "timed out waiting for {what}");
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until both servers have deleted keys with a short TTL.
     fn expire(&self) -> Result<()> {
         self.ask("PUT", "/ttl", "dir=true&ttl=2")?;
         self.ask("PUT", "/ttl/a", "value=x&ttl=100")?;
         self.ask("PUT", "/ttl-b", "value=y&ttl=2")?;
-        let begun = Instant::now();
-        for member in self.members {
-            while Answer::read(Request::get("/ttl-b").send(&member.endpoint())?)?.status != 404 {
-                ensure!(begun.elapsed() < TIMEOUT, "a key with a TTL of two seconds stays");
-                std::thread::sleep(Duration::from_millis(50));
-            }
-        }
+        self.wait_for_each("the expiry of a key with a TTL of two seconds", |endpoint| {
+            Ok(Answer::read(Request::get("/ttl-b").send(endpoint)?)?.status == 404)
+        })?;
         self.ask("GET", "?recursive=true&sorted=true", "")?;
         self.ask("GET", "/ttl?wait=true&waitIndex=1", "").map(drop)
     }
