@@ -33,25 +33,13 @@ impl RetiredFile {
         Arc::strong_count(&self.file) > 1
     }
 
-    /// Truncates the file by `bytes`, unless it is in use. Returns true if nothing is left to do.
-    ///
-    /// A file that still has a name, such as an operator's hard link, is left unchanged. So is one that another process has open,
-    /// such as `cp`: its space is released when that process closes it.
+    /// Calls [`vfs::File::shrink_deleted`], unless the file is in use. Returns true if nothing is left to do.
     pub fn shrink(&self, bytes: u64) -> Result<bool, Error> {
         if self.is_in_use() {
             return Ok(false);
         }
         // Orders the last accesses of the readers before the truncation.
         fence(Ordering::Acquire);
-        let named = &self.file;
-        if !named.io("measure", named.file.is_private())? {
-            return Ok(true);
-        }
-        let len_bytes = named.io("measure", named.file.len_bytes())?.saturating_sub(bytes);
-        named.io("truncate", named.file.set_len(len_bytes))?;
-        // File systems free and discard the blocks at their next journal commit. Without a sync, those of many calls add up, and a
-        // later sync of another file waits for them all.
-        named.io("sync", named.file.sync_all())?;
-        Ok(len_bytes == 0)
+        self.file.io("truncate", self.file.file.shrink_deleted(bytes))
     }
 }

@@ -27,7 +27,7 @@ use crate::Environment;
 use crate::commit::Effect;
 
 /// Length of a pause, in durations of the step before it. The copy takes a quarter of the disk's time.
-const PAUSE_FACTOR: u32 = 3;
+pub const PAUSE_FACTOR: u32 = 3;
 
 /// Longest pause, so that a single slow sync does not delay the copy further.
 const PAUSE_MAX: Duration = Duration::from_millis(250);

@@ -62,6 +62,9 @@ pub trait Environment {
     /// An unneeded file was removed.
     fn purged(&mut self, _file: &str) {}
 
+    /// These segments were removed. Another thread than the log writer's should free their space.
+    fn segments_purged(&mut self, _segments: Vec<wal::PurgedSegment>) {}
+
     // The state machine.
 
     /// These committed entries are about to be applied.

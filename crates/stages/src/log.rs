@@ -196,8 +196,11 @@ impl LogWriter {
         self.purge_to = None;
         let segments = wal::purge(&files.parent, &files.name, files.segments_max)?;
         let snapshots = wal::snap::purge(&files.snap_dir, files.snapshots_max, index)?;
-        for name in segments.into_iter().chain(snapshots) {
-            env.purged(&name);
+        for name in segments.iter().map(|segment| &segment.name).chain(&snapshots) {
+            env.purged(name);
+        }
+        if !segments.is_empty() {
+            env.segments_purged(segments);
         }
         Ok(())
     }

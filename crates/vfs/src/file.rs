@@ -46,6 +46,22 @@ pub trait File: Send + Sync + fmt::Debug {
         Ok(false)
     }
 
+    /// Frees the last `bytes` of a deleted file. Returns true if nothing is left to do.
+    ///
+    /// Closing a deleted file frees all its blocks and cached pages at once, which delays the syncs of other files. A file that is
+    /// not [private](File::is_private) is left unchanged: it may be an operator's hard link, or `cp` may be reading it.
+    fn shrink_deleted(&self, bytes: u64) -> io::Result<bool> {
+        if !self.is_private()? {
+            return Ok(true);
+        }
+        let len_bytes = self.len_bytes()?.saturating_sub(bytes);
+        self.set_len(len_bytes)?;
+        // File systems free and discard the blocks at their next journal commit. Without a sync, those of many calls add up, and a
+        // later sync of another file waits for them all.
+        self.sync_all()?;
+        Ok(len_bytes == 0)
+    }
+
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len_bytes: u64) -> io::Result<()>;
 

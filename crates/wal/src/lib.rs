@@ -31,6 +31,7 @@ mod frame;
 pub mod fuzz;
 mod log;
 mod prealloc;
+mod purging;
 mod records;
 mod recover;
 mod scrub;
@@ -39,10 +40,11 @@ pub mod snap;
 
 pub use error::Error;
 pub use log::{
-    Appended, AppliedEntries, Batch, Options, Recovered, Repair, Unrepaired, Wal, exists, purge,
+    Appended, AppliedEntries, Batch, Options, Recovered, Repair, Unrepaired, Wal, exists,
     read_only, valid_snapshots,
 };
 pub use prealloc::Preallocator;
+pub use purging::{PurgedSegment, purge};
 pub use records::{RecordContent, Records, Summary, metadata};
 pub use scrub::{Scrub, Scrubber};
 

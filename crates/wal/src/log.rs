@@ -1,4 +1,4 @@
-//! The log's interface: create, open, append, cut, release, purge.
+//! The log's interface: create, open, append, cut, release.
 
 mod repair;
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::{raftpb, walpb};
-use vfs::{Dir, Lock, OpenMode};
+use vfs::{Dir, OpenMode};
 
 pub use self::repair::Unrepaired;
 use crate::frame::Encoder;
@@ -361,7 +361,7 @@ impl Wal {
         self.flush()
     }
 
-    /// Releases the locks of segments that only hold entries below `index`, so that [`purge`] may remove them. The
+    /// Releases the locks of segments that only hold entries below `index`, so that [`crate::purge`] may remove them. The
     /// newest segment that starts before `index` stays locked, because it may contain `index` itself.
     pub fn release_to(&mut self, index: u64) {
         // Release all segments before the last one whose first index is below `index`.
@@ -539,29 +539,6 @@ pub fn read_only(
 pub fn valid_snapshots(parent: &Arc<dyn Dir>, name: &str) -> Result<Vec<walpb::Snapshot>, Error> {
     let segments = recover::open_all(&open_dir(parent, name)?)?;
     recover::committed_snapshots(&mut LogReader::new(segments))
-}
-
-/// Removes the oldest segments that are not locked, while there are more than `keep` (0 keeps all). Returns their names.
-pub fn purge(parent: &Arc<dyn Dir>, name: &str, keep: usize) -> Result<Vec<String>, Error> {
-    let dir = open_dir(parent, name)?;
-    let names = segment::list(&dir)?;
-    let mut removed = Vec::new();
-    if keep == 0 {
-        return Ok(removed);
-    }
-    for name in names.iter().take(names.len().saturating_sub(keep)).map(ToString::to_string) {
-        let path = dir.path().join(&name).display().to_string();
-        let file =
-            dir.open(&name, OpenMode::ReadWrite).map_err(Error::io(&path, "open segment"))?;
-        if !file.try_lock(Lock::Record).map_err(Error::io(&path, "lock segment"))? {
-            break; // Still needed, and so are all later ones.
-        }
-        dir.remove(&name).map_err(Error::io(&path, "remove segment"))?;
-        // Sync after each one: after a crash, an earlier segment must not come back while a later one is missing.
-        dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))?;
-        removed.push(name);
-    }
-    Ok(removed)
 }
 
 pub(crate) fn open_dir(parent: &Arc<dyn Dir>, name: &str) -> Result<Arc<dyn Dir>, Error> {

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::activity::Activities;
 use super::response_memory::ResponseMemory;
+use super::wal_space;
 use crate::access::{Access, Passwords};
 use crate::config::Config;
 use crate::observe::apply_log::{self, ApplyLog};
@@ -49,8 +50,8 @@ pub(crate) struct MemberEnvironment {
     pub(crate) backend: backend::Reader,
     /// Revision of the last compaction that has removed all its rows.
     pub(crate) compacted: watch::Sender<i64>,
-    /// Wakes the thread that preallocates the next WAL segment.
-    pub(crate) preallocate: Sender<()>,
+    /// The thread that allocates and frees the space of WAL segments.
+    pub(crate) wal_space: Sender<wal_space::Job>,
     /// The watch stage, whose streams have to know when users lose permissions.
     pub(crate) watch: Sender<Work>,
     /// The v2 store, whose watchers have to look for events; `None` from 3.6 on.
@@ -232,7 +233,11 @@ impl Environment for MemberEnvironment {
     }
 
     fn segment_began(&mut self) {
-        self.preallocate.send_all([()]);
+        self.wal_space.send_all([wal_space::Job::Preallocate]);
+    }
+
+    fn segments_purged(&mut self, segments: Vec<wal::PurgedSegment>) {
+        self.wal_space.send_all([wal_space::Job::Free(segments)]);
     }
 
     fn snapshot_file_saved(&mut self, encoding: Duration, writing: Duration) {

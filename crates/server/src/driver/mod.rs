@@ -11,6 +11,7 @@
 //! The crate `stages` contains the logic of each thread. The modules [`node_loop`], [`log_writer`], [`apply`], [`committer`]
 //! and [`watching`] run it: they wait for work, pass it to their stage, and deliver the results. [`environment`] gives the
 //! stages the time, and writes log lines and metrics about them. [`activity`] shows whether their threads make progress.
+//! [`wal_space`] allocates and frees WAL segments, so that the log writer does not wait for that.
 //!
 //! Node loop, log writer and apply stage share one thread until the member learns of another member
 //! ([`stages::node`] explains why). Messages to and from other members go through [`crate::pipeline::peers`]. Their
@@ -30,6 +31,7 @@ pub(crate) mod environment;
 pub(crate) mod log_writer;
 pub(crate) mod node_loop;
 pub(crate) mod response_memory;
+pub(crate) mod wal_space;
 pub(crate) mod watching;
 
 use std::any::Any;

@@ -24,12 +24,12 @@ use crate::driver::environment::{CallbackState, MemberEnvironment};
 use crate::driver::node_loop::{INBOX_CAPACITY, NodeThread};
 use crate::driver::response_memory::ResponseMemory;
 use crate::driver::watching::Watching;
-use crate::driver::{Failure, Failures, committer};
+use crate::driver::{Failure, Failures, committer, wal_space};
 use crate::observe::apply_log::ApplyLog;
 use crate::observe::metrics::Metrics;
 use crate::observe::traces::Traces;
 use crate::pipeline::cluster_view::ClusterView;
-use crate::pipeline::mailbox::{Receiver, Wait, mailbox, sized_mailbox};
+use crate::pipeline::mailbox::{mailbox, sized_mailbox};
 use crate::pipeline::peers::Peers;
 use crate::pipeline::proposals::{Backlog, RequestIds, Waiters};
 use crate::pipeline::raft_status::RaftStatus;
@@ -93,7 +93,7 @@ impl Member {
         // These capacities have no effect: the senders use `send_all`, and limit the number of items themselves.
         let (commit_sender, commit_inbox) = mailbox(usize::MAX);
         let (watch_sender, watch_inbox) = mailbox(usize::MAX);
-        let (preallocate_sender, preallocate_inbox) = mailbox(1);
+        let (wal_space_sender, wal_space_inbox) = mailbox(usize::MAX);
 
         // An interrupted compaction reports its end itself.
         let finished_compaction =
@@ -177,7 +177,7 @@ impl Member {
 
         let (failures, failed) = Failures::channel(node_sender.clone());
         let preallocator = wal.preallocator();
-        preallocate_sender.send_all([()]);
+        wal_space_sender.send_all([wal_space::Job::Preallocate]);
         let feed = backup::feed(config, &limits);
         let env = MemberEnvironment {
             epoch,
@@ -193,7 +193,7 @@ impl Member {
             activities: Arc::clone(&activities),
             backend: backend.clone(),
             compacted: compacted.clone(),
-            preallocate: preallocate_sender,
+            wal_space: wal_space_sender,
             watch: watch_sender,
             v2,
             response_memory: ResponseMemory::new(&server),
@@ -291,8 +291,8 @@ impl Member {
         let hub = Arc::clone(&watching);
         let stages = vec![
             failures
-                .spawn("preallocate", move || -> Result<(), Failure> {
-                    preallocate(&preallocator, &preallocate_inbox);
+                .spawn("wal-space", move || -> Result<(), Failure> {
+                    wal_space::run(&preallocator, &wal_space_inbox);
                     Ok(())
                 })
                 .map_err(stage_error)?,
@@ -360,16 +360,4 @@ fn founded_alone(config: &Config, membership: &machine::Membership) -> bool {
         && config.initial_cluster.len() == 1
         && !config.force_new_cluster
         && membership.members().len() <= 1
-}
-
-/// Preallocates the next WAL segment whenever a new one has begun.
-fn preallocate(preallocator: &wal::Preallocator, inbox: &Receiver<()>) {
-    let mut batch = VecDeque::new();
-    while inbox.take(&mut batch, None) != Wait::Closed {
-        batch.clear();
-        if let Err(error) = preallocator.run() {
-            // This is not fatal: the WAL creates the segment itself when it needs it.
-            tracing::warn!(error = %error, "failed to preallocate the next WAL segment");
-        }
-    }
 }

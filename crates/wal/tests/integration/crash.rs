@@ -100,7 +100,9 @@ fn run_workload(seed: u64, model: Model) -> Workload {
                 mark(records.len(), &mut acknowledged);
                 log.release_to(commit);
                 snap::purge(&snaps, 2, commit).unwrap();
-                wal::purge(&member, "wal", 3).unwrap();
+                for segment in wal::purge(&member, "wal", 3).unwrap() {
+                    while !segment.shrink(1024).unwrap() {}
+                }
             }
             3 => {
                 // Kill the process: its locks are released, staged records are lost, written ones are read again.

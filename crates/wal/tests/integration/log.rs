@@ -230,10 +230,10 @@ fn wal_purge_removes_only_released_segments() {
         .map(|name| u64::from_str_radix(&name[17..33], 16).unwrap())
         .collect();
     assert!(firsts.len() > 4, "{firsts:?}");
-    assert_eq!(wal::purge(&disk.dir(), "wal", 1).unwrap(), [""; 0], "all are held");
+    assert!(wal::purge(&disk.dir(), "wal", 1).unwrap().is_empty(), "all are held");
     log.save_snapshot(&snapshot(1, firsts[3])).unwrap();
     log.release_to(firsts[3]);
-    assert_eq!(wal::purge(&disk.dir(), "wal", 0).unwrap(), [""; 0], "0 keeps all");
+    assert!(wal::purge(&disk.dir(), "wal", 0).unwrap().is_empty(), "0 keeps all");
     assert_eq!(
         wal::purge(&disk.dir(), "wal", firsts.len() - 1).unwrap().len(),
         1,
@@ -616,4 +616,24 @@ fn snapshot_from_the_leader_is_distinguished_from_an_own_one() {
 /// Returns the newest snapshot that the log has a record of.
 fn valid(disk: &SimDisk) -> walpb::Snapshot {
     wal::valid_snapshots(&disk.dir(), "wal").unwrap().pop().unwrap()
+}
+
+#[test]
+fn purged_segments_are_freed_in_steps_unless_they_have_a_hard_link() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = RealDir::open(folder.path()).unwrap();
+    let mut log = Wal::create(&member, "wal", METADATA, &SMALL).unwrap();
+    append(&mut log, 1..=30);
+    log.save_snapshot(&snapshot(1, 29)).unwrap();
+    log.release_to(29);
+    let link = folder.path().join("link");
+    std::fs::hard_link(folder.path().join("wal").join(&segments(&member)[0]), &link).unwrap();
+    let content = std::fs::read(&link).unwrap();
+
+    let purged = wal::purge(&member, "wal", 1).unwrap();
+    assert!(purged.iter().all(|segment| !segments(&member).contains(&segment.name)));
+    assert!(purged[0].shrink(1500).unwrap());
+    assert_eq!(std::fs::read(&link).unwrap(), content);
+    assert!(!purged[1].shrink(1500).unwrap(), "the purge has not freed the segment");
+    assert!(purged[1].shrink(1500).unwrap());
 }

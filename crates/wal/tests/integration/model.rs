@@ -115,6 +115,7 @@ fn run(steps: &[Step], options: &Options) {
                 }
                 let before = names(&disk.dir().subdir("wal").unwrap());
                 let removed = wal::purge(&disk.dir(), "wal", *keep).unwrap();
+                let removed: Vec<_> = removed.into_iter().map(|segment| segment.name).collect();
                 assert!(
                     before.starts_with(&removed)
                         || removed.is_empty()
