@@ -132,6 +132,12 @@ impl Member {
             if member.joins_automatically() && member.text("ETCD_RESTORE_URL").is_some() {
                 bail!("ETCD_RESTORE_URL cannot be used with a configuration file");
             }
+            // Not an error: the member may have data, and its directory is not known here.
+            if member.is_yes("ETCD_START_FROM_SNAPSHOT") {
+                member.notes.push(
+                    "ETCD_START_FROM_SNAPSHOT has no effect next to a configuration file: a member without data starts empty".to_owned(),
+                );
+            }
         } else {
             if is_bitnami {
                 member.set_default("listen-client-urls", "http://0.0.0.0:2379");

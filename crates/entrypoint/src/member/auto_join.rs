@@ -20,8 +20,9 @@ const BUMP: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
 /// The preparation of a member with `--auto-join`.
 #[derive(Debug)]
 pub(crate) struct AutoJoin {
-    /// Arguments of `etcdutl snapshot restore` that name the backup, if a new cluster starts from one.
-    pub(crate) backup: Option<Vec<String>>,
+    /// Arguments of `etcdutl snapshot restore` that name the backup, if a new cluster starts from one. An error concerns only the
+    /// member that bootstraps.
+    pub(crate) backup: Option<Result<Vec<String>>>,
 }
 
 impl Member {
@@ -58,13 +59,13 @@ impl Member {
         Ok(AutoJoin { backup })
     }
 
-    fn backup_arguments(&self) -> Result<Option<Vec<String>>> {
+    fn backup_arguments(&self) -> Result<Option<Result<Vec<String>>>> {
         let given = |flag: &str| self.text(&variable_of(&format!("restore-{flag}")));
         let Some(url) = given("url") else {
             if !self.is_yes("ETCD_START_FROM_SNAPSHOT") {
                 return Ok(None);
             }
-            return Ok(Some(vec![self.snapshot_path()?.display().to_string()]));
+            return Ok(Some(self.snapshot_path().map(|path| vec![path.display().to_string()])));
         };
         ensure!(
             !self.is_yes("ETCD_START_FROM_SNAPSHOT"),
@@ -86,7 +87,7 @@ impl Member {
         } else if Path::new(url).is_file() {
             arguments.extend(BUMP.map(str::to_owned));
         }
-        Ok(Some(arguments))
+        Ok(Some(Ok(arguments)))
     }
 
     /// Returns a boolean flag of etcd. Unlike other flags, it does not take the next argument as its value.

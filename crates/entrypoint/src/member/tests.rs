@@ -236,6 +236,12 @@ fn image_says_which_variables_have_no_effect() {
 }
 
 #[test]
+fn image_says_that_it_restores_nothing_next_to_a_configuration_file() {
+    let member = member(&["--config-file=a"], &[("ETCD_START_FROM_SNAPSHOT", "yes")]).unwrap();
+    assert!(member.notes[0].starts_with("ETCD_START_FROM_SNAPSHOT has no effect"));
+}
+
+#[test]
 fn image_gives_the_password_of_root_to_auto_join() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), "secret\n").unwrap();
@@ -266,7 +272,14 @@ fn image_restores_a_backup_only_with_auto_join() {
     let member = member(&["--auto-join"], &given).unwrap();
     assert_eq!(member.removed.len(), 4);
     assert_eq!(
-        member.auto_join.unwrap().backup.unwrap(),
+        member.auto_join.unwrap().backup.unwrap().unwrap(),
         ["s3://b/p", "--to-revision=7", "--s3-endpoint=http://s3:1", "--s3-region=here"]
     );
+}
+
+#[test]
+fn image_needs_the_name_of_the_snapshot_only_to_bootstrap() {
+    let given = [("ETCD_START_FROM_SNAPSHOT", "yes"), ("ETCD_INIT_SNAPSHOT_FILENAME", "")];
+    let member = member(&["--auto-join"], &given).unwrap();
+    assert!(member.auto_join.unwrap().backup.unwrap().is_err());
 }

@@ -59,15 +59,18 @@ pub(crate) fn pre_stop() -> Result<()> {
 fn reason_to_stay(settings: &Settings) -> Option<&'static str> {
     if settings.is_yes("ETCD_DISABLE_PRESTOP") {
         Some("ETCD_DISABLE_PRESTOP is set")
-    } else if !settings.is_true("ETCD_AUTO_JOIN")
-        || !settings.is_true("ETCD_AUTO_JOIN_AFTER_REMOVAL")
-    {
+    } else if !joins_again(settings) {
         Some(
             "it would not join again without ETCD_AUTO_JOIN=true and ETCD_AUTO_JOIN_AFTER_REMOVAL=true",
         )
     } else {
         None
     }
+}
+
+/// Returns whether a removed member joins again at its next start.
+fn joins_again(settings: &Settings) -> bool {
+    settings.is_true("ETCD_AUTO_JOIN") && settings.is_true("ETCD_AUTO_JOIN_AFTER_REMOVAL")
 }
 
 /// Finds a member's ID and the endpoints of the other voters in the output of `member list`. `None` if either is missing.
@@ -94,7 +97,19 @@ pub(crate) fn pre_upgrade() -> Result<()> {
         })?;
         std::thread::sleep(Duration::from_secs(seconds));
     }
-    run(settings.etcdctl(&endpoints).args(["member", "shrink", &format!("--keep={keep}")]))
+    let mut shrink = settings.etcdctl(&endpoints);
+    shrink.args(["member", "shrink", &format!("--keep={keep}")]);
+    if !joins_again(&settings) {
+        return run(&mut shrink);
+    }
+    // The kubelet restarts a removed member with the old member list, so it would be a voter again when Helm deletes its pod.
+    let plan = shrink.arg("--dry-run").stderr(Stdio::inherit()).output().context("run etcdctl")?;
+    ensure!(plan.status.success(), "etcdctl failed: {}", plan.status);
+    ensure!(
+        plan.stdout.starts_with(b"Done"),
+        "the surplus members would join again: remove ETCD_AUTO_JOIN_AFTER_REMOVAL in one upgrade, and scale down in the next"
+    );
+    Ok(())
 }
 
 /// Returns the members of the new release, and their endpoints.

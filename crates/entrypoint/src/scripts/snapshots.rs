@@ -23,6 +23,7 @@ pub(crate) fn snapshot() -> Result<()> {
         .parse()
         .with_context(|| format!("ETCD_SNAPSHOT_HISTORY_LIMIT is {limit:?}, not a number"))?;
     fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
+    delete_partial(directory)?;
 
     let pods = (0..PODS_MAX).filter_map(|ordinal| settings.pod(ordinal));
     let mut endpoints: Vec<String> = pods.map(|(_, endpoint)| endpoint).collect();
@@ -41,6 +42,19 @@ pub(crate) fn snapshot() -> Result<()> {
         }
     }
     bail!("no member sent a snapshot; the old snapshots are kept")
+}
+
+/// Deletes the files of killed jobs, which would fill the volume. The CronJob runs one job at a time.
+fn delete_partial(directory: &Path) -> Result<()> {
+    let context = || format!("list {}", directory.display());
+    for entry in fs::read_dir(directory).with_context(context)? {
+        let path = entry.with_context(context)?.path();
+        let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".part"));
+        if name.is_some_and(|name| jiff::civil::DateTime::strptime(NAME_FORMAT, name).is_ok()) {
+            fs::remove_file(&path).with_context(|| format!("delete {}", path.display()))?;
+        }
+    }
+    Ok(())
 }
 
 /// Keeps the new snapshot and the `limit` latest of the others. Files with other names stay, and do not count.
@@ -77,5 +91,11 @@ mod tests {
         let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
         assert_eq!(names, kept);
+
+        delete_partial(directory.path()).unwrap();
+        assert_eq!(
+            kept.map(|name| directory.path().join(name).exists()),
+            [true, true, false, true]
+        );
     }
 }

@@ -1,9 +1,10 @@
-//! With `--auto-join`, only the member that bootstraps the cluster restores a backup and enables authentication.
+//! With `--auto-join`, only the member that bootstraps the cluster restores a backup.
 //!
 //! `etcd ask-peers` waits until it is clear whether this member bootstraps, and answers the probes until the preparation is done.
 //! The verdict is final: the flags of the later `etcd` allow nothing else, so it cannot bootstrap an empty, open cluster by itself.
 //!
-//! A member that joins needs no preparation. It serves clients only after it has applied the cluster's log, with its users.
+//! A member that joins a cluster with authentication needs no preparation: it serves clients only after it has applied the cluster's
+//! log, with its users. If the cluster has none, the password is new, and this member enables authentication.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -38,11 +39,12 @@ fn follow_verdict(
         "new" => {
             member.bootstrap_alone();
             if let Some(backup) = &settings.backup {
+                let backup = backup.as_ref().map_err(|error| anyhow!("{error:#}"))?;
                 restore(member, backup, signals)?;
             }
         }
         // A first start may have been interrupted, or the password is new in an existing cluster.
-        "started" => member.override_flag("auto-join-bootstrap", "false"),
+        "started" | "added-without-auth" => member.override_flag("auto-join-bootstrap", "false"),
         "added" => {
             member.override_flag("auto-join-bootstrap", "false");
             return Ok(());

@@ -73,6 +73,13 @@ pub(super) fn restore_command(member: &Member, data: &Path) -> Command {
     for flag in RESTORE_FLAGS {
         command.args(member.value(flag).map(|value| format!("--{flag}={value}")));
     }
+    // etcd derives this default from the member's name and URLs; etcdutl does not.
+    if member.value("initial-cluster").is_none() {
+        let name = member.value("name").unwrap_or("default");
+        let urls = member.value("initial-advertise-peer-urls").unwrap_or("http://localhost:2380");
+        let entries: Vec<String> = urls.split(',').map(|url| format!("{name}={url}")).collect();
+        command.arg(format!("--initial-cluster={}", entries.join(",")));
+    }
     command
 }
 
@@ -100,4 +107,19 @@ fn ask_peers(member: &Member, data: &Path, signals: &Signals) -> Result<String> 
 pub(super) fn allow_missing(removed: io::Result<()>) -> io::Result<()> {
     removed
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_member_restores_without_an_initial_cluster() {
+        let arguments =
+            ["--name=kv-0", "--initial-advertise-peer-urls=http://a:1"].map(String::from);
+        let root = Path::new("/nonexistent");
+        let member = Member::new(arguments.into(), std::iter::empty(), root).unwrap();
+        let command = restore_command(&member, root);
+        assert!(command.get_args().any(|argument| argument == "--initial-cluster=kv-0=http://a:1"));
+    }
 }

@@ -48,6 +48,8 @@ pub enum Verdict {
     Removed,
     /// It was added with `member add`, and gets its data from the leader.
     Added,
+    /// Like `Added`, but the member has a password for `--auto-join`, and the cluster has not shown that it requires one.
+    AddedWithoutAuth,
 }
 
 impl Verdict {
@@ -60,6 +62,7 @@ impl Verdict {
             Self::Started => "started",
             Self::Removed => "removed",
             Self::Added => "added",
+            Self::AddedWithoutAuth => "added-without-auth",
         }
     }
 }

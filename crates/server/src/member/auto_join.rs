@@ -121,7 +121,7 @@ pub async fn ask_auto_join(
     }
     let tls = MemberTls::load(config)?;
     let mut newcomer = Newcomer::new(config, settings, &tls.dialler, record.as_ref())?;
-    if newcomer.own.greeting.first != config.name {
+    if newcomer.own.greeting.first != config.name && settings.password.is_none() {
         report(Verdict::Added).await;
         return Ok(());
     }
@@ -133,7 +133,8 @@ pub async fn ask_auto_join(
     let found = newcomer.find_quorum(&probes).await;
     peers.stop().await;
     if found.is_some() {
-        report(Verdict::Added).await;
+        let may_be_open = settings.password.is_some() && !newcomer.requests.has_auth().await;
+        report(if may_be_open { Verdict::AddedWithoutAuth } else { Verdict::Added }).await;
         return Ok(());
     }
     probes.set_reason("preparing a new cluster".to_owned());

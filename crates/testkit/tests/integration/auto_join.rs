@@ -267,3 +267,15 @@ fn auto_join_in_the_image_restores_and_enables_authentication_only_at_the_bootst
     let log = site.log(0);
     assert!(!log.contains(RESTORING) && !log.contains("setup.sock") && !log.contains("s3cret"));
 }
+
+#[test]
+fn auto_join_in_the_image_enables_authentication_in_a_cluster_that_has_none() {
+    let mut site = Site::running(3, &["--auto-join", "--bcrypt-cost=4", NO_HEALTH_CHECK]);
+    let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
+    site.lose_data(2);
+    site.start_program(2, &entrypoint, &[], &[("ETCD_ROOT_PASSWORD", "s3cret")]);
+    eventually("m2 refuses", || match site.ctl(2, "get k --consistency=s") {
+        Ok(value) => panic!("m2 served {value:?} without authentication"),
+        Err(error) => error.contains("user name is empty"),
+    });
+}

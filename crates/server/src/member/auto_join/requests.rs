@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, StatusCode};
 use client::Client;
 use peer::{Answer, Dialler, MemberRow, PeerClient, Question, answers};
-use proto::etcdserverpb::MemberAddRequest;
+use proto::etcdserverpb::{AuthStatusRequest, MemberAddRequest};
 use rpc::errors::Error as Etcd;
 use tokio::task::JoinSet;
 
@@ -150,6 +150,12 @@ impl<'a> Requests<'a> {
             ..client::Options::default()
         };
         Client::connect([&self.endpoint], options).await.map_err(|error| self.explain(&error))
+    }
+
+    /// Returns true if the member that gave the last list says that authentication is enabled.
+    pub(super) async fn has_auth(&self) -> bool {
+        let Ok(client) = self.client() else { return false };
+        client.auth_status(AuthStatusRequest {}).await.is_ok_and(|status| status.enabled)
     }
 
     /// Removes this member's former self.
