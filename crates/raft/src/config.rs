@@ -36,7 +36,7 @@ pub enum CompatMode {
     /// - proposals between two calls of [`Core::ready`](crate::Core::ready) go out in one append to each follower;
     /// - a follower's configuration change waits at the leader if the one before it is committed, but not applied there yet;
     /// - reads share rounds of heartbeats, with one round under way at a time;
-    /// - an acknowledgement is not sent if a newer one covers it;
+    /// - an acknowledgement is not sent if a newer one covers it, or if the append only raised the commit index;
     /// - a learner forgets a leader that has been silent for an election timeout;
     /// - election timeouts allow for the time that votes take to sync;
     /// - a follower that answers heartbeats and no appends gets one empty append per heartbeat interval, and no entries twice.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::{raftpb, walpb};
-use raft::Append;
+use raft::{Append, HardState};
 use vfs::Dir;
 use wal::{Batch, Wal};
 
@@ -26,6 +26,8 @@ use crate::{Environment, LogWrite, snapshot_file};
 pub enum LogWork {
     /// Make this durable, and give it back to raft with [`replica::Input::Persisted`].
     Write(Append),
+    /// Only the commit index has changed, and all earlier writes were given back. Nothing waits for this, so it goes with the next write.
+    Commit(HardState),
     /// The file of a raft snapshot is complete: record the snapshot.
     RecordSnapshot(walpb::Snapshot),
 }
@@ -83,6 +85,10 @@ impl LogWriter {
     pub fn push(&mut self, work: LogWork) {
         match work {
             LogWork::Write(append) => self.writes.push(append),
+            LogWork::Commit(state) => {
+                let hard_state = Some(raft::codec::hard_state_to_proto(&state));
+                self.wal.stage(&Batch { entries: &[], hard_state });
+            }
             // This snapshot only covers entries that are already written, so it may wait for the writes that gathered with it.
             LogWork::RecordSnapshot(snapshot) => self.snapshot = Some(snapshot),
         }

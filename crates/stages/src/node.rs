@@ -15,6 +15,9 @@
 //!                 └──────────────────────┘
 //! ```
 //!
+//! A write that has only a commit index need not be durable. If no earlier write is under way, the node loop confirms it itself, which
+//! saves waking the log writer and being woken by it.
+//!
 //! The caller drives a turn like this:
 //!
 //! ```text
@@ -145,7 +148,9 @@ pub struct NodeLoop<W> {
     wanted: Vec<replica::Effect>,
     /// Effects for the caller.
     effects: Vec<Effect<W>>,
-    /// Kept between steps for its memory.
+    /// Writes that the log writer has not given back yet.
+    writes_under_way: usize,
+    /// Writes that are complete, for the replica. Empty between steps.
     persisted: Vec<Append>,
 }
 
@@ -177,6 +182,7 @@ impl<W> NodeLoop<W> {
             has_ended: false,
             wanted: Vec::new(),
             effects: Vec::new(),
+            writes_under_way: 0,
             persisted: Vec::new(),
         }
     }
@@ -197,6 +203,10 @@ impl<W> NodeLoop<W> {
     /// Takes an input. What follows comes out of [`NodeLoop::step`].
     pub fn take(&mut self, input: Input<W>, env: &mut impl Environment) {
         match input {
+            Input::Replica(input @ replica::Input::Persisted(_)) => {
+                self.writes_under_way -= 1;
+                self.replica.handle(input, &mut self.wanted);
+            }
             Input::Replica(input) => match proposal_bytes(&input) {
                 Some(bytes) if self.must_wait(&input, bytes) => self.hold_back(input, bytes, env),
                 Some(_) | None => self.replica.handle(input, &mut self.wanted),
@@ -240,6 +250,7 @@ impl<W> NodeLoop<W> {
                 self.carry_out(effect, env)?;
             }
             self.wanted = wanted;
+            self.confirm_writes();
             return Ok(true);
         }
         let Stages::Inline(stages) = &mut self.stages else { return Ok(false) };
@@ -247,9 +258,8 @@ impl<W> NodeLoop<W> {
         if log.pending_writes() > 0 {
             let is_alone = self.status.role == Role::Leader;
             log.write(is_alone, env, &mut self.persisted)?;
-            for append in self.persisted.drain(..) {
-                self.replica.handle(replica::Input::Persisted(append), &mut self.wanted);
-            }
+            self.writes_under_way -= self.persisted.len();
+            self.confirm_writes();
             return Ok(true);
         }
         let mut output = Output::default();
@@ -267,6 +277,23 @@ impl<W> NodeLoop<W> {
             self.effects.push(Effect::Applied(output));
         }
         Ok(goes_on)
+    }
+
+    fn persist(&mut self, append: Append) {
+        if append.must_sync || self.writes_under_way > 0 || self.runs_inline() {
+            self.writes_under_way += 1;
+            return self.log(LogWork::Write(append));
+        }
+        if let Some(state) = append.hard_state {
+            self.log(LogWork::Commit(state));
+        }
+        self.persisted.push(append);
+    }
+
+    fn confirm_writes(&mut self) {
+        for append in self.persisted.drain(..) {
+            self.replica.handle(replica::Input::Persisted(append), &mut self.wanted);
+        }
     }
 
     fn tick(&mut self, env: &mut impl Environment) {
@@ -359,7 +386,7 @@ impl<W> NodeLoop<W> {
         env: &mut impl Environment,
     ) -> Result<(), Failure> {
         match effect {
-            replica::Effect::Persist(append) => self.log(LogWork::Write(append)),
+            replica::Effect::Persist(append) => self.persist(append),
             replica::Effect::Apply(batch) => self.order(Order::Apply(batch)),
             replica::Effect::ConfState(Ok(state)) => {
                 env.configured(&state);

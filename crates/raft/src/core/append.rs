@@ -300,7 +300,10 @@ impl<S: Storage> Core<S> {
             self.send(from, Body::AppendResponse { index: committed, rejection: None });
             return;
         }
+        let may_skip_response = entries.is_empty() && self.config.compat == CompatMode::Hardened;
         match self.log.try_append(prev, entries, commit) {
+            // The append only announced a commit index. If it was a probe too, the leader repeats it after a heartbeat.
+            Some(_) if may_skip_response && self.log.committed > committed => {}
             Some(index) => self.send(from, Body::AppendResponse { index, rejection: None }),
             None => self.reject_append(from, prev),
         }

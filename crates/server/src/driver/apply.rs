@@ -17,6 +17,10 @@ use crate::pipeline::proposals::Outcome;
 use crate::pipeline::proposals::Waiters;
 use crate::pipeline::{Waiter, waking};
 
+/// The node loop is woken for the report of applied entries only after this many bytes, far below those that make raft wait for it.
+/// Otherwise it finds the report at its next turn.
+const UNREPORTED_BYTES_MAX: u64 = 64 << 10;
+
 /// Runs the stage until it is told to stop, then makes the last commit.
 pub(crate) fn run(
     mut stage: ApplyStage<Waiter>,
@@ -27,14 +31,17 @@ pub(crate) fn run(
 ) -> Result<(), machine::Fatal> {
     let mut arrived = VecDeque::new();
     let mut output = Output::default();
+    let mut unreported_bytes = 0;
     let activities = Arc::clone(&env.activities);
     loop {
         let busy = activities.apply.begin();
         while stage.step(&mut env, &mut output)? {
-            recipients.deliver_from_thread(mem::take(&mut output), node);
+            report(mem::take(&mut output.inputs), node, &mut unreported_bytes);
+            recipients.deliver_from_thread(mem::take(&mut output));
         }
         stage.run_due_work(&mut env, &mut output)?;
-        recipients.deliver_from_thread(mem::take(&mut output), node);
+        report(mem::take(&mut output.inputs), node, &mut unreported_bytes);
+        recipients.deliver_from_thread(mem::take(&mut output));
         if stage.has_ended() {
             stage.last_commit()?;
             node.send_all([Work::Node(Input::ApplyEnded)]);
@@ -48,6 +55,23 @@ pub(crate) fn run(
         }
         for order in arrived.drain(..) {
             stage.push(order);
+        }
+    }
+}
+
+/// Gives raft the stage's inputs.
+fn report(inputs: Vec<replica::Input>, node: &Sender<Work>, unreported_bytes: &mut u64) {
+    match inputs.as_slice() {
+        [] => {}
+        [replica::Input::Applied(done)]
+            if *unreported_bytes + done.encoded_bytes <= UNREPORTED_BYTES_MAX =>
+        {
+            *unreported_bytes += done.encoded_bytes;
+            node.send_by_deadline(inputs.into_iter().map(Work::from));
+        }
+        _ => {
+            *unreported_bytes = 0;
+            node.send_all(inputs.into_iter().map(Work::from));
         }
     }
 }
@@ -71,13 +95,10 @@ impl Recipients {
         drop(replaced);
     }
 
-    /// Delivers the output from the stage's own thread. Here it is faster to let the executor wake the waiting tasks; in the
+    /// Delivers the output from the stage's own thread, after [`report`]. Here it is faster to let the executor wake the waiting tasks; in the
     /// thread of the node loop it is not.
-    fn deliver_from_thread(&self, output: Output<Waiter>, node: &Sender<Work>) {
-        let Output { inputs, answers, events, reloaded, jobs, replaced } = output;
-        if !inputs.is_empty() {
-            node.send_all(inputs.into_iter().map(Work::from));
-        }
+    fn deliver_from_thread(&self, output: Output<Waiter>) {
+        let Output { inputs: _, answers, events, reloaded, jobs, replaced } = output;
         if !answers.is_empty() {
             let waiters = Arc::clone(&self.waiters);
             waking::wake(answers.len(), &self.executor, move || answer(&waiters, answers));

@@ -12,7 +12,8 @@ use super::environment::MemberEnvironment;
 use crate::pipeline::Work;
 use crate::pipeline::mailbox::{Receiver, Sender, Wait};
 
-/// Time without a write after which the last commit index is written, although nothing waits for it.
+/// Time without a write after which the last commit index is written, although nothing waits for it. A commit index usually follows a
+/// write within this time, and then does not wake the thread.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Runs the log writer until the node loop has ended, then closes the log.
@@ -29,23 +30,23 @@ pub(crate) fn run(
         let busy = activities.wal.begin();
         log.write(false, &mut env, &mut persisted)?;
         drop(busy);
-        if !persisted.is_empty() {
+        let has_written = !persisted.is_empty();
+        if has_written {
             node.send_all(persisted.drain(..).map(Input::Persisted).map(Work::from));
         }
         let busy = activities.wal.begin();
         log.record_snapshot(&mut env)?;
         drop(busy);
-        let pause_ends = log.has_staged().then(|| Instant::now() + PAUSE);
-        match inbox.take(&mut batch, pause_ends) {
-            Wait::Closed => return log.close(),
-            Wait::TimedOut => {
-                let _busy = activities.wal.begin();
-                log.write_staged()?;
-            }
-            Wait::Ready => {}
+        let pause_ends = (has_written || log.has_staged()).then(|| Instant::now() + PAUSE);
+        if inbox.take(&mut batch, pause_ends) == Wait::Closed {
+            return log.close();
         }
         for work in batch.drain(..) {
             log.push(work);
+        }
+        if log.pending_writes() == 0 && pause_ends.is_some_and(|end| Instant::now() >= end) {
+            let _busy = activities.wal.begin();
+            log.write_staged()?;
         }
     }
 }

@@ -150,11 +150,11 @@ impl NodeThread {
                 self.waiters.finish_dropped(request_id, Outcome::Dropped);
             }
             Effect::Status(status) => self.share_status(&status),
-            Effect::Log(work) => {
-                if let Some(((log, _), _)) = &self.stages {
-                    log.send_all([work]);
-                }
-            }
+            Effect::Log(work) => match (&self.stages, &work) {
+                (Some(((log, _), _)), LogWork::Commit(_)) => log.send_by_deadline([work]),
+                (Some(((log, _), _)), _) => log.send_all([work]),
+                (None, _) => {}
+            },
             Effect::Apply(order) => {
                 if let Some((_, (apply, _))) = &self.stages {
                     apply.send_all([order]);

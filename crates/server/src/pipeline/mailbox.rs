@@ -48,10 +48,20 @@ struct State<T> {
     /// Size of the items that came through [`Sender::send`].
     bytes: usize,
     is_receiver_waiting: bool,
+    /// Whether the receiver's wait ends by itself.
+    has_deadline: bool,
     /// Waker of a receiver that is a task. Without one, the receiver blocks its thread.
     task: Option<Waker>,
     is_receiver_gone: bool,
     senders: usize,
+}
+
+impl<T> State<T> {
+    fn take_all(&mut self, into: &mut VecDeque<T>) {
+        mem::swap(&mut self.queue, into);
+        self.bytes = 0;
+        self.is_receiver_waiting = false;
+    }
 }
 
 /// Result of waiting for items.
@@ -84,6 +94,7 @@ pub(crate) fn sized_mailbox<T>(
             queue: VecDeque::new(),
             bytes: 0,
             is_receiver_waiting: false,
+            has_deadline: false,
             task: None,
             is_receiver_gone: false,
             senders: 1,
@@ -141,6 +152,18 @@ impl<T> Sender<T> {
         self.wake(state);
     }
 
+    /// Like [`Sender::send_all`], for items that can wait: a receiver that waits with a deadline is not woken for them.
+    pub(crate) fn send_by_deadline(&self, items: impl IntoIterator<Item = T>) {
+        let mut state = self.shared.lock();
+        if state.is_receiver_gone {
+            return;
+        }
+        state.queue.extend(items);
+        if !state.has_deadline {
+            self.wake(state);
+        }
+    }
+
     /// Whether the receiver waits for items, and has worked off all earlier ones.
     pub(crate) fn is_receiver_idle(&self) -> bool {
         let state = self.shared.lock();
@@ -179,14 +202,13 @@ impl<T> Receiver<T> {
         let mut state = self.shared.lock();
         loop {
             if !state.queue.is_empty() {
-                mem::swap(&mut state.queue, into);
-                state.bytes = 0;
+                state.take_all(into);
                 return Wait::Ready;
             }
             if state.senders == 0 {
                 return Wait::Closed;
             }
-            state.is_receiver_waiting = true;
+            (state.is_receiver_waiting, state.has_deadline) = (true, deadline.is_some());
             state = match deadline {
                 None => self.shared.arrived.wait(state).unwrap_or_else(PoisonError::into_inner),
                 Some(deadline) => {
@@ -207,19 +229,18 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Like [`Receiver::take`], for a receiver that is a task. The caller takes care of its deadline.
+    /// Like [`Receiver::take`], for a receiver that is a task. The caller must have a deadline of its own.
     pub(crate) fn poll_take(&self, into: &mut VecDeque<T>, context: &Context<'_>) -> Poll<Wait> {
         debug_assert!(into.is_empty(), "the last batch is worked off before the next is taken");
         let mut state = self.shared.lock();
         if !state.queue.is_empty() {
-            mem::swap(&mut state.queue, into);
-            state.bytes = 0;
+            state.take_all(into);
             return Poll::Ready(Wait::Ready);
         }
         if state.senders == 0 {
             return Poll::Ready(Wait::Closed);
         }
-        state.is_receiver_waiting = true;
+        (state.is_receiver_waiting, state.has_deadline) = (true, true);
         match &mut state.task {
             Some(task) => task.clone_from(context.waker()),
             none => *none = Some(context.waker().clone()),
@@ -250,6 +271,26 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn items_that_can_wait_wake_only_a_receiver_without_a_deadline() {
+        for limit in [None, Some(Duration::from_millis(50))] {
+            let (sender, receiver) = mailbox(10);
+            let deadline = limit.map(|limit| Instant::now() + limit);
+            let taking = std::thread::spawn(move || {
+                let mut batch = VecDeque::new();
+                while receiver.take(&mut batch, deadline) == Wait::TimedOut {}
+                (batch, Instant::now())
+            });
+            while !sender.is_receiver_idle() && deadline.is_none_or(|due| Instant::now() < due) {
+                std::thread::yield_now();
+            }
+            sender.send_by_deadline([7]);
+            let (batch, taken) = taking.join().unwrap();
+            assert_eq!(batch, [7]);
+            assert!(deadline.is_none_or(|due| taken >= due));
+        }
+    }
 
     #[test]
     fn mailbox_wakes_waiting_receiver_after_an_empty_send() {

@@ -419,8 +419,11 @@ impl Live {
             }
             Actor::Log => {
                 self.log_batch = Some(self.log_in.len());
-                let syncs =
-                    |work: &LogWork| !matches!(work, LogWork::Write(append) if !append.must_sync);
+                let syncs = |work: &LogWork| match work {
+                    LogWork::Write(append) => append.must_sync,
+                    LogWork::Commit(_) => false,
+                    LogWork::RecordSnapshot(_) => true,
+                };
                 if self.log_in.iter().any(syncs) { sync_us } else { 0 }
             }
             Actor::Committer => {
