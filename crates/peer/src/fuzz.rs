@@ -120,6 +120,7 @@ pub fn peer_answers(bytes: &[u8]) {
     let _ = answers::time_to_live(bytes.clone());
     let _ = requests::lease_to_renew(bytes.clone());
     let _ = requests::time_to_live_request(bytes.clone());
+    let _ = crate::renewals::decode(&bytes);
     let _ = requests::revision_to_hash(&bytes);
 }
 

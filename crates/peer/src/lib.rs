@@ -19,7 +19,7 @@
 //! - Input from peers is checked before it is used: bytes by `codec`, the caller's identity by `headers`, requests by
 //!   `routes`, which makes etcd's checks in etcd's order and gives etcd's exact answers.
 //! - `prober` measures each peer's response time and clock, for the log and for metrics. `answers` decodes members' responses,
-//!   `requests` their requests to the paths that the server answers.
+//!   `requests` their requests to the paths that the server answers. [`renewals`] forwards lease renewals in batches.
 //! - The server is behind the trait [`Host`]: this crate does not know it.
 //! - Streams are read and written by tasks on [`Options::streams`], the thread of the node loop: a message goes from the
 //!   socket to the node loop, and from there to the next socket, without a change of threads. These tasks are few, take turns,
@@ -57,6 +57,7 @@ mod outgoing;
 mod pipeline;
 mod prober;
 mod queue;
+pub mod renewals;
 pub mod requests;
 mod routes;
 mod serve;

@@ -17,11 +17,12 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use bytes::Bytes;
 use machine::Membership;
-use peer::{MemberRow, requests};
+use peer::{MemberRow, renewals, requests};
 use prost::Message as _;
 use proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader};
 use proto::leasepb::LeaseInternalResponse;
 use serde_json::json;
+use tokio::time::{Instant, timeout_at};
 
 use super::{error, method_not_allowed, not_found};
 use crate::config::{Config, Url};
@@ -64,6 +65,7 @@ pub(crate) fn routes(server: &Arc<Server>) -> Router {
         .route("/members/hashkv", any(hash_kv))
         .route("/leases", any(keep_alive))
         .route("/leases/internal", any(time_to_live))
+        .route(renewals::PATH, any(keep_alive_batch))
         .route("/downgrade/enabled", any(downgrade_enabled))
         .route(jobs::PATH, any(job_status))
         .fallback(async || not_found())
@@ -207,6 +209,26 @@ async fn keep_alive(State(server): State<Arc<Server>>, request: Request) -> Resp
         }
         Err(failed) => error(StatusCode::BAD_REQUEST, &failed.to_string()),
     }
+}
+
+/// Only retcd has this path. A renewal that fails or has to wait long is left to a request of its own.
+async fn keep_alive_batch(State(server): State<Arc<Server>>, request: Request) -> Response {
+    let body = match read_lease_request(&server, request).await {
+        Ok(body) => body,
+        Err(refused) => return refused,
+    };
+    let Some(ids) = renewals::decode(&body) else { return unreadable() };
+    // The sender waits for one heartbeat interval.
+    let deadline = Instant::now() + server.config.heartbeat / 2;
+    let mut ttls = Vec::with_capacity(ids.len());
+    for id in ids {
+        let renewal = leases::renew_as_leader(&server, lease::LeaseId(id));
+        ttls.push(match timeout_at(deadline, renewal).await {
+            Ok(Ok(LeaseLookup::Found(ttl))) => ttl,
+            Ok(Ok(LeaseLookup::NotFound | LeaseLookup::NotPrimary) | Err(_)) | Err(_) => 0,
+        });
+    }
+    renewals::encode(ttls).into_response()
 }
 
 async fn time_to_live(State(server): State<Arc<Server>>, request: Request) -> Response {

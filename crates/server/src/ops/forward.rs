@@ -50,8 +50,15 @@ pub(super) async fn renew(
     server: &Server,
     id: LeaseId,
 ) -> Result<ForwardedLease<i64>, ForwardError> {
+    let deadline = Instant::now() + server.config.request_timeout();
+    // A batch holds up the renewals after it, so it gets little time.
+    if let Some(url) = leader_urls(server).first()
+        && let Some(ttl) = server.peers.renewals.renew(url, id.0, server.config.heartbeat).await
+    {
+        return Ok(ForwardedLease::Found(ttl));
+    }
     let body = LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
-    forward_lease_request(server, "/leases", body, answers::renewed).await
+    forward_lease_request(server, "/leases", body, answers::renewed, deadline).await
 }
 
 /// Asks the leader for the TTL of a lease.
@@ -65,6 +72,7 @@ pub(super) async fn time_to_live(
         "/leases/internal",
         request.encode_to_vec(),
         answers::time_to_live,
+        Instant::now() + server.config.request_timeout(),
     )
     .await
 }
@@ -74,8 +82,8 @@ async fn forward_lease_request<T>(
     path: &str,
     body: Vec<u8>,
     decode: impl Fn(Bytes) -> Option<T>,
+    deadline: Instant,
 ) -> Result<ForwardedLease<T>, ForwardError> {
-    let deadline = Instant::now() + server.config.request_timeout();
     let question = Question::post(path, body).protobuf();
     let mut leadership = server.raft.status.leadership();
     'leaders: loop {

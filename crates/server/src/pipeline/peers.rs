@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use machine::{Membership, PeerChange};
+use peer::renewals::Renewals;
 use peer::{Delivery, Dialler, Host, MemberRow, PeerClient, Transport};
 use raft::{Message, NodeId};
 use replica::Input;
@@ -22,7 +23,8 @@ pub(crate) struct Peers {
     member_id: u64,
     node: Sender<Work>,
     transport: OnceLock<Arc<Transport>>,
-    client: PeerClient,
+    client: Arc<PeerClient>,
+    pub(crate) renewals: Arc<Renewals>,
     /// Set when this member no longer belongs to the cluster.
     removed: watch::Sender<bool>,
     pub(crate) address_wait: AddressWait,
@@ -31,11 +33,13 @@ pub(crate) struct Peers {
 impl Peers {
     /// `dialler` opens the connections for [`Peers::client`].
     pub(crate) fn new(member_id: u64, node: Sender<Work>, dialler: Dialler) -> Self {
+        let client = Arc::new(PeerClient::new(dialler));
         Self {
             member_id,
             node,
             transport: OnceLock::new(),
-            client: PeerClient::new(dialler),
+            renewals: Renewals::new(Arc::clone(&client)),
+            client,
             removed: watch::channel(false).0,
             address_wait: AddressWait::new(Instant::now()),
         }

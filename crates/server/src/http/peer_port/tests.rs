@@ -70,6 +70,7 @@ async fn etcd_3_6_14_peer_request_bodies_are_limited() {
     let mut routes = unconnected::peer_routes(&member);
     for (method, path, status) in [
         ("POST", "/leases", 413),
+        ("POST", "/retcd/leases", 413),
         ("POST", "/leases/internal", 413),
         ("GET", "/members/hashkv", 400),
     ] {
@@ -121,6 +122,7 @@ async fn quarantined_member_refuses_leases_and_hashes_to_its_peers() {
     unconnected::server(&member).quarantine.begin();
     for (method, path, status) in [
         ("POST", "/leases", 503),
+        ("POST", "/retcd/leases", 503),
         ("POST", "/leases/internal", 503),
         ("GET", "/members/hashkv", 503),
         ("GET", "/members", 200),
