@@ -1,5 +1,7 @@
 //! How clients reach a server: with or without TLS, with or without a user. Also enables authentication on a server.
 
+use std::path::PathBuf;
+
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use prost::Message;
@@ -14,6 +16,9 @@ pub(crate) struct Access {
     /// Use TLS, without verifying the server's certificate.
     #[arg(long)]
     pub(crate) tls: bool,
+    /// Present the certificate `cert.pem` and its `key.pem` from this folder.
+    #[arg(long, requires = "tls")]
+    pub(crate) certificate_folder: Option<PathBuf>,
     /// The user, as NAME:PASSWORD.
     #[arg(long)]
     pub(crate) user: Option<String>,

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
+use testkit::cluster::Kind;
 use testkit::member::{Member, Options, Scheme, start_cluster};
 use testkit::programs;
 
@@ -29,7 +30,7 @@ use crate::{RunArguments, in_runtime, load, report};
 /// Settings of a comparison.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CompareArguments {
-    /// The server to compare with: a binary, `real` (Debian's etcd as fetched by testkit) or `ours`.
+    /// The server to compare with: a binary, `real` (Debian's etcd as fetched by testkit), `etcd-3.7` or `ours`.
     reference: String,
     /// The server under test: a binary, `real` or `ours`.
     subject: String,
@@ -46,6 +47,7 @@ pub(crate) struct CompareArguments {
     #[arg(long, default_value = "1", value_parser = load::parse_seconds)]
     warmup: Duration,
     /// Only the rows with these names (comma-separated). A name that no row has selects all rows whose names contain it.
+    /// `kubernetes-5000` runs only if it is selected.
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// List the rows and exit.
@@ -167,6 +169,10 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
 
 /// Label and path of a server program.
 fn program(name: &str) -> Result<(String, PathBuf)> {
+    if name.starts_with("etcd-") && !Path::new(name).is_file() {
+        let kind = Kind::parse(name)?;
+        return Ok((kind.label, kind.etcd));
+    }
     let programs = match name {
         "real" => programs::real()
             .context("real etcd absent: run `cargo run -p testkit -- fetch-etcd`")?,
@@ -202,18 +208,21 @@ fn measure(
     if row.is_restart() {
         return restart(arguments, row, options);
     }
-    if row.arguments.access.tls {
-        require_tls(&mut options, folder)?;
+    let mut run = RunArguments {
+        seconds: arguments.seconds,
+        warmup: arguments.warmup,
+        ..row.arguments.clone()
+    };
+    if run.access.tls {
+        let (folder, is_mutual) =
+            (folder.join("certificate"), row.workload == Workload::Kubernetes);
+        require_tls(&mut options, &folder, is_mutual)?;
+        run.access.certificate_folder = is_mutual.then_some(folder);
     }
     let members = start_cluster(&options, arguments.members)?;
     if let Some(user) = &row.arguments.access.user {
         enable_auth(members.first().context("a cluster has members")?, user)?;
     }
-    let run = RunArguments {
-        seconds: arguments.seconds,
-        warmup: arguments.warmup,
-        ..row.arguments.clone()
-    };
     let outcome = run_on(&members, row.workload, run)?;
     for member in members {
         member.kill()?;
@@ -236,13 +245,22 @@ fn run_on(members: &[Member], workload: Workload, mut run: RunArguments) -> Resu
     Ok(outcome)
 }
 
-/// Makes the server require TLS from clients, with a certificate made for this run.
-fn require_tls(options: &mut Options, folder: &Path) -> Result<()> {
-    let made = tls::generate(&folder.join("certificate"), &["127.0.0.1".to_owned()], 1)
-        .context("make a certificate")?;
+/// Makes the server require TLS from clients, with a certificate made for this run. `is_mutual`: clients and peers must present that
+/// certificate too.
+fn require_tls(options: &mut Options, folder: &Path, is_mutual: bool) -> Result<()> {
+    let made = tls::generate(folder, &["127.0.0.1".to_owned()], 1).context("make a certificate")?;
+    let (certificate, key) = (made.pair.certificate.display(), made.pair.key.display());
     options.client_scheme = Scheme::Https;
-    options.flags.push(format!("--cert-file={}", made.pair.certificate.display()));
-    options.flags.push(format!("--key-file={}", made.pair.key.display()));
+    options.flags.extend([format!("--cert-file={certificate}"), format!("--key-file={key}")]);
+    if is_mutual {
+        options.peer_scheme = Scheme::Https;
+        options.flags.extend([
+            format!("--trusted-ca-file={certificate}"),
+            format!("--peer-cert-file={certificate}"),
+            format!("--peer-key-file={key}"),
+            format!("--peer-trusted-ca-file={certificate}"),
+        ]);
+    }
     Ok(())
 }
 

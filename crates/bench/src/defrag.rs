@@ -15,7 +15,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use prost::Message;
 use proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use testkit::cluster::Kind;
 use testkit::member::{Member, Options};
@@ -29,7 +28,6 @@ use crate::load::{self, Plan, Recording};
 use crate::report;
 
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
-const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
 
@@ -160,8 +158,7 @@ async fn measure(member: &Member, arguments: &Arguments) -> Result<Figures> {
     sleep(arguments.seconds).await;
     let before = status(&connection).await?;
     let begun = Instant::now();
-    let _: pb::DefragmentResponse =
-        call(&connection, DEFRAGMENT, &pb::DefragmentRequest {}).await?;
+    let _: pb::DefragmentResponse = connection.call(DEFRAGMENT, &pb::DefragmentRequest {}).await?;
     let took = begun.elapsed();
     while has_deleted_database(member.pid())? {
         sleep(POLL_INTERVAL).await;
@@ -192,17 +189,8 @@ async fn measure(member: &Member, arguments: &Arguments) -> Result<Figures> {
     })
 }
 
-async fn call<R: Message + Default>(
-    connection: &Connection,
-    path: &'static str,
-    request: &impl Message,
-) -> Result<R> {
-    let response = connection.unary(&connection.method(path), frame(request)).await;
-    Ok(R::decode(response.context(path)?)?)
-}
-
 async fn status(connection: &Connection) -> Result<pb::StatusResponse> {
-    call(connection, STATUS, &pb::StatusRequest {}).await
+    connection.call(STATUS, &pb::StatusRequest {}).await
 }
 
 /// Stores keys until the file has this size. Returns their number.
@@ -212,7 +200,7 @@ async fn fill(connection: &Connection, dataset: &Dataset, file_bytes: i64) -> Re
         let put = |index| pb::RequestOp { request: Some(Op::RequestPut(dataset.put(index))) };
         let success = (keys..keys + KEYS_PER_TXN).map(put).collect();
         let _: pb::TxnResponse =
-            call(connection, grpc::TXN, &pb::TxnRequest { success, ..Default::default() }).await?;
+            connection.call(grpc::TXN, &pb::TxnRequest { success, ..Default::default() }).await?;
         keys += KEYS_PER_TXN;
     }
     Ok(keys)
@@ -222,11 +210,11 @@ async fn delete_and_compact(connection: &Connection, dataset: &Dataset, keys: us
     for first in (0..keys).step_by(KEYS_PER_DELETE) {
         let (key, range_end) = (dataset.key(first), dataset.key(first + KEYS_PER_DELETE));
         let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
-        let _: pb::DeleteRangeResponse = call(connection, DELETE_RANGE, &request).await?;
+        let _: pb::DeleteRangeResponse = connection.call(DELETE_RANGE, &request).await?;
     }
     let revision = status(connection).await?.header.context("a status has no header")?.revision;
     let request = pb::CompactionRequest { revision, physical: true };
-    call::<pb::CompactionResponse>(connection, COMPACT, &request).await.map(drop)
+    connection.call::<pb::CompactionResponse>(grpc::COMPACT, &request).await.map(drop)
 }
 
 /// Returns true while the process still has a replaced database open.

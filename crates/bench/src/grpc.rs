@@ -34,6 +34,7 @@ const UNAVAILABLE: u16 = 14;
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(crate) const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub(crate) const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 pub(crate) const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
@@ -122,7 +123,11 @@ impl Connection {
             return Self::over(socket, address).await;
         }
         // The certificate is not verified: only the speed matters here.
-        let settings = tls::Settings { skip_server_check: true, ..tls::Settings::default() };
+        let pair = access.certificate_folder.as_ref().map(|folder| tls::Pair {
+            certificate: folder.join("cert.pem"),
+            key: folder.join("key.pem"),
+        });
+        let settings = tls::Settings { pair, skip_server_check: true, ..tls::Settings::default() };
         let connector = tls::Connector::new(&settings, &["h2"]).context("set up TLS")?;
         let (host, _) = address.rsplit_once(':').unwrap_or((address, ""));
         let stream = connector.connect(socket, host).await.context("TLS handshake")?;
@@ -226,6 +231,16 @@ impl Connection {
         let message = incoming.next().await?;
         incoming.finish().await?;
         message.ok_or(CallError::Malformed("no message"))
+    }
+
+    /// Sends a request and decodes the response.
+    pub(crate) async fn call<R: Message + Default>(
+        &self,
+        path: &'static str,
+        request: &impl Message,
+    ) -> anyhow::Result<R> {
+        use anyhow::Context;
+        Ok(R::decode(self.unary(&self.method(path), frame(request)).await.context(path)?)?)
     }
 
     /// Opens a stream and sends its first message.

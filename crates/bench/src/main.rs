@@ -10,7 +10,7 @@
 //! ```
 //!
 //! - [`load`]: closed and open loop, warm-up, recording of latencies;
-//! - [`workload`]: the operations of each workload;
+//! - [`workload`]: the operations of each workload; [`kubernetes`]: those of a Kubernetes cluster;
 //! - [`access`]: TLS and users;
 //! - [`grpc`], [`gateway`]: clients with little overhead, because the generator shares the machine with the server;
 //! - [`process`]: CPU, memory and disk writes of the server, from `/proc`;
@@ -30,6 +30,7 @@ mod defrag;
 mod degraded;
 mod gateway;
 mod grpc;
+mod kubernetes;
 mod load;
 mod memory;
 mod process;
@@ -85,6 +86,10 @@ enum Run {
     TxnPut(RunArguments),
     /// Ranges over keys that are put first.
     Range(RunArguments),
+    /// Lists of all keys in pages of `--keys`; counts pages.
+    Page(RunArguments),
+    /// The requests of a Kubernetes cluster. `--rate` should be a fifth of `--nodes`.
+    Kubernetes(RunArguments),
     /// Ranges and puts.
     Mixed(RunArguments),
     /// Lease grants.
@@ -112,6 +117,8 @@ impl Run {
             Self::Put(arguments) => (Workload::Put, arguments),
             Self::TxnPut(arguments) => (Workload::TxnPut, arguments),
             Self::Range(arguments) => (Workload::Range, arguments),
+            Self::Page(arguments) => (Workload::Page, arguments),
+            Self::Kubernetes(arguments) => (Workload::Kubernetes, arguments),
             Self::Mixed(arguments) => (Workload::Mixed, arguments),
             Self::LeaseGrant(arguments) => (Workload::LeaseGrant, arguments),
             Self::LeaseKeepalive(arguments) => (Workload::LeaseKeepalive, arguments),

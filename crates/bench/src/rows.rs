@@ -3,7 +3,7 @@
 //!
 //! Rows keep their names and commands, so that results of different runs can be compared. A few rules hold for the table:
 //!
-//! - `--tls` and `--user` also say how the server is set up.
+//! - `--tls` and `--user` also say how the server is set up. In `kubernetes`, clients and peers use mutual TLS.
 //! - `fill` loads keys, reads the memory use, and then restarts the server.
 //! - Up to 32 clients have a connection each, as real clients do, and so have all clients that keep leases alive or use the
 //!   gateway. In the other rows 64 clients share 8 connections, and 1000 clients share 32. Calls that share a connection
@@ -16,6 +16,9 @@ use clap::Parser;
 use crate::workload::Workload;
 use crate::{Arguments, Command, RunArguments};
 
+/// This row stores 330 MB on each member for each round, so it runs only if it is selected.
+const LARGE_ROW: &str = "kubernetes-5000";
+
 /// Name and command of each row.
 const ROWS: &[(&str, &str)] = &[
     ("put-1-256B", "put --clients 1 --conns 1 --key-space 100000"),
@@ -25,6 +28,10 @@ const ROWS: &[(&str, &str)] = &[
     ("put-64-4096B", "put --clients 64 --conns 8 --key-space 100000 --val-size 4096"),
     ("put-1000-4096B", "put --clients 1000 --conns 32 --key-space 100000 --val-size 4096"),
     ("put-rate-1000", "put --clients 32 --conns 32 --key-space 100000 --rate 1000"),
+    (
+        "put-rate-500-2048B",
+        "put --clients 32 --conns 32 --key-space 100000 --val-size 2048 --rate 500",
+    ),
     ("get-linearizable-1", "range --clients 1 --conns 1"),
     ("get-linearizable-64", "range --clients 64 --conns 8"),
     ("get-serializable-64", "range --clients 64 --conns 8 --serializable"),
@@ -33,6 +40,7 @@ const ROWS: &[(&str, &str)] = &[
     ("range100-linearizable-64", "range --clients 64 --conns 8 --keys 100"),
     ("range100-serializable-64", "range --clients 64 --conns 8 --keys 100 --serializable"),
     ("get-linearizable-1000", "range --clients 1000 --conns 32"),
+    ("page-500-of-200000", "page --clients 3 --conns 3 --keys 500 --key-space 200000"),
     ("txn-put-32", "txn-put --clients 32 --conns 32 --key-space 100000"),
     ("txn-put-64", "txn-put --clients 64 --conns 8 --key-space 100000"),
     ("mixed-64", "mixed --clients 64 --conns 8"),
@@ -59,6 +67,8 @@ const ROWS: &[(&str, &str)] = &[
     // This user may use all keys. It is not root, because root skips the permission check.
     ("put-64-auth", "put --clients 64 --conns 8 --key-space 100000 --user bench:bench"),
     ("get-linearizable-64-auth", "range --clients 64 --conns 8 --user bench:bench"),
+    ("kubernetes-500", "kubernetes --clients 64 --conns 3 --nodes 500 --rate 100 --tls"),
+    (LARGE_ROW, "kubernetes --clients 64 --conns 3 --nodes 5000 --rate 1000 --tls"),
     ("restart-and-memory", "fill --clients 8 --conns 4 --batch 100"),
 ];
 
@@ -87,7 +97,7 @@ impl Row {
     }
 }
 
-/// The rows with these names, in the table's order; without names, all rows. A name that no row has stands for all rows
+/// The rows with these names, in the table's order; without names, all rows but [`LARGE_ROW`]. A name that no row has stands for all rows
 /// whose names contain it. Fails if there are none.
 pub(crate) fn select(names: &[String]) -> Result<Vec<Row>> {
     let is_meant = |row: &str, name: &String| {
@@ -100,7 +110,9 @@ pub(crate) fn select(names: &[String]) -> Result<Vec<Row>> {
         );
     }
     ROWS.iter()
-        .filter(|(row, _)| names.is_empty() || names.iter().any(|name| is_meant(row, name)))
+        .filter(|(row, _)| {
+            (names.is_empty() && *row != LARGE_ROW) || names.iter().any(|name| is_meant(row, name))
+        })
         .map(|(name, command)| Row::parse(name, command))
         .collect()
 }
@@ -118,7 +130,7 @@ mod tests {
 
     #[test]
     fn every_row_has_a_valid_command_and_a_name_of_its_own() {
-        let names: BTreeSet<&str> = selected(&[]).into_iter().collect();
+        let names: BTreeSet<&str> = selected(&[""]).into_iter().collect();
         assert_eq!(names.len(), ROWS.len());
     }
 

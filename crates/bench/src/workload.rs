@@ -20,6 +20,7 @@ use crate::grpc::{
     Connection, Incoming, LEASE_GRANT, LEASE_KEEP_ALIVE, Outgoing, PUT, RANGE, TXN, Target, WATCH,
     frame, frame_watch,
 };
+use crate::kubernetes;
 use crate::load::{Call, Measured, Meter, Plan, Recording, drive};
 use crate::process::Processes;
 
@@ -38,6 +39,10 @@ pub(crate) enum Workload {
     TxnPut,
     /// Ranges over keys that were put before.
     Range,
+    /// Pages of lists of all keys.
+    Page,
+    /// The requests of a Kubernetes cluster.
+    Kubernetes,
     /// Ranges and puts.
     Mixed,
     /// Lease grants.
@@ -101,6 +106,9 @@ pub(crate) struct Shape {
     /// Clients that read all keys during the run (watch-beside-reads).
     #[arg(long, default_value_t = 10)]
     pub(crate) readers: usize,
+    /// Nodes of the Kubernetes cluster.
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) nodes: u16,
     /// Seed of the random keys.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
@@ -124,6 +132,10 @@ pub(crate) async fn run(
         Workload::Put => put(bench, plan, server).await,
         Workload::TxnPut => txn_put(bench, plan, server).await,
         Workload::Range => range(bench, plan, server, 1.0).await,
+        Workload::Page => page(bench, plan, server).await,
+        Workload::Kubernetes => {
+            kubernetes::run(bench.connections.clone(), shape.nodes.into(), plan, server).await
+        }
         Workload::Mixed => range(bench, plan, server, shape.read_share).await,
         Workload::LeaseGrant => lease_grant(bench, plan, server).await,
         Workload::LeaseKeepalive => lease_keepalive(bench, plan, server).await,
@@ -319,6 +331,41 @@ async fn range(
             };
             let answer = bench.connection(caller).unary(&range, frame(&request)).await?;
             ensure!(answer.len() >= bytes_min, "a response of {} bytes lacks keys", answer.len());
+            Ok(())
+        }
+    })
+    .await
+}
+
+/// Each client lists all keys again and again, all pages of a list at the revision of its first.
+async fn page(bench: Rc<Bench>, plan: &Plan, server: Option<&Processes>) -> Result<Measured> {
+    let Shape { keys, key_space, .. } = bench.shape;
+    ensure!(keys > 0, "keys starts at 1");
+    bench.prefill(key_space).await?;
+    // The next key and the revision of each client's list.
+    let lists: Rc<[Cell<(u64, i64)>]> = vec![Cell::default(); plan.clients].into();
+    drive(plan, server, Recording::PerCall, move |Call { caller, .. }| {
+        let (bench, lists) = (Rc::clone(&bench), Rc::clone(&lists));
+        async move {
+            let (first, revision) = lists[caller].get();
+            let request = pb::RangeRequest {
+                key: bench.key(first),
+                range_end: bench.key(key_space),
+                limit: keys.try_into()?,
+                revision,
+                ..Default::default()
+            };
+            let page: pb::RangeResponse = bench.connection(caller).call(RANGE, &request).await?;
+            let left = key_space - first;
+            ensure!(
+                page.count == i64::try_from(left)?,
+                "a count of {} for {left} keys",
+                page.count
+            );
+            ensure!(page.kvs.len() as u64 == keys.min(left), "a page lacks keys");
+            let current = page.header.context("no header")?.revision;
+            let next = (first + keys, if first == 0 { current } else { revision });
+            lists[caller].set(if page.more { next } else { (0, 0) });
             Ok(())
         }
     })

@@ -45,6 +45,8 @@ pub struct Options {
     pub data_dir: PathBuf,
     /// Protocol of the client port.
     pub client_scheme: Scheme,
+    /// Protocol of the peer port.
+    pub peer_scheme: Scheme,
     /// Additional flags, placed last.
     pub flags: Vec<String>,
     /// Additional environment variables.
@@ -61,6 +63,7 @@ impl Options {
             name: "m1".to_owned(),
             data_dir: data_dir.to_owned(),
             client_scheme: Scheme::Http,
+            peer_scheme: Scheme::Http,
             flags: Vec::new(),
             environment: Vec::new(),
             start_timeout: Duration::from_secs(60),
@@ -72,6 +75,10 @@ impl Options {
     pub fn with(mut self, flags: &[&str]) -> Self {
         self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
         self
+    }
+
+    fn peer_url(&self, port: u16) -> String {
+        format!("{}://127.0.0.1:{port}", self.peer_scheme.name())
     }
 
     /// The file with everything that the member has printed.
@@ -107,7 +114,7 @@ impl Member {
     pub fn spawn(options: &Options) -> Result<Self> {
         // The advertised URLs are the same for every member on purpose: member and cluster ids derive from them, so two
         // clusters of one member have equal ids, and each can take over the other's folder.
-        let advertised_peer = "http://127.0.0.1:2380".to_owned();
+        let advertised_peer = options.peer_url(2380);
         let cluster = format!("{}={advertised_peer}", options.name);
         Self::spawn_on(options, free_ports()?, &advertised_peer, &cluster)
     }
@@ -126,7 +133,7 @@ impl Member {
             .arg(format!("--data-dir={}", options.data_dir.display()))
             .arg(format!("--listen-client-urls={scheme}://127.0.0.1:{client_port}"))
             .arg(format!("--advertise-client-urls={scheme}://127.0.0.1:2379"))
-            .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer_port}"))
+            .arg(format!("--listen-peer-urls={}", options.peer_url(peer_port)))
             .arg(format!("--initial-advertise-peer-urls={advertised_peer}"))
             .arg(format!("--initial-cluster={cluster}"))
             .args(&options.flags)
@@ -191,7 +198,7 @@ pub fn start_cluster(options: &Options, count: usize) -> Result<Vec<Member>> {
     let mut last = anyhow!("not tried");
     for _ in 0..PORT_ATTEMPTS {
         let ports = (0..count).map(|_| free_ports()).collect::<Result<Vec<_>>>()?;
-        let peer_url = |index: usize| format!("http://127.0.0.1:{}", ports[index].1);
+        let peer_url = |index: usize| options.peer_url(ports[index].1);
         let entries = (0..count).map(|index| format!("m{}={}", index + 1, peer_url(index)));
         let cluster = entries.collect::<Vec<_>>().join(",");
         let mut members = Vec::new();
