@@ -303,4 +303,5 @@ step_bench() {
     "$bin/bench" compare real "$bin/etcd" --rounds 1 --seconds 0.5 --warmup 0.2 --folder "$scratch" \
         --load-keys 20000 --load-rounds 1
     "$bin/bench" defrag real "$bin/etcd" --file-mb 60 --rate 500 --seconds 1 --folder "$scratch"
+    "$bin/bench" large real "$bin/etcd" --data-mb 10 --connections 30 --leases 200 --rate 100 --folder "$scratch"
 }

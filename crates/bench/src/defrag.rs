@@ -8,10 +8,7 @@
 //! Each put creates a key, so nothing becomes garbage during the run. Latencies count from the intended start of a put. The command
 //! fails if the second server refuses a put or keeps too large a file. Times depend on the machine, so they are only printed.
 
-use std::cell::{Cell, RefCell};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -21,14 +18,13 @@ use testkit::member::{Member, Options};
 use tokio::time::{sleep, timeout};
 
 use crate::access::Access;
-use crate::background::{Background, Stop};
+use crate::background::Background;
 use crate::dataset::Dataset;
-use crate::grpc::{self, Connection, frame};
-use crate::load::{self, Plan, Recording};
-use crate::report;
+use crate::grpc::{self, Connection};
+use crate::steady_puts::{longest_pause, p99, put_until};
+use crate::{load, report};
 
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
-const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
 
 /// Keys of a dataset: more than any run stores.
@@ -36,8 +32,6 @@ const KEYS_MAX: usize = 99_999_999;
 const KEYS_PER_TXN: usize = 64;
 const KEYS_PER_DELETE: usize = 10_000;
 
-/// Puts in progress at a time. Later ones wait, which counts as latency.
-const CALLERS: usize = 256;
 const WARMUP: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -69,13 +63,6 @@ pub(crate) struct Arguments {
     /// Parent of the data directories. It needs space for twice the file.
     #[arg(long, default_value = ".")]
     folder: PathBuf,
-}
-
-/// A put that has ended.
-struct Put {
-    intended: Instant,
-    ended: Instant,
-    is_ok: bool,
 }
 
 /// The results of one server. Sizes are in megabytes.
@@ -190,7 +177,7 @@ async fn measure(member: &Member, arguments: &Arguments) -> Result<Figures> {
 }
 
 async fn status(connection: &Connection) -> Result<pb::StatusResponse> {
-    connection.call(STATUS, &pb::StatusRequest {}).await
+    connection.call(grpc::STATUS, &pb::StatusRequest {}).await
 }
 
 /// Stores keys until the file has this size. Returns their number.
@@ -223,72 +210,4 @@ fn has_deleted_database(pid: u32) -> Result<bool> {
     // A descriptor that was closed meanwhile has no target.
     let mut targets = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
     Ok(targets.any(|target| target.ends_with("db (deleted)")))
-}
-
-/// Puts at this rate until `stop`, and then until the puts that were due by then have ended.
-async fn put_until(endpoint: &str, keys: Dataset, rate: f64, stop: Stop) -> Result<Vec<Put>> {
-    let connection = Connection::open(endpoint, &Access::default()).await?;
-    let target = connection.method(grpc::PUT);
-    let (puts, next) = (Rc::new(RefCell::new(Vec::new())), Cell::new(0));
-    let plan = Plan {
-        clients: CALLERS,
-        warmup: Duration::ZERO,
-        duration: RUN_TIMEOUT,
-        rate: Some(rate),
-        total: None,
-        has_progress: false,
-    };
-    let recorded = Rc::clone(&puts);
-    let load = load::drive(&plan, None, Recording::ByOperation, move |call| {
-        let request = frame(&keys.put(next.replace(next.get() + 1)));
-        let (connection, target, puts) = (connection.clone(), target.clone(), Rc::clone(&recorded));
-        async move {
-            let is_ok = connection.unary(&target, request).await.is_ok();
-            puts.borrow_mut().push(Put { intended: call.intended, ended: Instant::now(), is_ok });
-            Ok(())
-        }
-    });
-    let drained = async {
-        // The handle signals by dropping its sender.
-        let _ = stop.await;
-        let stopped = Instant::now();
-        while puts.borrow().last().is_none_or(|put| put.intended < stopped + POLL_INTERVAL) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        result = load => drop(result?),
-        () = drained => {}
-    }
-    Ok(puts.take())
-}
-
-/// Returns the 99th percentile of the latencies of the puts that were due in this time.
-fn p99(puts: &[Put], time: &Range<Instant>) -> Duration {
-    let due = puts.iter().filter(|put| time.contains(&put.intended));
-    let mut latencies: Vec<Duration> = due.map(|put| put.ended - put.intended).collect();
-    latencies.sort_unstable();
-    latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default()
-}
-
-/// Returns the longest time without a successful put that overlaps this time. `puts` are in the order of their ends.
-fn longest_pause(puts: &[Put], time: &Range<Instant>) -> Duration {
-    let ends: Vec<Instant> = puts.iter().filter(|put| put.is_ok).map(|put| put.ended).collect();
-    let overlapping = ends.windows(2).filter(|gap| gap[1] > time.start && gap[0] < time.end);
-    overlapping.map(|gap| gap[1] - gap[0]).max().unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_includes_failed_puts_and_the_time_after_the_window() {
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        let puts =
-            [(0, true), (900, true), (1000, true), (1200, false), (1500, true), (3000, true)]
-                .map(|(ms, is_ok)| Put { intended: start, ended: at(ms), is_ok });
-        assert_eq!(longest_pause(&puts, &(at(950)..at(1400))), Duration::from_millis(500));
-    }
 }

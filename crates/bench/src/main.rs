@@ -7,6 +7,7 @@
 //! bench degraded real ours                                         the same with slow disks, links and clients
 //! bench memory ours                                                a member under its memory limit
 //! bench defrag real ours                                           a defragmentation under load
+//! bench large real ours                                            much data, many connections and leases
 //! ```
 //!
 //! - [`load`]: closed and open loop, warm-up, recording of latencies;
@@ -17,7 +18,8 @@
 //! - [`compare`]: the comparison from which the project's published figures come, with the table of its [`rows`];
 //! - [`degraded`], [`memory`]: what a well-behaved client sees during faults and overload. They store a [`dataset`],
 //!   and run [`bad_clients`] in the [`background`];
-//! - [`defrag`]: the latency of puts and the size of the file when a database is defragmented.
+//! - [`defrag`]: the latency of puts and the size of the file when a database is defragmented;
+//! - [`large`]: a compaction, a new member and expiring leases in a large cluster. Both measure [`steady_puts`].
 //!
 //! A workload runs on one thread, so that on a machine with two cores the server has a core to itself.
 
@@ -31,11 +33,13 @@ mod degraded;
 mod gateway;
 mod grpc;
 mod kubernetes;
+mod large;
 mod load;
 mod memory;
 mod process;
 mod report;
 mod rows;
+mod steady_puts;
 mod workload;
 
 use std::path::Path;
@@ -75,6 +79,8 @@ enum Command {
     Memory(memory::Arguments),
     /// A half-free database is defragmented under a steady rate of puts, on two servers in turn.
     Defrag(defrag::Arguments),
+    /// A compaction, a new member and expiring leases in a large cluster, on two servers in turn.
+    Large(large::Arguments),
 }
 
 /// A workload on one server.
@@ -180,6 +186,7 @@ fn run(command: Command) -> Result<()> {
         Command::DegradedCheck(arguments) => return degraded::check(&arguments),
         Command::Memory(arguments) => return memory::run(&arguments),
         Command::Defrag(arguments) => return defrag::run(&arguments),
+        Command::Large(arguments) => return large::run(&arguments),
     };
     let outcome = in_runtime(workload, &arguments, true)?;
     if arguments.json {
