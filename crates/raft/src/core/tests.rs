@@ -266,3 +266,19 @@ fn quarantined_leader_sends_no_snapshot() {
         assert_eq!(core.send_snapshot(NodeId(3)), !is_quarantined);
     }
 }
+
+#[test]
+fn follower_responds_to_an_empty_append_unless_it_raises_the_commit_index() {
+    use crate::{Body, EntryId, Message};
+
+    let mut core = Core::new(config(1), storage()).unwrap();
+    let mut responses = |prev, commit| {
+        let prev = EntryId { term: Term(1), index: LogIndex(prev) };
+        let body = Body::Append { prev, entries: Vec::new(), commit: LogIndex(commit) };
+        core.step(Message { to: NodeId(1), from: NodeId(2), term: Term(1), body }).unwrap();
+        std::mem::take(&mut core.after_append).len()
+    };
+    assert_eq!(responses(8, 7), 0);
+    assert_eq!(responses(8, 7), 1, "a repeated probe");
+    assert_eq!(responses(9, 9), 1, "a rejection");
+}
