@@ -35,7 +35,25 @@ pub(super) fn enable(member: &Member, password: &str, signals: &Signals) -> Resu
     if first_word.is_none() && is_enabled_in_database(&data)? {
         return Ok(());
     }
+    start_and_enable(member, password, first_word, signals)
+}
 
+/// Like [`enable`], for a member that joins a cluster. If it has a database, that may be from another cluster.
+pub(super) fn enable_when_joining(
+    member: &Member,
+    password: &str,
+    signals: &Signals,
+) -> Result<()> {
+    start_and_enable(member, password, None, signals)
+}
+
+fn start_and_enable(
+    member: &Member,
+    password: &str,
+    first_word: Option<&str>,
+    signals: &Signals,
+) -> Result<()> {
+    let data = create_data_dir(&member.data_dir())?;
     let url = format!("unix://{}", data.join(SOCKET).display());
     let mut command = Command::new("etcd");
     member.configure(&mut command);

@@ -53,6 +53,9 @@ fn follow_verdict(
         other => bail!("unexpected output of etcd ask-peers: {other:?}"),
     }
     match &member.root_password {
+        Some(password) if verdict == "added-without-auth" => {
+            authentication::enable_when_joining(member, password, signals)
+        }
         Some(password) => authentication::enable(member, password, signals),
         None => Ok(()),
     }

@@ -116,7 +116,12 @@ pub async fn ask_auto_join(
     if config.has_log() && !rejoins(config, settings, record.as_ref()) {
         let is_joining =
             matches!(record, Some(Record::Learner { .. })) && !config.force_new_cluster;
-        report(if is_joining { Verdict::Added } else { Verdict::Started }).await;
+        report(match (is_joining, &settings.password) {
+            (false, _) => Verdict::Started,
+            (true, None) => Verdict::Added,
+            (true, Some(_)) => Verdict::AddedWithoutAuth,
+        })
+        .await;
         return Ok(());
     }
     let tls = MemberTls::load(config)?;
