@@ -22,7 +22,6 @@ use prost::Message as _;
 use proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader};
 use proto::leasepb::LeaseInternalResponse;
 use serde_json::json;
-use tokio::time::{Instant, timeout_at};
 
 use super::{error, method_not_allowed, not_found};
 use crate::config::{Config, Url};
@@ -218,17 +217,7 @@ async fn keep_alive_batch(State(server): State<Arc<Server>>, request: Request) -
         Err(refused) => return refused,
     };
     let Some(ids) = renewals::decode(&body) else { return unreadable() };
-    // The sender waits for one heartbeat interval.
-    let deadline = Instant::now() + server.config.heartbeat / 2;
-    let mut ttls = Vec::with_capacity(ids.len());
-    for id in ids {
-        let renewal = leases::renew_as_leader(&server, lease::LeaseId(id));
-        ttls.push(match timeout_at(deadline, renewal).await {
-            Ok(Ok(LeaseLookup::Found(ttl))) => ttl,
-            Ok(Ok(LeaseLookup::NotFound | LeaseLookup::NotPrimary) | Err(_)) | Err(_) => 0,
-        });
-    }
-    renewals::encode(ttls).into_response()
+    renewals::encode(leases::renew_batch_as_leader(&server, ids).await).into_response()
 }
 
 async fn time_to_live(State(server): State<Arc<Server>>, request: Request) -> Response {

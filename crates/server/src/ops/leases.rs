@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use stages::TICKS_UNTIL_DOUBT;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::forward::{self, ForwardError, ForwardedLease};
 use super::{ApplyTimeout, wait_for_apply};
@@ -128,6 +128,32 @@ pub(crate) async fn renew_as_leader(
     server: &Server,
     id: LeaseId,
 ) -> Result<LeaseLookup<i64>, LeaseError> {
+    renew_by(server, id, Instant::now() + server.config.heartbeat).await
+}
+
+/// Renews a batch of leases in this member's lessor, within the heartbeat interval for which its sender waits. Returns their TTLs, and 0
+/// for those that fail or would take longer.
+pub(crate) async fn renew_batch_as_leader(server: &Server, ids: Vec<i64>) -> Vec<i64> {
+    let apply_deadline = Instant::now() + server.config.heartbeat / 4;
+    let deadline = apply_deadline + server.config.heartbeat / 4;
+    let mut ttls = Vec::with_capacity(ids.len());
+    for id in ids {
+        ttls.push(
+            match timeout_at(deadline, renew_by(server, LeaseId(id), apply_deadline)).await {
+                Ok(Ok(LeaseLookup::Found(ttl))) => ttl,
+                Ok(Ok(LeaseLookup::NotFound | LeaseLookup::NotPrimary) | Err(_)) | Err(_) => 0,
+            },
+        );
+    }
+    ttls
+}
+
+/// The renewal of a known lease waits for committed entries until `apply_deadline` at most.
+async fn renew_by(
+    server: &Server,
+    id: LeaseId,
+    apply_deadline: Instant,
+) -> Result<LeaseLookup<i64>, LeaseError> {
     let leases = &server.leases;
     if !ensure_leadership(server).await? {
         return Ok(LeaseLookup::NotPrimary);
@@ -136,11 +162,11 @@ pub(crate) async fn renew_as_leader(
         if !catch_up(server).await? {
             return Ok(LeaseLookup::NotPrimary);
         }
-    } else if !server.local.version.has_fast_lease_keep_alive() {
+    } else if !server.local.version.has_fast_lease_keep_alive() && Instant::now() < apply_deadline {
         // The renewal should see a committed revocation. But it must not fail or come late because the disk is slow: the lease
         // would expire.
         let status = &server.raft.status;
-        let _ = timeout(server.config.heartbeat, status.wait_applied(status.commit())).await;
+        let _ = timeout_at(apply_deadline, status.wait_applied(status.commit())).await;
     }
     loop {
         let renewed = leases.lessor().renew(id, leases.now());

@@ -76,6 +76,7 @@ async fn lease_is_renewed_although_apply_waits_for_the_disk() {
     };
     server.raft.status.update(&status);
     assert_eq!(renew_as_leader(server, LeaseId(7)).await.unwrap(), LeaseLookup::Found(100));
+    assert_eq!(renew_batch_as_leader(server, vec![7, 7, 8, 7]).await, [100, 100, 0, 100]);
     member.stop().await;
 }
 
