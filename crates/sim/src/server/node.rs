@@ -525,8 +525,11 @@ fn damage(snap: &Arc<dyn Dir>, env: &Env) -> Step {
     }
     if env.plant == PlantedBug::CompactionTakesLive {
         // A compaction at a revision keeps the row of that revision, if it is still the newest of its key.
-        let kept = Revision::first_of(env.witness.model().compacted());
-        writer.delete_row(RowKey::put(kept));
+        let compacted = env.witness.model().compacted();
+        if compacted < 0 {
+            return Ok(());
+        }
+        writer.delete_row(RowKey::put(Revision::first_of(compacted)));
     } else {
         let index = if env.plant == PlantedBug::AppliedTwice { index - 1 } else { index + 1 };
         let row = bytes::Bytes::copy_from_slice(&index.to_be_bytes());
