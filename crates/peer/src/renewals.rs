@@ -5,10 +5,9 @@
 //! 200                   a TTL in seconds for each    the same; 0 if the lease was not renewed
 //! ```
 //!
-//! One request is under way at a time, and renewals that arrive meanwhile form the next. A batch only ever succeeds: for any other
-//! outcome the caller sends etcd's request for its one lease, which has the errors and the retries. After a batch has failed, because
-//! the leader is etcd, slow or gone, no batches go to it for a while. Each waiting renewal is a client's request in progress, which
-//! bounds their memory.
+//! One request is in flight at a time, and renewals that arrive meanwhile form the next batch. If a batch does not renew a lease, the
+//! caller falls back to etcd's `/leases` request, which handles errors and retries. After a failed request (the leader is etcd, slow or
+//! gone), batching to that leader pauses for ten seconds. Each queued renewal belongs to a client request, which bounds the queue.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
