@@ -10,13 +10,14 @@ use tokio::task::JoinSet;
 use super::Shared;
 use super::codec::StreamKind;
 use super::incoming::StreamReader;
-use super::outgoing::{Outgoing, Pushed, StreamBody};
+use super::outgoing::{Outgoing, Pushed};
 use super::pipeline::{self, Sender};
 #[cfg(test)]
 use super::prober::Health;
 use super::prober::Prober;
 use super::queue::Queue;
 use super::status::Status;
+use super::stream_writer::{Connection, StreamWriter};
 use super::urls::Urls;
 
 /// Whether this member counts the other one as a member of the cluster.
@@ -105,10 +106,14 @@ impl Channels {
         this
     }
 
-    /// Sends a message over the best available channel. If that channel is full, the message is dropped and reported as lost.
-    pub(crate) fn send(&self, message: Message) {
+    /// Queues a message for the best available channel. If that is a stream, returns its connection, and the caller must call
+    /// [`Connection::write_queued`]. If the channel is full, the message is dropped and reported as lost.
+    pub(crate) fn queue(&self, message: Message) -> Option<Arc<Connection>> {
         let kind = message.body.kind();
-        let Err(channel) = self.push(message) else { return };
+        let channel = match self.push(message) {
+            Ok(connection) => return connection,
+            Err(channel) => channel,
+        };
         self.shared.host.unreachable(self.id);
         self.status.figures().send_failures.count();
         if let Some(count) = self.shared.dropped.is_due() {
@@ -120,26 +125,27 @@ impl Channels {
                 "dropped internal Raft message since sending buffer is full"
             );
         }
+        None
     }
 
     /// Queues a message. Returns the name of the channel if that is full.
-    fn push(&self, message: Message) -> Result<(), &'static str> {
+    fn push(&self, message: Message) -> Result<Option<Arc<Connection>>, &'static str> {
         let mut unsent = message;
         let is_append = matches!(unsent.body, Body::Append { .. });
         for stream in
             [is_append.then_some(&self.appends), Some(&self.messages)].into_iter().flatten()
         {
             unsent = match stream.push(unsent) {
-                Ok(Pushed::Queued) => return Ok(()),
+                Ok(Pushed::Queued(connection)) => return Ok(Some(connection)),
                 Ok(Pushed::Full) => return Err("stream"),
                 Err(unsent) => unsent,
             };
         }
-        self.posts.push(unsent).map_err(|_| "pipeline")
+        self.posts.push(unsent).map(|()| None).map_err(|_| "pipeline")
     }
 
-    /// Opens a stream that the member requested and returns its response body; `None` if these channels are stopped.
-    pub(crate) fn attach(&self, kind: StreamKind) -> Option<StreamBody> {
+    /// Opens a stream that the member requested and returns its writer; `None` if these channels are stopped.
+    pub(crate) fn attach(&self, kind: StreamKind) -> Option<StreamWriter> {
         match kind {
             StreamKind::Append => self.appends.attach(),
             StreamKind::Message => self.messages.attach(),

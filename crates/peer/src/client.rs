@@ -21,8 +21,8 @@ use super::{Url, UrlError};
 
 /// Largest accepted response. Responses are small: a list of members, or a status.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Idle connections kept for each URL; the pipeline of a peer uses four at most.
-const IDLE_MAX: usize = 8;
+/// Idle connections kept for each URL; a Go leader needs one for each concurrent keep-alive.
+const IDLE_MAX: usize = 64;
 /// How long an idle connection is kept. Members close connections after 5 s without a request, and a new request must not run
 /// into that. Longer than the prober's interval, so that it need not dial for each probe.
 const IDLE_FOR: Duration = Duration::from_millis(4500);

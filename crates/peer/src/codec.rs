@@ -30,7 +30,7 @@ use raft::{Body, CodecError, Entry, EntryId, LogIndex, Message, MessageKind, Nod
 /// Buffer space reserved at first for a message that arrives in pieces. The buffer grows only as more bytes arrive.
 pub(crate) const GATHER_BYTES: usize = 1024 * 1024;
 /// A buffer that grew beyond this is freed with its message. Appends with the default `--max-request-bytes` are smaller.
-const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
+pub(crate) const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Limit on entries in a message. Each entry takes some 60 bytes of memory beside its own, however short it is; without this
 /// limit, a message of the largest size could take gigabytes. etcd sends 1 MiB at a time, in entries of at least 6 bytes.
@@ -377,7 +377,7 @@ fn first_step(kind: StreamKind) -> Step {
 }
 
 /// Takes the content of a connection's buffer. The buffer keeps its memory for the next message, unless this one was large.
-pub(crate) fn take_filled(buffer: &mut BytesMut) -> Bytes {
+fn take_filled(buffer: &mut BytesMut) -> Bytes {
     if buffer.len() > KEPT_BYTES_MAX { std::mem::take(buffer) } else { buffer.split() }.freeze()
 }
 

@@ -21,11 +21,11 @@
 //! - `prober` measures each peer's response time and clock, for the log and for metrics. `answers` decodes members' responses,
 //!   `requests` their requests to the paths that the server answers. [`renewals`] forwards lease renewals in batches.
 //! - The server is behind the trait [`Host`]: this crate does not know it.
-//! - Streams are read and written by tasks on [`Options::streams`], the thread of the node loop: a message goes from the
-//!   socket to the node loop, and from there to the next socket, without a change of threads. These tasks are few, take turns,
-//!   and never block. Handshakes, other requests, database transfers and probes run on the executor of client requests,
-//!   because strangers can cause them in any number. A connection moves to the node loop's thread when it is answered with a
-//!   stream (`routes::ContinueOn`), and takes no further request.
+//! - Streams are read by tasks on [`Options::streams`], the thread of the node loop, and written by the thread that sends
+//!   (`stream_writer`): a message goes from the socket to the node loop, and from there to the next socket, without a change of
+//!   threads. These tasks are few, take turns, and never block. Handshakes, other requests, database transfers and probes run on the
+//!   executor of client requests, because strangers can cause them in any number. A connection leaves the HTTP server when it is
+//!   answered with a stream (`routes::TakeOver`), and takes no further request.
 //! - Each task belongs to a `channels::Channels` or to a connection of [`serve()`], and ends with it.
 //! - All connections to members are dialled in `dial` and accepted in `serve`.
 //!
@@ -65,9 +65,11 @@ mod size_limits;
 mod snapshot_receive;
 mod snapshot_send;
 mod status;
+mod stream_writer;
 mod timely;
 mod timeouts;
 mod urls;
+mod write_timeout;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -286,12 +288,13 @@ impl Transport {
         Arc::new(Self { shared: Arc::new(shared), runtime, known: RwLock::default() })
     }
 
-    /// Queues messages for their members and drops those that find no room. Never waits, so any thread may call it. If there
+    /// Sends messages to their members and drops those that find no room. Never waits, so any thread may call it. If there
     /// are several [`Body::AppendResponse`] to a member, only the last is sent, because it covers the others. Send a
     /// [`Body::Snapshot`] with [`Transport::send_snapshot`] instead.
     pub fn send(&self, messages: Vec<Message>) {
         let known = self.read();
         let is_superseded = superseded(&messages);
+        let mut streams = Vec::new();
         for (place, message) in messages.into_iter().enumerate() {
             if is_superseded.get(place).is_some_and(|is_superseded| *is_superseded) {
                 continue;
@@ -305,13 +308,23 @@ impl Transport {
                 Some(_) if !self.shared.callers.admits(message.to.0) => {
                     self.shared.host.unreachable(message.to);
                 }
-                Some(remote) => remote.send(message),
+                Some(remote) => {
+                    if let Some(stream) = remote.queue(message)
+                        && !streams.iter().any(|known| Arc::ptr_eq(known, &stream))
+                    {
+                        streams.push(stream);
+                    }
+                }
                 None => tracing::debug!(
                     message_type = %message.body.kind(),
                     unknown_target_peer_id = %message.to,
                     "ignored message send request; unknown remote peer target"
                 ),
             }
+        }
+        drop(known);
+        for stream in streams {
+            stream.write_queued();
         }
     }
 

@@ -1,13 +1,13 @@
 //! Queue of the messages for a single connection.
 //!
-//! The node loop adds messages and never waits: a full queue refuses them. A task removes them in batches. Appends have a
+//! The node loop adds messages and never waits: a full queue refuses them. Streams remove them in batches. Appends have a
 //! separate lane that is emptied last, so that heartbeats and votes need not wait for entries when they share a connection.
 //! (Raft tolerates any order.) Appends are also limited in bytes, so a peer that does not read cannot fill the memory. Proposals are
 //! not: raft never repeats one, and the member limits those that its clients have in progress.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Poll, Waker};
 
 use raft::{Body, Message};
 
@@ -39,6 +39,16 @@ struct State {
     is_closed: bool,
     /// Wakers of tasks that found the queue empty.
     waiting: Vec<Waker>,
+}
+
+impl State {
+    fn pop(&mut self) -> Option<Message> {
+        let message = self.urgent.pop_front().or_else(|| self.bulk.pop_front())?;
+        if matches!(message.body, Body::Append { .. }) {
+            self.bulk_bytes -= estimated_bytes(&message);
+        }
+        Some(message)
+    }
 }
 
 /// Reasons why a message was not queued.
@@ -85,41 +95,37 @@ impl Queue {
         Ok(())
     }
 
-    /// Moves messages to `batch` until they have about `bytes_max` bytes; at least one message. Ready with an empty batch when
-    /// the queue is closed.
-    pub(crate) fn poll_batch(
-        &self,
-        context: &Context<'_>,
-        bytes_max: usize,
-        batch: &mut Vec<Message>,
-    ) -> Poll<()> {
+    /// Moves messages to `batch` until they have about `bytes_max` bytes. Returns true if none are left.
+    pub(crate) fn take_batch(&self, bytes_max: usize, batch: &mut Vec<Message>) -> bool {
         let mut state = self.lock();
         let mut bytes = 0;
-        while bytes < bytes_max {
-            let Some(message) = state.urgent.pop_front().or_else(|| state.bulk.pop_front()) else {
-                break;
-            };
-            let message_bytes = estimated_bytes(&message);
-            if matches!(message.body, Body::Append { .. }) {
-                state.bulk_bytes -= message_bytes;
-            }
-            bytes += message_bytes;
+        while bytes < bytes_max
+            && let Some(message) = state.pop()
+        {
+            bytes += estimated_bytes(&message);
             batch.push(message);
         }
-        if bytes > 0 || state.is_closed {
-            return Poll::Ready(());
-        }
-        if !state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
-            state.waiting.push(context.waker().clone());
-        }
-        Poll::Pending
+        state.urgent.is_empty() && state.bulk.is_empty()
     }
 
-    /// Takes one message; `None` when the queue is closed.
+    /// Waits for one message; `None` when the queue is closed.
     pub(crate) async fn take_one(&self) -> Option<Message> {
-        let mut one = Vec::with_capacity(1);
-        std::future::poll_fn(|context| self.poll_batch(context, 1, &mut one)).await;
-        one.pop()
+        std::future::poll_fn(|context| {
+            let mut state = self.lock();
+            let message = state.pop();
+            if message.is_some() || state.is_closed {
+                return Poll::Ready(message);
+            }
+            if !state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
+                state.waiting.push(context.waker().clone());
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().is_closed
     }
 
     /// Closes the queue: drops queued messages, refuses new ones, and wakes waiting tasks. Returns the number of dropped

@@ -4,16 +4,20 @@
 //! connection; a message that is not accepted is answered with a complete 500, where etcd's response breaks off.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
+use hyper::body::Frame;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -21,6 +25,7 @@ use super::codec::{StreamKind, decode_posted};
 use super::headers::{PEER_URLS, RAFT_TO, SERVER_FROM, parse_id, text};
 use super::metrics::PeerFigures;
 use super::snapshot_receive::{self, ReceiveError};
+use super::stream_writer::StreamWriter;
 use super::{Delivery, Shared, Transport, UNKNOWN_MEMBER, prober};
 
 /// Unit in which [`read_body`] reserves memory. Most messages need a single unit.
@@ -59,9 +64,28 @@ pub(super) fn routes(transport: &Arc<Transport>) -> Router {
     at("/raft/stream/{*rest}", router, Handler::Stream)
 }
 
-/// Response extension: the connection continues on this executor.
+/// Response extension: after the head of the response, the writer gets the socket and runs on this executor.
 #[derive(Debug, Clone)]
-pub(super) struct ContinueOn(pub(super) Handle);
+pub(super) struct TakeOver {
+    pub(super) writer: Arc<StreamWriter>,
+    pub(super) executor: Handle,
+    pub(super) is_chunked: bool,
+}
+
+/// The body that the HTTP server sees of a stream: of unknown length, and never ready.
+struct PendingBody;
+
+impl hyper::body::Body for PendingBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Pending
+    }
+}
 
 #[derive(Debug, Clone, Copy)]
 enum Handler {
@@ -304,9 +328,13 @@ fn stream_checked(transport: &Transport, request: &Request) -> Result<Response, 
     if text(headers, &RAFT_TO) != Some(to.as_str()) {
         return Err(refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
     }
-    let body = peer.attach(kind).ok_or_else(|| not_found("error sender not found"))?;
-    let mut response = Response::new(Body::new(body));
-    response.extensions_mut().insert(ContinueOn(transport.shared.options.streams.clone()));
+    let writer = peer.attach(kind).ok_or_else(|| not_found("error sender not found"))?;
+    let mut response = Response::new(Body::new(PendingBody));
+    response.extensions_mut().insert(TakeOver {
+        writer: Arc::new(writer),
+        executor: transport.shared.options.streams.clone(),
+        is_chunked: request.version() != Version::HTTP_10,
+    });
     Ok(response)
 }
 

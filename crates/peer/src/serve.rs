@@ -10,10 +10,9 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
@@ -24,15 +23,15 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serving::{BoundSocket, tls_handshake};
 use tls::{Acceptor, Socket};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tower_service::Service as _;
 
 use super::Timeouts;
-use super::routes::ContinueOn;
+use super::routes::TakeOver;
 use super::timely::{BodyLimits, limit_time};
+use super::write_timeout::WriteTimeout;
 
 /// Time for requests in progress to finish when the member stops.
 const GRACE: Duration = Duration::from_secs(2);
@@ -248,45 +247,53 @@ async fn connection(
         }
     };
     let place = Mutex::new(Some(place));
-    let (to_move, mut moves) = mpsc::channel(1);
+    let (take_over, mut take_overs) = mpsc::channel(1);
     let answer = service_fn(move |request: hyper::Request<Incoming>| {
         // The first request has arrived, so the connection no longer counts as waiting.
         drop(place.lock().unwrap_or_else(PoisonError::into_inner).take());
-        let (mut routes, to_move) = (routes.clone(), to_move.clone());
+        let (mut routes, take_over) = (routes.clone(), take_over.clone());
         async move {
             // No need for `poll_ready`: a router is always ready.
             let request = request.map(|body| limit_time(Body::new(body), limits.body));
             let answered: Result<_, Infallible> = routes.call(request).await;
-            answered.inspect(|response| {
-                if let Some(ContinueOn(executor)) = response.extensions().get() {
+            answered.map(|mut response| {
+                if let Some(stream) = response.extensions_mut().remove::<TakeOver>() {
                     // The channel has room: this is the last request of its connection.
-                    let _ = to_move.try_send(executor.clone());
+                    let _ = take_over.try_send(stream);
                 }
+                response
             })
         }
     });
-    let serving = http1::Builder::new()
+    let mut serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits.head)
         .max_buf_size(READ_AHEAD_BYTES)
         .title_case_headers(true)
         .serve_connection(TokioIo::new(WriteTimeout::new(socket, limits.write)), answer);
-    let mut serving = Box::pin(serving);
-    tokio::select! {
-        ended = serving.as_mut() => tell_ended(ended),
-        () = stopped(&mut stopping) => {
-            serving.as_mut().graceful_shutdown();
-            tell_ended(serving.await);
-        }
-        Some(executor) = moves.recv() => {
-            // No further request is accepted on this connection: it would run on the stream executor too.
-            serving.as_mut().graceful_shutdown();
-            // The moved task is aborted if this task ends.
-            let mut moved = JoinSet::new();
-            moved.spawn_on(async move { tell_ended(serving.await) }, &executor);
-            while moved.join_next().await.is_some() {}
-        }
+    let stream = tokio::select! {
+        // The server is polled first, so it has sent the head of a stream's response before it loses the socket.
+        biased;
+        ended = &mut serving => return tell_ended(ended),
+        Some(stream) = take_overs.recv() => Some(stream),
+        () = stopped(&mut stopping) => None,
+    };
+    let Some(TakeOver { writer, executor, is_chunked }) = stream else {
+        Pin::new(&mut serving).graceful_shutdown();
+        // A stream that is requested now is never written, so end the connection then.
+        return tokio::select! {
+            ended = serving => tell_ended(ended),
+            Some(_) = take_overs.recv() => {}
+        };
+    };
+    let socket = serving.into_parts().io.into_inner();
+    if socket.is_blocked() {
+        return tell_ended(Err("the client does not read its responses"));
     }
+    // The moved task is aborted if this task ends.
+    let mut moved = JoinSet::new();
+    moved.spawn_on(async move { tell_ended(writer.run(socket, is_chunked).await) }, &executor);
+    while moved.join_next().await.is_some() {}
 }
 
 /// Performs the TLS handshake within the limit. Failures are logged.
@@ -336,86 +343,15 @@ async fn begins_http2(socket: &Socket) -> bool {
 }
 
 /// Logged at debug level only, because peers close connections all the time and the streams log their own loss.
-fn tell_ended(ended: hyper::Result<()>) {
+fn tell_ended(ended: Result<(), impl std::fmt::Display>) {
     if let Err(error) = ended {
         tracing::debug!(error = %error, "peer connection ended");
     }
 }
 
-/// A socket whose writes fail when they take too long.
-struct WriteTimeout<S> {
-    socket: S,
-    write_limit: Duration,
-    /// Set while a write is blocked.
-    limit: Option<Pin<Box<Sleep>>>,
-}
-
-impl<S> WriteTimeout<S> {
-    fn new(socket: S, write_limit: Duration) -> Self {
-        Self { socket, write_limit, limit: None }
-    }
-
-    fn limited<T>(
-        &mut self,
-        context: &mut Context<'_>,
-        written: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        if written.is_ready() {
-            self.limit = None;
-            return written;
-        }
-        let write_limit = self.write_limit;
-        let limit = self.limit.get_or_insert_with(|| Box::pin(sleep(write_limit)));
-        limit.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_read(context, buffer)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.socket).poll_write(context, bytes);
-        self.limited(context, written)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.socket).poll_write_vectored(context, parts);
-        self.limited(context, written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.socket).poll_flush(context);
-        self.limited(context, flushed)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(context)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
@@ -454,22 +390,5 @@ mod tests {
         let socket = listener.accept().await.unwrap().0.into();
         assert!(pass_on_http2(socket, Some(http2), Duration::ZERO).await.is_none());
         assert!(passed_on.try_recv().is_err());
-    }
-
-    #[tokio::test]
-    async fn peer_connection_write_times_out_if_nothing_is_read() {
-        let (ours, mut theirs) = duplex(16);
-        let mut socket = WriteTimeout::new(ours, Duration::from_millis(20));
-        let error = socket.write_all(&[1; 17]).await.unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        // The limit applies to each write, not to all of them together.
-        let (ours, mut reader) = duplex(16);
-        let mut socket = WriteTimeout::new(ours, Duration::from_secs(60));
-        let writing = tokio::spawn(async move { socket.write_all(&[2; 1000]).await });
-        let mut read = Vec::new();
-        reader.read_to_end(&mut read).await.unwrap();
-        writing.await.unwrap().unwrap();
-        assert_eq!(read, [2; 1000]);
-        assert_eq!(theirs.read(&mut [0; 32]).await.unwrap(), 16);
     }
 }

@@ -1,7 +1,7 @@
 //! Thread of the node loop.
 //!
-//! Once the member learns of another member, the streams from and to other members are tasks on this thread, which run
-//! between the turns of the node loop. So a message needs one wake-up from socket to socket instead of three with a change
+//! Once the member learns of another member, the streams from other members are tasks on this thread, which run between the
+//! turns of the node loop, and a turn writes its messages itself. So a message needs one wake-up from socket to socket instead of three with a change
 //! of threads each, and it does not wait for requests of clients. Everything else between members (handshakes, posted
 //! messages, databases, probes) runs on the executor of the client requests.
 
@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::future::{Future as _, poll_fn};
 use std::mem;
 use std::ops::ControlFlow;
+use std::panic::resume_unwind;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -88,7 +89,12 @@ impl NodeThread {
             }
             drop(busy);
             if !self.node.runs_inline() {
-                return streams.block_on(self.run_beside_streams());
+                // As a task, it runs right after a stream has delivered a message. Before the future of `block_on`, tokio would poll
+                // the sockets again.
+                return match streams.block_on(streams.spawn(self.run_beside_streams())) {
+                    Ok(ended) => ended?.finish(),
+                    Err(error) => resume_unwind(error.into_panic()),
+                };
             }
             let deadline = self.env.instant(self.node.deadline());
             // `self` has a sender for its own inbox, so it is never closed.
@@ -97,12 +103,12 @@ impl NodeThread {
     }
 
     /// Runs the node loop once there are other members. The tasks of the streams run while the inbox is
-    /// empty, and between two turns.
-    async fn run_beside_streams(mut self) -> Result<(), NodeFailure> {
+    /// empty, and between two turns. Returns when the node loop has to end.
+    async fn run_beside_streams(mut self) -> Result<Self, NodeFailure> {
         let mut ticking = pin!(sleep_until(self.env.instant(self.node.deadline()).into()));
         loop {
             if !self.inbox.is_empty() {
-                // Let the streams send their messages, however busy the inbox is.
+                // Let the streams run, however busy the inbox is.
                 yield_now().await;
             }
             poll_fn(|context| match self.inbox.poll_take(&mut self.batch, context) {
@@ -112,7 +118,7 @@ impl NodeThread {
             })
             .await;
             if self.turn()?.is_break() {
-                return self.finish();
+                return Ok(self);
             }
             let deadline = self.env.instant(self.node.deadline());
             if ticking.deadline().into_std() != deadline {
@@ -132,19 +138,29 @@ impl NodeThread {
                 Work::Abort => return Ok(ControlFlow::Break(())),
             }
         }
+        let mut messages = Vec::new();
         while self.node.step(&mut self.env, &mut self.effects)? {
             let mut effects = mem::take(&mut self.effects);
             for effect in effects.drain(..) {
-                self.carry_out(effect)?;
+                self.carry_out(effect, &mut messages)?;
             }
             self.effects = effects;
+        }
+        // Together, so that each stream needs one write.
+        if !messages.is_empty() {
+            self.env.peers.send(messages);
         }
         Ok(if self.node.has_ended() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
-    fn carry_out(&mut self, effect: Effect<Waiter>) -> Result<(), NodeFailure> {
+    fn carry_out(
+        &mut self,
+        effect: Effect<Waiter>,
+        outbox: &mut Vec<raft::Message>,
+    ) -> Result<(), NodeFailure> {
         match effect {
-            Effect::Send(messages) => self.env.peers.send(messages),
+            Effect::Send(messages) if outbox.is_empty() => *outbox = messages,
+            Effect::Send(messages) => outbox.extend(messages),
             Effect::ReadReady { index, context } => self.reads.confirm(&context, index),
             Effect::Dropped { request_id } => {
                 self.waiters.finish_dropped(request_id, Outcome::Dropped);
