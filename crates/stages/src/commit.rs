@@ -159,6 +159,8 @@ impl Committer {
         snapshot_file::save(&self.snap_dir, &snapshot, env)?;
         let raftpb::Snapshot { data, metadata } = snapshot;
         let raftpb::SnapshotMetadata { conf_state, index, term } = metadata;
+        // The committed database covers the snapshot, so those that were received before are no longer needed.
+        wal::snap::remove_orphan_dbs(&self.snap_dir, index)?;
         let compact = LogIndex(index.saturating_sub(self.catchup_entries).max(1));
         env.snapshot_saved(LogIndex(index), compact);
         let record = walpb::Snapshot { index, term, conf_state: Some(conf_state.clone()) };

@@ -179,8 +179,6 @@ impl LogWriter {
             // The record first: without it, the removal of older files could take the last snapshot that has one.
             self.wal.save_snapshot(&snapshot)?;
             self.release_to(snapshot.index);
-            // The state machine took this snapshot, so it no longer needs databases that were received before.
-            wal::snap::remove_orphan_dbs(&self.files.snap_dir, snapshot.index)?;
         }
         self.purge(env)
     }
