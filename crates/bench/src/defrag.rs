@@ -87,14 +87,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         crate::in_folder(&arguments.folder, false, |folder| run_in(folder, server, arguments))
     };
     let (first, second) = (measure(&arguments.first)?, measure(&arguments.second)?);
-    let time = |duration: Duration| report::time(duration.as_secs_f64() * 1e6);
-    let row = |name: &str, cell: &dyn Fn(&Figures) -> String| {
-        report::print_line(&format!("| {name} | {} | {} |", cell(&first), cell(&second)));
-    };
-    report::print_line(&format!(
-        "| | {} | {} |\n| --- | --- | --- |",
-        arguments.first, arguments.second
-    ));
+    let time = report::duration;
+    let row = report::side_by_side((&arguments.first, &first), (&arguments.second, &second));
     row("file before (in use)", &|f| {
         format!("{:.0} MB ({:.0} MB)", f.file_before, f.in_use_before)
     });

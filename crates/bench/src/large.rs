@@ -22,6 +22,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use crate::access::Access;
 use crate::background::Background;
 use crate::dataset::Dataset;
+use crate::degraded::endpoint;
 use crate::grpc::{self, Connection, Incoming, Outgoing, frame_watch};
 use crate::process::{self, PeakMemory};
 use crate::steady_puts::{Put, p99, put_until};
@@ -34,8 +35,8 @@ const VALUE_BYTES: usize = 8000;
 const KEYS_PER_TXN: usize = 8;
 const FILL_CALLERS: usize = 16;
 const LEASE_CALLERS: usize = 256;
-/// The leases expire when there has been time to create them at this rate.
-const LEASES_PER_SECOND: u32 = 2000;
+/// Leases that are created to measure how long all will take. They do not expire.
+const SAMPLE_LEASES: u32 = 2000;
 const BASELINE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which a run counts as hung.
@@ -84,14 +85,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         })
     };
     let (first, second) = (measure(&arguments.first)?, measure(&arguments.second)?);
-    let time = |duration: Duration| report::time(duration.as_secs_f64() * 1e6);
-    let row = |name: &str, cell: &dyn Fn(&Figures) -> String| {
-        report::print_line(&format!("| {name} | {} | {} |", cell(&first), cell(&second)));
-    };
-    report::print_line(&format!(
-        "| | {} | {} |\n| --- | --- | --- |",
-        arguments.first, arguments.second
-    ));
+    let time = report::duration;
+    let row = report::side_by_side((&arguments.first, &first), (&arguments.second, &second));
     for (step, (name, _)) in first.steps.iter().enumerate() {
         row(&format!("{name}: duration"), &|f| time(f.steps[step].1.end - f.steps[step].1.start));
         row(&format!("{name}: put p99"), &|f| time(p99(&f.puts, &f.steps[step].1)));
@@ -132,10 +127,6 @@ async fn measure(folder: &Path, kind: Kind, arguments: &Arguments) -> Result<Fig
         ("lease expiry", expire_leases(&connection, arguments.leases).await?),
     ];
     Ok(Figures { steps, puts: writer.finish().await?, memory_mib: memory.peak_mib() })
-}
-
-fn endpoint(node: &Node) -> String {
-    node.client_url.trim_start_matches("http://").to_owned()
 }
 
 async fn revision(connection: &Connection) -> Result<i64> {
@@ -218,23 +209,29 @@ async fn add_learner(
 
 /// Returns the time from the expiry of the leases until all their keys are deleted.
 async fn expire_leases(connection: &Connection, count: u32) -> Result<Range<Instant>> {
-    let expiry = Instant::now() + Duration::from_secs((count / LEASES_PER_SECOND + 4).into());
+    let (begun, sample) = (Instant::now(), count.min(SAMPLE_LEASES));
+    grant(connection, Dataset::new("sample", sample.try_into()?, 100), begun + RUN_TIMEOUT).await?;
+    let expiry = Instant::now() + begun.elapsed() * 3 * count / sample + Duration::from_secs(4);
     let keys = Dataset::new("leased", count.try_into()?, 100);
     let remaining = pb::RangeRequest { count_only: true, ..keys.list() };
-    let granting = connection.clone();
-    for_each(keys.count(), LEASE_CALLERS, async move |index| {
-        // TTLs are whole seconds, so the leases expire within the second after `expiry`.
-        let ttl =
-            expiry.checked_duration_since(Instant::now()).context("granting takes too long")?;
-        let grant = pb::LeaseGrantRequest { ttl: i64::try_from(ttl.as_secs())? + 1, id: 0 };
-        let lease = granting.call::<pb::LeaseGrantResponse>(grpc::LEASE_GRANT, &grant).await?.id;
-        let put = pb::PutRequest { lease, ..keys.put(index) };
-        granting.call::<pb::PutResponse>(grpc::PUT, &put).await.map(drop)
-    })
-    .await?;
+    grant(connection, keys, expiry).await?;
     sleep_until(expiry.into()).await;
     while connection.call::<pb::RangeResponse>(grpc::RANGE, &remaining).await?.count > 0 {
         sleep(5 * POLL_INTERVAL).await;
     }
     Ok(expiry..Instant::now())
+}
+
+/// Puts each key on a lease of its own. TTLs are whole seconds, so the leases expire within the second after `expiry`.
+async fn grant(connection: &Connection, keys: Dataset, expiry: Instant) -> Result<()> {
+    let connection = connection.clone();
+    for_each(keys.count(), LEASE_CALLERS, async move |index| {
+        let ttl =
+            expiry.checked_duration_since(Instant::now()).context("granting takes too long")?;
+        let grant = pb::LeaseGrantRequest { ttl: i64::try_from(ttl.as_secs())? + 1, id: 0 };
+        let lease = connection.call::<pb::LeaseGrantResponse>(grpc::LEASE_GRANT, &grant).await?.id;
+        let put = pb::PutRequest { lease, ..keys.put(index) };
+        connection.call::<pb::PutResponse>(grpc::PUT, &put).await.map(drop)
+    })
+    .await
 }

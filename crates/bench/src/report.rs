@@ -153,3 +153,18 @@ pub(crate) fn time(micros: f64) -> String {
 pub(crate) fn print_line(text: &str) {
     println!("{text}");
 }
+
+/// Formats a duration like [`time`].
+pub(crate) fn duration(duration: std::time::Duration) -> String {
+    time(duration.as_secs_f64() * 1e6)
+}
+
+/// Prints the head of a table with the figures of two named servers, and returns a function that prints a row.
+pub(crate) fn side_by_side<'a, F>(
+    first: (&str, &'a F),
+    second: (&str, &'a F),
+) -> impl Fn(&str, &dyn Fn(&F) -> String) + use<'a, F> {
+    print_line(&format!("| | {} | {} |\n| --- | --- | --- |", first.0, second.0));
+    let (first, second) = (first.1, second.1);
+    move |name, cell| print_line(&format!("| {name} | {} | {} |", cell(first), cell(second)))
+}

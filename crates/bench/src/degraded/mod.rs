@@ -26,6 +26,7 @@ use testkit::cluster::Kind;
 use self::conditions::{CHECKED, Condition};
 use self::figures::Figures;
 use self::run::Plan;
+pub(crate) use self::run::endpoint;
 use crate::{load, process, report};
 
 /// The default `--command-timeout` of etcdctl.

@@ -146,7 +146,7 @@ async fn wait_served(client: &Background<usize>, history: &SharedHistory) -> Res
     Ok(())
 }
 
-fn endpoint(node: &Node) -> String {
+pub(crate) fn endpoint(node: &Node) -> String {
     node.client_url.trim_start_matches("http://").to_owned()
 }
 
