@@ -20,6 +20,10 @@ use vfs::{Dir, File, OpenMode};
 
 use crate::{Error, View, check_received, snapshot_db_name};
 
+/// The file is synced each time it has grown by this much. A single sync of gigabytes would keep the disk busy for seconds, and
+/// every WAL sync on the same disk would wait for it.
+const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
+
 /// A database that is being received. Ends with [`Download::keep`] or [`Download::discard`].
 #[derive(Debug)]
 #[must_use = "keep or discard the file"]
@@ -58,7 +62,11 @@ impl Download {
     /// Appends bytes to the file.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(bytes, self.len_bytes)?;
+        let intervals = self.len_bytes / SYNC_INTERVAL_BYTES;
         self.len_bytes += bytes.len() as u64;
+        if self.len_bytes / SYNC_INTERVAL_BYTES > intervals {
+            self.file.sync_data()?;
+        }
         Ok(())
     }
 
