@@ -90,6 +90,12 @@ serviceMonitor:
   # Empty: Prometheus's default.
   interval: ""
 
+# Alert rules for the metrics that retcd adds. They select the job of the ServiceMonitor.
+prometheusRule:
+  enabled: false
+  # Labels by which your Prometheus selects PrometheusRules.
+  labels: {}
+
 # The hook Job that removes members before `helm upgrade` or `helm rollback` deletes their pods.
 scaleDown:
   # false: no Job, and `helm upgrade` refuses to lower `members`.

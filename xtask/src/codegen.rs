@@ -57,7 +57,7 @@ pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
 
     let api =
         protox::compile(PROTO_FILES, [&proto_include]).context("compile crates/proto/proto")?;
-    let health = protox::compile(["health/health.proto"], [&rpc_include])
+    let others = protox::compile(["health/health.proto", "retcd/operations.proto"], [&rpc_include])
         .context("compile crates/rpc/proto")?;
     let traces = protox::compile(["trace.proto"], [root.join("crates/otlp/proto")])
         .context("compile crates/otlp/proto")?;
@@ -65,7 +65,7 @@ pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
     let messages =
         generate(|out| prost_config(out).compile_fds(api.clone()).context("generate messages"))?;
     let mut stubs = generate(|out| generate_services(out, api.clone()))?;
-    stubs.extend(generate(|out| generate_services(out, health.clone()))?);
+    stubs.extend(generate(|out| generate_services(out, others.clone()))?);
     // prost writes a file for every package, even if all its messages are in `proto`.
     stubs.retain(|_, text| text.windows(7).any(|window| window == b"pub mod"));
     let kv = stubs.get_mut("etcdserverpb.rs").context("no services of etcd were generated")?;

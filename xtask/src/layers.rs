@@ -41,7 +41,7 @@ const LAYERS: &[Layer] = &[
     // Name lookups and outgoing TCP connections, for all programs.
     Layer { name: "dial", uses: &["address", "gotext"], kind: Kind::Shell },
     // Sends spans to a collector, and knows nothing about their content.
-    Layer { name: "otlp", uses: &["address", "dial"], kind: Kind::Shell },
+    Layer { name: "otlp", uses: &["address", "dial", "tls"], kind: Kind::Shell },
     Layer { name: "bolt", uses: &["vfs"], kind: Kind::Pure },
     Layer { name: "wal", uses: &["vfs", "proto"], kind: Kind::Pure },
     Layer { name: "backend", uses: &["bolt", "vfs", "proto"], kind: Kind::Pure },
@@ -91,6 +91,8 @@ const LAYERS: &[Layer] = &[
         uses: &["archive", "httpclient", "dial", "tls", "vfs", "gotext"],
         kind: Kind::Shell,
     },
+    // The documents and checks for operators, which the server and etcdctl share. It uses `machine` for the table of versions.
+    Layer { name: "diagnosis", uses: &["machine", "gotext"], kind: Kind::Pure },
     // Counters, gauges and histograms, without names or an output format.
     Layer { name: "metrics", uses: &[], kind: Kind::Pure },
     // The common part of the server and the proxy: accepting connections.
@@ -120,6 +122,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "server",
         uses: &[
+            "diagnosis",
             "archive",
             "archive-store",
             "metrics",
@@ -179,6 +182,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcd",
         uses: &[
+            "diagnosis",
             "archive",
             "archive-store",
             "address",
@@ -199,6 +203,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcdctl",
         uses: &[
+            "diagnosis",
             "archive",
             "archive-store",
             "address",

@@ -97,6 +97,8 @@ pub struct Client {
     require_leader: bool,
     /// Sent instead of the token of the client's own user.
     token: Option<MetadataValue<Ascii>>,
+    /// The metadata `authorization`.
+    authorization: Option<MetadataValue<Ascii>>,
     /// Whether calls carry no token at all.
     is_anonymous: bool,
 }
@@ -163,6 +165,7 @@ impl Client {
             deadline: None,
             require_leader: false,
             token: None,
+            authorization: None,
             is_anonymous: false,
         })
     }
@@ -213,6 +216,14 @@ impl Client {
         self
     }
 
+    /// Makes calls carry this metadata `authorization`. The Operations service accepts a password there, which needs no quorum.
+    pub fn with_authorization(mut self, value: &str) -> Result<Self> {
+        let mut value = parse_token(value)?;
+        value.set_sensitive(true);
+        self.authorization = Some(value);
+        Ok(self)
+    }
+
     /// Returns the endpoints as they were given.
     pub fn endpoints(&self) -> Vec<String> {
         self.lock_endpoints().iter().map(|endpoint| endpoint.text.clone()).collect()
@@ -236,6 +247,11 @@ impl Client {
 
     /// Reads the metrics of the first endpoint's member, in the text format of Prometheus.
     pub async fn metrics(&self) -> Result<String> {
+        Ok(self.metrics_and_certificate().await?.0)
+    }
+
+    /// Like [`Client::metrics`], and also returns the validity of the member's certificate if the connection uses TLS.
+    pub async fn metrics_and_certificate(&self) -> Result<(String, Option<tls::Validity>)> {
         let endpoint = self.lock_endpoints().first().cloned().ok_or(Error::NoEndpoints)?;
         let options = &self.shared.options;
         let is_secure = endpoint.uses_tls(uses_tls_without_scheme(Some(&endpoint), options));
@@ -258,6 +274,9 @@ impl Client {
         }
         if let Some(token) = self.token() {
             metadata.insert("token", token);
+        }
+        if let Some(authorization) = &self.authorization {
+            metadata.insert("authorization", authorization.clone());
         }
         request
     }

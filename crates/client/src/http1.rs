@@ -33,6 +33,8 @@ pub struct HttpRequest {
 #[derive(Debug)]
 pub struct HttpResponse {
     response: http::Response<ResponseBody>,
+    /// The validity of the server's certificate.
+    pub(crate) certificate: Option<tls::Validity>,
 }
 
 /// Why a request failed.
@@ -71,6 +73,7 @@ pub async fn send_http1(
 ) -> Result<HttpResponse, HttpError> {
     let authority = endpoint.authority();
     let dialled = connect(endpoint, &authority, connection).await?;
+    let certificate = tls::Validity::of_server(&dialled.stream);
     let mut builder = http::Request::builder()
         .method(request.method)
         .uri(request.target)
@@ -83,7 +86,7 @@ pub async fn send_http1(
         .map_err(|error| HttpError::Invalid(error.to_string()))?;
     let connection = Connection::start(dialled, HeaderCase::Lower).await.map_err(broken)?;
     match connection.send(request).await {
-        Ok(response) => Ok(HttpResponse { response }),
+        Ok(response) => Ok(HttpResponse { response, certificate }),
         Err(SendError::Http(error)) => Err(broken(error)),
         Err(error @ (SendError::Request(_) | SendError::Closed)) => {
             Err(HttpError::Invalid(error.to_string()))

@@ -35,6 +35,7 @@ mod lease;
 mod lock_services;
 mod maintenance;
 mod metrics;
+mod operations;
 mod preface;
 pub mod retry;
 mod srv;

@@ -15,7 +15,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const METRICS_BYTES_MAX: usize = 16 << 20;
 
 /// Reads `/metrics` over a connection of its own, with TLS if there are settings for it.
-pub(crate) async fn read(endpoint: &Endpoint, tls: Option<tls::Settings>) -> Result<String> {
+pub(crate) async fn read(
+    endpoint: &Endpoint,
+    tls: Option<tls::Settings>,
+) -> Result<(String, Option<tls::Validity>)> {
     let connector = tls.map(|settings| Connector::new(&settings, &["http/1.1"])).transpose();
     let connector = connector.map_err(|error| Error::Tls(error.to_string()))?;
     let connection =
@@ -26,8 +29,9 @@ pub(crate) async fn read(endpoint: &Endpoint, tls: Option<tls::Settings>) -> Res
     if response.status() != 200 {
         return Err(failed(format!("the server responded with status {}", response.status())));
     }
+    let certificate = response.certificate;
     let body = response.body(METRICS_BYTES_MAX).await.map_err(failed)?;
-    Ok(String::from_utf8_lossy(&body).into_owned())
+    Ok((String::from_utf8_lossy(&body).into_owned(), certificate))
 }
 
 fn failed(error: impl ToString) -> Error {

@@ -14,6 +14,7 @@ use etcd_program::log::print_stderr;
 use etcd_program::{descriptors, discovery, gateway, grpc_proxy, log, memory, os_text};
 use server::signal::StopSignals;
 use server::{BoundMember, V2ProxyOptions, systemd, version};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Chosen because requests make many small allocations, which are often freed on other threads.
 #[global_allocator]
@@ -300,6 +301,9 @@ async fn run_member(
     let failed = |error: server::Failure| Failure::Run(error.into());
     let rejoins = config.auto_join.as_ref().is_some_and(|settings| settings.after_removal);
     let mut signals = StopSignals::listen().map_err(not_started)?;
+    // Only with a file to reload: otherwise SIGHUP ends the process, as it ends etcd.
+    let hangups = config.reloader.as_ref().map(|_| signal(SignalKind::hangup())).transpose();
+    let hangups = hangups.map_err(|error| Failure::Start(error.into()))?;
     let bound = BoundMember::bind(config).await.map_err(not_started)?;
     let mut member = match signals.unless_received(bound.start()).await {
         Ok(started) => started.map_err(not_started)?,
@@ -307,6 +311,14 @@ async fn run_member(
     };
     if log::Rotation::is_private_in(member.version()) {
         log::make_private(new_log_files);
+    }
+    if let Some(mut hangups) = hangups {
+        let handle = member.reload_handle();
+        tokio::spawn(async move {
+            while hangups.recv().await.is_some() {
+                handle.reload().await;
+            }
+        });
     }
     let serving = async {
         if member.ready().await {

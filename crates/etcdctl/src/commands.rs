@@ -7,7 +7,9 @@ mod alarm;
 mod auth;
 mod check;
 mod concurrency;
+mod config;
 mod defrag;
+mod doctor;
 mod downgrade;
 mod endpoint;
 mod errors;
@@ -16,8 +18,10 @@ mod lease;
 mod make_mirror;
 mod member;
 mod move_leader;
+mod operations;
 mod revert;
 mod snapshot;
+mod top;
 pub(crate) mod txn;
 mod watch;
 
@@ -91,6 +95,10 @@ pub(crate) fn dispatch(invocation: &Invocation<'_>) -> Outcome {
         Action::SnapshotRestore => snapshot::restore(invocation),
         Action::MakeMirror => make_mirror::make_mirror(invocation),
         Action::Revert => revert::revert(invocation),
+        Action::Doctor => doctor::doctor(invocation),
+        Action::Top => top::top(invocation),
+        Action::ConfigShow => config::show(invocation),
+        Action::ConfigReload => config::reload(invocation),
         Action::CheckPerf => check::perf(invocation),
         Action::CheckDatascale => check::datascale(invocation),
         Action::AuthEnable => auth::enable(invocation),

@@ -4,7 +4,7 @@
 //! gets a warning, and a value that does not parse is ignored. The `endpoint` commands also read `ETCDCTL_CLUSTER`.
 //!
 //! `--command-timeout` limits a command as a whole, however many calls it makes. `defrag` has that time for each member, and
-//! `revert`, `member replace` and `member shrink` for each call.
+//! `doctor`, `top`, `config`, `revert`, `member replace` and `member shrink` for each call.
 //! Commands that wait or follow (`watch`, `lock`, `elect`, `lease keep-alive`) have no limit.
 //!
 //! With `--discovery-srv`, the endpoints are those of the domain's SRV records. An attacker who can forge DNS answers controls them,
@@ -18,6 +18,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use client::{Client, DiscoveredEndpoint, Endpoint, FailedAttempt, Options, Scheme};
 use gotext::strconv;
 use pflag::{Flag, Flags, Kind};
@@ -138,6 +140,19 @@ impl Globals {
         let request_bytes_max = self.request_bytes_max.unwrap_or(usize::MAX);
         let options = Options { observer: None, request_bytes_max, ..self.options(None, "") };
         Ok(Client::connect(endpoints, options).await?.with_timeout(Some(self.command_timeout)))
+    }
+
+    /// A client for the Operations service of one member. It sends the password with each call, because a login needs a quorum. Each call has
+    /// `--command-timeout`.
+    pub(crate) async fn operator_client_at(&self, endpoint: &str) -> client::Result<Client> {
+        let options = Options { observer: None, user: None, ..self.options(None, "") };
+        let client =
+            Client::connect([endpoint], options).await?.with_timeout(Some(self.command_timeout));
+        let Some((name, password)) = &self.user else { return Ok(client) };
+        client.with_authorization(&format!(
+            "Basic {}",
+            BASE64_STANDARD.encode(format!("{name}:{password}"))
+        ))
     }
 
     /// A client whose calls end with the command, see the module's documentation.

@@ -4,6 +4,7 @@
 //! sorts by name.
 
 mod member;
+mod operations;
 mod tools;
 
 use pflag::completion::{Shell, completion};
@@ -122,6 +123,14 @@ pub enum Action {
     MakeMirror,
     /// `revert`
     Revert,
+    /// `doctor`
+    Doctor,
+    /// `top`
+    Top,
+    /// `config show`
+    ConfigShow,
+    /// `config reload`
+    ConfigReload,
     /// `check perf`
     CheckPerf,
     /// `check datascale`
@@ -434,6 +443,9 @@ fn commands() -> Vec<Command> {
         completion(Action::Completion),
         downgrade(),
         tools::revert(),
+        operations::doctor(),
+        operations::top(),
+        operations::config(),
     ]
 }
 

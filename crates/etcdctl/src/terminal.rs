@@ -51,6 +51,12 @@ pub(crate) fn output_is_seen() -> bool {
     std::io::stdout().is_terminal()
 }
 
+/// Returns the columns and lines of the terminal, or the usual ones if it does not say.
+pub(crate) fn size() -> (usize, usize) {
+    let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok().filter(|size| size.ws_col > 0);
+    size.map_or((80, 24), |size| (size.ws_col.into(), size.ws_row.into()))
+}
+
 /// Whether standard input is a file, neither a terminal nor a pipe.
 pub(crate) fn input_is_file() -> bool {
     let input = std::io::stdin().as_fd().try_clone_to_owned().map(std::fs::File::from);

@@ -100,6 +100,11 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Replaces the quota. It decides only about responses and alarms, not about what an entry writes.
+    pub fn set_quota(&mut self, quota: Quota) {
+        self.options.quota = quota;
+    }
+
     /// Opens a machine on a backend.
     ///
     /// `snapshot` is the raft snapshot from which the member starts, with its membership document, or the default value

@@ -11,6 +11,7 @@ use http::{Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tls::Connector;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -26,13 +27,18 @@ const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sends calls to the collector. The first call connects, and so does the first after a loss.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Connection {
+    tls: Option<Connector>,
     /// Locked while a call connects. Others wait for the same connection.
     sender: Arc<Mutex<Option<SendRequest<Body>>>>,
 }
 
 impl Connection {
+    pub(crate) fn new(tls: Option<Connector>) -> Self {
+        Self { tls, sender: Arc::default() }
+    }
+
     async fn sender(&self, collector: &Uri) -> Result<SendRequest<Body>, Status> {
         let mut kept = self.sender.lock().await;
         if let Some(sender) = kept.as_ref().filter(|sender| !sender.is_closed()) {
@@ -43,7 +49,7 @@ impl Connection {
         let port = collector.port_u16().unwrap_or_default();
         let target = Target { protocol: Protocol::Grpc, host: host.to_owned(), port };
         let sender = Proxies::from_environment()
-            .dial(target, CONNECTION_LIMIT, connect)
+            .dial(target, CONNECTION_LIMIT, |route| connect(route, self.tls.as_ref(), host))
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         *kept = Some(sender.clone());
@@ -51,16 +57,28 @@ impl Connection {
     }
 }
 
-async fn connect(route: Route) -> Result<SendRequest<Body>, String> {
+async fn connect(
+    route: Route,
+    tls: Option<&Connector>,
+    host: &str,
+) -> Result<SendRequest<Body>, String> {
     let open = async || route.connect(None, CONNECTION_LIMIT).await.map_err(|e| e.to_string());
-    if route.has_alternative() {
+    // A TLS handshake shows by itself that the collector responds.
+    if route.has_alternative() && tls.is_none() {
         let greeted = timeout(CONNECTION_LIMIT, greet(open().await?)).await;
         let greeted = greeted.unwrap_or_else(|elapsed| Err(elapsed.into()));
         greeted.map_err(|error| format!("error reading server preface: {error}"))?;
     }
-    let stream = open().await?;
+    let socket = open().await?;
     // The connection works without this option too.
-    let _ = stream.set_nodelay(true);
+    let _ = socket.set_nodelay(true);
+    let stream = match tls {
+        Some(tls) => tls
+            .connect(socket, host)
+            .await
+            .map_err(|error| format!("TLS handshake with the collector: {error}"))?,
+        None => tls::Stream::Plain(socket.into()),
+    };
     let (sender, connection) = Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
@@ -129,7 +147,11 @@ mod tests {
         // This machine, but not loopback, which never gets a proxy.
         let target = Target { protocol: Protocol::Grpc, host: "0.0.0.0".to_owned(), port };
         let proxies = Proxies::from_variables(|name| (name == "HTTPS_PROXY").then(|| url.clone()));
-        proxies.dial(target, CONNECTION_LIMIT, connect).await.map(drop).map_err(|e| e.to_string())
+        proxies
+            .dial(target, CONNECTION_LIMIT, |route| connect(route, None, ""))
+            .await
+            .map(drop)
+            .map_err(|e| e.to_string())
     }
 
     #[tokio::test]

@@ -17,14 +17,6 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// Maximum timeout for the collector's response: the limit of etcd's library for a batch.
 const ANSWER_LIMIT_MAX: Duration = Duration::from_secs(30);
 
-/// Variables that ask for an encrypted connection.
-const OF_TLS: [&str; 4] = [
-    "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE",
-    "OTEL_EXPORTER_OTLP_CERTIFICATE",
-    "OTEL_EXPORTER_OTLP_TRACES_CLIENT_CERTIFICATE",
-    "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE",
-];
-
 /// Settings from environment variables.
 #[derive(Clone)]
 pub struct Environment {
@@ -34,11 +26,18 @@ pub struct Environment {
     pub(crate) answer_limit: Duration,
     /// Attributes of this process. Those in [`Settings::resource`](crate::Settings::resource) take precedence.
     pub(crate) resource: Vec<(String, String)>,
+    /// `None` for a connection without TLS.
+    pub(crate) tls: Option<tls::Connector>,
 }
 
 impl Default for Environment {
     fn default() -> Self {
-        Self { headers: MetadataMap::new(), answer_limit: ANSWER_LIMIT, resource: Vec::new() }
+        Self {
+            headers: MetadataMap::new(),
+            answer_limit: ANSWER_LIMIT,
+            resource: Vec::new(),
+            tls: None,
+        }
     }
 }
 
@@ -52,16 +51,13 @@ impl fmt::Debug for Environment {
     }
 }
 
-/// A variable asks for an encrypted connection, which is not supported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EncryptionError {
-    /// Name of the variable.
-    pub variable: &'static str,
-}
+/// The files in the variables for TLS cannot be used.
+#[derive(Debug)]
+pub struct EncryptionError(tls::Error);
 
 impl fmt::Display for EncryptionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is set, and TLS to the trace collector is not supported", self.variable)
+        write!(f, "TLS to the trace collector (OTEL_EXPORTER_OTLP_*): {}", self.0)
     }
 }
 
@@ -71,14 +67,11 @@ impl Environment {
     /// Reads the variables. An empty variable counts as unset. Invalid parts are ignored, and logged without their value.
     ///
     /// # Errors
-    /// A variable asks for an encrypted connection, so the spans must not be sent in plain text.
+    /// A certificate or a key cannot be used. The spans must not be sent in plain text instead.
     pub fn read(get: impl Fn(&str) -> Option<String>) -> Result<Self, EncryptionError> {
         let get = |name: &str| {
             get(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
         };
-        if let Some(variable) = OF_TLS.into_iter().find(|name| get(name).is_some()) {
-            return Err(EncryptionError { variable });
-        }
         // If the variable for traces is set, the general one is ignored.
         let of_exporter = |name: &str| {
             get(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
@@ -98,7 +91,25 @@ impl Environment {
                 Ok(0) | Err(_) => ANSWER_LIMIT_MAX,
             }
         });
+        let file = |name| of_exporter(name).unwrap_or_default();
+        let pair = tls::Pair::of(&file("CLIENT_CERTIFICATE"), &file("CLIENT_KEY"));
+        // A key alone has never asked for TLS.
+        let client_pair = if file("CLIENT_CERTIFICATE").is_empty() {
+            None
+        } else {
+            pair.map_err(EncryptionError)?
+        };
+        let settings = tls::Settings {
+            trusted_ca: of_exporter("CERTIFICATE").map(Into::into),
+            client_pair,
+            ..Default::default()
+        };
+        let has_tls = settings.trusted_ca.is_some() || settings.client_pair.is_some();
         Ok(Self {
+            tls: has_tls
+                .then(|| tls::Connector::new(&settings, &["h2"]))
+                .transpose()
+                .map_err(EncryptionError)?,
             headers: of_exporter("HEADERS").map_or_else(MetadataMap::new, |text| headers(&text)),
             answer_limit,
             resource: get("OTEL_RESOURCE_ATTRIBUTES").map_or_else(Vec::new, |text| resource(&text)),
@@ -223,10 +234,13 @@ mod tests {
     }
 
     #[test]
-    fn certificate_variables_are_rejected() {
-        for variable in OF_TLS {
-            assert_eq!(read(&[(variable, "ca.pem")]).unwrap_err(), EncryptionError { variable });
-            assert!(read(&[(variable, "")]).is_ok());
+    fn unusable_certificates_are_refused_instead_of_sending_plain_text() {
+        for name in
+            ["CERTIFICATE", "TRACES_CERTIFICATE", "CLIENT_CERTIFICATE", "TRACES_CLIENT_CERTIFICATE"]
+        {
+            let variable = format!("OTEL_EXPORTER_OTLP_{name}");
+            assert!(read(&[(&variable, "/missing/ca.pem")]).is_err(), "{name}");
+            assert!(read(&[(&variable, "")]).unwrap().tls.is_none());
         }
     }
 }

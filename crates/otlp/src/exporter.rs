@@ -44,7 +44,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Settings of an exporter.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// `host:port` of the collector. As in etcd, the connection is not encrypted.
+    /// `host:port` of the collector. The environment decides whether the connection uses TLS.
     pub address: String,
     /// Attributes of this process: keys and values. They take precedence over those of the environment.
     pub resource: Vec<(&'static str, String)>,
@@ -74,17 +74,17 @@ impl std::error::Error for AddressError {}
 /// # Errors
 /// The address is not `host:port`.
 pub fn check_address(address: &str) -> Result<(), AddressError> {
-    endpoint(address).map(drop)
+    endpoint(address, Scheme::HTTP).map(drop)
 }
 
 /// Returns the URL of a collector.
-fn endpoint(address: &str) -> Result<Uri, AddressError> {
+fn endpoint(address: &str, scheme: Scheme) -> Result<Uri, AddressError> {
     let wrong = || AddressError { address: address.to_owned() };
     let authority: http::uri::Authority = address.parse().map_err(|_| wrong())?;
     if authority.port_u16().is_none() || authority.host().is_empty() || address.contains('@') {
         return Err(wrong());
     }
-    let url = Uri::builder().scheme(Scheme::HTTP).authority(authority).path_and_query("/");
+    let url = Uri::builder().scheme(scheme).authority(authority).path_and_query("/");
     url.build().map_err(|_| wrong())
 }
 
@@ -108,11 +108,14 @@ impl Exporter {
     /// The address is not `host:port`.
     pub fn start(settings: Settings) -> Result<(Tracer, Self), AddressError> {
         let Settings { address, resource, environment, sampler } = settings;
-        let collector = endpoint(&address)?;
+        let collector = endpoint(
+            &address,
+            if environment.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP },
+        )?;
         let queue = Arc::new(Queue::default());
         let sender = Sender {
             queue: Arc::clone(&queue),
-            collector: Grpc::with_origin(Connection::default(), collector),
+            collector: Grpc::with_origin(Connection::new(environment.tls.clone()), collector),
             address,
             resource: environment.resource_with(resource),
             headers: environment.headers,

@@ -196,7 +196,9 @@ fn similar<A>(root: &Command<A>, word: &str) -> Vec<&'static str> {
         .iter()
         .filter(|command| command.name != "help")
         .filter(|command| {
-            distance(&word, command.name) <= SUGGESTION_DISTANCE_MAX
+            // A new command with a short name would be added to the suggestions for many words.
+            let is_new = usize::from(command.abbreviation_min > 0);
+            distance(&word, command.name) <= SUGGESTION_DISTANCE_MAX - is_new
                 || command.name.starts_with(&word)
         })
         .map(|command| command.name)

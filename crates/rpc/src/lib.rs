@@ -50,3 +50,7 @@ package!(
     /// The standard health service (package `grpc.health.v1`), with its messages.
     health, "grpc.health.v1.rs"
 );
+package!(
+    /// The extensions for operators (package `retcd.v1`), with their messages.
+    operations, "retcd.v1.rs"
+);

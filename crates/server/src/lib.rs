@@ -11,15 +11,15 @@
 //! | `v2_proxy` | the proxy of the v2 API, which runs instead of a member |
 //! | `member` | start and stop of a member: data directory, joining a cluster, TLS |
 //! | `listen` | sockets and connections |
-//! | `http` | routing, the JSON gateway, the v2 API, health, metrics, and the routes of the peer port |
-//! | `grpc` | the method table and the services: KV, Watch, Lease, Cluster, Maintenance, Auth, Lock, Election, health |
+//! | `http` | routing, the JSON gateway, the v2 API, health, metrics, the status page, and the routes of the peer port |
+//! | `grpc` | the method table and the services: KV, Watch, Lease, Cluster, Maintenance, Auth, Lock, Election, health, Operations |
 //! | `tasks` | background tasks: lease expiry, auto-compaction, corruption checks, cluster version |
-//! | `ops` | operations that services and tasks share: maintenance, leases, membership |
+//! | `ops` | operations that services and tasks share: maintenance, leases, membership, reloads, facts and usage |
 //! | `driver` | the threads of a member: node loop, log writer, apply, committer, watch |
 //! | `state` | the state of a running member; proposals and linearizable reads |
 //! | `access` | authentication: tokens, passwords, current permissions |
 //! | `pipeline` | the queues and the status through which services and threads communicate |
-//! | `observe` | metrics, spans, log lines in etcd's form |
+//! | `observe` | metrics, spans, log lines in etcd's form; the audit log, traffic counts and their history |
 //! | `config` | the configuration, as the command line and the file give it |
 //! | `version` | the emulated versions, and the version of this binary |
 
@@ -45,5 +45,5 @@ pub use driver::Failure;
 pub use member::ask_peers::{Verdict, ask_peers};
 pub use member::auto_join::ask_auto_join;
 pub use member::bootstrap::StartError;
-pub use member::{BoundMember, Member, RunError, signal, systemd};
+pub use member::{BoundMember, Member, ReloadHandle, RunError, signal, systemd};
 pub use v2_proxy::{V2ProxyOptions, run_v2_proxy};

@@ -45,6 +45,8 @@ pub enum Request<W> {
     HurryDefrag,
     /// The committer has finished a step of a defragmentation.
     DefragStepped(Box<Stepped<W>>),
+    /// Use this quota from now on.
+    SetQuota(machine::Quota),
     /// Send the state to a member that is too far behind: this message, brought up to date.
     SendSnapshot(raft::Message),
 }
@@ -290,6 +292,7 @@ impl<W> ApplyStage<W> {
             Request::DefragStepped(stepped) => {
                 self.defrag.step_ended(*stepped, self.machine.applied(), env.now());
             }
+            Request::SetQuota(quota) => self.machine.set_quota(quota),
             Request::SendSnapshot(message) => self.receivers.push(message),
         }
     }

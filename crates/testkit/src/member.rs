@@ -93,6 +93,7 @@ pub struct Member {
     options: Options,
     process: Process,
     client_port: u16,
+    peer_port: u16,
 }
 
 impl Member {
@@ -140,7 +141,7 @@ impl Member {
             .envs(options.environment.iter().map(|(name, value)| (name, value)));
         let what = format!("{} on {}", options.program.display(), options.data_dir.display());
         let process = Process::spawn(command, what, &options.log_path())?;
-        Ok(Self { options: options.clone(), process, client_port })
+        Ok(Self { options: options.clone(), process, client_port, peer_port })
     }
 
     /// Waits until the member is ready to serve clients.
@@ -156,6 +157,11 @@ impl Member {
     /// The URL for clients.
     pub fn url(&self) -> String {
         format!("{}://{}", self.options.client_scheme.name(), self.endpoint())
+    }
+
+    /// The URL on which it listens for peers.
+    pub fn peer_url(&self) -> String {
+        self.options.peer_url(self.peer_port)
     }
 
     /// The process id.

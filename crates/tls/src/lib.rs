@@ -42,6 +42,7 @@ mod settings;
 mod socket;
 mod stream;
 mod subject;
+mod validity;
 mod verify;
 
 use std::path::PathBuf;
@@ -60,6 +61,7 @@ pub use settings::{Names, Pair, Settings};
 pub use socket::{Socket, unmapped};
 pub use stream::Stream;
 pub use subject::common_name;
+pub use validity::Validity;
 
 /// Timeout for a handshake. On a listener it includes the wait for the first byte.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);

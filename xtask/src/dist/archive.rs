@@ -22,6 +22,7 @@ pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
         }
     }
     tools::copy(&root.join("packaging/archive.md"), &folder.join("README.md"))?;
+    tools::copy(&root.join("packaging/chart/alerts.yaml"), &folder.join("alerts.yaml"))?;
     tools::copy(&root.join("LICENSE"), &folder.join("LICENSE"))?;
     tools::put(&folder.join("LICENSES-third-party.txt"), &content.licences)?;
     for entry in fs::read_dir(root.join("docs")).context("list docs")? {

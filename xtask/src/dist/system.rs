@@ -1,4 +1,4 @@
-//! The files that packages for a distribution install: programs, unit, manual pages, completions.
+//! The files that packages for a distribution install: programs, unit, alert rules, manual pages, completions.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,6 +27,10 @@ pub(super) fn install(packages: &Packages<'_>, folder: &Path) -> Result<()> {
     }
     let unit = "usr/lib/systemd/system/etcd.service";
     tools::copy(&root.join("packaging/etcd.service"), &folder.join(unit))?;
+    tools::copy(
+        &root.join("packaging/chart/alerts.yaml"),
+        &folder.join("usr/share/retcd/alerts.yaml"),
+    )?;
     let texts = folder.join("usr/share/doc/retcd");
     tools::copy(&root.join("LICENSE"), &texts.join("copyright"))?;
     tools::put(&texts.join("LICENSES-third-party.txt"), &content.licences)?;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use server::config::{
-    AutoCompaction, ClusterState, Config, PeerTimeouts, TRACES_PER_MILLION_MAX, Tracing, Url,
-    V2Api, parse_initial_cluster,
+    AutoCompaction, ClusterState, Config, PeerTimeouts, RateLimit, TRACES_PER_MILLION_MAX, Tracing,
+    Url, V2Api, parse_initial_cluster,
 };
 use server::version::Version;
 
@@ -14,7 +14,8 @@ use super::parse::{Source, Values};
 use super::security::IsSecure;
 use super::table::{Support, V2_API, find};
 use super::{
-    Notice, advertised_host, auto_join, discovery, go, operations, paths, security, suggest,
+    Notice, advertised_host, auto_join, discovery, go, logging, operations, paths, security,
+    suggest,
 };
 use crate::discovery::{Discovery, V2Discovery};
 
@@ -377,6 +378,12 @@ pub(super) fn build(
         auto_disalarm: get.boolean("auto-disalarm")?,
         backup: operations::backup(&get, notices)?,
         scrub_interval: operations::scrub_interval(&get)?,
+        auth_token_fallback: get.text("auth-token-fallback"),
+        enable_status_page: get.boolean("enable-status-page")?,
+        audit: logging::audit(&get)?,
+        rate_limits: RateLimit::parse_all(&get.exact_list("rate-limits"))?,
+        reloader: None,
+        settings: Vec::new(),
         command_line: Vec::new(),
         name,
     };

@@ -54,7 +54,7 @@ pub(super) fn read(
 }
 
 /// Decodes the file's text: UTF-8, or UTF-16 with a byte-order mark, which some editors write.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
+pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = rest.chunks(2).map(|pair| match pair {
             [first, second] => unit([*first, *second]),
@@ -247,7 +247,7 @@ fn flag_of(key: &str) -> Option<(&'static Flag, &str)> {
 }
 
 /// The value in the form of the command line; `None` if it has another type than the flag.
-fn text_of(flag: &Flag, node: &Node) -> Option<String> {
+pub(super) fn text_of(flag: &Flag, node: &Node) -> Option<String> {
     let scalar = node.resolve();
     match flag.kind {
         Kind::Text if flag.name == "emulated-version" => version_text(node),

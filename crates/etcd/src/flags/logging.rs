@@ -1,7 +1,11 @@
 //! The flags for logging.
 
+use std::sync::Arc;
+
+use server::config::AuditLog;
+
 use super::config::Lookup;
-use crate::log::{Format, Level, Output, Rotation, Settings};
+use crate::log::{self, Format, Level, Output, Rotation, Settings};
 
 /// Reads the flags.
 ///
@@ -62,6 +66,34 @@ pub(super) fn build(get: &Lookup<'_>) -> Result<Settings, String> {
         }
     };
     Ok(Settings { level, format, outputs, rotation })
+}
+
+/// Reads the flags of the audit log. Opens nothing.
+pub(super) fn audit(get: &Lookup<'_>) -> Result<Option<AuditLog>, String> {
+    let mut outputs: Vec<Output> = Vec::new();
+    for name in get.list("audit-log-outputs") {
+        let output = output(&name);
+        if output == Output::Journal {
+            return Err("--audit-log-outputs: systemd/journal is not supported; stdout and stderr reach the journal".to_owned());
+        }
+        if matches!(output, Output::File(_)) && get.list("log-outputs").contains(&name) {
+            return Err(format!("--audit-log-outputs: {name} is also in --log-outputs"));
+        }
+        if !outputs.contains(&output) {
+            outputs.push(output);
+        }
+    }
+    if outputs.is_empty() {
+        return Ok(None);
+    }
+    let rotation = get
+        .optional("audit-log-rotation-config-json")
+        .map(|json| serde_json::from_str(&json))
+        .transpose();
+    let rotation: Option<Rotation> =
+        rotation.map_err(|error| format!("--audit-log-rotation-config-json: {error}"))?;
+    let open = Arc::new(move || log::open_audit(&outputs, rotation.as_ref()));
+    Ok(Some(AuditLog { includes_reads: get.boolean("audit-log-reads")?, open }))
 }
 
 fn output(name: &str) -> Output {

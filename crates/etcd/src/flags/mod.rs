@@ -10,6 +10,8 @@
 //! file      ──► file  ──┘   a file replaces the other two
 //! ```
 //!
+//! `runtime` lays the keys of `--runtime-config-file` over these values, at the start and at each reload.
+//!
 //! If there is no configuration to run with, [`Stop`] says what happens instead: print something and exit 0 (`--help`,
 //! `--version`), report a usage error (exit 2), or log or print another error (exit 1).
 //!
@@ -29,7 +31,9 @@ mod logging;
 mod operations;
 mod parse;
 mod paths;
+mod runtime;
 mod security;
+mod settings;
 mod suggest;
 mod table;
 mod usage;
@@ -215,7 +219,7 @@ fn read_as(
     }
     refuse_by_version(&values)?;
     refuse_v2_discovery(&mut values, &mut notices)?;
-    match build(&values, &mut notices) {
+    match runtime::build(values, &mut notices) {
         Ok(parsed) => Ok(Parsed { notices, ..parsed }),
         Err(why) => Err(Stop::refused_after(notices, why)),
     }
@@ -290,7 +294,7 @@ fn refuse_v2_discovery(values: &mut Values, notices: &mut Vec<Notice>) -> Result
                 notices.retain(|notice| !is_it(notice));
                 Notice::EnvironmentUnknown { name: variable }
             }
-            Source::File => Notice::KeyUnknown { key: flag_name.to_owned() },
+            Source::File | Source::RuntimeFile => Notice::KeyUnknown { key: flag_name.to_owned() },
         };
         notices.push(unknown);
     }
@@ -301,7 +305,8 @@ fn refuse_v2_discovery(values: &mut Values, notices: &mut Vec<Notice>) -> Result
 fn build(values: &Values, notices: &mut Vec<Notice>) -> Result<Parsed, String> {
     let get = Lookup { values };
     let log = logging::build(&get)?;
-    let (config, discovery) = config::build(values, notices)?;
+    let (mut config, discovery) = config::build(values, notices)?;
+    config.settings = settings::list(values, &config);
     let memory_mlock = get.boolean("memory-mlock")?;
     let v2_proxy = v2_proxy(&get)?;
     Ok(Parsed { config, discovery, log, v2_proxy, memory_mlock, notices: Vec::new() })

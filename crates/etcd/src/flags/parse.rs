@@ -33,6 +33,8 @@ pub(super) enum Source {
     CommandLine,
     Environment,
     File,
+    /// `--runtime-config-file`.
+    RuntimeFile,
 }
 
 /// The flags that were given, by their current names.

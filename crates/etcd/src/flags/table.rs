@@ -483,6 +483,12 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("backup-s3-region", Text, "", Full, "Region of the S3 bucket.").retcd_only(),
     flag("backup-s3-instance-credentials", Bool, "false", Full, "Get S3 credentials from the cloud's metadata service or a web identity token.").retcd_only(),
     flag("scrub-interval", Text, "0", Full, "Time between two background checks of the database and the WAL for damage, such as 24h (0: never).").retcd_only(),
+    flag("enable-status-page", Bool, "false", Full, "Serve a read-only status page at /retcd/ui/ on the client URLs.").retcd_only(),
+    flag("audit-log-outputs", List, "", Full, "Outputs of the audit log: any of stderr, stdout and files. Empty: no audit log.").retcd_only(),
+    flag("audit-log-reads", Bool, "false", Full, "Also record reads and new watches in the audit log.").retcd_only(),
+    flag("audit-log-rotation-config-json", Text, r#"{"maxsize": 100, "maxbackups": 10}"#, Full, "Rotation of audit log files, like --log-rotation-config-json. Empty: none.").retcd_only(),
+    flag("rate-limits", List, "", Full, "Requests a second that this member accepts: user:NAME=N, user:*=N or prefix:PREFIX=N.").retcd_only(),
+    flag("runtime-config-file", Text, "", Full, "YAML file with settings that override all others, and that SIGHUP or etcdctl config reload reads again.").retcd_only(),
     flag("enable-v2", Bool, "false", Full, "Serve the v2 API, up to 3.5.").until(5),
     flag("experimental-enable-v2v3", Text, "", Full, "Keep v2 keys in v3, below this prefix.")
         .until(5),
@@ -580,6 +586,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("cors", Text, "*", Full, "Allowed CORS origins."),
     flag("host-whitelist", Text, "*", Full, "Accepted host names of requests."),
     flag("auth-token", Text, "simple", Full, "Type of auth token: simple, or jwt with options."),
+    flag("auth-token-fallback", Text, "", Full, "JWT options of a second key whose tokens are accepted too, for key rotation.").retcd_only(),
     flag("bcrypt-cost", Unsigned(64), "10", Full, "bcrypt cost of password hashes."),
     flag("auth-token-ttl", Unsigned(64), "300", Full, "TTL of a simple token, in seconds."),
     // Logs, metrics, tracing.

@@ -18,6 +18,7 @@ mod sample;
 
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -28,6 +29,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub use line::without_passwords;
+pub use output::open_audit;
 use queue::Queue;
 pub use rotate::{Rotation, make_private};
 
@@ -59,14 +61,25 @@ impl Level {
         })
     }
 
-    fn of(self) -> tracing::Level {
-        match self {
-            Self::Debug => tracing::Level::DEBUG,
-            Self::Info => tracing::Level::INFO,
-            Self::Warn => tracing::Level::WARN,
-            Self::Error => tracing::Level::ERROR,
-        }
+    fn of(level: tracing::Level) -> Option<Self> {
+        let all = [
+            (tracing::Level::DEBUG, Self::Debug),
+            (tracing::Level::INFO, Self::Info),
+            (tracing::Level::WARN, Self::Warn),
+            (tracing::Level::ERROR, Self::Error),
+        ];
+        all.into_iter().find(|(known, _)| *known == level).map(|(_, own)| own)
     }
+}
+
+/// The current [`Level`]. It guards no other memory.
+static LEVEL: AtomicU8 = AtomicU8::new(Level::Info as u8);
+
+/// Changes the level of the installed log.
+pub fn set_level(level: Level) {
+    LEVEL.store(level as u8, Ordering::Relaxed);
+    // Each place that logs remembers whether it is enabled.
+    tracing::callsite::rebuild_interest_cache();
 }
 
 /// The form of a line.
@@ -147,10 +160,12 @@ pub fn install(settings: &Settings) -> Result<Vec<PathBuf>, String> {
         let queue = Queue::start(move |line| sink.write(line), about_missing);
         queues.push(queue.map_err(|error| format!("start a thread for log lines: {error}"))?);
     }
-    let level = settings.level.of();
+    if QUEUES.get().is_none() {
+        set_level(settings.level);
+    }
     // Only events of our own crates: etcd has no lines of these libraries.
-    let filter = tracing_subscriber::filter::filter_fn(move |meta| {
-        *meta.level() <= level
+    let filter = tracing_subscriber::filter::filter_fn(|meta| {
+        Level::of(*meta.level()).is_some_and(|level| level as u8 >= LEVEL.load(Ordering::Relaxed))
             && OUR_CRATES.contains(&meta.target().split("::").next().unwrap_or_default())
     });
     let sampler = sample::Sampler::new();

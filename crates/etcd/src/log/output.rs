@@ -1,7 +1,11 @@
 //! The log outputs. Each is written to by one thread, that of its [`super::queue::Queue`].
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::time::SystemTime;
+
+use server::config::{AuditOutput, AuditOutputs};
 
 use super::Output;
 use super::journal::Journal;
@@ -54,5 +58,57 @@ impl Sink {
                 journal.write(line).or_else(|_| io::stderr().lock().write_all(text))
             }
         }
+    }
+}
+
+/// Opens the outputs of the audit log. Only their owner may read new files, because they name keys.
+///
+/// # Errors
+/// A file cannot be opened.
+pub fn open_audit(outputs: &[Output], rotation: Option<&Rotation>) -> Result<AuditOutputs, String> {
+    let open = |output: &Output| -> Result<Box<dyn AuditOutput>, String> {
+        let Output::File(path) = output else {
+            return Ok(if *output == Output::Stdout {
+                Box::new(io::stdout())
+            } else {
+                Box::new(io::stderr())
+            });
+        };
+        let refused = |error| {
+            format!(
+                "--audit-log-outputs: open {}: {}",
+                path.display(),
+                gotext::system_error(&error)
+            )
+        };
+        Ok(match rotation.cloned() {
+            Some(mut rotation) => {
+                rotation.is_private = true;
+                rotation.delays_cleaning = true;
+                Box::new(RotatingAudit(RotatingFile::open(path, rotation).map_err(refused)?))
+            }
+            None => Box::new(
+                OpenOptions::new()
+                    .append(true)
+                    .create(true)
+                    .mode(0o600)
+                    .open(path)
+                    .map_err(refused)?,
+            ),
+        })
+    };
+    outputs.iter().map(open).collect()
+}
+
+#[derive(Debug)]
+struct RotatingAudit(RotatingFile);
+
+impl Write for RotatingAudit {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        self.0.write(lines, SystemTime::now()).map(|()| lines.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -50,6 +50,9 @@ pub struct Rotation {
     /// rotated. If the version is only known when the member has started, [`make_private`] follows.
     #[serde(skip)]
     pub is_private: bool,
+    /// Whether old files stay until the next rotation. A reload opens files before it knows that it succeeds.
+    #[serde(skip)]
+    pub delays_cleaning: bool,
 }
 
 impl Default for Rotation {
@@ -61,6 +64,7 @@ impl Default for Rotation {
             localtime: false,
             compress: false,
             is_private: false,
+            delays_cleaning: false,
         }
     }
 }
@@ -103,12 +107,12 @@ impl RotatingFile {
             len_bytes: found.len(),
             cleaner: None,
         };
-        if found.is_file() {
-            log.start_cleaner(SystemTime::now());
-        } else {
+        if !found.is_file() {
             // A device or a pipe is never rotated: it does not fill up, and renaming it would take it from everyone else who
             // uses it.
             log.max_bytes = u64::MAX;
+        } else if !log.rotation.delays_cleaning {
+            log.start_cleaner(SystemTime::now());
         }
         Ok(log)
     }

@@ -361,15 +361,13 @@ fn heartbeat_overtakes_msgapp_in_a_shared_queue() {
     queue.push(append(1, 2, 2, 10)).unwrap();
     queue.push(heartbeat(1, 2, 1)).unwrap();
     assert_eq!(queue.push(heartbeat(1, 2, 2)), Err(queue::Refused::Full));
-    let context = std::task::Context::from_waker(std::task::Waker::noop());
     let mut batch = Vec::new();
-    assert!(queue.poll_batch(&context, usize::MAX, &mut batch).is_ready());
+    assert!(queue.take_batch(usize::MAX, &mut batch));
     assert_eq!(batch, [heartbeat(1, 2, 1), append(1, 2, 1, 10), append(1, 2, 2, 10)]);
-    assert!(queue.poll_batch(&context, usize::MAX, &mut Vec::new()).is_pending());
     queue.push(heartbeat(1, 2, 3)).unwrap();
     assert_eq!(queue.close(), 1);
     assert_eq!(queue.push(heartbeat(1, 2, 3)), Err(queue::Refused::Closed));
-    assert!(queue.poll_batch(&context, usize::MAX, &mut Vec::new()).is_ready());
+    assert!(queue.is_closed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

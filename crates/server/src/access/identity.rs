@@ -1,7 +1,7 @@
 //! The credentials of a call, and the identity of its user.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use tonic::Extensions;
@@ -24,6 +24,18 @@ pub(crate) struct ConnectionInfo {
     pub(crate) is_secure: bool,
     /// Common name in the client's verified certificate, empty if that has none; `None` without a certificate.
     pub(crate) common_name: Option<Arc<str>>,
+    /// The same for a call that the JSON gateway makes. It is no credential.
+    pub(crate) gateway_common_name: Option<Arc<str>>,
+}
+
+impl ConnectionInfo {
+    /// Returns the name in the client's certificate, for logs and rate limits.
+    pub(crate) fn client_name(&self) -> Option<&Arc<str>> {
+        self.common_name
+            .as_ref()
+            .or(self.gateway_common_name.as_ref())
+            .filter(|name| !name.is_empty())
+    }
 }
 
 /// The credentials of a call and its trace span. A call that arrived while authentication was off has no credentials.
@@ -40,6 +52,8 @@ pub(super) struct Given {
     pub(super) authenticated: Option<Authenticated>,
     /// The user, once a check has identified it.
     pub(super) user: OnceLock<Arc<str>>,
+    /// The result of `Access::identify_ahead`, with the auth revision before it. The next check takes it.
+    pub(super) verified: Mutex<Option<(Identity, u64)>>,
 }
 
 /// A user whose token was valid when its call arrived. It replaces the token ([`Credentials::replace_token`]), so a call that
@@ -70,7 +84,13 @@ impl Credentials {
             Some(_) => None,
             None => extensions.get::<ConnectionInfo>().and_then(|info| info.common_name.clone()),
         };
-        let given = Given { token, common_name, authenticated: None, user: OnceLock::new() };
+        let given = Given {
+            token,
+            common_name,
+            authenticated: None,
+            user: OnceLock::new(),
+            verified: Mutex::default(),
+        };
         Self { given: Some(Arc::new(given)), span: None }
     }
 
@@ -83,8 +103,13 @@ impl Credentials {
     /// Replaces the token with the user for whom it was verified.
     pub(crate) fn replace_token(&mut self, user: Authenticated) {
         let token = self.token().map(str::to_owned);
-        let given =
-            Given { token, common_name: None, authenticated: Some(user), user: OnceLock::new() };
+        let given = Given {
+            token,
+            common_name: None,
+            authenticated: Some(user),
+            user: OnceLock::new(),
+            verified: Mutex::default(),
+        };
         self.given = Some(Arc::new(given));
     }
 

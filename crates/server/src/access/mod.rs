@@ -32,12 +32,13 @@ mod authorize;
 mod es512;
 mod identity;
 mod jwt;
+mod operator;
 mod passwords;
 mod simple;
 mod tokens;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Instant;
 
 use auth::{Effect, Snapshot};
@@ -45,6 +46,7 @@ use raft::LogIndex;
 use tokio::time::Duration;
 
 pub(crate) use identity::{Authenticated, ConnectionInfo, Credentials, Identity};
+pub(crate) use operator::{basic_auth, basic_login};
 pub(crate) use passwords::{PasswordError, Passwords};
 pub use tokens::TokenOptionsError;
 pub(crate) use tokens::{TokenError, Tokens};
@@ -59,7 +61,10 @@ pub(crate) struct Access {
     revision: AtomicU64,
     /// The lock is held only to copy or replace the pointer.
     rights: RwLock<Arc<Snapshot>>,
-    tokens: Tokens,
+    /// Replaced by a reload. The lock is held only to copy or replace the pointer.
+    tokens: RwLock<Arc<Tokens>>,
+    /// A digest of the last password that [`Access::require_operator`] has accepted.
+    last_operator: Mutex<Option<[u8; 32]>>,
     pub(crate) passwords: Passwords,
     /// Whether the common name of a client's certificate is accepted as a user name.
     trusts_certificates: bool,
@@ -81,12 +86,22 @@ impl Access {
         Self {
             revision: AtomicU64::new(revision_in_force(rights)),
             rights: RwLock::new(Arc::clone(rights)),
-            tokens,
+            tokens: RwLock::new(Arc::new(tokens)),
+            last_operator: Mutex::default(),
             passwords,
             trusts_certificates,
             raft_status,
             token_timeout,
         }
+    }
+
+    pub(crate) fn tokens(&self) -> Arc<Tokens> {
+        Arc::clone(&self.tokens.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Replaces the keys of signed tokens.
+    pub(crate) fn set_tokens(&self, tokens: Tokens) {
+        *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(tokens);
     }
 
     /// Whether authentication is on.
@@ -111,11 +126,11 @@ impl Access {
         match effect {
             Effect::Changed => {}
             Effect::LetIn { user, prefix } => {
-                self.tokens.let_in(user, prefix, index, Instant::now());
+                self.tokens().let_in(user, prefix, index, Instant::now());
                 return;
             }
-            Effect::UserChanged { user } => self.tokens.void_user(user),
-            Effect::Disabled => self.tokens.void_all(),
+            Effect::UserChanged { user } => self.tokens().void_user(user),
+            Effect::Disabled => self.tokens().void_all(),
         }
         let was_enabled = self.is_enabled();
         self.set_rights(rights);
@@ -127,7 +142,7 @@ impl Access {
     /// or turned authentication off and on.
     pub(crate) fn end_tokens_before(&self, rights: &Snapshot) {
         if !rights.is_enabled() || rights.revision() != self.rights().revision() {
-            self.tokens.void_all();
+            self.tokens().void_all();
         }
     }
 
@@ -173,11 +188,27 @@ impl Access {
             return Ok(None);
         }
         let Some(given) = credentials.given() else { return Ok(None) };
+        let verified = given.verified.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some((identity, revision)) = verified
+            && revision == self.revision_in_force()
+        {
+            return Ok(Some(identity));
+        }
         let identity = self.verify(given).await?;
         if let Some(identity) = &identity {
             given.user.get_or_init(|| Arc::clone(&identity.user));
         }
         Ok(identity)
+    }
+
+    /// Like [`Access::identify`], shortly before the permission check. That check reuses the result unless users or roles have changed, so a
+    /// token is verified only once. Returns `None` for invalid credentials.
+    pub(crate) async fn identify_ahead(&self, credentials: &Credentials) -> Option<Identity> {
+        let revision = self.revision_in_force();
+        let identity = self.identify(credentials).await.ok()??;
+        *credentials.given()?.verified.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((identity.clone(), revision));
+        Some(identity)
     }
 
     async fn verify(&self, given: &identity::Given) -> Result<Option<Identity>, auth::Error> {
@@ -198,7 +229,7 @@ impl Access {
         };
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         let found = self
-            .tokens
+            .tokens()
             .identify(token, &self.raft_status, self.token_timeout, || self.rights().revision())
             .await;
         match found {
@@ -238,7 +269,7 @@ impl Access {
 
     /// Returns the first part of a new simple token; empty for other kinds of tokens.
     pub(crate) fn token_prefix(&self) -> String {
-        self.tokens.prefix()
+        self.tokens().prefix()
     }
 
     /// Returns the token for a user whose login is the log entry at `index`, with the auth revision at that time.
@@ -249,7 +280,7 @@ impl Access {
         index: u64,
         revision: u64,
     ) -> Result<String, TokenError> {
-        self.tokens.token(user, prefix, index, revision)
+        self.tokens().token(user, prefix, index, revision)
     }
 }
 

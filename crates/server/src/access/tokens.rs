@@ -11,6 +11,7 @@ use super::Identity;
 use super::es512::{self, Es512};
 use super::jwt::{Jwt, JwtOptions, PRIVATE_KEY};
 use super::simple::{SimpleTokens, random_prefix};
+use crate::config::Config;
 use crate::pipeline::raft_status::RaftStatus;
 
 /// Why the value of `--auth-token` is refused.
@@ -19,6 +20,9 @@ pub enum TokenOptionsError {
     /// Malformed, of an unknown kind, or without a required option.
     #[error("auth: invalid auth options")]
     Invalid,
+    /// `--auth-token-fallback` is given, and it or `--auth-token` is not `jwt`.
+    #[error("auth: --auth-token-fallback works only if it and --auth-token are of the type jwt")]
+    Fallback,
     /// A key file cannot be read.
     #[error("auth: invalid auth options: open {path}")]
     KeyFile {
@@ -70,11 +74,32 @@ pub(crate) enum Tokens {
     Simple(SimpleTokens),
     Jwt(Box<Jwt>),
     Es512(Box<Es512>),
+    /// Signs with the first, and accepts the tokens of both. Both are signed kinds.
+    WithFallback(Box<[Self; 2]>),
     /// No tokens are issued, and none are accepted.
     None,
 }
 
 impl Tokens {
+    /// Reads the keys of `--auth-token` and `--auth-token-fallback`.
+    pub(crate) fn of_config(config: &Config) -> Result<Self, TokenOptionsError> {
+        let tokens = Self::of(&config.auth_token, config.auth_token_ttl)?;
+        if config.auth_token_fallback.is_empty() {
+            return Ok(tokens);
+        }
+        let both = [tokens, Self::of(&config.auth_token_fallback, config.auth_token_ttl)?];
+        if both.iter().all(Self::is_signed) {
+            Ok(Self::WithFallback(Box::new(both)))
+        } else {
+            Err(TokenOptionsError::Fallback)
+        }
+    }
+
+    /// Whether these are JWTs. The member keeps no state about them, so their keys can be replaced while it runs.
+    pub(crate) const fn is_signed(&self) -> bool {
+        matches!(self, Self::Jwt(_) | Self::Es512(_) | Self::WithFallback(_))
+    }
+
     /// Parses `simple`, `jwt,name=value,..` or an empty text, and reads the key files.
     pub(crate) fn of(options: &str, simple_ttl: Duration) -> Result<Self, TokenOptionsError> {
         let mut parts = options.split(',');
@@ -116,6 +141,9 @@ impl Tokens {
             Self::Jwt(jwt) if jwt.is_eddsa() && !version.has_eddsa_tokens() => {
                 Err(TokenOptionsError::Unsupported("Ed25519"))
             }
+            Self::WithFallback(both) => {
+                both.iter().try_for_each(|tokens| tokens.check_version(version))
+            }
             Self::Simple(_) | Self::Jwt(_) | Self::Es512(_) | Self::None => Ok(()),
         }
     }
@@ -123,7 +151,7 @@ impl Tokens {
     pub(super) fn prefix(&self) -> String {
         match self {
             Self::Simple(_) => random_prefix(),
-            Self::Jwt(_) | Self::Es512(_) | Self::None => String::new(),
+            Self::Jwt(_) | Self::Es512(_) | Self::WithFallback(_) | Self::None => String::new(),
         }
     }
 
@@ -138,6 +166,7 @@ impl Tokens {
             Self::Simple(_) => Ok(SimpleTokens::text(prefix, index)),
             Self::Jwt(jwt) => jwt.sign(user, revision),
             Self::Es512(es512) => es512.sign(user, revision),
+            Self::WithFallback(both) => both[0].token(user, prefix, index, revision),
             Self::None => Err(TokenError::None),
         }
     }
@@ -160,9 +189,19 @@ impl Tokens {
                 let revision = revision();
                 Some(Identity { user: tokens.user_of(token, Instant::now())?, revision })
             }
+            Self::Jwt(_) | Self::Es512(_) | Self::WithFallback(_) | Self::None => {
+                self.verify(token)
+            }
+        }
+    }
+
+    /// Returns the user of a signed token.
+    fn verify(&self, token: &str) -> Option<Identity> {
+        match self {
             Self::Jwt(jwt) => jwt.identify(token),
             Self::Es512(es512) => es512.identify(token),
-            Self::None => None,
+            Self::WithFallback(both) => both.iter().find_map(|tokens| tokens.verify(token)),
+            Self::Simple(_) | Self::None => None,
         }
     }
 

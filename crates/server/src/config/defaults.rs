@@ -92,6 +92,12 @@ impl Config {
             auto_disalarm: false,
             backup: None,
             scrub_interval: None,
+            auth_token_fallback: String::new(),
+            enable_status_page: false,
+            audit: None,
+            rate_limits: Vec::new(),
+            reloader: None,
+            settings: Vec::new(),
             features: Vec::new(),
         }
     }

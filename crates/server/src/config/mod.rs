@@ -7,6 +7,7 @@ mod auto_join;
 mod defaults;
 mod initial_cluster;
 mod operations;
+mod rate_limit;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -16,9 +17,10 @@ use machine::Version;
 
 pub use address::{Url, UrlError, parse_initial_cluster};
 pub use auto_join::{AutoJoin, JoinPassword};
-pub use operations::{AutoDefrag, Backup};
+pub use operations::{AuditLog, AuditOutput, AuditOutputs, AutoDefrag, Backup, Reloaded, Reloader};
 pub use otlp::PER_MILLION_MAX as TRACES_PER_MILLION_MAX;
 pub use peer::Timeouts as PeerTimeouts;
+pub use rate_limit::{RateLimit, RateLimitScope};
 pub use tls::{Pair as TlsPair, Settings as TlsSettings};
 
 /// Interval at which a leader checkpoints the remaining time of long leases, as in etcd.
@@ -205,6 +207,8 @@ pub struct Config {
     pub self_signed_years: u32,
     /// Kind of auth tokens and its options, in the form of `--auth-token`.
     pub auth_token: String,
+    /// JWT options of a second key, whose tokens are accepted too; empty for none.
+    pub auth_token_fallback: String,
     /// Lifetime of a simple token that is not used; zero for etcd's 5 minutes.
     pub auth_token_ttl: Duration,
     /// bcrypt cost: hashing a password takes 2 to the power of this many rounds.
@@ -250,6 +254,16 @@ pub struct Config {
     pub backup: Option<Backup>,
     /// Time between two scrubs of the database and the WAL; `None` if scrubbing is off.
     pub scrub_interval: Option<Duration>,
+    /// Whether the status page is served.
+    pub enable_status_page: bool,
+    /// The audit log; `None` if it is off.
+    pub audit: Option<AuditLog>,
+    /// Limits on the rate of requests.
+    pub rate_limits: Vec<RateLimit>,
+    /// Reads `--runtime-config-file` again; `None` without one.
+    pub reloader: Option<Reloader>,
+    /// All flags with their sources, for `etcdctl config show`.
+    pub settings: Vec<diagnosis::Setting>,
     /// The feature gates, for the log and the metrics.
     pub features: Vec<Feature>,
     /// The command line without passwords, as the debug endpoints show it.

@@ -2,7 +2,10 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
+
+use super::Config;
 
 /// Automatic defragmentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,5 +68,66 @@ impl fmt::Debug for Backup {
             .field("retention", &self.retention)
             .field("log_interval", &self.log_interval)
             .finish_non_exhaustive()
+    }
+}
+
+/// The audit log.
+#[derive(Clone)]
+pub struct AuditLog {
+    /// Whether it also records reads.
+    pub includes_reads: bool,
+    /// Opens its outputs. The member calls it at the start and at each reload, on a thread that may block.
+    pub open: Arc<dyn Fn() -> Result<AuditOutputs, String> + Send + Sync>,
+}
+
+/// An opened output of the audit log. Each write has whole lines.
+pub trait AuditOutput: std::io::Write + fmt::Debug + Send {}
+
+impl<T: std::io::Write + fmt::Debug + Send> AuditOutput for T {}
+
+/// All outputs of the audit log.
+pub type AuditOutputs = Vec<Box<dyn AuditOutput>>;
+
+impl fmt::Debug for AuditLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuditLog")
+            .field("includes_reads", &self.includes_reads)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Reads the configuration again, on a thread that may block. It changes nothing itself.
+#[derive(Clone)]
+pub struct Reloader(pub Arc<dyn Fn() -> Result<Reloaded, String> + Send + Sync>);
+
+/// The result of a [`Reloader`].
+pub struct Reloaded {
+    /// The new configuration. The member takes the fields that [`Config::with_reloaded`] lists.
+    pub config: Config,
+    /// Called if the member accepts it, for settings of the process.
+    pub commit: Box<dyn FnOnce() + Send>,
+}
+
+impl fmt::Debug for Reloader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reloader")
+    }
+}
+
+impl Config {
+    /// Returns this configuration with the fields of `new` that can change while a member runs.
+    #[must_use]
+    pub fn with_reloaded(&self, new: Self) -> Self {
+        Self {
+            quota_backend_bytes: new.quota_backend_bytes,
+            auto_compaction: new.auto_compaction,
+            auth_token: new.auth_token,
+            auth_token_fallback: new.auth_token_fallback,
+            rate_limits: new.rate_limits,
+            audit: new.audit,
+            backup: new.backup,
+            settings: new.settings,
+            ..self.clone()
+        }
     }
 }

@@ -27,6 +27,7 @@ use crate::pipeline::mailbox::Sender;
 use crate::pipeline::peers::Peers;
 use crate::pipeline::proposals::{Backlog, RequestIds};
 use crate::pipeline::raft_status::RaftStatus;
+use crate::state::runtime_config::RuntimeConfig;
 use crate::state::v2::V2State;
 
 /// etcd warns if a write to the WAL takes longer.
@@ -40,6 +41,7 @@ pub(crate) struct MemberEnvironment {
     pub(crate) ids: Arc<RequestIds>,
     pub(crate) apply_log: ApplyLog,
     pub(crate) config: Arc<Config>,
+    pub(crate) runtime: Arc<RuntimeConfig>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) raft_status: Arc<RaftStatus>,
     pub(crate) cluster: Arc<ClusterView>,
@@ -312,7 +314,7 @@ impl Environment for MemberEnvironment {
     }
 
     fn over_quota(&mut self) {
-        log_format::over_quota(&self.config);
+        log_format::over_quota(&self.runtime.get());
     }
 
     fn alarm_not_raised(&mut self) {

@@ -30,6 +30,7 @@ use mvcc::{EventBatch, StorageError};
 use proto::etcdserverpb::WatchCreateRequest;
 use stages::watch::{WatchStage, Work};
 
+use crate::observe::traffic::StreamClient;
 use crate::pipeline::mailbox::{Receiver, Sender, Wait};
 use crate::state::Server;
 
@@ -84,6 +85,7 @@ struct State {
     failure: Option<StorageError>,
     /// Wakers of the streams that wait for a message.
     wakers: HashMap<StreamId, Waker>,
+    clients: HashMap<StreamId, StreamClient>,
 }
 
 impl Watching {
@@ -91,8 +93,14 @@ impl Watching {
         let revision = server.storage.store.current_revision();
         let mut stage = WatchStage::new(revision, Limits::default(), CATCH_UP_ROWS);
         stage.hub.set_memory_limit(server.memory.watch.capacity() / 2);
-        let state =
-            State { stage, last_events: 0, events: None, failure: None, wakers: HashMap::new() };
+        let state = State {
+            stage,
+            last_events: 0,
+            events: None,
+            failure: None,
+            wakers: HashMap::new(),
+            clients: HashMap::new(),
+        };
         Self {
             server: Arc::clone(server),
             epoch,
@@ -184,6 +192,19 @@ impl Watching {
         (state.stage.hub.stats(), state.stage.hub.pending_messages())
     }
 
+    /// Returns the open streams.
+    pub(crate) fn clients(&self) -> HashMap<StreamId, StreamClient> {
+        self.lock().clients.clone()
+    }
+
+    /// Visits the first key of each watcher of a stream, and returns their number.
+    pub(crate) fn visit_keys(&self, stream: StreamId, mut visit: impl FnMut(&[u8])) -> u64 {
+        self.lock().stage.hub.ranges(stream).fold(0, |count, (key, _)| {
+            visit(key);
+            count + 1
+        })
+    }
+
     /// Runs the stage until it is told to stop.
     pub(crate) fn run(&self, inbox: &Receiver<Work>) -> Result<(), StorageError> {
         let mut batch = VecDeque::new();
@@ -234,7 +255,7 @@ impl Watching {
     }
 
     /// Opens a watch stream.
-    pub(crate) fn open(self: &Arc<Self>) -> OpenStream {
+    pub(crate) fn open(self: &Arc<Self>, client: StreamClient) -> OpenStream {
         let interval = self.server.config.watch_progress_interval;
         // Up to a tenth more, different for each stream, so that they do not all send progress at the same time.
         let jitter = interval.mul_f64(0.1 * spread(self.server.pipeline.ids.next()));
@@ -243,6 +264,7 @@ impl Watching {
         fence(Ordering::SeqCst);
         let revision = self.server.storage.store.current_revision();
         let id = state.stage.open_stream(revision, self.epoch.elapsed(), interval + jitter);
+        state.clients.insert(id, client);
         drop(state);
         self.inbox.send_all([Work::Look]);
         OpenStream { watching: Arc::clone(self), id }
@@ -378,6 +400,7 @@ impl Drop for OpenStream {
         let mut state = self.watching.lock();
         state.stage.close_stream(self.id);
         state.wakers.remove(&self.id);
+        state.clients.remove(&self.id);
         self.watching.reserve_events(&mut state);
         self.watching.streams.fetch_sub(1, Ordering::Relaxed);
     }
@@ -404,7 +427,7 @@ mod tests {
         let mut kv = KvClient::new(routes);
         let put =
             PutRequest { key: "k".into(), value: vec![7; 500_000].into(), ..Default::default() };
-        let stream = watching.open();
+        let stream = watching.open(StreamClient::default());
         assert!(stream.create(&WatchCreateRequest { key: "k".into(), ..Default::default() }, 0));
 
         // The stage cannot run while it is locked. Writes must not notice that.

@@ -3,7 +3,7 @@
 //! The first check that fails gives the error, so their order is part of etcd's API:
 //!
 //! ```text
-//!  memory ─► (decoding) ─► quarantine ─► learner ─► client version ─► leader ─► quota ─► validation ─► permission
+//!  memory ─► (decoding) ─► quarantine ─► learner ─► client version ─► leader ─► rate limit ─► quota ─► validation ─► permission
 //! ```
 //!
 //! The limits on pending proposals are in [`crate::state::RaftNode`], because they also apply to the v2 API and to the member's own
@@ -23,9 +23,11 @@ use super::messages::Request;
 use super::methods::{Learner, Memory, Permission};
 use super::receive::{self, LARGE_BYTES};
 use super::status;
+use crate::access::Identity;
 use crate::observe::log_format;
 use crate::observe::metrics::calls::CLIENT_API_VERSION;
 use crate::ops::alarms;
+use crate::state::rate_limits::range_has_prefix;
 use crate::state::{Server, quarantine};
 
 /// A transaction with more compares and operations than this takes over half a megabyte when it is decoded.
@@ -64,6 +66,13 @@ pub(super) async fn reserve_memory(
 pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Status> {
     let (server, method) = (call.server(), call.method());
     check_member(call, request.is_serializable(), &|| request.is_read_only())?;
+    if method.is_limited
+        && server.rate_limits.is_on()
+        && call.is_external()
+        && !request.is_health_check()
+    {
+        check_rate(call, request).await?;
+    }
     if method.checks_quota {
         check_quota(server, request.cost_bytes())?;
     }
@@ -72,6 +81,10 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
     let allowed = match method.permission {
         Permission::Anyone | Permission::Keys | Permission::OnApply => return Ok(()),
         Permission::User => access.require_identity(credentials).await,
+        // Boxed, so that other requests do not pay for the size of this future.
+        Permission::Operator => {
+            Box::pin(access.require_operator(call.metadata().as_ref(), credentials)).await
+        }
         Permission::RootToChange if request.is_read_only() => {
             access.require_identity(credentials).await
         }
@@ -86,6 +99,34 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
             status::of_auth(error)
         }
     })
+}
+
+/// Takes the request's tokens. Without authentication, the name in the client's certificate stands for its user.
+async fn check_rate(call: &Call, request: &impl Request) -> Result<(), Status> {
+    let server = call.server();
+    let (user, identity) = if server.access.is_enabled() {
+        // A caller without valid credentials, or without permission for a range, is refused later. It must not use up the tokens of others.
+        let Some(identity) = Box::pin(server.access.identify_ahead(call.credentials())).await
+        else {
+            return Ok(());
+        };
+        (call.credentials().user(), Some(identity))
+    } else {
+        (call.common_name(), None)
+    };
+    let may_access = |key: &[u8], end: &[u8]| {
+        let Some(identity) = &identity else { return true };
+        let (rights, caller) = (server.access.rights(), Identity::caller(Some(identity)));
+        rights
+            .check_write(caller, key, end)
+            .or_else(|_| rights.check_read(caller, key, end))
+            .is_ok()
+    };
+    let has_prefix = |prefix: &[u8]| {
+        request.any_range(&|key, end| range_has_prefix(key, end, prefix) && may_access(key, end))
+    };
+    let taken = server.rate_limits.take(user, &has_prefix, call.received_at());
+    taken.map_err(|exceeded| Status::resource_exhausted(exceeded.to_string()))
 }
 
 /// Checks that this member may serve the call now.
@@ -129,14 +170,15 @@ fn check_member(
 /// raised again, so clients that keep trying add nothing to the log.
 fn check_quota(server: &Arc<Server>, cost_bytes: u64) -> Result<(), Status> {
     let storage = &server.storage;
-    if cost_bytes == 0 || storage.quota.has_room(storage.backend.size_when_committed(), cost_bytes)
+    if cost_bytes == 0
+        || server.runtime.quota().has_room(storage.backend.size_when_committed(), cost_bytes)
     {
         return Ok(());
     }
     let (member_id, kind) = (server.local.member_id, AlarmType::Nospace);
     let active = server.cluster.get().alarms.list(kind.into());
     if !active.iter().any(|alarm| alarm.member_id == member_id) {
-        log_format::over_quota(&server.config);
+        log_format::over_quota(&server.runtime.get());
         let server = Arc::clone(server);
         tokio::spawn(async move {
             if let Err(error) = alarms::raise(&server, member_id, kind).await {

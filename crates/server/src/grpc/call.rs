@@ -5,18 +5,21 @@
 //!  Call::accept   the request is received, decoded and admitted
 //!  the handler    executes it
 //!  Call::respond  a slow request is logged; the response is encoded
-//!  drop           the call has ended: its result goes to the metrics, the span and the log
+//!  drop           the call has ended: its result goes to the audit log, the metrics, the span and the log
 //! ```
 //!
 //! A [`Call`] owns all that is known about a call: method, client address, user, deadline, key range, result and revision. It is
 //! dropped exactly once, however the call ends: with a response, at the end of its stream, at its deadline, or because its client
 //! disconnects. A check that applies to all calls belongs in [`super::admission`], and a record of all calls in that `drop`.
 
+mod recording;
+
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -36,8 +39,9 @@ use super::methods::{Kind, Method};
 use super::services::Services;
 use super::{admission, receive, response};
 use crate::access::{ConnectionInfo, Credentials};
+use crate::observe::audit::{Class, Fields};
 use crate::observe::metrics::calls::CallRecord;
-use crate::observe::slow::{self, Outcome, Timer};
+use crate::observe::slow::{self, KvMethod, Outcome, Timer};
 use crate::observe::traces::CallSpan;
 use crate::state::Server;
 
@@ -80,6 +84,9 @@ pub(super) struct OnBehalfOf {
     pub(super) credentials: Credentials,
     /// Only for the log: the inner call is dropped when the client's call ends.
     pub(super) deadline: Option<Deadline>,
+    /// The client's connection and method, for the audit log.
+    pub(super) connection: Option<ConnectionInfo>,
+    pub(super) method: &'static str,
 }
 
 /// The context of a call in progress.
@@ -94,6 +101,16 @@ pub(super) struct Call {
     credentials: Credentials,
     /// Key and range end, once the request is decoded.
     key_range: Option<(Bytes, Bytes)>,
+    class: Class,
+    is_admitted: bool,
+    /// Size of the only request.
+    request_bytes: usize,
+    /// Duration of a unary handler, once it has ended.
+    took: Option<Duration>,
+    /// Further fields of its audit record.
+    details: Fields,
+    /// An encoded transaction whose operations are not in `details` yet.
+    audited_txn: Option<Bytes>,
     /// Revision of the response; 0 without one.
     revision: i64,
     /// `None` until the call ends, and if it is cancelled.
@@ -170,10 +187,13 @@ impl Call {
         });
         let mut credentials = Credentials::default();
         credentials.span = span.as_ref().and_then(|span| span.parent_of_steps.clone());
+        let mut details = Fields::default();
         if services.is_internal()
             && let Some(outer) = head.extensions.remove::<OnBehalfOf>()
         {
             (credentials, deadline) = (outer.credentials, outer.deadline);
+            head.extensions.insert(outer.connection.unwrap_or_default());
+            details.text("via", outer.method.trim_start_matches('/'));
         }
         let body = match (&record, body) {
             (None, body) => body,
@@ -193,6 +213,12 @@ impl Call {
             deadline,
             credentials,
             key_range: None,
+            class: method.class,
+            is_admitted: false,
+            request_bytes: 0,
+            took: None,
+            details,
+            audited_txn: None,
             revision: 0,
             result: None,
             reservation: None,
@@ -211,7 +237,13 @@ impl Call {
         self.reservation = admission::reserve_memory(self, &message).await?;
         // The log decodes a slow request again, so that fast ones need not be copied.
         let encoded = R::KV_METHOD.map(|method| (method, message.clone()));
+        self.request_bytes = message.len();
         let request = R::decode_request(message)?;
+        if self.server().audit.is_on() {
+            request.describe(&mut self.details);
+            self.audited_txn =
+                encoded.clone().and_then(|(method, txn)| (method == KvMethod::Txn).then_some(txn));
+        }
         self.timer = is_unary.then(|| Timer::start(encoded));
         self.admit(&request).await?;
         if is_unary {
@@ -235,13 +267,19 @@ impl Call {
         if self.server().access.is_enabled() {
             self.credentials = self.lasting_credentials();
         }
-        admission::check(self, request).await
+        if request.is_read_only() {
+            self.class = Class::Read;
+        }
+        admission::check(self, request).await?;
+        self.is_admitted = true;
+        Ok(())
     }
 
     /// Encodes the response of a unary call.
     pub(super) async fn respond(&mut self, response: impl Response) -> Result<Reply<Body>, Status> {
         self.revision = response.revision();
         self.end_handler(response.outcome());
+        self.describe_response(&response);
         response.into_reply(&self.server().memory).await
     }
 
@@ -250,7 +288,7 @@ impl Call {
         self.step_span = Span::NONE;
         let Some(timer) = self.timer.take() else { return };
         let server = self.server();
-        timer.stop(&slow::Report {
+        let took = timer.stop(&slow::Report {
             config: &server.config,
             version: server.local.version,
             metrics: &server.metrics,
@@ -259,6 +297,8 @@ impl Call {
             outcome,
             revision: self.revision,
         });
+        self.took = Some(took);
+        self.count_traffic(outcome);
     }
 
     fn send_headers(&mut self) {
@@ -276,6 +316,10 @@ impl Drop for Call {
             let why = if is_late { "context deadline exceeded" } else { "context canceled" };
             self.end_handler(Outcome::Abandoned(why));
         }
+        if self.method.kind == Kind::ServerStream {
+            self.count_traffic(Outcome::Other);
+        }
+        self.audit();
         let Some(record) = &self.record else { return };
         let (code, error) = match &self.result {
             Some(Ok(())) => (Code::Ok, None),
@@ -327,7 +371,26 @@ impl Call {
 
     /// Returns the client's address; `None` for a Unix socket.
     fn remote(&self) -> Option<SocketAddr> {
-        self.extensions.get::<ConnectionInfo>()?.remote
+        self.connection()?.remote
+    }
+
+    pub(super) fn connection(&self) -> Option<&ConnectionInfo> {
+        self.extensions.get()
+    }
+
+    /// Returns the name in the client's certificate.
+    pub(super) fn common_name(&self) -> Option<&str> {
+        self.connection()?.client_name().map(Arc::as_ref)
+    }
+
+    /// Returns when the request was decoded. For a unary call this saves reading the clock.
+    pub(super) fn received_at(&self) -> Instant {
+        self.timer.as_ref().map_or_else(Instant::now, Timer::started)
+    }
+
+    /// Whether a client makes the call, and not another service of this member.
+    pub(super) fn is_external(&self) -> bool {
+        self.services.is_external()
     }
 
     /// Returns the credentials. If authentication was off at admission, they contain no more than the call's span.

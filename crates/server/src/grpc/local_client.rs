@@ -54,8 +54,12 @@ impl Caller {
         for name in OF_THE_MESSAGE {
             metadata.remove(*name);
         }
-        let client =
-            OnBehalfOf { credentials: call.lasting_credentials(), deadline: call.deadline() };
+        let client = OnBehalfOf {
+            credentials: call.lasting_credentials(),
+            deadline: call.deadline(),
+            connection: call.connection().cloned(),
+            method: call.method().path,
+        };
         Self { services: call.services().internal(), metadata, client }
     }
 

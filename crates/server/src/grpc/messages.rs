@@ -11,12 +11,14 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::nested::{Nested as _, NestedError};
 use proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use rpc::errors::Error;
-use rpc::health;
+use rpc::{health, operations};
 use serving::connection::Reply;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{auth, grpc_go_errors, kv, response, status};
+use super::local_client::{key_of, prefix_of};
+use super::{audit, auth, grpc_go_errors, kv, response, status};
+use crate::observe::audit::Fields;
 use crate::observe::slow::{KvMethod, Outcome, RangeStats};
 use crate::observe::traces;
 use crate::ops::membership::PeerUrls;
@@ -35,6 +37,19 @@ pub(super) trait Request: Message + Default + 'static {
     /// returns that of its first comparison or operation.
     fn key_range(&self) -> Option<(&Bytes, &Bytes)> {
         None
+    }
+
+    /// Whether one of the ranges that the request may read or write passes this test.
+    fn any_range(&self, test: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
+        self.key_range().is_some_and(|(key, end)| test(key, end))
+    }
+
+    /// Adds its subject to an audit record, apart from the key range. Never a value or a password.
+    fn describe(&self, _: &mut Fields) {}
+
+    /// Whether this is the read with which `etcdctl endpoint health` checks a member.
+    fn is_health_check(&self) -> bool {
+        false
     }
 
     fn is_serializable(&self) -> bool {
@@ -76,6 +91,10 @@ impl Request for pb::RangeRequest {
         Some((&self.key, &self.range_end))
     }
 
+    fn is_health_check(&self) -> bool {
+        self.key == "health" && self.range_end.is_empty()
+    }
+
     fn is_serializable(&self) -> bool {
         self.serializable
     }
@@ -94,6 +113,10 @@ impl Request for pb::PutRequest {
 
     fn key_range(&self) -> Option<(&Bytes, &Bytes)> {
         Some((&self.key, &NO_END))
+    }
+
+    fn describe(&self, fields: &mut Fields) {
+        audit::lease_id(self.lease, fields);
     }
 
     fn cost_bytes(&self) -> u64 {
@@ -149,6 +172,34 @@ impl Request for pb::TxnRequest {
         }
     }
 
+    fn any_range(&self, test: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
+        use pb::request_op::Request as TxnOp;
+        let (mut next, mut pending) = (Some(self), Vec::new());
+        while let Some(txn) = next {
+            let passes = |operation: &pb::RequestOp| match &operation.request {
+                Some(TxnOp::RequestRange(range)) => range.any_range(test),
+                Some(TxnOp::RequestPut(put)) => put.any_range(test),
+                Some(TxnOp::RequestDeleteRange(delete)) => delete.any_range(test),
+                Some(TxnOp::RequestTxn(_)) | None => false,
+            };
+            let operations = || txn.success.iter().chain(&txn.failure);
+            if txn.compare.iter().any(|compare| test(&compare.key, &compare.range_end))
+                || operations().any(passes)
+            {
+                return true;
+            }
+            pending.extend(operations().filter_map(|operation| {
+                if let Some(TxnOp::RequestTxn(nested)) = &operation.request {
+                    Some(nested)
+                } else {
+                    None
+                }
+            }));
+            next = pending.pop();
+        }
+        false
+    }
+
     fn is_read_only(&self) -> bool {
         kv::is_read_only(self)
     }
@@ -168,6 +219,10 @@ impl Request for pb::TxnRequest {
 }
 
 impl Request for pb::CompactionRequest {
+    fn describe(&self, fields: &mut Fields) {
+        fields.plain("compact_revision", self.revision);
+    }
+
     fn step_span(&self, parent: &mut Option<Parent>) -> Span {
         traces::compact(parent, self)
     }
@@ -180,57 +235,132 @@ impl Request for pb::LeaseGrantRequest {
 }
 
 impl Request for pb::AlarmRequest {
+    fn describe(&self, fields: &mut Fields) {
+        fields.text("action", self.action().as_str_name());
+        fields.text("alarm", self.alarm().as_str_name());
+        fields.id("target_member", self.member_id);
+    }
+
     fn is_read_only(&self) -> bool {
         self.action == i32::from(AlarmAction::Get)
     }
 }
 
 impl Request for pb::MemberAddRequest {
+    fn describe(&self, fields: &mut Fields) {
+        audit::peer_urls(&self.peer_urls, fields);
+        fields.plain("is_learner", self.is_learner);
+    }
+
     fn validate(&self, _: &Server) -> Result<(), Status> {
         Ok(PeerUrls::parse(&self.peer_urls).map(drop)?)
     }
 }
 
 impl Request for pb::AuthUserAddRequest {
+    fn describe(&self, fields: &mut Fields) {
+        fields.text("target_user", &self.name);
+    }
+
     fn validate(&self, _: &Server) -> Result<(), Status> {
         auth::check_name("user", &self.name)
     }
 }
 
 impl Request for pb::AuthRoleAddRequest {
+    fn describe(&self, fields: &mut Fields) {
+        fields.text("role", &self.name);
+    }
+
     fn validate(&self, _: &Server) -> Result<(), Status> {
         auth::check_name("role", &self.name)
     }
 }
 
-/// Implements [`Request`] for messages that have at most a single key.
+impl Request for lock::LockRequest {
+    fn key_range(&self) -> Option<(&Bytes, &Bytes)> {
+        Some((&self.name, &NO_END))
+    }
+
+    fn any_range(&self, test: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
+        test(&key_of(&prefix_of(&self.name), self.lease), b"")
+    }
+}
+
+impl Request for election::CampaignRequest {
+    fn key_range(&self) -> Option<(&Bytes, &Bytes)> {
+        Some((&self.name, &NO_END))
+    }
+
+    fn any_range(&self, test: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
+        test(&key_of(&prefix_of(&self.name), self.lease), b"")
+    }
+}
+
+/// Implements [`Request`] for messages that have at most a single key (after `:`) and a description for the audit log (after `=>`).
 macro_rules! requests {
-    ($($message:ty $(: |$request:ident| $key:expr)?),*) => {$(
-        impl Request for $message {$(
-            fn key_range(&self) -> Option<(&Bytes, &Bytes)> {
+    ($($message:ty $(: |$request:ident| $key:expr)? $(=> $describe:expr)?),*) => {$(
+        impl Request for $message {
+            $(fn key_range(&self) -> Option<(&Bytes, &Bytes)> {
                 let $request = self;
                 Some(($key, &NO_END))
-            }
-        )?}
+            })?
+
+            $(fn describe(&self, fields: &mut Fields) {
+                let describe: fn(&Self, &mut Fields) = $describe;
+                describe(self, fields);
+            })?
+        }
     )*};
 }
 
 requests! {
-    lock::LockRequest: |request| &request.name,
     lock::UnlockRequest: |request| &request.key,
-    election::CampaignRequest: |request| &request.name,
     election::LeaderRequest: |request| &request.name,
     election::ProclaimRequest: |request| &request.leader.as_ref()?.key,
     election::ResignRequest: |request| &request.leader.as_ref()?.key,
-    pb::LeaseRevokeRequest, pb::LeaseTimeToLiveRequest, pb::LeaseLeasesRequest,
-    pb::MemberListRequest, pb::MemberRemoveRequest, pb::MemberUpdateRequest, pb::MemberPromoteRequest,
+    pb::LeaseRevokeRequest => |request, fields| fields.id("lease_id", request.id),
+    pb::LeaseTimeToLiveRequest => |request, fields| fields.id("lease_id", request.id),
+    pb::MemberRemoveRequest => |request, fields| fields.id("target_member", request.id),
+    pb::MemberPromoteRequest => |request, fields| fields.id("target_member", request.id),
+    pb::MemberUpdateRequest => |request, fields| {
+        fields.id("target_member", request.id);
+        audit::peer_urls(&request.peer_urls, fields);
+    },
+    pb::MoveLeaderRequest => |request, fields| fields.id("target_member", request.target_id),
+    pb::DowngradeRequest => |request, fields| {
+        fields.text("action", request.action().as_str_name());
+        fields.text("version", &request.version);
+    },
+    pb::AuthenticateRequest => |request, fields| fields.text("target_user", &request.name),
+    pb::AuthUserGetRequest => |request, fields| fields.text("target_user", &request.name),
+    pb::AuthUserDeleteRequest => |request, fields| fields.text("target_user", &request.name),
+    pb::AuthUserChangePasswordRequest => |request, fields| fields.text("target_user", &request.name),
+    pb::AuthUserGrantRoleRequest => |request, fields| {
+        fields.text("target_user", &request.user);
+        fields.text("role", &request.role);
+    },
+    pb::AuthUserRevokeRoleRequest => |request, fields| {
+        fields.text("target_user", &request.name);
+        fields.text("role", &request.role);
+    },
+    pb::AuthRoleGetRequest => |request, fields| fields.text("role", &request.role),
+    pb::AuthRoleDeleteRequest => |request, fields| fields.text("role", &request.role),
+    pb::AuthRoleGrantPermissionRequest => |request, fields| {
+        fields.text("role", &request.name);
+        if let Some(permission) = &request.perm {
+            fields.text("permission", permission.perm_type().as_str_name());
+            fields.key_range(&permission.key, &permission.range_end);
+        }
+    },
+    pb::AuthRoleRevokePermissionRequest => |request, fields| {
+        fields.text("role", &request.role);
+        fields.key_range(&request.key, &request.range_end);
+    },
+    pb::LeaseLeasesRequest, pb::MemberListRequest,
     pb::StatusRequest, pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest,
-    pb::MoveLeaderRequest, pb::DowngradeRequest,
-    pb::AuthenticateRequest, pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest,
-    pb::AuthUserGetRequest, pb::AuthUserListRequest, pb::AuthUserDeleteRequest, pb::AuthUserChangePasswordRequest,
-    pb::AuthUserGrantRoleRequest, pb::AuthUserRevokeRoleRequest,
-    pb::AuthRoleGetRequest, pb::AuthRoleListRequest, pb::AuthRoleDeleteRequest,
-    pb::AuthRoleGrantPermissionRequest, pb::AuthRoleRevokePermissionRequest,
+    pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
+    operations::FactsRequest, operations::UsageRequest, operations::SettingsRequest, operations::ReloadRequest,
     health::HealthCheckRequest, health::HealthListRequest,
     // Stands for a stream of requests, which is admitted before its first message.
     ()
@@ -247,6 +377,9 @@ pub(super) trait Response: Send {
     fn outcome(&self) -> Outcome<'_> {
         Outcome::Other
     }
+
+    /// Adds its result to an audit record, apart from the revision.
+    fn describe(&self, _: &mut Fields) {}
 
     fn into_reply(
         self,
@@ -305,7 +438,7 @@ impl Response for TxnResult {
 
 /// Implements [`Response`] for messages: first those with a header, then those without.
 macro_rules! responses {
-    ($($message:ty $(: $outcome:path)?),*; $($headerless:ty),*) => {
+    ($($message:ty $(: $outcome:path)? $(=> $describe:expr)?),*; $($headerless:ty),*) => {
         $(impl Response for $message {
             fn revision(&self) -> i64 {
                 self.header.as_ref().map_or(0, |header| header.revision)
@@ -313,6 +446,11 @@ macro_rules! responses {
 
             $(fn outcome(&self) -> Outcome<'_> {
                 $outcome(self)
+            })?
+
+            $(fn describe(&self, fields: &mut Fields) {
+                let describe: fn(&Self, &mut Fields) = $describe;
+                describe(self, fields);
             })?
 
             fn into_reply(self, budget: &Budget) -> impl Future<Output = Result<Reply<Body>, Status>> + Send {
@@ -329,9 +467,10 @@ macro_rules! responses {
 
 responses! {
     pb::PutResponse: Outcome::Put,
-    pb::DeleteRangeResponse: Outcome::DeleteRange,
+    pb::DeleteRangeResponse: Outcome::DeleteRange => |response, fields| fields.plain("deleted", response.deleted),
+    pb::LeaseGrantResponse => |response, fields| fields.id("lease_id", response.id),
     pb::CompactionResponse,
-    pb::LeaseGrantResponse, pb::LeaseRevokeResponse, pb::LeaseTimeToLiveResponse, pb::LeaseLeasesResponse,
+    pb::LeaseRevokeResponse, pb::LeaseTimeToLiveResponse, pb::LeaseLeasesResponse,
     pb::MemberListResponse, pb::MemberAddResponse, pb::MemberRemoveResponse, pb::MemberUpdateResponse, pb::MemberPromoteResponse,
     pb::StatusResponse, pb::AlarmResponse, pb::DefragmentResponse, pb::HashResponse, pb::HashKvResponse,
     pb::MoveLeaderResponse, pb::DowngradeResponse,
@@ -342,5 +481,5 @@ responses! {
     pb::AuthRoleGrantPermissionResponse, pb::AuthRoleRevokePermissionResponse,
     lock::LockResponse, lock::UnlockResponse,
     election::CampaignResponse, election::ProclaimResponse, election::LeaderResponse, election::ResignResponse;
-    health::HealthCheckResponse, health::HealthListResponse
+    health::HealthCheckResponse, health::HealthListResponse, operations::Document
 }

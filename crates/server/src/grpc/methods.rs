@@ -11,7 +11,10 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::{Call, CallBody};
-use super::{auth, cluster, election, health, kv, lease, lock, maintenance, range_stream, watch};
+use super::{
+    auth, cluster, election, health, kv, lease, lock, maintenance, operations, range_stream, watch,
+};
+use crate::observe::audit::Class;
 
 /// A row of [`METHODS`].
 #[derive(Debug)]
@@ -29,6 +32,10 @@ pub(super) struct Method {
     pub(super) is_on_peer_port: bool,
     /// Whether a quarantined member serves the method. It serves those that an operator needs to examine and remove it.
     pub(super) in_quarantine: bool,
+    /// The audit class of a call, unless its request says that it only reads.
+    pub(super) class: Class,
+    /// Whether `--rate-limits` apply. Methods that keep leases alive, free resources or repair the cluster are exempt.
+    pub(super) is_limited: bool,
     pub(super) handler: Handler,
 }
 
@@ -50,6 +57,8 @@ impl Method {
             exists_in: |_| true,
             is_on_peer_port: true,
             in_quarantine: false,
+            class: Class::Write,
+            is_limited: false,
             handler,
         }
     }
@@ -57,6 +66,11 @@ impl Method {
     /// Returns the full name of the method's service.
     pub(super) fn service(&self) -> &'static str {
         self.path.split('/').nth(1).unwrap_or_default()
+    }
+
+    /// Returns the method's name without its service.
+    pub(super) fn name(&self) -> &'static str {
+        self.path.rsplit('/').next().unwrap_or_default()
     }
 }
 
@@ -99,6 +113,8 @@ pub(super) enum Permission {
     Root,
     /// The root role. etcd 3.5 does not convert the errors of this check to its statuses.
     RootRawErrors,
+    /// The root role, proved by a token, a certificate or a password.
+    Operator,
     /// The root role, or any user if the request only lists.
     RootToChange,
     /// Permission for the request's keys. It is checked against the state that the request reads or changes, so not on admission.
@@ -168,36 +184,36 @@ macro_rules! methods {
 pub(super) static METHODS: &[Method] = methods! {
     // Method                kind          on a learner  permission     handler, other columns
     "etcdserverpb.KV" {
-        Range                Unary         Serializable  Keys           kv::range;
-        Put                  Unary         Never         Keys           kv::put, memory: Memory::Message, checks_quota: true;
-        Txn                  Unary         ReadOnly      Keys           kv::txn, memory: Memory::Operations, checks_quota: true;
-        DeleteRange          Unary         Never         Keys           kv::delete_range, memory: Memory::Message;
+        Range                Unary         Serializable  Keys           kv::range, class: Class::Read, is_limited: true;
+        Put                  Unary         Never         Keys           kv::put, memory: Memory::Message, checks_quota: true, is_limited: true;
+        Txn                  Unary         ReadOnly      Keys           kv::txn, memory: Memory::Operations, checks_quota: true, is_limited: true;
+        DeleteRange          Unary         Never         Keys           kv::delete_range, memory: Memory::Message, is_limited: true;
         Compact              Unary         Never         Root           kv::compact;
-        RangeStream          ServerStream  WithFlag      Keys           range_stream::start, exists_in: Version::has_range_stream;
+        RangeStream          ServerStream  WithFlag      Keys           range_stream::start, exists_in: Version::has_range_stream, class: Class::Read, is_limited: true;
     }
     "etcdserverpb.Lease" {
-        LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true;
+        LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true, is_limited: true;
         LeaseRevoke          Unary         Never         User           lease::lease_revoke;
-        LeaseKeepAlive       BidiStream    Never         Keys           lease::lease_keep_alive;
-        LeaseTimeToLive      Unary         Never         User           lease::lease_time_to_live;
-        LeaseLeases          Unary         Never         Keys           lease::lease_leases;
+        LeaseKeepAlive       BidiStream    Never         Keys           lease::lease_keep_alive, class: Class::Routine;
+        LeaseTimeToLive      Unary         Never         User           lease::lease_time_to_live, class: Class::Read;
+        LeaseLeases          Unary         Never         Keys           lease::lease_leases, class: Class::Read;
     }
     "etcdserverpb.Watch" {
-        Watch                BidiStream    WithFlag      Keys           watch::start;
+        Watch                BidiStream    WithFlag      Keys           watch::start, class: Class::Routine;
     }
     "etcdserverpb.Cluster" {
-        MemberList           Unary         Never         User           cluster::member_list, in_quarantine: true;
+        MemberList           Unary         Never         User           cluster::member_list, in_quarantine: true, class: Class::Read;
         MemberAdd            Unary         Never         Root           cluster::member_add;
         MemberRemove         Unary         Never         Root           cluster::member_remove, in_quarantine: true;
         MemberUpdate         Unary         Never         Root           cluster::member_update;
         MemberPromote        Unary         Never         Root           cluster::member_promote;
     }
     "etcdserverpb.Maintenance" {
-        Status               Unary         Always        User           maintenance::status, in_quarantine: true;
+        Status               Unary         Always        User           maintenance::status, in_quarantine: true, class: Class::Routine;
         Alarm                Unary         ReadOnly      RootToChange   maintenance::alarm, in_quarantine: true;
         Defragment           Unary         Never         RootRawErrors  maintenance::defragment;
-        Hash                 Unary         Never         RootRawErrors  maintenance::hash, in_quarantine: true;
-        HashKV               Unary         Never         RootRawErrors  maintenance::hash_kv, in_quarantine: true;
+        Hash                 Unary         Never         RootRawErrors  maintenance::hash, in_quarantine: true, class: Class::Read;
+        HashKV               Unary         Never         RootRawErrors  maintenance::hash_kv, in_quarantine: true, class: Class::Read;
         Snapshot             ServerStream  Always        RootRawErrors  maintenance::snapshot;
         MoveLeader           Unary         Never         Root           maintenance::move_leader;
         Downgrade            Unary         Never         Root           maintenance::downgrade;
@@ -206,36 +222,43 @@ pub(super) static METHODS: &[Method] = methods! {
         Authenticate         Unary         WithFlag      Anyone         auth::authenticate, in_quarantine: true;
         AuthEnable           Unary         Never         OnApply        auth::auth_enable;
         AuthDisable          Unary         Never         OnApply        auth::auth_disable;
-        AuthStatus           Unary         Never         OnApply        auth::auth_status;
+        AuthStatus           Unary         Never         OnApply        auth::auth_status, class: Class::Read;
         UserAdd              Unary         Never         OnApply        auth::user_add;
-        UserGet              Unary         Never         OnApply        auth::user_get;
-        UserList             Unary         Never         OnApply        auth::user_list;
+        UserGet              Unary         Never         OnApply        auth::user_get, class: Class::Read;
+        UserList             Unary         Never         OnApply        auth::user_list, class: Class::Read;
         UserDelete           Unary         Never         OnApply        auth::user_delete;
         UserChangePassword   Unary         Never         OnApply        auth::user_change_password;
         UserGrantRole        Unary         Never         OnApply        auth::user_grant_role;
         UserRevokeRole       Unary         Never         OnApply        auth::user_revoke_role;
         RoleAdd              Unary         Never         OnApply        auth::role_add;
-        RoleGet              Unary         Never         OnApply        auth::role_get;
-        RoleList             Unary         Never         OnApply        auth::role_list;
+        RoleGet              Unary         Never         OnApply        auth::role_get, class: Class::Read;
+        RoleList             Unary         Never         OnApply        auth::role_list, class: Class::Read;
         RoleDelete           Unary         Never         OnApply        auth::role_delete;
         RoleGrantPermission  Unary         Never         OnApply        auth::role_grant_permission;
         RoleRevokePermission Unary         Never         OnApply        auth::role_revoke_permission;
     }
+    // The writes of locks and elections are audited as the calls that these services make.
     "v3lockpb.Lock" {
-        Lock                 Unary         Never         Keys           lock::lock, is_on_peer_port: false;
-        Unlock               Unary         Never         Keys           lock::unlock, is_on_peer_port: false;
+        Lock                 Unary         Never         Keys           lock::lock, is_on_peer_port: false, class: Class::Read, is_limited: true;
+        Unlock               Unary         Never         Keys           lock::unlock, is_on_peer_port: false, class: Class::Read;
     }
     "v3electionpb.Election" {
-        Campaign             Unary         Never         Keys           election::campaign, is_on_peer_port: false;
-        Proclaim             Unary         Never         Keys           election::proclaim, is_on_peer_port: false;
-        Leader               Unary         Never         Keys           election::leader, is_on_peer_port: false;
-        Observe              ServerStream  Never         Keys           election::observe, is_on_peer_port: false;
-        Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false;
+        Campaign             Unary         Never         Keys           election::campaign, is_on_peer_port: false, class: Class::Read, is_limited: true;
+        Proclaim             Unary         Never         Keys           election::proclaim, is_on_peer_port: false, class: Class::Read, is_limited: true;
+        Leader               Unary         Never         Keys           election::leader, is_on_peer_port: false, class: Class::Read;
+        Observe              ServerStream  Never         Keys           election::observe, is_on_peer_port: false, class: Class::Read;
+        Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false, class: Class::Read;
+    }
+    "retcd.v1.Operations" {
+        Facts                Unary         Always        Operator       operations::facts, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
+        Usage                Unary         Always        Operator       operations::usage, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
+        Settings             Unary         Always        Operator       operations::settings, is_on_peer_port: false, in_quarantine: true, class: Class::Read;
+        Reload               Unary         Always        Operator       operations::reload, is_on_peer_port: false, in_quarantine: true;
     }
     "grpc.health.v1.Health" {
-        Check                Unary         WithFlag      Anyone         health::check, in_quarantine: true;
-        List                 Unary         WithFlag      Anyone         health::list, in_quarantine: true;
-        Watch                ServerStream  WithFlag      Anyone         health::watch, in_quarantine: true;
+        Check                Unary         WithFlag      Anyone         health::check, in_quarantine: true, class: Class::Routine;
+        List                 Unary         WithFlag      Anyone         health::list, in_quarantine: true, class: Class::Routine;
+        Watch                ServerStream  WithFlag      Anyone         health::watch, in_quarantine: true, class: Class::Routine;
     }
 };
 

@@ -7,6 +7,7 @@
 //! The lock and election services call KV, Lease and Watch within this process ([`local_client`]).
 
 mod admission;
+mod audit;
 mod auth;
 mod call;
 mod cluster;
@@ -23,6 +24,7 @@ mod lock;
 mod maintenance;
 mod messages;
 mod methods;
+mod operations;
 mod range_stream;
 mod receive;
 mod response;

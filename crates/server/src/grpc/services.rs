@@ -43,6 +43,8 @@ enum Origin {
     /// A client port or the gateway.
     Client,
     PeerPort,
+    /// The v2 API, if its keys are in the v3 store. It audits and limits its requests itself.
+    V2,
     /// The lock and election services. Their calls are admitted like others, but not counted or logged.
     Internal,
 }
@@ -64,6 +66,11 @@ impl Services {
     /// Returns the services that etcd 3.5 has on its peer port, too.
     pub(crate) fn for_peer_port(&self) -> Self {
         Self { origin: Origin::PeerPort, ..self.clone() }
+    }
+
+    /// Returns the services for the v2 API.
+    pub(crate) fn for_v2(&self) -> Self {
+        Self { origin: Origin::V2, ..self.clone() }
     }
 
     /// Returns the services for calls of the lock and election services.
@@ -105,6 +112,11 @@ impl Services {
 
     pub(super) fn is_internal(&self) -> bool {
         self.origin == Origin::Internal
+    }
+
+    /// Whether the calls come from clients, and not from another service of this member.
+    pub(super) fn is_external(&self) -> bool {
+        matches!(self.origin, Origin::Client | Origin::PeerPort)
     }
 
     pub(super) fn server(&self) -> &Arc<Server> {

@@ -40,7 +40,9 @@ use super::stall_guard::StallGuard;
 use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
 use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES};
+use crate::observe::audit::{Class, Record, Verdict};
 use crate::observe::traces;
+use crate::observe::traffic::{self, StreamClient};
 use crate::state::Server;
 use output::Output;
 
@@ -58,12 +60,19 @@ const EVENTS_LOST: &str = "etcdserver: unsent events exceeded --memory-limit and
 /// Starts a stream.
 pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::body::Body {
     let server = call.server();
-    let stream = Arc::new(call.services().watching().open());
+    let connection = call.connection().cloned().unwrap_or_default();
+    let client = StreamClient {
+        user: Arc::default(),
+        common_name: connection.client_name().cloned(),
+        remote: connection.remote,
+    };
+    let stream = Arc::new(call.services().watching().open(client.clone()));
     let (end, ended) = oneshot::channel();
-    let user = Arc::default();
+    let user = Arc::clone(&client.user);
     let credentials = call.lasting_credentials();
     let spans = credentials.span.is_some().then(|| Arc::new(Spans::default()));
-    let caller = Caller { server: Arc::clone(server), credentials, user: Arc::clone(&user) };
+    let caller =
+        Caller { server: Arc::clone(server), credentials, client, is_external: call.is_external() };
     let reader = Reader { stream: Arc::clone(&stream), caller, spans: spans.clone() };
     let reading = tokio::spawn(read_requests(reader, requests, end));
     tonic::body::Body::new(Responses {
@@ -143,9 +152,14 @@ impl Reader {
         );
         loop {
             match checked {
-                Ok(revision) if self.stream.create(create, revision) => return,
+                Ok(revision) if self.stream.create(create, revision) => {
+                    return self.caller.record(create, None);
+                }
                 Ok(_) => checked = self.caller.check(create).await,
-                Err(refused) => return self.stream.refuse(reason(refused)),
+                Err(refused) => {
+                    self.caller.record(create, Some(refused));
+                    return self.stream.refuse(reason(refused));
+                }
             }
         }
     }
@@ -202,12 +216,41 @@ impl Spans {
 struct Caller {
     server: Arc<Server>,
     credentials: Credentials,
-    /// Name of the user, from the first watcher that was created with authentication enabled. All requests of a stream have
-    /// the same credentials.
-    user: Arc<OnceLock<Arc<str>>>,
+    /// Its user is that of the first watcher that was created with authentication enabled. All requests of a stream have the same
+    /// credentials.
+    client: StreamClient,
+    /// False for the watches of the lock, election and v2 services.
+    is_external: bool,
 }
 
 impl Caller {
+    /// Counts and audits the creation of a watcher, as a read.
+    fn record(&self, create: &WatchCreateRequest, refused: Option<auth::Error>) {
+        if !self.is_external {
+            return;
+        }
+        self.server.traffic.record(None, || traffic::Request {
+            method: "Watch",
+            client: self.client.client(),
+            key: Some(&create.key),
+            is_write: false,
+            is_error: refused.is_some(),
+            bytes: create.key.len(),
+        });
+        let verdict = if refused.is_some() { Verdict::Denied } else { Verdict::Ok };
+        if self.server.audit.wants(Class::Read, verdict) {
+            let status = refused.map(status::of_auth);
+            self.server.audit.write(&Record {
+                user: self.credentials.user(),
+                common_name: self.client.common_name.as_deref(),
+                remote: self.client.remote,
+                key_range: Some((&create.key, &create.range_end)),
+                error: status.as_ref().map(Status::message),
+                ..Record::new("etcdserverpb.Watch/Watch", verdict)
+            });
+        }
+    }
+
     /// Checks the permission for a new watcher. Returns the revision of the permissions, for [`OpenStream::create`].
     async fn check(&self, create: &WatchCreateRequest) -> Result<u64, auth::Error> {
         let server = &self.server;
@@ -223,7 +266,7 @@ impl Caller {
         let caller = Identity::caller(identity.as_ref());
         server.access.rights().check_read(caller, key, &create.range_end)?;
         if let Some(identity) = identity {
-            let _ = self.user.set(identity.user);
+            let _ = self.client.user.set(identity.user);
         }
         Ok(revision)
     }
@@ -244,7 +287,7 @@ fn reason(refused: auth::Error) -> String {
 #[derive(Debug)]
 struct Responses {
     server: Arc<Server>,
-    /// See [`Caller::user`].
+    /// See [`Caller::client`].
     user: Arc<OnceLock<Arc<str>>>,
     /// Revision of the permissions at the last check of all watchers.
     checked_revision: u64,

@@ -116,6 +116,7 @@ impl ConnectionRouter {
             local: stream.local_address(),
             is_secure: stream.is_secure(),
             common_name: stream.common_name().map(Arc::from),
+            gateway_common_name: None,
         };
         Self { router: router.clone(), info }
     }

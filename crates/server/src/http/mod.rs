@@ -5,13 +5,14 @@
 //! ```text
 //!  call_router ─┬─► gRPC services
 //!               └─► routing: hosts ─► cors ─► paths ─┬─► gateway, v2
-//!                                                    └─► health, metrics_page, version, debug
+//!                                                    └─► health, metrics_page, status_page, version, debug
 //! ```
 //!
 //! [`client_routes`] chooses the parts that each kind of listener serves.
 //!
 //! Upstream: server/embed/serve.go, and Go's net/http for errors such as 404.
 
+mod audit;
 pub(crate) mod call_router;
 mod client_routes;
 mod cors;
@@ -25,6 +26,7 @@ mod metrics_page;
 mod paths;
 pub(crate) mod peer_port;
 mod routing;
+mod status_page;
 mod v2;
 mod version;
 

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::to_bytes;
-use axum::extract::{Request, State};
+use axum::extract::{Path, Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
@@ -23,12 +24,14 @@ use proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, Respo
 use proto::leasepb::LeaseInternalResponse;
 use serde_json::json;
 
+use super::audit::Audited;
 use super::{error, method_not_allowed, not_found};
 use crate::config::{Config, Url};
 use crate::grpc;
-use crate::ops;
+use crate::observe::audit::Class;
 use crate::ops::leases::{self, LeaseError, LeaseLookup};
 use crate::ops::maintenance::{self, MaintenanceError};
+use crate::ops::{self, facts};
 use crate::state::{Server, jobs, quarantine};
 
 /// Largest accepted request body. All requests here are small.
@@ -59,7 +62,7 @@ pub(crate) fn routes(server: &Arc<Server>) -> Router {
     Router::new()
         .route("/version", any(version))
         .route("/members", any(members))
-        .route("/members/promote/{id}", any(promotion::promote))
+        .route("/members/promote/{id}", any(promote))
         .route("/members/promote/{id}/forwarded", any(promotion::is_forwarded))
         .route("/members/hashkv", any(hash_kv))
         .route("/leases", any(keep_alive))
@@ -67,6 +70,7 @@ pub(crate) fn routes(server: &Arc<Server>) -> Router {
         .route(renewals::PATH, any(keep_alive_batch))
         .route("/downgrade/enabled", any(downgrade_enabled))
         .route(jobs::PATH, any(job_status))
+        .route(facts::PATH, any(member_facts))
         .fallback(async || not_found())
         .with_state(Arc::clone(server))
 }
@@ -86,6 +90,33 @@ async fn job_status(State(server): State<Arc<Server>>, method: Method) -> Respon
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
     let body = json!(*server.jobs.borrow()).to_string();
     with_cluster_id(&server, (headers, body).into_response())
+}
+
+/// Only retcd has this path.
+async fn member_facts(State(server): State<Arc<Server>>, method: Method) -> Response {
+    if method != Method::GET {
+        return method_not_allowed();
+    }
+    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
+    with_cluster_id(
+        &server,
+        (headers, json!(facts::collect(&server).await).to_string()).into_response(),
+    )
+}
+
+async fn promote(
+    State(server): State<Arc<Server>>,
+    Path(id): Path<String>,
+    head: Parts,
+) -> Response {
+    let method = format!("{} /members/promote", head.method);
+    let audited = Audited::begin(&server.audit, Class::Write, method, &head.extensions);
+    if let Ok(id) = id.parse::<u64>() {
+        audited.details().id("target_member", id);
+    }
+    audited.end(
+        promotion::promote(State(Arc::clone(&server)), head.method, Path(id), head.headers).await,
+    )
 }
 
 async fn members(State(server): State<Arc<Server>>, method: Method) -> Response {

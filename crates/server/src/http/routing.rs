@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode, Version};
+use axum::http::{Method, StatusCode, Version, header};
 use axum::response::{IntoResponse as _, Response};
 use serving::{metrics_response, profile};
 
@@ -12,7 +12,7 @@ use super::discard_body::UnreadBody;
 use super::errors::{error, method_not_allowed, not_found, not_grpc};
 use super::gateway::{self, Gateway};
 use super::v2::{self, OverV3};
-use super::{cors, debug, health, hosts, metrics_page, paths, version};
+use super::{cors, debug, health, hosts, metrics_page, paths, status_page, version};
 use crate::access::ConnectionInfo;
 use crate::config::V2Api;
 use crate::driver::watching::Watching;
@@ -76,7 +76,10 @@ impl HttpHandler {
         if let Some(unread) = unread {
             unread.discard().await;
         }
-        if let Some(origin) = origin {
+        // Pages of other origins must not read the status page, whatever `--cors` says.
+        if let Some(origin) =
+            origin.filter(|_| !response.headers().contains_key(header::CONTENT_SECURITY_POLICY))
+        {
             cors::add_headers(&mut response, origin);
         }
         response
@@ -102,6 +105,11 @@ impl HttpHandler {
         if let Some(response) = health_or_metrics(server, &self.watching, &head, &path).await {
             return response;
         }
+        if config.enable_status_page
+            && let Some(name) = path.strip_prefix(status_page::PATH)
+        {
+            return status_page::answer(server, &self.watching, name, &head).await;
+        }
         let request = Request::from_parts(head, body);
         if path.starts_with("/v2/")
             && config.v2 == V2Api::Served
@@ -125,6 +133,9 @@ impl HttpHandler {
             "/version" => version::response(server),
             "/debug/vars" => debug::vars(server).await,
             "/debug/pprof" if config.enable_pprof => paths::redirect(profile::PREFIX, &request),
+            "/retcd/ui" if config.enable_status_page => {
+                paths::redirect(status_page::PATH, &request)
+            }
             "/v3" if self.gateway.is_some() => paths::redirect(GATEWAY, &request),
             _ => not_found(),
         }

@@ -79,7 +79,10 @@ pub enum StartError {
     /// `--distributed-tracing-address` is invalid.
     #[error(transparent)]
     Tracing(#[from] otlp::AddressError),
-    /// The environment asks for an encrypted connection to the trace collector, which is not supported.
+    /// An output of the audit log cannot be opened.
+    #[error("{0}")]
+    Audit(String),
+    /// The certificates for the trace collector cannot be used.
     #[error(transparent)]
     TracingEncryption(#[from] otlp::EncryptionError),
     /// A signal asked for a stop before the member was open.

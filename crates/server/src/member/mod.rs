@@ -35,8 +35,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::driver::Failure;
+use crate::observe::audit::{Record, Verdict};
 use crate::state::Server;
-use crate::tasks::backup::BackupThread;
+use crate::tasks::backup::BackupTask;
 use crate::version::Version;
 pub use process::{RunError, signal, systemd};
 use serve::ClientListeners;
@@ -54,7 +55,7 @@ pub struct Member {
     /// A failure that [`Member::ready`] has seen, and that is not reported yet.
     failure: Option<Failure>,
     tasks: JoinSet<()>,
-    backups: Option<BackupThread>,
+    backups: Option<BackupTask>,
     stopping: Stopping,
     listeners: JoinSet<()>,
     /// Client listeners that wait for the member to be ready.
@@ -70,5 +71,31 @@ impl Member {
     #[must_use]
     pub fn version(&self) -> Version {
         self.server.local.version
+    }
+}
+
+/// Reloads the configuration of a running member. It does not keep the member alive.
+#[derive(Debug, Clone)]
+pub struct ReloadHandle(std::sync::Weak<Server>);
+
+impl Member {
+    /// Returns a handle that works while the caller waits for [`Member::stopped`].
+    #[must_use]
+    pub fn reload_handle(&self) -> ReloadHandle {
+        ReloadHandle(Arc::downgrade(&self.server))
+    }
+}
+
+impl ReloadHandle {
+    /// Reads `--runtime-config-file` again. The result goes to the log and the audit log.
+    pub async fn reload(&self) {
+        let Some(server) = self.0.upgrade() else { return };
+        let error = crate::ops::reload::reload(&server).await.err();
+        if server.audit.is_on() {
+            let verdict = if error.is_none() { Verdict::Ok } else { Verdict::Failed };
+            server
+                .audit
+                .write(&Record { error: error.as_deref(), ..Record::new("SIGHUP", verdict) });
+        }
     }
 }

@@ -26,8 +26,12 @@ use crate::driver::response_memory::ResponseMemory;
 use crate::driver::watching::Watching;
 use crate::driver::{Failure, Failures, committer, wal_space};
 use crate::observe::apply_log::ApplyLog;
+use crate::observe::audit::Audit;
+use crate::observe::history::History;
 use crate::observe::metrics::Metrics;
 use crate::observe::traces::Traces;
+use crate::observe::traffic::Traffic;
+use crate::ops::facts;
 use crate::pipeline::cluster_view::ClusterView;
 use crate::pipeline::mailbox::{mailbox, sized_mailbox};
 use crate::pipeline::peers::Peers;
@@ -37,9 +41,10 @@ use crate::pipeline::reads::Reads;
 use crate::pipeline::{Pipeline, Work};
 use crate::state::jobs::Jobs;
 use crate::state::leases::Leases;
+use crate::state::runtime_config::RuntimeConfig;
 use crate::state::v2::V2State;
 use crate::state::{LocalMember, RaftNode, Server, Storage};
-use crate::tasks::backup::{self, BackupThread};
+use crate::tasks::backup::{self, BackupTask};
 use crate::tasks::cluster_version;
 use crate::tasks::compactor;
 use crate::tasks::corruption;
@@ -48,7 +53,7 @@ use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
-use crate::tasks::{auto_defrag, auto_promote, scrub};
+use crate::tasks::{auto_defrag, auto_promote, history, scrub};
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -150,7 +155,6 @@ impl Member {
                 store: machine.reader(),
                 backend: backend.clone(),
                 v2: v2.clone(),
-                quota: machine::Quota::from_flag(config.quota_backend_bytes),
                 compacted: compacted.clone(),
                 defragmentations: watch::channel(0).0,
             },
@@ -166,8 +170,17 @@ impl Member {
             }),
             quarantine: Default::default(),
             websocket_tasks: Arc::default(),
+            runtime: Arc::new(RuntimeConfig::new(&config)),
+            rate_limits: Default::default(),
+            audit: Audit::new(member_id),
+            traffic: Traffic::new(config.enable_status_page, epoch),
+            history: History::new(config.enable_status_page),
+            inspection: Default::default(),
             config,
         });
+        server.rate_limits.configure(&server.config.rate_limits);
+        // Before the stages start, so that the first sample has no events.
+        server.history.push(facts::sample(&server));
         let config = &server.config;
         scrub::quarantine::resume(&server, &mut replica).map_err(|source| {
             StartError::Directory { path: scrub::quarantine::marker_path(config), source }
@@ -184,6 +197,7 @@ impl Member {
             ids,
             apply_log: ApplyLog { cluster_id, member_id, version },
             config: Arc::clone(config),
+            runtime: Arc::clone(&server.runtime),
             metrics: Arc::clone(&metrics),
             raft_status,
             cluster: Arc::clone(&cluster),
@@ -317,13 +331,14 @@ impl Member {
         tasks.spawn(auto_defrag::run(Arc::clone(&server)));
         tasks.spawn(auto_promote::run(Arc::clone(&server)));
         tasks.spawn(scrub::run(Arc::clone(&server), wal_scrubber));
+        tasks.spawn(history::run(Arc::clone(&server)));
         tasks.spawn(descriptors::watch());
         tasks.spawn(v2_expiry::run(Arc::clone(&server)));
         if !has_no_peers {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
         }
         let member = Self {
-            backups: BackupThread::start(&server, feed, snap_dir),
+            backups: Some(BackupTask::start(&server, feed, snap_dir)),
             server,
             stages,
             failures: failed,

@@ -8,9 +8,11 @@ use super::serve::Listeners;
 use super::tls_setup::MemberTls;
 use super::{Member, auto_join, joining};
 use crate::access::Tokens;
+use crate::config::AuditOutputs;
 use crate::config::{ClusterState, Config, Url};
 use crate::listen::{self, Listener};
 use crate::observe::{log_format, traces};
+use crate::ops::reload;
 use crate::tasks::corruption;
 
 /// A member that has bound its sockets, and has not opened its data directory yet.
@@ -19,6 +21,7 @@ pub struct BoundMember {
     config: Config,
     tls: MemberTls,
     tokens: Tokens,
+    audit: AuditOutputs,
     listeners: Listeners,
 }
 
@@ -31,9 +34,10 @@ impl BoundMember {
     pub async fn bind(config: Config) -> Result<Self, StartError> {
         config.tracing.as_ref().map_or(Ok(()), traces::check)?;
         let own_config = config.clone();
-        let (tls, tokens) = run_blocking(move || {
-            let tokens = Tokens::of(&own_config.auth_token, own_config.auth_token_ttl)?;
-            Ok((MemberTls::load(&own_config)?, tokens))
+        let (tls, tokens, audit) = run_blocking(move || {
+            let tokens = Tokens::of_config(&own_config)?;
+            let audit = reload::open_audit(&own_config).map_err(StartError::Audit)?;
+            Ok((MemberTls::load(&own_config)?, tokens, audit))
         })
         .await?;
         tracing::info!(
@@ -53,7 +57,13 @@ impl BoundMember {
         let client = listen::bind(&config.listen_client_urls, reuse_port).await?;
         let http = listen::bind(&config.listen_client_http_urls, reuse_port).await?;
         let metrics = listen::bind(&config.listen_metrics_urls, reuse_port).await?;
-        Ok(Self { config, tls, tokens, listeners: Listeners { peer, client, http, metrics } })
+        Ok(Self {
+            config,
+            tls,
+            tokens,
+            audit,
+            listeners: Listeners { peer, client, http, metrics },
+        })
     }
 
     /// Returns the URLs of the client listeners, with the bound ports in place of port 0.
@@ -81,7 +91,7 @@ impl BoundMember {
     /// # Errors
     /// The configuration, the data directory and the cluster do not fit together.
     pub async fn start(self) -> Result<Member, StartError> {
-        let Self { mut config, tls, tokens, mut listeners } = self;
+        let Self { mut config, tls, tokens, audit, mut listeners } = self;
         let joined = auto_join::prepare(&mut config, &tls, &mut listeners).await?;
         let unix_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
@@ -90,6 +100,8 @@ impl BoundMember {
             open(&config, &tls.dialler, &listeners.peer, joined, unix_ms).await?;
         let (mut member, watching) =
             Member::start_stages(config, (&tls.dialler, tokens), parts, joining, unix_ms)?;
+        reload::configure_audit(&member.server, &member.server.config, audit)
+            .map_err(|source| StartError::System { what: "start the audit log", source })?;
         member.tasks.spawn(auto_join::finish(Arc::clone(&member.server), tls.dialler.clone()));
         member.serve(listeners, tls, watching);
         Ok(member)

@@ -166,6 +166,7 @@ impl Member {
         // WebSockets and tasks keep the database open.
         self.server.websocket_tasks.shutdown().await;
         self.tasks.shutdown().await;
+        self.server.audit.flush().await;
         self.failure.take().map_or(Ok(()), Err)
     }
 }

@@ -66,7 +66,7 @@ fn start_stages(config: Config) -> (Member, Arc<Watching>) {
 
 fn start_parts(config: Config, parts: ::bootstrap::Member) -> (Member, Arc<Watching>) {
     let dialler = Dialler::new(config.peer_dial_limit(), None);
-    let tokens = Tokens::of(&config.auth_token, config.auth_token_ttl).unwrap();
+    let tokens = Tokens::of_config(&config).unwrap();
     Member::start_stages(config, (&dialler, tokens), parts, None, 1).unwrap()
 }
 

@@ -87,6 +87,10 @@ impl Timer {
         Self { start: Instant::now(), request, read_start: None, agreement: None }
     }
 
+    pub(crate) const fn started(&self) -> Instant {
+        self.start
+    }
+
     /// Marks the start of a range or a read-only transaction.
     pub(crate) fn begin_read(&mut self) {
         self.read_start = Some(Instant::now());
@@ -97,8 +101,8 @@ impl Timer {
         self.agreement = Some(self.start.elapsed());
     }
 
-    /// Records the duration of a read, and logs the call if it was slow.
-    pub(crate) fn stop(self, report: &Report<'_>) {
+    /// Records the duration of a read, and logs the call if it was slow. Returns the duration of the call.
+    pub(crate) fn stop(self, report: &Report<'_>) -> Duration {
         let now = Instant::now();
         if let Some(read_start) = self.read_start {
             self.report_read(report, now - read_start);
@@ -106,6 +110,7 @@ impl Timer {
         if let Some(path) = report.path {
             self.log_stats(report, path, now - self.start);
         }
+        now - self.start
     }
 
     fn decode_request(&self) -> Option<KvRequest> {

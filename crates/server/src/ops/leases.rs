@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::forward::{self, ForwardError, ForwardedLease};
 use super::{ApplyTimeout, wait_for_apply};
 use crate::access::Credentials;
+use crate::observe::audit::{Fields, Record, Verdict};
 use crate::observe::traces;
 use crate::state::{Proposal, Refusal, Server};
 
@@ -88,7 +89,23 @@ pub(crate) async fn revoke(
 /// have been renewed on the new leader.
 pub(crate) async fn revoke_expired(server: &Server, id: LeaseId) -> Result<(), Refusal> {
     let op = Op::LeaseRevoke(LeaseRevokeRequest { id: id.0 });
-    server.raft.propose(Proposal::of_leader(op)).await.map(drop)
+    let answer = server.raft.propose(Proposal::of_leader(op)).await;
+    let verdict = match &answer {
+        Ok(_) => Verdict::Ok,
+        Err(Refusal::Request(_) | Refusal::Dropped) => Verdict::Failed,
+        Err(_) => Verdict::Unknown,
+    };
+    if verdict != Verdict::Failed && server.audit.is_on() {
+        let mut details = Fields::default();
+        details.id("lease_id", id.0);
+        let revision = answer.as_ref().map_or(0, |answer| answer.revision);
+        server.audit.write(&Record {
+            details: Some(&details),
+            revision,
+            ..Record::new("LeaseExpiry", verdict)
+        });
+    }
+    answer.map(drop)
 }
 
 /// Returns the IDs of the leases that this member knows.

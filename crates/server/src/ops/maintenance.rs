@@ -73,7 +73,7 @@ pub(crate) fn status(server: &Server) -> StatusResponse {
     if version.has_extended_status() {
         let downgrade = known.membership.downgrade();
         status.storage_version = storage_version(&server.storage.backend).unwrap_or_default();
-        status.db_size_quota = match server.config.quota_backend_bytes {
+        status.db_size_quota = match server.runtime.get().quota_backend_bytes {
             0 => to_i64(QUOTA_DEFAULT_BYTES),
             bytes => bytes,
         };

@@ -18,11 +18,15 @@
 
 pub(crate) mod alarms;
 pub(crate) mod downgrade;
+pub(crate) mod facts;
 mod forward;
 pub(crate) mod leases;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
+pub(crate) mod reload;
 pub(crate) mod snapshot;
+mod space;
+pub(crate) mod usage;
 
 pub(crate) use forward::ForwardError;
 

@@ -4,12 +4,15 @@
 //! [`Access`] for authentication, [`Storage`] for reading the data, [`Leases`] for the lessor.
 
 pub(crate) mod forwarded_promotions;
+pub(crate) mod inspection;
 pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod proposal_timeout;
 pub(crate) mod quarantine;
 mod raft_node;
+pub(crate) mod rate_limits;
 mod refusal;
+pub(crate) mod runtime_config;
 pub(crate) mod storage_version;
 pub(crate) mod v2;
 pub(crate) mod websocket_tasks;
@@ -25,8 +28,11 @@ pub(crate) use refusal::Refusal;
 
 use crate::access::Access;
 use crate::config::{Config, GRPC_OVERHEAD_BYTES};
+use crate::observe::audit::Audit;
+use crate::observe::history::History;
 use crate::observe::metrics::Metrics;
 use crate::observe::traces::Traces;
+use crate::observe::traffic::Traffic;
 use crate::pipeline::Pipeline;
 use crate::pipeline::cluster_view::ClusterView;
 use crate::pipeline::peers::Peers;
@@ -50,7 +56,6 @@ pub(crate) struct Storage {
     pub(crate) backend: backend::Reader,
     /// The v2 store; `None` from 3.6 on.
     pub(crate) v2: Option<Arc<V2State>>,
-    pub(crate) quota: machine::Quota,
     /// Revision of the last compaction that has removed all its rows.
     pub(crate) compacted: watch::Sender<i64>,
     /// Number of defragmentations in progress during which the health service reports `NOT_SERVING`.
@@ -61,7 +66,14 @@ pub(crate) struct Storage {
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) local: LocalMember,
+    /// The configuration at the start.
     pub(crate) config: Arc<Config>,
+    pub(crate) runtime: Arc<runtime_config::RuntimeConfig>,
+    pub(crate) rate_limits: rate_limits::RateLimits,
+    pub(crate) audit: Audit,
+    pub(crate) traffic: Traffic,
+    pub(crate) history: History,
+    pub(crate) inspection: inspection::Inspection,
     pub(crate) raft: RaftNode,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) peers: Arc<Peers>,

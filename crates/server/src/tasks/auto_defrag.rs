@@ -15,7 +15,6 @@ use gotext::{format_bytes, format_duration};
 use proto::etcdserverpb::AlarmType;
 
 use super::peer_jobs;
-use crate::config::QUOTA_DEFAULT_BYTES;
 use crate::ops::alarms;
 use crate::ops::maintenance::MaintenanceError;
 use crate::ops::maintenance::defrag::{self, Announcement};
@@ -114,17 +113,10 @@ fn sample(server: &Server) -> Sample {
     Sample {
         total_bytes: storage.backend.size().total_bytes,
         live_bytes: storage.backend.live_bytes(),
-        quota_bytes: quota_bytes(server),
+        quota_bytes: server.runtime.get().quota_bytes(),
         has_alarm: !server.cluster.get().alarms.list(AlarmType::Nospace.into()).is_empty(),
         compacted,
         is_compacting: storage.store.compact_revision() > compacted,
-    }
-}
-
-fn quota_bytes(server: &Server) -> Option<u64> {
-    match server.config.quota_backend_bytes {
-        0 => Some(QUOTA_DEFAULT_BYTES),
-        bytes => u64::try_from(bytes).ok(),
     }
 }
 
@@ -134,7 +126,7 @@ async fn disarm_if_there_is_room(server: &Server) {
     let active = server.cluster.get().alarms.list(AlarmType::Nospace.into());
     let size_bytes = server.storage.backend.size_when_committed();
     if !active.iter().any(|alarm| alarm.member_id == member_id)
-        || !policy::has_room(size_bytes, quota_bytes(server))
+        || !policy::has_room(size_bytes, server.runtime.get().quota_bytes())
     {
         return;
     }

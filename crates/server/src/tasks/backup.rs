@@ -15,7 +15,7 @@ use archive_store::Location;
 use proto::etcdserverpb::AlarmType;
 use stages::backup::{self, Backups, Clock, Feed, Settings, Standing, Status};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::access::Passwords;
 use crate::config::{self, Config};
@@ -31,10 +31,10 @@ const FILE_IO_LIMIT: Duration = Duration::from_millis(500);
 /// Most threads for file operations. Each attempt on a hung mount leaves one behind.
 const FILE_THREADS_MAX: usize = 32;
 
-/// Returns the queue of applied entries, or `None` without `--backup-log`.
+/// Returns the queue of applied entries, or `None` if `--backup-log` is off and no reload can turn it on.
 pub(crate) fn feed(config: &Config, limits: &memory::Limits) -> Option<Arc<Feed>> {
     let is_on = config.backup.as_ref().is_some_and(|backup| backup.log_interval.is_some());
-    is_on.then(|| Arc::new(Feed::new(buffer_bytes(limits))))
+    (is_on || config.reloader.is_some()).then(|| Arc::new(Feed::new(buffer_bytes(limits))))
 }
 
 /// Returns the memory for the feed, and for the segments that wait for their upload.
@@ -42,9 +42,66 @@ fn buffer_bytes(limits: &memory::Limits) -> usize {
     usize::try_from(limits.total_bytes / 32).unwrap_or(usize::MAX).clamp(8 << 20, 128 << 20)
 }
 
+/// The task that keeps a [`BackupThread`] running with the settings in force. Dropping this ends both without a last upload.
+#[derive(Debug)]
+pub(crate) struct BackupTask {
+    /// Sends whether to upload the remaining entries.
+    stop: oneshot::Sender<bool>,
+    task: JoinHandle<()>,
+}
+
+impl BackupTask {
+    pub(crate) fn start(
+        server: &Arc<Server>,
+        feed: Option<Arc<Feed>>,
+        snap_dir: Arc<dyn vfs::Dir>,
+    ) -> Self {
+        let server = Arc::clone(server);
+        let (stop, mut stopped) = oneshot::channel();
+        let mut settings = server.runtime.get().backup.clone();
+        let mut thread =
+            BackupThread::start(&server, settings.as_ref(), feed.clone(), Arc::clone(&snap_dir));
+        let task = tokio::spawn(async move {
+            loop {
+                let order = tokio::select! {
+                    order = &mut stopped => Some(order == Ok(true)),
+                    () = server.runtime.wait_for(|config| config.backup != settings) => None,
+                };
+                if let Some(thread) = thread {
+                    thread.stop(order.unwrap_or(true)).await;
+                }
+                if order.is_some() {
+                    return;
+                }
+                feed.as_ref().inspect(|feed| feed.close());
+                settings = server.runtime.get().backup.clone();
+                if settings.is_none() {
+                    server
+                        .jobs
+                        .send_modify(|jobs| jobs.history_ids = archive::HistoryIds::default());
+                }
+                thread = BackupThread::start(
+                    &server,
+                    settings.as_ref(),
+                    feed.clone(),
+                    Arc::clone(&snap_dir),
+                );
+            }
+        });
+        Self { stop, task }
+    }
+
+    /// Ends the backups. With `uploads_rest`, the remaining entries are uploaded first; call this after the stages have ended.
+    pub(crate) async fn stop(self, uploads_rest: bool) {
+        // Both errors mean that the task has ended.
+        let _ = self.stop.send(uploads_rest);
+        let _ = self.task.await;
+    }
+}
+
 /// The thread of the backups. Dropping this ends it without a last upload.
 #[derive(Debug)]
-pub(crate) struct BackupThread {
+struct BackupThread {
     stop: oneshot::Sender<()>,
     /// Closed when the thread has released the database.
     ended: oneshot::Receiver<()>,
@@ -52,12 +109,13 @@ pub(crate) struct BackupThread {
 
 impl BackupThread {
     /// Starts the thread if backups are configured. A failure is only logged: the member runs without backups.
-    pub(crate) fn start(
+    fn start(
         server: &Arc<Server>,
+        config: Option<&config::Backup>,
         feed: Option<Arc<Feed>>,
         snap_dir: Arc<dyn vfs::Dir>,
     ) -> Option<Self> {
-        let config = server.config.backup.as_ref()?;
+        let config = config?;
         let started = Self::spawn(server, config, feed, snap_dir);
         let failed = |error: &_| {
             tracing::error!(error, "no backups are taken: correct the settings and restart");
@@ -117,8 +175,8 @@ impl BackupThread {
         Ok(Self { stop, ended })
     }
 
-    /// Ends the thread. With `uploads_rest`, it first uploads the remaining entries; call this after the stages have ended.
-    pub(crate) async fn stop(self, uploads_rest: bool) {
+    /// Ends the thread. With `uploads_rest`, it first uploads the remaining entries.
+    async fn stop(self, uploads_rest: bool) {
         let Self { stop, ended } = self;
         // Both errors mean that the thread has ended.
         if uploads_rest {

@@ -26,12 +26,21 @@ const RECORDS_PER_PERIOD: u32 = 10;
 /// Maximum time between two compactions in periodic mode.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Runs auto-compaction as long as the member runs.
+/// Runs auto-compaction as long as the member runs. It starts over when a reload changes its settings.
 pub(crate) async fn run(server: Arc<Server>) {
-    match server.config.auto_compaction {
-        AutoCompaction::Off => {}
-        AutoCompaction::Periodic(period) => periodic(&server, period).await,
-        AutoCompaction::Revision(retention) => by_revision(&server, retention).await,
+    loop {
+        let settings = server.runtime.get().auto_compaction;
+        let compacting = async {
+            match settings {
+                AutoCompaction::Off => std::future::pending().await,
+                AutoCompaction::Periodic(period) => periodic(&server, period).await,
+                AutoCompaction::Revision(retention) => by_revision(&server, retention).await,
+            }
+        };
+        tokio::select! {
+            () = compacting => return,
+            () = server.runtime.wait_for(|config| config.auto_compaction != settings) => {}
+        }
     }
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod cluster_version;
 pub(crate) mod compactor;
 pub(crate) mod corruption;
 pub(crate) mod descriptors;
+pub(crate) mod history;
 pub(crate) mod lease_expiry;
 pub(crate) mod old_patch_versions;
 mod peer_jobs;

@@ -48,6 +48,12 @@ impl Feed {
         Self { bytes_max, is_open: AtomicBool::new(false), queue: Mutex::default() }
     }
 
+    /// Closes and empties the queue, after its archiver has ended.
+    pub fn close(&self) {
+        self.set_open(false);
+        drop(self.take());
+    }
+
     pub(super) fn set_open(&self, is_open: bool) {
         self.is_open.store(is_open, Ordering::Relaxed);
     }

@@ -45,7 +45,7 @@ enum Verdict {
 
 use Verdict::{Absent, BadToken, Denied, EmptyStream, Nobody, Passed, Untranslated};
 
-use crate::common;
+use crate::{common, http};
 
 /// The errors of failed permission checks, with their codes.
 const REFUSALS: [(Code, &str, Verdict); 9] = [
@@ -147,7 +147,7 @@ const USERS_LEASE: i64 = 10;
 
 /// All calls with their expected results. The user may read and write `[a, c)`, and read `[r, s)`.
 #[allow(clippy::too_many_lines, reason = "a table")]
-fn table(minor: u32) -> Vec<Row> {
+fn table(minor: u32, is_ours: bool) -> Vec<Row> {
     let bytes = |text: &str| Bytes::from(text.to_owned());
     let text = |text: &str| text.to_owned();
     let range = |key: &str, end: &str, serializable| pb::RangeRequest {
@@ -194,6 +194,7 @@ fn table(minor: u32) -> Vec<Row> {
     let health = || HealthCheckRequest::default();
     let permission = Permission { perm_type: 0, key: bytes("x"), range_end: Bytes::new() };
     let maintenance = if minor < 6 { ADMIN_3_5 } else { ADMIN };
+    let extension = if is_ours { ADMIN } else { [Absent; 4] };
     let auth_status = if minor < 7 { ADMIN } else { [Passed, Passed, Passed, BadToken] };
     let range_stream = |verdicts| if minor < 7 { [Absent; 4] } else { verdicts };
     let compare = pb::TxnRequest {
@@ -359,6 +360,11 @@ fn table(minor: u32) -> Vec<Row> {
         row("grpc.health.v1.Health/Check", health(), PUBLIC),
         row("grpc.health.v1.Health/List", HealthListRequest {}, PUBLIC),
         row("grpc.health.v1.Health/Watch", health(), PUBLIC),
+        // Empty messages.
+        row("retcd.v1.Operations/Facts", (), extension),
+        row("retcd.v1.Operations/Usage", (), extension),
+        row("retcd.v1.Operations/Settings", (), extension),
+        row("retcd.v1.Operations/Reload", (), extension),
         // This row must be last: afterwards every call is allowed.
         row("etcdserverpb.Auth/AuthDisable", pb::AuthDisableRequest {}, ADMIN),
     ]
@@ -518,6 +524,35 @@ impl Secret {
     }
 }
 
+/// The files of the status page are for root only, by token or by password. Returns the differences.
+fn check_status_page(
+    address: &str,
+    (root, user): (&str, &str),
+    bad: &[(&str, String)],
+) -> Vec<String> {
+    let mut callers = vec![
+        (root, 200),
+        (user, 401),
+        ("Basic cm9vdDpyb290LWNhbmFyeQ==", 200), // root:root-canary
+        ("Basic cm9vdDp3cm9uZw==", 401),         // root:wrong
+        ("Basic dTE6dTEtY2FuYXJ5", 401),         // u1:u1-canary
+    ];
+    callers.extend(bad.iter().map(|(_, token)| (token.as_str(), 401)));
+    let headers =
+        callers.into_iter().map(|(value, code)| (format!("Authorization: {value}\r\n"), code));
+    let mut differences = Vec::new();
+    for (header, expected) in headers.chain([(String::new(), 401)]) {
+        for file in ["", "app.js", "style.css", "status.json"] {
+            let (code, _) = http::send(address, &format!("GET /retcd/ui/{file}"), &header, "");
+            if code != expected {
+                differences
+                    .push(format!("/retcd/ui/{file} with {header:?}: {code}, not {expected}"));
+            }
+        }
+    }
+    differences
+}
+
 /// Compares the table with a server and returns the differences.
 fn check(program: &Path, flags: &[&str], minor: u32, jwt: Option<&Secret>) -> Vec<String> {
     let folder = tempfile::tempdir().unwrap();
@@ -528,6 +563,8 @@ fn check(program: &Path, flags: &[&str], minor: u32, jwt: Option<&Secret>) -> Ve
         let key = key.display();
         flags.push(format!("--auth-token=jwt,sign-method=HS256,priv-key={key}"));
     }
+    let is_ours = program == programs::ours().unwrap().etcd;
+    flags.extend(is_ours.then(|| "--enable-status-page".to_owned()));
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let member = start(program, folder.path(), &flags);
     let bad = bad_tokens(jwt);
@@ -535,7 +572,10 @@ fn check(program: &Path, flags: &[&str], minor: u32, jwt: Option<&Secret>) -> Ve
         let channel = Endpoint::from_shared(member.url()).unwrap().connect().await.unwrap();
         let (mut root, mut user) = enable_auth(&channel).await;
         let mut differences = Vec::new();
-        for row in table(minor) {
+        if is_ours {
+            differences.extend(check_status_page(&member.endpoint(), (&root, &user), &bad));
+        }
+        for row in table(minor, is_ours) {
             if jwt.is_some() {
                 // Signed tokens become invalid when permissions change, which the previous row may have done.
                 root = log_in(&channel, "root").await;
@@ -579,15 +619,20 @@ fn cve_2026_33413_every_rpc_checks_permissions() {
 #[test]
 fn permission_table_has_every_rpc() {
     let pool = prost_reflect::DescriptorPool::decode(rpc::API_DESCRIPTORS).unwrap();
-    // The descriptor of the health service is not among those of etcd.
+    // The descriptors of these two services are not among those of etcd.
+    let operations =
+        include_str!("../../../rpc/proto/retcd/operations.proto").split("  rpc ").skip(1);
+    let operations =
+        operations.map(|rest| format!("retcd.v1.Operations/{}", rest.split('(').next().unwrap()));
     let health = ["Check", "List", "Watch"].map(|name| format!("grpc.health.v1.Health/{name}"));
     let methods: BTreeSet<String> = pool
         .services()
         .flat_map(|service| service.methods().collect::<Vec<_>>())
         .map(|method| format!("{}/{}", method.parent_service().full_name(), method.name()))
         .chain(health)
+        .chain(operations)
         .collect();
-    let rows: BTreeSet<String> = table(7).iter().map(|row| row.path.to_owned()).collect();
+    let rows: BTreeSet<String> = table(7, true).iter().map(|row| row.path.to_owned()).collect();
     assert_eq!(rows, methods);
 }
 

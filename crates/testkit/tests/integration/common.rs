@@ -1,5 +1,6 @@
 //! Settings that the environment can change. The defaults make short runs, for an ordinary `cargo test`.
 
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Reads a number from the environment.
@@ -26,6 +27,22 @@ pub(crate) fn skips_clusters() -> bool {
 /// A runtime with a single thread, because the servers need the cores.
 pub(crate) fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// Writes a self-signed certificate for 127.0.0.1 that is valid from 2020 until the start of a year.
+pub(crate) fn certificate(folder: &Path, name: &str, end_year: i32) -> tls::Pair {
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
+    params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+    params.not_after = rcgen::date_time_ymd(end_year, 1, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let pair = tls::Pair {
+        certificate: folder.join(format!("{name}.pem")),
+        key: folder.join(format!("{name}.key")),
+    };
+    std::fs::write(&pair.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
+    std::fs::write(&pair.key, key.serialize_pem()).unwrap();
+    pair
 }
 
 /// Lets only one cluster run at a time: three members and their clients use all cores, and elections depend on timing.

@@ -19,6 +19,7 @@ mod http;
 mod kill;
 mod learner_reads;
 mod metrics;
+mod operations;
 mod point_in_time;
 mod recover;
 mod released;

@@ -182,6 +182,17 @@ struct Traced {
 impl Traced {
     /// `prefix` is the prefix of the tracing flags: in 3.5 they are experimental.
     async fn start(program: &Path, prefix: &str, collector: &str, flags: &[&str]) -> Self {
+        Self::with_files(program, prefix, collector, flags, &[]).await
+    }
+
+    /// `files` are further variables of the exporter, without `OTEL_EXPORTER_OTLP_`.
+    async fn with_files(
+        program: &Path,
+        prefix: &str,
+        collector: &str,
+        flags: &[&str],
+        files: &[(&str, &Path)],
+    ) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut options = Options::new(program, &folder.path().join("m1")).with(flags);
         options.flags.extend([
@@ -193,6 +204,9 @@ impl Traced {
         options.environment = VARIABLES
             .map(|(name, value)| (format!("OTEL_{name}"), value.replace("KEY", KEY_HEADER)))
             .to_vec();
+        options.environment.extend(files.iter().map(|(name, path)| {
+            (format!("OTEL_EXPORTER_OTLP_{name}"), path.display().to_string())
+        }));
         let start = tokio::task::spawn_blocking(move || Member::start(&options));
         Self { member: start.await.unwrap().unwrap(), _folder: folder }
     }
@@ -375,6 +389,41 @@ fn tracing_export_is_repeated_if_the_collector_is_unavailable() {
         assert_eq!(collector.received().names(), ["etcdserverpb.KV/Range"]);
         member.stop().await;
         assert_eq!(collector.received().spans().count(), 1);
+    });
+}
+
+#[test]
+fn tracing_uses_mutual_tls_and_sends_nothing_to_an_untrusted_collector() {
+    let folder = tempfile::tempdir().unwrap();
+    let [own, member, other] =
+        ["collector", "member", "other"].map(|name| common::certificate(folder.path(), name, 2200));
+    let settings = tls::Settings {
+        pair: Some(own.clone()),
+        trusted_ca: Some(member.certificate.clone()),
+        ..Default::default()
+    };
+    common::runtime().block_on(async {
+        for (trusted, spans) in [(&own, 1), (&other, 0)] {
+            let collector = Collector::start([]).await;
+            let address = collector.behind_tls(&settings).await;
+            let files = [
+                ("CERTIFICATE", trusted.certificate.as_path()),
+                ("CLIENT_CERTIFICATE", &member.certificate),
+                ("CLIENT_KEY", &member.key),
+            ];
+            let traced =
+                Traced::with_files(&programs::ours().unwrap().etcd, "", &address, &[], &files)
+                    .await;
+            let mut caller = Caller::connect(&traced.member.url()).await;
+            let request = caller.request(range("k"));
+            caller.kv().range(request).await.unwrap();
+            traced.stop().await;
+            let received = collector.received();
+            assert_eq!(
+                received.names().iter().filter(|name| name.ends_with("/Range")).count(),
+                spans
+            );
+        }
     });
 }
 

@@ -12,10 +12,14 @@ use crate::member::{Member, unconnected};
 #[test]
 fn every_rpc_of_the_descriptors_has_one_row_of_its_kind() {
     let pool = prost_reflect::DescriptorPool::decode(rpc::API_DESCRIPTORS).unwrap();
-    // The health service is not among etcd's descriptors.
+    // The health and Operations services are not among etcd's descriptors.
     let health = [("Check", Kind::Unary), ("List", Kind::Unary), ("Watch", Kind::ServerStream)];
     let health = health.map(|(name, kind)| (format!("/grpc.health.v1.Health/{name}"), kind));
     let mut expected = BTreeMap::from(health);
+    expected.extend(
+        ["Facts", "Usage", "Settings", "Reload"]
+            .map(|name| (format!("/retcd.v1.Operations/{name}"), Kind::Unary)),
+    );
     for service in pool.services() {
         for method in service.methods() {
             let kind = match (method.is_client_streaming(), method.is_server_streaming()) {
@@ -77,7 +81,9 @@ async fn every_method_checks_decoding_then_learner_then_leader() {
             let malformed = refusal(&services, path, &needs_leader, b"\x0a\x09").await.unwrap();
             assert!(malformed.message().starts_with("grpc: error unmarshalling"), "{path}");
         }
-        let is_served = path.ends_with("Maintenance/Status") || path.ends_with("/Snapshot");
+        let is_served = path.ends_with("Maintenance/Status")
+            || path.ends_with("/Snapshot")
+            || path.starts_with("/retcd.");
         let expected = if is_served { Error::NoLeader.message() } else { on_learner.message() };
         let status = refusal(&services, path, &needs_leader, b"").await.unwrap();
         assert_eq!(status.message(), expected, "{path}");
@@ -98,7 +104,7 @@ async fn permission_column_refuses_callers_before_the_handler_runs() {
         let path = method.path;
         let is_for_users = match method.permission {
             Permission::User | Permission::RootToChange => true,
-            Permission::Root | Permission::RootRawErrors => false,
+            Permission::Root | Permission::RootRawErrors | Permission::Operator => false,
             Permission::Anyone | Permission::Keys | Permission::OnApply => continue,
         };
         let mut message: &[u8] = b"";
@@ -150,7 +156,7 @@ async fn quarantine_ends_streams_and_leaves_only_the_methods_for_operators() {
             served.extend(method.path.rsplit('/').next());
         }
     }
-    let expected = "MemberList MemberRemove Status Alarm Hash HashKV Authenticate Check List Watch";
+    let expected = "MemberList MemberRemove Status Alarm Hash HashKV Authenticate Facts Usage Settings Reload Check List Watch";
     assert_eq!(served.join(" "), expected);
     let snapshot = "/etcdserverpb.Maintenance/Snapshot";
     let refused = refusal(router.services().unwrap(), snapshot, &[], b"").await.unwrap();

@@ -194,9 +194,13 @@ impl Gateway {
         *request.version_mut() = axum::http::Version::HTTP_2;
         *request.uri_mut() = call.grpc_path.clone().into();
         *request.headers_mut() = headers::of_call(&head.headers);
-        // Only the address is passed on: as in etcd, a certificate does not identify a user of the gateway.
-        let remote = head.extensions.get::<ConnectionInfo>().and_then(|info| info.remote);
-        request.extensions_mut().insert(ConnectionInfo { remote, ..ConnectionInfo::default() });
+        // As in etcd, a certificate does not identify a user of the gateway.
+        let outer = head.extensions.get::<ConnectionInfo>();
+        request.extensions_mut().insert(ConnectionInfo {
+            remote: outer.and_then(|info| info.remote),
+            gateway_common_name: outer.and_then(|info| info.common_name.clone()),
+            ..ConnectionInfo::default()
+        });
         Responses::new(self.services.answer(request).await, &call.response, &self.budget.responses)
     }
 

@@ -24,6 +24,10 @@ pub(super) const BACKUPS: &[Metric] = &[
         out.optional(backups(s).map(|b| b.last_backup.map_or(0.0, |(_, bytes)| bytes as f64)));
     })
     .appears(&[WITH_BACKUPS]),
+    family(Kind::Gauge, "retcd_backup_interval_seconds", &[], "`--backup-interval`.", |s, out| {
+        out.optional(s.server.runtime.get().backup.as_ref().map(|backup| backup.interval.as_secs_f64()));
+    })
+    .appears(&[WITH_BACKUPS]),
     family(
         Kind::Counter,
         "retcd_backup_successes_total",
@@ -97,9 +101,9 @@ pub(super) const BACKUPS: &[Metric] = &[
 ];
 
 fn backups(scrape: &Scrape<'_>) -> Option<Status> {
-    scrape.server.config.backup.as_ref().map(|_| scrape.metrics.backup.status())
+    scrape.server.runtime.get().backup.as_ref().map(|_| scrape.metrics.backup.status())
 }
 
 fn log(scrape: &Scrape<'_>) -> Option<Status> {
-    scrape.server.config.backup.as_ref()?.log_interval.and(backups(scrape))
+    scrape.server.runtime.get().backup.as_ref()?.log_interval.and(backups(scrape))
 }

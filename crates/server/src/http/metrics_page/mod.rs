@@ -7,6 +7,7 @@
 mod backup;
 mod member;
 mod metric;
+mod operations;
 mod peers;
 mod process;
 mod requests;
@@ -39,6 +40,7 @@ const SECTIONS: &[(&str, &[Metric])] = &[
     ("WAL and raft snapshots", storage::WAL),
     ("Peers", peers::PEERS),
     ("Backups", backup::BACKUPS),
+    ("Audit log, rate limits and reloads", operations::OPERATIONS),
     ("Process", process::PROCESS),
     ("gRPC proxy and v2 store", process::ALWAYS_ZERO),
 ];

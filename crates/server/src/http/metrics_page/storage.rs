@@ -74,7 +74,7 @@ pub(super) const DATABASE: &[Metric] = &[
         |s| s.size.in_use_bytes as f64,
     ),
     gauge("etcd_server_quota_backend_bytes", "The database's quota; 0 if there is none.", |s| {
-        s.server.config.quota_bytes().unwrap_or(0) as f64
+        s.server.runtime.get().quota_bytes().unwrap_or(0) as f64
     }),
     gauge(
         "etcd_mvcc_db_open_read_transactions",

@@ -12,14 +12,13 @@ use auth::Login;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use backend::schema::to_go_json;
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::keys::{header_text, is_read};
 use super::{Api, Code, Failure, records};
-use crate::access::ConnectionInfo;
+use crate::access::{ConnectionInfo, basic_auth};
 use crate::state::v2::record::Directory::{self, Roles, Users};
 use crate::state::v2::record::Record;
 
@@ -151,6 +150,17 @@ impl Requester {
 
     /// Returns the user if there is a password or a certificate, and it is right.
     async fn user(&self, api: Api<'_>) -> Option<User> {
+        self.verify(api).await.inspect(|found| {
+            api.audited.user.get_or_init(|| found.user.clone());
+        })
+    }
+
+    /// Returns the name under which `--rate-limits` count the request, once it is authorised.
+    pub(super) fn name<'a>(&'a self, api: Api<'a>) -> Option<&'a str> {
+        api.audited.user.get().map(String::as_str).or(self.common_name.as_deref())
+    }
+
+    async fn verify(&self, api: Api<'_>) -> Option<User> {
         if self.authorization.is_empty() {
             let name = self.common_name.as_ref()?;
             return if api.server.config.client_tls.client_cert_auth {
@@ -171,17 +181,6 @@ impl Requester {
         tracing::warn!(user_name = name, "incorrect password");
         None
     }
-}
-
-/// Reads name and password from the header of a request.
-fn basic_auth(header: &str) -> Option<(String, String)> {
-    let (scheme, encoded) = header.split_once(' ')?;
-    if !scheme.eq_ignore_ascii_case("basic") {
-        return None;
-    }
-    let text = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
-    let (name, password) = text.split_once(':')?;
-    Some((name.to_owned(), password.to_owned()))
 }
 
 /// Whether a client may read or write a key.

@@ -46,8 +46,24 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
     let invalid = |why| Error::new(Code::InvalidForm, why, 0).into();
     let mut form = Form::read(api, request).await.map_err(|error| error.into_failure(invalid))?;
     let KeyRequest { request, is_terse } = parse(&method, key, &mut form)?;
+    if request.recursive {
+        api.audited.details().plain("recursive", true);
+    }
     if !has_key_access(api, &requester, key, request.recursive).await? {
         return Err(Error::new(Code::Unauthorized, "Insufficient credentials", 0).into());
+    }
+    let limits = &api.server.rate_limits;
+    let has_prefix = |prefix: &[u8]| {
+        key.as_bytes().starts_with(prefix)
+            || (request.recursive && prefix.starts_with(key.as_bytes()))
+    };
+    if limits.is_on()
+        && let Err(exceeded) =
+            limits.take(requester.name(api), &has_prefix, std::time::Instant::now())
+    {
+        return Ok(
+            Failure::Message(StatusCode::TOO_MANY_REQUESTS, exceeded.to_string()).into_response()
+        );
     }
     if request.wait && !request.quorum {
         return match api.over_v3 {
@@ -62,6 +78,9 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
     };
     let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
     let mut shown = event.below(KEYS);
+    if let Some(node) = shown.node.as_ref().filter(|_| method == Method::POST) {
+        api.audited.details().text("created_key", &node.key);
+    }
     let is_put = matches!(
         event.action,
         Action::Set | Action::CompareAndSwap | Action::Create | Action::Update

@@ -38,8 +38,10 @@ use proto::etcdserverpb::internal_raft_request::Request as Op;
 use serde::Serialize;
 use v2store::{Code, Error, Event};
 
+use super::audit::Audited;
 use super::{error, not_found};
 use crate::grpc;
+use crate::observe::audit::Class;
 use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
 use crate::state::{Server, quarantine};
@@ -102,6 +104,8 @@ struct Api<'a> {
     v2: &'a Arc<V2State>,
     /// Serves the keys, if they are in the v3 store.
     over_v3: Option<&'a OverV3>,
+    /// The audit record of the request, which also keeps its verified user.
+    audited: &'a Audited<'a>,
 }
 
 /// Answers a request whose path begins with `/v2/`.
@@ -112,7 +116,22 @@ pub(super) async fn answer(
     path: &str,
     request: Request,
 ) -> Response {
-    let api = Api { server, v2, over_v3 };
+    let class = if keys::is_read(request.method()) { Class::Read } else { Class::Write };
+    let key = path.strip_prefix("/v2/keys");
+    let method = format!("{} {}", request.method(), if key.is_some() { "/v2/keys" } else { path });
+    let audited = Audited::begin(&server.audit, class, method, request.extensions());
+    if let Some(key) = key {
+        audited.details().key_range(key.as_bytes(), b"");
+    }
+    let response = route(Api { server, v2, over_v3, audited: &audited }, path, request).await;
+    if let Some(index) = response.headers().get(INDEX).and_then(|index| index.to_str().ok()) {
+        audited.details().plain("v2_index", index);
+    }
+    audited.end(response)
+}
+
+async fn route(api: Api<'_>, path: &str, request: Request) -> Response {
+    let server = api.server;
     let under = |prefix: &str| {
         path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     };

@@ -86,7 +86,7 @@ struct Change {
 
 impl OverV3 {
     pub(crate) fn new(services: &Services, prefix: &str) -> Self {
-        Self { services: services.clone(), prefix: prefix.to_owned() }
+        Self { services: services.for_v2(), prefix: prefix.to_owned() }
     }
 
     /// Executes a write.

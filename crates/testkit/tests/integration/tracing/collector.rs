@@ -74,6 +74,24 @@ impl Collector {
         Self { service, address }
     }
 
+    /// Starts a TLS proxy for the collector, and returns its address.
+    pub(crate) async fn behind_tls(&self, settings: &tls::Settings) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (acceptor, plain) =
+            (tls::Acceptor::new(settings, &["h2"]).unwrap(), self.address.clone());
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                let Ok(mut outer) = acceptor.accept(socket).await else { continue };
+                let mut inner = tokio::net::TcpStream::connect(&plain).await.unwrap();
+                tokio::spawn(
+                    async move { tokio::io::copy_bidirectional(&mut outer, &mut inner).await },
+                );
+            }
+        });
+        address
+    }
+
     /// Waits for the next export that was not waited for yet.
     pub(crate) async fn exported(&self) {
         self.service.exported.notified().await;

@@ -1,0 +1,46 @@
+//! Calls of `retcd.v1.Operations`, which concern a single member: see [`Client::at`]. Each returns a JSON document. etcd responds with
+//! `Unimplemented`.
+
+use rpc::operations::operations_client::OperationsClient;
+use rpc::operations::{FactsRequest, ReloadRequest, SettingsRequest, UsageRequest};
+
+use crate::client::Client;
+use crate::error::Result;
+use crate::retry::Policy;
+
+impl Client {
+    /// Returns the facts that `etcdctl doctor` checks.
+    pub async fn facts(&self) -> Result<String> {
+        let invoke = |transport, request| async move {
+            OperationsClient::new(transport).facts(request).await
+        };
+        Ok(self.call(Policy::Repeatable, FactsRequest {}, invoke).await?.json)
+    }
+
+    /// Returns space and traffic by prefix and by client.
+    pub async fn usage(&self, request: UsageRequest) -> Result<String> {
+        let invoke = |transport, request| async move {
+            OperationsClient::new(transport)
+                .max_decoding_message_size(usize::MAX)
+                .usage(request)
+                .await
+        };
+        Ok(self.call(Policy::Repeatable, request, invoke).await?.json)
+    }
+
+    /// Returns the settings in force.
+    pub async fn settings(&self) -> Result<String> {
+        let invoke = |transport, request| async move {
+            OperationsClient::new(transport).settings(request).await
+        };
+        Ok(self.call(Policy::Repeatable, SettingsRequest {}, invoke).await?.json)
+    }
+
+    /// Makes the member read its `--runtime-config-file` again, and returns the settings in force.
+    pub async fn reload(&self) -> Result<String> {
+        let invoke = |transport, request| async move {
+            OperationsClient::new(transport).reload(request).await
+        };
+        Ok(self.call(Policy::Repeatable, ReloadRequest {}, invoke).await?.json)
+    }
+}

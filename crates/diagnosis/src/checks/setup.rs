@@ -1,0 +1,108 @@
+//! Checks of certificates, versions and settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use machine::Version;
+
+use super::Severity::{Critical, Warning};
+use super::{Check, Cluster, Diagnosis, Member, labels, span};
+use crate::facts::Certificate;
+
+/// A certificate is reported this long before it expires, or in the last quarter of its lifetime if that is shorter.
+const CERTIFICATE_WARNING_SECONDS: i64 = 30 * 86_400;
+
+pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
+    for (member, facts) in cluster.known() {
+        for found in &facts.certificates {
+            certificate(member, found, out);
+        }
+        if !facts.is_retcd {
+            for reason in [
+                "peer and CA certificates, stalled disks, and settings other than the quota: etcd does not expose them",
+                "recent changes of disks, links and elections: etcd's figures cover its whole uptime",
+            ] {
+                out.skipped(Some(member), reason);
+            }
+        }
+    }
+    versions(cluster, out);
+    settings(cluster, out);
+}
+
+fn certificate(member: &Member, certificate: &Certificate, out: &mut Diagnosis) {
+    let Certificate { flag, lifetime_seconds, remaining_seconds } = certificate;
+    let warning = CERTIFICATE_WARNING_SECONDS.min(lifetime_seconds / 4);
+    if *remaining_seconds >= warning {
+        return;
+    }
+    let time = span(remaining_seconds.unsigned_abs() as f64);
+    let when = if *remaining_seconds > 0 {
+        format!("expires in {time}")
+    } else {
+        format!("expired {time} ago")
+    };
+    out.found(
+        (Check::Certificate, if *remaining_seconds < warning / 4 { Critical } else { Warning }),
+        Some(member),
+        format!("a certificate of {} {when}", member.label()),
+        format!("it is the one in --{flag}, with a lifetime of {}", span(*lifetime_seconds as f64)),
+        (
+            "Renew it in place; new connections use it at once. To check a file",
+            "openssl x509 -noout -enddate -in FILE".to_owned(),
+        ),
+    );
+}
+
+fn versions(cluster: &Cluster, out: &mut Diagnosis) {
+    let all: Vec<(&Member, Version)> = cluster
+        .known()
+        .filter_map(|(member, facts)| Some((member, Version::parse(&facts.version)?)))
+        .collect();
+    let evidence = all.iter().map(|(member, version)| format!("{} runs {version}", member.label()));
+    let evidence = evidence.collect::<Vec<_>>().join(", ");
+    let status = || format!("{} endpoint status --cluster", cluster.etcdctl(None));
+    let minors: BTreeSet<Version> = all.iter().map(|(_, version)| version.of_cluster()).collect();
+    if minors.len() > 1 {
+        let summary = "members run different minor versions".to_owned();
+        let fix =
+            ("Finish the upgrade or the downgrade, one member at a time. To follow it", status());
+        out.found((Check::VersionMix, Warning), None, summary, evidence.clone(), fix);
+    }
+    // Equal releases apply entries in the same way, however old they are.
+    if all.iter().any(|(_, version)| version.safe_upgrade().is_none()) {
+        for (member, safe) in
+            all.iter().filter_map(|(member, version)| Some((*member, version.safe_upgrade()?)))
+        {
+            out.found(
+                (Check::VersionMix, Critical),
+                Some(member),
+                format!("{} applies some requests differently from newer members, so its data can diverge", member.label()),
+                format!("{evidence}; the lowest safe release is {safe}"),
+                ("Upgrade it, and then compare the members", format!("{} endpoint hashkv --cluster", cluster.etcdctl(None))),
+            );
+        }
+    }
+}
+
+fn settings(cluster: &Cluster, out: &mut Diagnosis) {
+    let mut all: BTreeMap<&str, BTreeMap<&str, Vec<&Member>>> = BTreeMap::new();
+    for (member, facts) in cluster.known() {
+        for (flag, value) in &facts.settings {
+            all.entry(flag).or_default().entry(value).or_default().push(member);
+        }
+    }
+    for (flag, values) in all.into_iter().filter(|(_, values)| values.len() > 1) {
+        let evidence =
+            values.into_iter().map(|(value, members)| format!("{value} on {}", labels(members)));
+        out.found(
+            (Check::DifferentSettings, Warning),
+            None,
+            format!("--{flag} differs between members"),
+            evidence.collect::<Vec<_>>().join("; "),
+            (
+                "Give all members the same value. To see where it comes from",
+                format!("{} config show --cluster {flag}", cluster.etcdctl(None)),
+            ),
+        );
+    }
+}

@@ -1,0 +1,142 @@
+use super::*;
+use crate::facts::{Backups, Certificate, Elections, Link};
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+fn healthy() -> Cluster {
+    let member = |name: &str| {
+        let link = |to: &&str| Link { to: (*to).to_owned(), is_up: true, rtt_seconds: Some(0.001) };
+        let facts = Facts {
+            version: "3.7.4".to_owned(),
+            is_retcd: true,
+            has_leader: true,
+            links: NAMES.iter().filter(|to| **to != name).map(link).collect(),
+            ..Facts::default()
+        };
+        let info = MemberInfo { id: name.to_owned(), ..MemberInfo::default() };
+        Member { info, facts: Some(facts), error: None }
+    };
+    Cluster { members: NAMES.map(member).into(), ..Cluster::default() }
+}
+
+/// Changes the facts of member `a`, and returns the findings as `check member`.
+fn findings(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+    let mut cluster = healthy();
+    change(cluster.members[0].facts.as_mut().unwrap());
+    let name = |found: &Finding| {
+        format!("{} {}", found.check.name(), found.member.as_deref().unwrap_or("-"))
+    };
+    diagnose(&cluster).findings.iter().map(name).collect()
+}
+
+const NONE: [&str; 0] = [];
+
+#[test]
+fn member_that_only_its_peers_reach_is_unchecked_and_not_down() {
+    let mut cluster = healthy();
+    (cluster.members[1].facts, cluster.members[2].facts) = (None, None);
+    let diagnosis = diagnose(&cluster);
+    assert_eq!(diagnosis.findings, []);
+    assert_eq!(diagnosis.unchecked[0].members, ["b", "c"]);
+}
+
+#[test]
+fn link_that_only_one_side_can_dial_is_not_broken() {
+    assert_eq!(findings(|facts| facts.links.iter_mut().for_each(|link| link.is_up = false)), NONE);
+}
+
+#[test]
+fn short_lived_certificate_is_reported_only_late_in_its_life() {
+    let with = |remaining_seconds| {
+        let certificate =
+            Certificate { flag: "cert-file".into(), lifetime_seconds: 86_400, remaining_seconds };
+        findings(|facts| facts.certificates.push(certificate))
+    };
+    assert_eq!(with(30_000), NONE);
+    assert_eq!([with(20_000), with(-5)], [["certificate a"]; 2]);
+}
+
+#[test]
+fn elections_over_a_long_uptime_count_by_their_rate() {
+    let with = |count| {
+        findings(|facts| facts.elections = Some(Elections { window_seconds: 9000.0, count }))
+    };
+    assert_eq!(with(39), NONE);
+    assert_eq!(with(40), ["frequent-elections -"]);
+}
+
+#[test]
+fn backup_is_stale_after_two_intervals_or_with_a_late_log() {
+    let with = |age_seconds, log_lag_seconds| {
+        let backups = Backups {
+            interval_seconds: 3600.0,
+            age_seconds,
+            log_lag_seconds,
+            ..Backups::default()
+        };
+        findings(|facts| facts.backups = Some(backups))
+    };
+    assert_eq!([with(None, None), with(Some(7300.0), Some(9.0))], [NONE; 2]);
+    assert_eq!([with(Some(8000.0), None), with(Some(1.0), Some(700.0))], [["stale-backup -"]; 2]);
+}
+
+#[test]
+fn old_patch_release_is_critical_only_beside_a_safe_one() {
+    assert_eq!(
+        findings(|facts| facts.version = "3.5.1".into()),
+        ["version-mix a", "version-mix -"]
+    );
+    let mut cluster = healthy();
+    cluster
+        .members
+        .iter_mut()
+        .flat_map(|member| &mut member.facts)
+        .for_each(|facts| facts.version = "3.5.1".into());
+    assert_eq!(diagnose(&cluster).findings, []);
+}
+
+#[test]
+fn facts_of_a_newer_or_older_release_can_be_read() {
+    let facts: Facts = serde_json::from_str(r#"{"id":"a","from_the_future":[1]}"#).unwrap();
+    assert_eq!(facts, Facts { id: "a".into(), ..Facts::default() });
+}
+
+#[test]
+fn guessed_member_may_have_been_removed_and_is_not_down() {
+    let mut cluster = Cluster { is_list_guessed: true, ..healthy() };
+    let removed = |id: &str| Member {
+        info: MemberInfo { id: id.into(), ..MemberInfo::default() },
+        ..Member::default()
+    };
+    cluster.members.extend(["x", "y", "z"].map(removed));
+    assert_eq!(diagnose(&cluster).findings, []);
+}
+
+#[test]
+fn unknown_retention_gets_a_day_for_its_first_compaction() {
+    let with = |seconds| {
+        findings(|facts| {
+            (facts.revision, facts.compact_revision, facts.keys) = (Some(50_000), Some(0), Some(1));
+            facts.uncompacted_seconds = Some(seconds);
+        })
+    };
+    assert_eq!(with(60.0), NONE);
+    assert_eq!(with(90_000.0), ["no-compaction -"]);
+}
+
+#[test]
+fn commands_name_an_endpoint_and_do_not_repeat_a_compaction() {
+    let mut cluster = healthy();
+    cluster.members[1].info.client_urls.push("URL".into());
+    let facts = cluster.members[1].facts.as_mut().unwrap();
+    facts.alarms = Some(vec![("b".into(), "NOSPACE".into())]);
+    facts.settings.insert(crate::facts::QUOTA_SETTING.into(), "100".into());
+    (facts.db_bytes, facts.db_in_use_bytes) = (Some(100), Some(100));
+    (facts.revision, facts.compact_revision) = (Some(9), Some(9));
+    let commands: Vec<_> =
+        diagnose(&cluster).findings.into_iter().map(|found| found.command).collect();
+    assert_eq!(
+        commands,
+        ["etcdctl --endpoints URL alarm disarm", "etcdctl --endpoints URL defrag"]
+    );
+}

@@ -1,0 +1,190 @@
+//! The facts about one member.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// A WAL sync above this is slow. It is a bound of etcd's histogram, and two thirds of the default heartbeat interval.
+pub const SLOW_FSYNC_SECONDS: f64 = 0.064;
+/// The same for a database commit, which has two syncs.
+pub const SLOW_COMMIT_SECONDS: f64 = 0.128;
+
+/// Name of the quota in [`Facts::settings`]. Its value is the limit in bytes, or 0 for none.
+pub const QUOTA_SETTING: &str = "quota-backend-bytes";
+
+/// The facts about one member. They contain no key or user names, because peers read them without authentication. IDs are hexadecimal.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    /// ID of the member.
+    pub id: String,
+    /// ID of its cluster; empty if unknown.
+    pub cluster_id: String,
+    /// Its etcd version, which retcd emulates.
+    pub version: String,
+    /// Whether it runs retcd.
+    pub is_retcd: bool,
+    /// The members that it knows.
+    pub members: Vec<MemberInfo>,
+    /// Whether it knows a leader.
+    pub has_leader: bool,
+    /// Whether it is the leader.
+    pub is_leader: bool,
+    /// Its commit index.
+    pub commit_index: u64,
+    /// Its applied index.
+    pub applied_index: u64,
+    /// Its revision.
+    pub revision: Option<i64>,
+    /// The revision of the last compaction; at most 0 if there was none.
+    pub compact_revision: Option<i64>,
+    /// Time since the last compaction, or since the start of the member.
+    pub uncompacted_seconds: Option<f64>,
+    /// Whether it compacts automatically.
+    pub compacts_automatically: Option<bool>,
+    /// Number of live keys.
+    pub keys: Option<u64>,
+    /// Size of the database file.
+    pub db_bytes: Option<u64>,
+    /// The part of it that is in use.
+    pub db_in_use_bytes: Option<u64>,
+    /// The active alarms, as pairs of member ID and `NOSPACE` or `CORRUPT`.
+    pub alarms: Option<Vec<(String, String)>>,
+    /// The checks of scrubbing that have found damage.
+    pub damage: Vec<String>,
+    /// The operation that waits for a stalled disk.
+    pub stalled: Option<String>,
+    /// Durations of WAL syncs.
+    pub wal_fsync: Option<Latency>,
+    /// Durations of database commits.
+    pub backend_commit: Option<Latency>,
+    /// Its recent leader changes.
+    pub elections: Option<Elections>,
+    /// Its links to the other members.
+    pub links: Vec<Link>,
+    /// Its certificates. Of etcd, only that of the client port is known.
+    pub certificates: Vec<Certificate>,
+    /// Its scheduled backups; `None` if it takes none.
+    pub backups: Option<Backups>,
+    /// The settings that should be equal on all members, by flag.
+    pub settings: BTreeMap<String, String>,
+}
+
+impl Facts {
+    /// Returns the quota; `None` if there is none, or it is unknown.
+    #[must_use]
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.settings.get(QUOTA_SETTING)?.parse().ok().filter(|bytes| *bytes > 0)
+    }
+}
+
+/// An entry of the member list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberInfo {
+    /// Its ID.
+    pub id: String,
+    /// Its name; empty until it has started.
+    pub name: String,
+    /// Whether it is a learner.
+    pub is_learner: bool,
+    /// Its advertised client URLs.
+    pub client_urls: Vec<String>,
+}
+
+/// A summary of a histogram of durations.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Latency {
+    /// The time that it covers.
+    pub window_seconds: f64,
+    /// Number of operations.
+    pub count: u64,
+    /// Number of slow ones.
+    pub slow: u64,
+    /// The upper bound of the bucket with the 99th percentile, or the last finite bound.
+    pub p99_seconds: f64,
+}
+
+impl Latency {
+    /// Summarises cumulative buckets: upper bounds in seconds, each with the number of operations up to it.
+    #[must_use]
+    pub fn of_buckets(buckets: &[(f64, u64)], slow_seconds: f64, window_seconds: f64) -> Self {
+        let count = buckets.last().map_or(0, |(_, count)| *count);
+        let fast = buckets.iter().rfind(|(bound, _)| *bound <= slow_seconds * 1.001);
+        let finite = || buckets.iter().filter(|(bound, _)| bound.is_finite());
+        let p99 =
+            finite().find(|(_, below)| *below >= count - count / 100).or(finite().next_back());
+        Self {
+            window_seconds,
+            count,
+            slow: count.saturating_sub(fast.map_or(0, |(_, count)| *count)),
+            p99_seconds: p99.filter(|_| count > 0).map_or(0.0, |(bound, _)| *bound),
+        }
+    }
+
+    /// Whether more than 1 % of the operations were slow, and too many to be outliers.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        self.slow >= 3 && self.slow > self.count / 100
+    }
+}
+
+/// The leader changes that a member has seen, without its first leader.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Elections {
+    /// The time that the count covers.
+    pub window_seconds: f64,
+    /// Their number.
+    pub count: u64,
+}
+
+/// A member's view of its link to another.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Link {
+    /// ID of the other member.
+    pub to: String,
+    /// Whether that member responds.
+    pub is_up: bool,
+    /// The round-trip time.
+    pub rtt_seconds: Option<f64>,
+}
+
+/// The validity of a certificate.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Certificate {
+    /// The flag that names its file.
+    pub flag: String,
+    /// Its lifetime.
+    pub lifetime_seconds: i64,
+    /// The time until it expires; negative if it has.
+    pub remaining_seconds: i64,
+}
+
+impl Certificate {
+    /// Describes a certificate that is valid between two Unix times.
+    #[must_use]
+    pub fn new(flag: String, validity: std::ops::Range<i64>, now: i64) -> Self {
+        let lifetime_seconds = validity.end.saturating_sub(validity.start);
+        Self { flag, lifetime_seconds, remaining_seconds: validity.end.saturating_sub(now) }
+    }
+}
+
+/// The state of a member's scheduled backups.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Backups {
+    /// Time between two full backups.
+    pub interval_seconds: f64,
+    /// Age of the cluster's newest backup; `None` if the member has seen none.
+    pub age_seconds: Option<f64>,
+    /// Size of that backup.
+    pub bytes: u64,
+    /// Number of failed attempts.
+    pub failures: u64,
+    /// How far the archived log is behind; `None` without `--backup-log`.
+    pub log_lag_seconds: Option<f64>,
+}

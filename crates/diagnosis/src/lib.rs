@@ -1,0 +1,28 @@
+//! The documents of `retcd.v1.Operations`, and the checks of `etcdctl doctor`.
+//!
+//! ```text
+//!  retcd member ── Facts ─────────────────────────┐
+//!  etcd member ─── /metrics ─► Facts::of_metrics ─┼─► Cluster ─► diagnose ─► Diagnosis ─► etcdctl doctor, status page
+//! ```
+//!
+//! [`Usage`] is the document of `etcdctl top`, and [`Settings`] that of `etcdctl config show`.
+//!
+//! Binaries of different releases exchange the documents as JSON: add fields, and never change one. A missing fact is `None`, and a check
+//! that needs it says so in [`Diagnosis::unchecked`].
+
+mod checks;
+mod facts;
+mod prometheus;
+mod settings;
+mod usage;
+
+pub use checks::{Check, Cluster, Diagnosis, Finding, Member, Severity, Unchecked, diagnose};
+pub use facts::{
+    Backups, Certificate, Elections, Facts, Latency, Link, MemberInfo, QUOTA_SETTING,
+    SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
+};
+pub use settings::{Setting, Settings};
+pub use usage::{
+    Activity, ClientActivity, PrefixActivity, PrefixSpace, SlowRequest, Space, Traffic, Usage,
+    busiest, display_key, prefix_of,
+};

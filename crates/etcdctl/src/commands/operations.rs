@@ -1,0 +1,109 @@
+//! Shared code of `doctor`, `top` and `config`: the calls of the Operations service, and their output.
+
+use client::{Client, Code};
+use diagnosis::Facts;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::command_line::Invocation;
+use crate::globals::{Globals, is_for_cluster};
+use crate::output::Format;
+use crate::{Exit, Failure, terminal};
+
+/// Returns true for JSON, and false for text.
+pub(super) fn is_json(globals: &Globals) -> Result<bool, Failure> {
+    match globals.style.format {
+        Format::Simple | Format::Table => Ok(false),
+        Format::Json => Ok(true),
+        Format::Fields | Format::Protobuf => {
+            Err(Failure::new(Exit::BadFeature, "this command prints only simple or json"))
+        }
+    }
+}
+
+pub(super) fn print_json(document: &impl Serialize) -> Result<(), Failure> {
+    terminal::out_line(&serde_json::to_string(document).map_err(Failure::error)?);
+    Ok(())
+}
+
+/// Decodes the document of a call, or describes the failure.
+pub(super) fn decode<T: DeserializeOwned>(response: client::Result<String>) -> Result<T, String> {
+    match response {
+        Ok(json) => {
+            serde_json::from_str(&json).map_err(|error| format!("invalid response: {error}"))
+        }
+        Err(error) if error.code() == Code::Unimplemented => {
+            Err("it runs etcd, a proxy or an older retcd, which do not have this command"
+                .to_owned())
+        }
+        Err(error) => Err(error.message()),
+    }
+}
+
+/// Returns a client for each endpoint; with `--cluster`, for each member. It needs no quorum.
+pub(super) async fn clients(
+    invocation: &Invocation<'_>,
+    globals: &Globals,
+) -> Result<Vec<(String, Client)>, Failure> {
+    let connect = async |endpoints: Vec<String>| {
+        let mut clients = Vec::new();
+        for endpoint in endpoints {
+            let client = globals.operator_client_at(&endpoint).await;
+            clients.push((
+                endpoint,
+                client.map_err(|error| Failure::new(Exit::BadConnection, error))?,
+            ));
+        }
+        Ok::<_, Failure>(clients)
+    };
+    let given = connect(globals.endpoints.clone()).await?;
+    if !is_for_cluster(invocation) {
+        return Ok(given);
+    }
+    let mut failure = String::new();
+    for (endpoint, client) in given {
+        match decode::<Facts>(client.facts().await) {
+            Ok(facts) => {
+                return connect(
+                    facts
+                        .members
+                        .into_iter()
+                        .filter_map(|member| member.client_urls.into_iter().next())
+                        .collect(),
+                )
+                .await;
+            }
+            Err(error) => {
+                failure = format!("failed to get the member list from {endpoint}: {error}")
+            }
+        }
+    }
+    Err(Failure::error(failure))
+}
+
+/// Replaces control characters other than line ends, which a server could use to control the terminal.
+pub(super) fn printable(text: &str) -> String {
+    text.replace(|character: char| character.is_control() && character != '\n', "\u{fffd}")
+}
+
+/// Aligns rows in columns. Those for which `is_number` holds are right-aligned.
+pub(super) fn columns(rows: &[Vec<String>], is_number: impl Fn(usize) -> bool) -> String {
+    let width = |column: usize| {
+        rows.iter()
+            .filter_map(|row| row.get(column))
+            .map(|cell| cell.chars().count())
+            .max()
+            .unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(width).collect();
+    let line = |row: &Vec<String>| {
+        let cell = |(column, (cell, width)): (usize, (&String, &usize))| {
+            if is_number(column) { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
+        };
+        format!(
+            "{}\n",
+            row.iter().zip(&widths).enumerate().map(cell).collect::<Vec<_>>().join("  ").trim_end()
+        )
+    };
+    printable(&rows.iter().map(line).collect::<String>())
+}

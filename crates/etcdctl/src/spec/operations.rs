@@ -1,0 +1,65 @@
+//! `doctor`, `top` and `config`, which etcd's etcdctl does not have. Their abbreviations leave those of etcd's commands as they are.
+
+use pflag::{Flag, Kind, flag};
+
+use super::{Action, CLUSTER, Command, group, leaf, switch};
+
+const TOP: &[Flag] = &[
+    switch("cluster", "add up the requests to all members of the cluster"),
+    flag("depth", Kind::Int, "2", "number of segments between slashes by which keys are grouped"),
+    flag(
+        "interval",
+        Kind::Duration,
+        "2s",
+        "time between two refreshes, and the least time for which requests are counted",
+    ),
+    flag("limit", Kind::Int, "0", "rows in each table (0: 10, or what fits into the terminal)"),
+    switch("no-space", "leave out the space by prefix, which needs a scan of the database"),
+    switch("once", "print once, also in a terminal"),
+];
+
+pub(super) fn doctor() -> Command {
+    Command {
+        abbreviation_min: 3,
+        long: "Checks all members of the cluster, and prints each problem with its evidence and the command that fixes it.\n\
+               It needs no quorum. It works against etcd too, and lists what it could not check.\n\n\
+               Exit codes: 0 no problem, 1 warnings, 2 a critical problem, 3 the result is unknown.",
+        ..leaf("doctor", "", "Checks the cluster for problems", &[], Action::Doctor)
+    }
+}
+
+pub(super) fn top() -> Command {
+    Command {
+        abbreviation_min: 2,
+        long: "Shows space by key prefix, requests and watchers by prefix and by client, and the slowest requests.\n\
+               It refreshes in a terminal, and prints once into a pipe or as JSON. It needs members that run retcd.",
+        ..leaf(
+            "top",
+            " [options] [prefix]",
+            "Shows which keys and clients use the cluster",
+            TOP,
+            Action::Top,
+        )
+    }
+}
+
+pub(super) fn config() -> Command {
+    let show = leaf(
+        "show",
+        " [options] [flag...]",
+        "Shows the settings in force and their sources",
+        CLUSTER,
+        Action::ConfigShow,
+    );
+    let reload = leaf(
+        "reload",
+        " [options]",
+        "Makes members read their --runtime-config-file again",
+        CLUSTER,
+        Action::ConfigReload,
+    );
+    Command {
+        abbreviation_min: 3,
+        ..group("config", "Shows and reloads the settings of members", vec![show, reload])
+    }
+}

@@ -1,0 +1,151 @@
+//! The read-only status page (`--enable-status-page`): three embedded files, and the JSON document that they poll.
+//!
+//! With authentication on, all four need the root role. The member asks its peers for their facts on their peer ports, so the page needs no
+//! quorum. The document has keys and user names but no values, and the script inserts them only as text.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use diagnosis::{Cluster, Facts, Member, MemberInfo, diagnose};
+use peer::Question;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tonic::metadata::MetadataMap;
+
+use super::audit::Audited;
+use super::{error, method_not_allowed, not_found};
+use crate::access::{Credentials, basic_login};
+use crate::driver::watching::Watching;
+use crate::observe::audit::Class;
+use crate::ops::{facts, usage};
+use crate::state::Server;
+use crate::state::inspection::Grouping;
+
+/// The path of the page.
+pub(super) const PATH: &str = "/retcd/ui/";
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; \
+                      form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+/// Time for a peer's facts. It needs up to three seconds itself if another member is down.
+const PEER_TIMEOUT: Duration = Duration::from_secs(4);
+const PREFIX_DEPTH: usize = 2;
+const TABLE_ROWS: usize = 8;
+
+/// Responds to a request for a file below [`PATH`].
+pub(super) async fn answer(
+    server: &Arc<Server>,
+    watching: &Arc<Watching>,
+    name: &str,
+    head: &Parts,
+) -> Response {
+    if head.method != Method::GET {
+        return method_not_allowed();
+    }
+    let mut response = match authorize(server, head).await {
+        Some(refusal) => refusal,
+        None => file(server, watching, name).await,
+    };
+    response.headers_mut().extend([
+        (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ]);
+    response
+}
+
+/// Returns the refusal for a caller that is not root.
+async fn authorize(server: &Server, head: &Parts) -> Option<Response> {
+    let credentials =
+        Credentials::of(&MetadataMap::from_headers(head.headers.clone()), &head.extensions);
+    let refused = server.access.require_operator(&head.headers, &credentials).await.err()?;
+    let mut response =
+        error(StatusCode::UNAUTHORIZED, "the status page needs a user with the root role");
+    response.headers_mut().insert(
+        header::WWW_AUTHENTICATE,
+        HeaderValue::from_static("Basic realm=\"retcd\", charset=\"UTF-8\""),
+    );
+    // A browser always asks without credentials first.
+    if refused == auth::Error::UserEmpty {
+        return Some(response);
+    }
+    let audited =
+        Audited::begin(&server.audit, Class::Routine, format!("GET {PATH}"), &head.extensions);
+    if let Some(user) = credentials.user() {
+        audited.user.get_or_init(|| user.to_owned());
+    }
+    if let Some((user, _)) = basic_login(&head.headers) {
+        audited.details().text("target_user", user);
+    }
+    Some(audited.end(response))
+}
+
+async fn file(server: &Arc<Server>, watching: &Arc<Watching>, name: &str) -> Response {
+    let (kind, content) = match name {
+        "" => ("text/html; charset=utf-8", include_str!("index.html").to_owned()),
+        "app.js" => ("text/javascript; charset=utf-8", include_str!("app.js").to_owned()),
+        "style.css" => ("text/css; charset=utf-8", include_str!("style.css").to_owned()),
+        "status.json" => match status(server, watching).await {
+            Ok(status) => ("application/json", status.to_string()),
+            Err(failure) => return error(StatusCode::INTERNAL_SERVER_ERROR, &failure.to_string()),
+        },
+        _ => return not_found(),
+    };
+    ([(header::CONTENT_TYPE, kind)], content).into_response()
+}
+
+async fn status(
+    server: &Arc<Server>,
+    watching: &Arc<Watching>,
+) -> Result<serde_json::Value, tokio::task::JoinError> {
+    let grouping = Grouping { prefix: Vec::new(), depth: PREFIX_DEPTH };
+    let usage = usage::collect(server, watching, grouping, usage::Scan::Recent, TABLE_ROWS).await?;
+    let cluster = cluster(server).await;
+    Ok(json!({
+        "id": format!("{:x}", server.local.member_id),
+        "diagnosis": diagnose(&cluster),
+        "members": cluster.members,
+        "usage": usage,
+        "history": server.history.points(&facts::sample(server)),
+    }))
+}
+
+async fn cluster(server: &Arc<Server>) -> Cluster {
+    let committed_before = server.history.committed_before(std::time::Instant::now());
+    let mut requests = JoinSet::new();
+    for member in server.cluster.get().membership.members().cloned() {
+        let server = Arc::clone(server);
+        requests.spawn(async move {
+            let found = if member.id == server.local.member_id {
+                Ok(facts::collect(&server).await)
+            } else {
+                fetch(&server, &member).await
+            };
+            let info: MemberInfo = facts::member_info(&member);
+            Member { info, error: found.as_ref().err().cloned(), facts: found.ok() }
+        });
+    }
+    let mut members = requests.join_all().await;
+    members.sort_by(|a, b| a.label().cmp(b.label()));
+    Cluster { members, committed_before, is_list_guessed: false }
+}
+
+async fn fetch(server: &Server, member: &machine::Member) -> Result<Facts, String> {
+    let mut failure = "it has no peer URL".to_owned();
+    for url in &member.peer_urls {
+        failure =
+            match server.peers.client().call(url, Question::get(facts::PATH), PEER_TIMEOUT).await {
+                Ok(response) if response.status == StatusCode::NOT_FOUND => {
+                    "it runs etcd or an older retcd, which only etcdctl doctor can check".to_owned()
+                }
+                Ok(response) => match serde_json::from_slice::<Facts>(&response.body) {
+                    Ok(facts) if facts.id == format!("{:x}", member.id) => return Ok(facts),
+                    Ok(_) | Err(_) => format!("unexpected response from {url}"),
+                },
+                Err(error) => error.to_string(),
+            };
+    }
+    Err(failure)
+}

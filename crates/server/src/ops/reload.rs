@@ -1,0 +1,147 @@
+//! Reloads `--runtime-config-file`. Everything that can fail comes first, so an invalid file changes nothing.
+//!
+//! The compactor and the backups follow the configuration in force themselves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use diagnosis::Settings;
+use stages::apply::Request;
+
+use crate::access::Tokens;
+use crate::config::{AuditLog, AuditOutputs, Config, Reloaded, Reloader};
+use crate::state::Server;
+
+/// Limit on opening and reading all files. It is below the default timeout of etcdctl.
+const FILES_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A configuration that is valid, with its files opened.
+struct Prepared {
+    config: Config,
+    /// `None` if the tokens stay.
+    tokens: Option<Tokens>,
+    audit_outputs: AuditOutputs,
+    commit: Box<dyn FnOnce() + Send>,
+}
+
+/// Reloads, and logs the result. Returns why nothing has changed.
+pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), String> {
+    let reloader =
+        server.config.reloader.clone().ok_or("this member has no --runtime-config-file")?;
+    let guard = Arc::clone(&server.runtime.reloading).lock_owned().await;
+    let server = Arc::clone(server);
+    // It completes even if the caller leaves.
+    let reloading = tokio::spawn(async move {
+        let preparing = tokio::task::spawn_blocking({
+            let server = Arc::clone(&server);
+            move || prepare(&server, &reloader)
+        });
+        let result = match tokio::time::timeout(FILES_TIMEOUT, preparing).await {
+            Ok(Ok(prepared)) => prepared.and_then(|prepared| apply(&server, prepared)),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err("timed out opening the file, a JWT key or an audit output".to_owned()),
+        };
+        if let Err(error) = &result {
+            tracing::error!(
+                error,
+                "failed to reload the runtime configuration; nothing has changed"
+            );
+        }
+        *server.runtime.error() = result.clone().err();
+        drop(guard);
+        result
+    });
+    reloading.await.map_err(|error| error.to_string())?
+}
+
+/// Blocks, and changes nothing.
+fn prepare(server: &Server, Reloader(read): &Reloader) -> Result<Prepared, String> {
+    let old = server.runtime.get();
+    let Reloaded { config, commit } = read()?;
+    let new = old.with_reloaded(config);
+    check_quota(server, &old, &new)?;
+    if let Some(backup) = new.backup.as_ref().filter(|_| new.backup != old.backup) {
+        backup.check()?;
+    }
+    let tokens = Tokens::of_config(&new)
+        .and_then(|tokens| tokens.check_version(server.local.version).map(|()| tokens));
+    let tokens = tokens.map_err(|error| match std::error::Error::source(&error) {
+        Some(source) => format!("--auth-token: {error}: {source}"),
+        None => format!("--auth-token: {error}"),
+    })?;
+    let is_signed = tokens.is_signed() && server.access.tokens().is_signed();
+    if !is_signed && new.auth_token != old.auth_token {
+        return Err("--auth-token: only the options of jwt can change without a restart".to_owned());
+    }
+    Ok(Prepared {
+        audit_outputs: open_audit(&new)?,
+        config: new,
+        tokens: is_signed.then_some(tokens),
+        commit,
+    })
+}
+
+fn apply(server: &Server, prepared: Prepared) -> Result<(), String> {
+    let (old, Prepared { config: new, tokens, audit_outputs, commit }) =
+        (server.runtime.get(), prepared);
+    configure_audit(server, &new, audit_outputs)
+        .map_err(|error| format!("start the audit log: {error}"))?;
+    if let Some(tokens) = tokens {
+        server.access.set_tokens(tokens);
+    }
+    server.rate_limits.configure(&new.rate_limits);
+    let changed = new.settings.iter().filter(|new| {
+        !old.settings.iter().any(|old| (&old.name, &old.value) == (&new.name, &new.value))
+    });
+    let changed: Vec<String> =
+        changed.map(|setting| format!("{}={}", setting.name, setting.value)).collect();
+    server.runtime.set(new);
+    server.pipeline.node.send_all([Request::SetQuota(server.runtime.quota()).into()]);
+    // Before the log level changes, which may hide this line.
+    tracing::info!(?changed, "reloaded the runtime configuration");
+    commit();
+    Ok(())
+}
+
+fn check_quota(server: &Server, old: &Config, new: &Config) -> Result<(), String> {
+    let size = server.storage.backend.size_when_committed();
+    match new.quota_bytes() {
+        Some(quota) if quota <= size && old.quota_bytes().is_none_or(|old| quota < old) => {
+            Err(format!(
+                "--quota-backend-bytes: {quota} is below the size of the database, {size} bytes"
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Opens the outputs of the audit log. Blocks.
+pub(crate) fn open_audit(config: &Config) -> Result<AuditOutputs, String> {
+    config.audit.as_ref().map_or(Ok(Vec::new()), |AuditLog { open, .. }| open())
+}
+
+/// Gives the audit log the outputs from [`open_audit`].
+pub(crate) fn configure_audit(
+    server: &Server,
+    config: &Config,
+    outputs: AuditOutputs,
+) -> std::io::Result<()> {
+    server.audit.configure(outputs, config.audit.as_ref().is_some_and(|audit| audit.includes_reads))
+}
+
+/// Returns the settings in force.
+pub(crate) fn settings(server: &Server) -> Settings {
+    let config = server.runtime.get();
+    let mut settings = config.settings.clone();
+    // These defaults depend on the cluster.
+    for setting in settings.iter_mut().filter(|setting| setting.source == "default") {
+        match setting.name.as_str() {
+            "snapshot-count" => {
+                setting.value = config.snapshot_count(server.local.version).to_string()
+            }
+            "emulated-version" => setting.value = server.local.version.major_minor(),
+            _ => {}
+        }
+    }
+    Settings { settings, reload_error: server.runtime.error().clone() }
+}

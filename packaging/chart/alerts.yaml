@@ -1,0 +1,68 @@
+# Prometheus alert rules for the metrics that retcd adds. etcd's own rules work unchanged beside them.
+# The chart replaces `job!=""` with the labels of its release.
+groups:
+  - name: retcd
+    rules:
+      - alert: RetcdDiskStalled
+        expr: retcd_disk_stalled{job!=""} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is stalled. Run etcdctl doctor."
+      - alert: RetcdDamageFound
+        expr: retcd_scrub_damage_found{job!=""} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The {{ $labels.check }} check of {{ $labels.instance }} has found damage. Read the member's log."
+      - alert: RetcdMemberQuarantined
+        expr: retcd_scrub_quarantined{job!=""} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has stopped serving, because its data differs from the majority's. Replace it."
+      - alert: RetcdDefragmentationFailing
+        expr: increase(retcd_defrag_failures_total{job!=""}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A defragmentation of {{ $labels.instance }} has failed. Check its free disk space."
+      - alert: RetcdBackupStale
+        expr: >-
+          time() - max by (job, namespace) (retcd_backup_last_success_timestamp_seconds{job!=""})
+          > 2 * min by (job, namespace) (retcd_backup_interval_seconds{job!=""})
+        for: 30m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} has no backup from the last two intervals."
+      - alert: RetcdBackupFailing
+        expr: increase(retcd_backup_failures_total{job!=""}[1h]) > 2
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup operation {{ $labels.operation }} keeps failing on {{ $labels.instance }}."
+      - alert: RetcdBackupDamaged
+        expr: max by (job, namespace) (retcd_backup_damaged_chains{job!=""}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Files are missing from the backups of {{ $labels.job }}. Run etcdutl snapshot list."
+      - alert: RetcdBackupLogLagging
+        expr: max by (job, namespace) (retcd_backup_log_lag_seconds{job!=""}) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archived log of {{ $labels.job }} is more than ten minutes behind."
+      - alert: RetcdAuditRecordsDropped
+        expr: increase(retcd_audit_dropped_total{job!=""}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} drops audit records, because an output is slow or fails."
+      - alert: RetcdRateLimitExceeded
+        expr: rate(retcd_rate_limited_total{job!=""}[5m]) > 0
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: "The limit {{ $labels.limit }} keeps refusing requests on {{ $labels.instance }}. Run etcdctl top."
+      - alert: RetcdReloadFailed
+        expr: retcd_config_last_reload_successful{job!=""} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has refused its runtime configuration, and may not start with it. Run etcdctl config show."

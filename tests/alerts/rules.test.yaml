@@ -1,0 +1,54 @@
+# For `promtool test rules`. The job `good` is healthy, apart from old failures and one burst of requests. The job `bad` has every problem.
+rule_files: [../../packaging/chart/alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'retcd_disk_stalled{job="good", instance="m1"}', values: 0+0x180 }
+      - { series: 'retcd_disk_stalled{job="bad", instance="m1"}', values: 1+0x180 }
+      - { series: 'retcd_scrub_damage_found{job="good", instance="m1", check="wal"}', values: 0+0x180 }
+      - { series: 'retcd_scrub_damage_found{job="bad", instance="m1", check="wal"}', values: 1+0x180 }
+      - { series: 'retcd_scrub_quarantined{job="good", instance="m1"}', values: 0+0x180 }
+      - { series: 'retcd_scrub_quarantined{job="bad", instance="m1"}', values: 1+0x180 }
+      - { series: 'retcd_defrag_failures_total{job="good", instance="m1"}', values: 3+0x180 }
+      - { series: 'retcd_defrag_failures_total{job="bad", instance="m1"}', values: 0+1x180 }
+      - { series: 'retcd_backup_last_success_timestamp_seconds{job="good", instance="m1"}', values: 0+60x180 }
+      - { series: 'retcd_backup_last_success_timestamp_seconds{job="bad", instance="m1"}', values: 0+0x180 }
+      - { series: 'retcd_backup_interval_seconds{job="good", instance="m1"}', values: 3600+0x180 }
+      - { series: 'retcd_backup_interval_seconds{job="bad", instance="m1"}', values: 3600+0x180 }
+      - { series: 'retcd_backup_failures_total{job="good", instance="m1", operation="prune"}', values: 3+0x180 }
+      - { series: 'retcd_backup_failures_total{job="bad", instance="m1", operation="prune"}', values: 0+1x180 }
+      - { series: 'retcd_backup_damaged_chains{job="good", instance="m1"}', values: 0+0x180 }
+      - { series: 'retcd_backup_damaged_chains{job="bad", instance="m1"}', values: 1+0x180 }
+      - { series: 'retcd_backup_log_lag_seconds{job="good", instance="m1"}', values: 10+0x180 }
+      - { series: 'retcd_backup_log_lag_seconds{job="bad", instance="m1"}', values: 0+60x180 }
+      - { series: 'retcd_audit_dropped_total{job="good", instance="m1"}', values: 3+0x180 }
+      - { series: 'retcd_audit_dropped_total{job="bad", instance="m1"}', values: 0+1x180 }
+      - { series: 'retcd_rate_limited_total{job="good", instance="m1", limit="user:a"}', values: 0+0x170 9+0x10 }
+      - { series: 'retcd_rate_limited_total{job="bad", instance="m1", limit="user:a"}', values: 0+1x180 }
+      - { series: 'retcd_config_last_reload_successful{job="good", instance="m1"}', values: 1+0x180 }
+      - { series: 'retcd_config_last_reload_successful{job="bad", instance="m1"}', values: 0+0x180 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 3h
+        exp_samples:
+          - { labels: '{alertname="RetcdDiskStalled", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdDamageFound", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdMemberQuarantined", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdDefragmentationFailing", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdBackupStale", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdBackupFailing", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdBackupDamaged", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdBackupLogLagging", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdAuditRecordsDropped", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdRateLimitExceeded", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdReloadFailed", job="bad"}', value: 1 }
+      # A member that has just started has not seen a backup yet.
+      - expr: ALERTS{alertname="RetcdBackupStale", alertstate="firing"}
+        eval_time: 20m
+        exp_samples: []
+    alert_rule_test:
+      - alertname: RetcdRateLimitExceeded
+        eval_time: 3h
+        exp_alerts:
+          - exp_labels: { job: bad, instance: m1, limit: "user:a", severity: info }
+            exp_annotations: { summary: "The limit user:a keeps refusing requests on m1. Run etcdctl top." }
