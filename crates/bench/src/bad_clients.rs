@@ -229,7 +229,7 @@ impl Client {
     /// Posts to the JSON gateway, and returns the socket after the status of the response.
     async fn post(&self, path: &str, body: &str) -> Result<TcpStream> {
         const OK: &[u8; 12] = b"HTTP/1.1 200";
-        let mut socket = TcpStream::connect(&self.endpoint).await?;
+        let mut socket = crate::socket::connect(&self.endpoint).await?;
         let request = format!(
             "POST /v3/{path} HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()

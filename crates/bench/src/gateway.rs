@@ -7,7 +7,6 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 
 /// A connection to the gateway.
 pub(crate) struct Gateway {
@@ -18,9 +17,7 @@ pub(crate) struct Gateway {
 impl Gateway {
     /// Connects to `host:port`. Must be called inside a `LocalSet`.
     pub(crate) async fn open(address: &str) -> Result<Self> {
-        let socket =
-            TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
-        socket.set_nodelay(true).context("set TCP_NODELAY")?;
+        let socket = crate::socket::connect(address).await?;
         let (sender, connection) = handshake(TokioIo::new(socket)).await.context("HTTP/1.1")?;
         tokio::task::spawn_local(async move {
             // An error also fails the request in progress, which reports it.

@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::access::Access;
+use crate::socket::connect;
 
 /// A message is preceded by a flag byte (compressed or not) and its length in four bytes.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -254,14 +255,6 @@ impl Connection {
         body.send_data(first, false)?;
         Ok((Outgoing { body }, Pending(response).response().await?))
     }
-}
-
-async fn connect(address: &str) -> anyhow::Result<TcpStream> {
-    use anyhow::Context;
-    let socket =
-        TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
-    socket.set_nodelay(true).context("set TCP_NODELAY")?;
-    Ok(socket)
 }
 
 /// A call whose response has not been read. Dropping it cancels the call.

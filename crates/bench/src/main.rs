@@ -8,6 +8,7 @@
 //! bench memory ours                                                a member under its memory limit
 //! bench defrag real ours                                           a defragmentation under load
 //! bench large real ours                                            much data, many connections and leases
+//! bench rate-limit ours                                            a client beside one that exceeds its rate limit
 //! ```
 //!
 //! - [`load`]: closed and open loop, warm-up, recording of latencies;
@@ -19,7 +20,8 @@
 //! - [`degraded`], [`memory`]: what a well-behaved client sees during faults and overload. They store a [`dataset`],
 //!   and run [`bad_clients`] in the [`background`];
 //! - [`defrag`]: the latency of puts and the size of the file when a database is defragmented;
-//! - [`large`]: a compaction, a new member and expiring leases in a large cluster. Both measure [`steady_puts`].
+//! - [`large`]: a compaction, a new member and expiring leases in a large cluster;
+//! - [`rate_limit`]: what a refused client costs another. These three measure [`steady_puts`].
 //!
 //! A workload runs on one thread, so that on a machine with two cores the server has a core to itself.
 
@@ -37,8 +39,10 @@ mod large;
 mod load;
 mod memory;
 mod process;
+mod rate_limit;
 mod report;
 mod rows;
+mod socket;
 mod steady_puts;
 mod workload;
 
@@ -75,12 +79,16 @@ enum Command {
     Degraded(degraded::CompareArguments),
     /// Some of these conditions on one server; fails if a count exceeds its bound.
     DegradedCheck(degraded::CheckArguments),
+    /// All these conditions on one server; fails unless `etcdctl doctor` or `top` names the member or client at fault.
+    DegradedBlame(degraded::CheckArguments),
     /// Large lists and watchers that do not read; fails if the member exceeds its memory limit.
     Memory(memory::Arguments),
     /// A half-free database is defragmented under a steady rate of puts, on two servers in turn.
     Defrag(defrag::Arguments),
     /// A compaction, a new member and expiring leases in a large cluster, on two servers in turn.
     Large(large::Arguments),
+    /// The latency of a client beside one that far exceeds its rate limit.
+    RateLimit(rate_limit::Arguments),
 }
 
 /// A workload on one server.
@@ -184,6 +192,8 @@ fn run(command: Command) -> Result<()> {
         Command::Compare(arguments) => return compare::compare(&arguments),
         Command::Degraded(arguments) => return degraded::compare(&arguments),
         Command::DegradedCheck(arguments) => return degraded::check(&arguments),
+        Command::DegradedBlame(arguments) => return degraded::blame(&arguments),
+        Command::RateLimit(arguments) => return rate_limit::run(&arguments),
         Command::Memory(arguments) => return memory::run(&arguments),
         Command::Defrag(arguments) => return defrag::run(&arguments),
         Command::Large(arguments) => return large::run(&arguments),

@@ -2,12 +2,13 @@
 //!
 //! Each of the [`conditions`] is a [`run`] on a new cluster. The [`client`] reaches all members through its [`balancer`]
 //! and writes a [`history`], from which the [`figures`] are computed. [`compare`] prints them for two servers;
-//! [`check`] holds one server to bounds on counts.
+//! [`check`] holds one server to bounds on counts, and [`blame()`] checks its diagnosis.
 //!
 //! A run has its own threads: one for the cluster and the proxy between its members, one for the well-behaved client,
 //! and one for misbehaving clients. A run that fails keeps its folder and does not stop the others.
 
 mod balancer;
+mod blame;
 mod client;
 mod conditions;
 mod figures;
@@ -23,7 +24,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use testkit::cluster::Kind;
 
-use self::conditions::{CHECKED, Condition};
+use self::conditions::{CHECKED, Condition, Fault};
 use self::figures::Figures;
 use self::run::Plan;
 pub(crate) use self::run::endpoint;
@@ -37,12 +38,13 @@ const CHECK_PLAN: Plan = Plan {
     fault_time: Duration::from_secs(7),
     request_timeout: Duration::from_secs(15),
     must_serve: true,
+    must_blame: false,
 };
 
 /// Time between the starts of parallel runs: starting a cluster needs the CPUs.
 const STAGGER: Duration = Duration::from_secs(1);
 
-/// Settings of both commands.
+/// Settings of all commands.
 #[derive(Clone, Debug, clap::Args)]
 struct Common {
     /// Only the conditions with these names (comma-separated). A name that no condition has selects all that contain it.
@@ -122,8 +124,12 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
             jobs.push(Job { flags: &arguments.subject_flags, ..Job::new(&kinds[1], condition) });
         }
     }
-    let plan =
-        Plan { fault_time: arguments.seconds, request_timeout: REQUEST_TIMEOUT, must_serve: false };
+    let plan = Plan {
+        fault_time: arguments.seconds,
+        request_timeout: REQUEST_TIMEOUT,
+        must_serve: false,
+        must_blame: false,
+    };
     run_all(&jobs, plan, &arguments.common, |_, _| Ok(()))?;
 
     report::print_line(&format!("{} → {}\n", kinds[0].label, kinds[1].label));
@@ -158,6 +164,23 @@ pub(crate) fn check(arguments: &CheckArguments) -> Result<()> {
         }
         Ok(())
     })?;
+    ensure_all_succeeded(&jobs)
+}
+
+/// Runs the conditions with a lasting fault, and the healthy one. Fails unless the member or client at fault is named.
+pub(crate) fn blame(arguments: &CheckArguments) -> Result<()> {
+    let kind = Kind::parse(&arguments.subject)?;
+    let mut conditions = conditions::select(&arguments.common.rows)?;
+    conditions.retain(|condition| !matches!(condition.faults[..], [Fault::Restart(_)]));
+    // With the page, a member counts requests before `top` asks for them.
+    let flags = ["--enable-status-page".to_owned()];
+    let jobs: Vec<_> = conditions
+        .iter()
+        .map(|condition| Job { flags: &flags, ..Job::new(&kind, condition) })
+        .collect();
+    let plan =
+        Plan { fault_time: Duration::ZERO, must_serve: false, must_blame: true, ..CHECK_PLAN };
+    run_all(&jobs, plan, &arguments.common, |_, _| Ok(()))?;
     ensure_all_succeeded(&jobs)
 }
 
@@ -206,6 +229,7 @@ fn run_all(
 
 fn describe(measured: &run::Measured) -> String {
     let mut lines = vec![figures::one_line(&measured.figures)];
+    lines.extend(measured.blamed.clone());
     if measured.load_actions > 0 {
         lines.push(format!("{} actions of other clients succeeded", measured.load_actions));
     }

@@ -13,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 use testkit::cluster::{Cluster, Config, Kind, Node, SyncDelays};
 use tokio::time::{sleep, sleep_until};
 
+use super::blame::{BAD_CLIENTS, Blame};
 use super::client::{self, SharedHistory};
 use super::conditions::{Condition, Fault, Members};
 use super::figures::{Figure, Figures};
@@ -52,6 +53,8 @@ pub(super) struct Plan {
     pub(super) request_timeout: Duration,
     /// Whether the faults then continue until the client is served. The run fails if it is not.
     pub(super) must_serve: bool,
+    /// Whether they also continue until etcdctl names their cause. The run fails if it does not.
+    pub(super) must_blame: bool,
 }
 
 /// The result of a run.
@@ -62,6 +65,8 @@ pub(super) struct Measured {
     pub(super) failures: BTreeMap<String, usize>,
     /// Successful actions of the misbehaving clients.
     pub(super) load_actions: u64,
+    /// The findings of etcdctl about the faults.
+    pub(super) blamed: Option<String>,
 }
 
 /// Runs a condition on members of this kind. Fails if a member exits, returns wrong data or does not recover.
@@ -103,6 +108,11 @@ pub(super) async fn run(
     if plan.must_serve {
         wait_served(&client, &history).await.context("during the fault")?;
     }
+    let mut blamed = None;
+    if plan.must_blame {
+        let blame = run.blame(kind, condition);
+        blamed = Some(tokio::task::spawn_blocking(move || blame.wait()).await??);
+    }
     let load_actions = run.repair().await?;
     sleep(RECOVERY).await;
     let window = start..Instant::now();
@@ -127,7 +137,7 @@ pub(super) async fn run(
         (Figure::MemoryMib, run.memory.peak_mib()),
         (Figure::LeakedDescriptors, leaked as f64),
     ]);
-    Ok(Measured { figures, failures, load_actions })
+    Ok(Measured { figures, failures, load_actions, blamed })
 }
 
 /// Waits until requests of each kind succeed that start from now on, or until the client ends with its own error.
@@ -210,11 +220,31 @@ impl Run {
                 let nodes = self.cluster.nodes();
                 let endpoints =
                     self.indexes(members).iter().map(|at| endpoint(&nodes[*at])).collect();
-                self.loads
-                    .push(Background::spawn(async move |stop| load.run(endpoints, stop).await));
+                self.loads.push(Background::spawn(async move |stop| {
+                    crate::socket::set_source(BAD_CLIENTS);
+                    load.run(endpoints, stop).await
+                }));
             }
         }
         Ok(())
+    }
+
+    fn blame(&self, kind: &Kind, condition: &Condition) -> Blame {
+        let at_fault = condition.faults.iter().filter_map(|fault| match *fault {
+            Fault::Links(Members::All, members, _)
+            | Fault::Links(members, ..)
+            | Fault::Syncs(members, _)
+            | Fault::Pause(members)
+            | Fault::Kill(members) => Some(self.indexes(members)),
+            Fault::Restart(_) | Fault::Clients(..) => None,
+        });
+        let nodes = self.cluster.nodes();
+        Blame {
+            etcdctl: kind.etcd.with_file_name("etcdctl"),
+            endpoints: nodes.iter().map(endpoint).collect::<Vec<_>>().join(","),
+            members: at_fault.flatten().map(|index| nodes[index].name.clone()).collect(),
+            has_bad_clients: condition.is_cpu_bound(),
+        }
     }
 
     /// Ends all faults, and returns the number of successful actions of the misbehaving clients.
