@@ -5,6 +5,8 @@ export CARGO_TERM_COLOR=never
 export CARGO_INCREMENTAL=0
 # Debug information slows down compiling, linking and packaging. Without it, a panic still names its file and line.
 export CARGO_PROFILE_TEST_DEBUG="${CARGO_PROFILE_TEST_DEBUG:-0}"
+# With two cores, more units do not compile sooner, and prevent inlining.
+export CARGO_PROFILE_TEST_CODEGEN_UNITS=4
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 bin="$CARGO_TARGET_DIR/debug"
 # Test data that is kept outside the repository.
@@ -44,6 +46,11 @@ conda_install() {
     local prefix="$CARGO_TARGET_DIR/$1"
     [ -x "$prefix/bin/$1" ] || micromamba create -y -q -p "$prefix" -c conda-forge "${@:2}"
     PATH="$prefix/bin:$PATH"
+}
+
+install_test_programs() {
+    conda_install pwsh powershell
+    conda_install weed seaweedfs
 }
 
 # Returns whether the external test data has this directory. A clone does not have it, so a full run may skip the checks that need
@@ -104,6 +111,8 @@ step_tools() {
     installed protoc || missing+=(protobuf-compiler)
     [ -f /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
     apt_install "${missing[@]}"
+    # Here, so that `tests` starts cargo before the steps beside it lock the target directory.
+    install_test_programs
     cargo fetch --locked
 }
 

@@ -8,7 +8,7 @@ step_format() {
 
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
-    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test tests/embedding/run \
+    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test tests/{embedding,status-page}/run \
         crates/testkit/tests/fixtures/released/add tests/kubernetes/{cluster,add-volumes,scripts/*}
     .ci/self-test
     conda_install actionlint actionlint
@@ -70,8 +70,7 @@ step_start() {
 # have their own steps, and a clone has no external test data.
 step_tests() {
     local optional=clusters
-    conda_install pwsh powershell
-    conda_install weed seaweedfs
+    install_test_programs
     has_shared raft-testdata upstream_scripts || optional+=" shared"
     has_shared formats/fixtures check_data_reports_no_problem_for_shared_fixtures || optional+=" shared"
     CI=true RETCD_OPTIONAL=$optional RETCD_CLUSTERS=apart RETCD_BIN_DIR="$bin" RETCD_SHARED="$shared" \
@@ -112,6 +111,23 @@ step_kubernetes() {
     python3 -B tests/kubernetes/test_history.py
     packages=$("$bin/xtask" dist --programs "$bin")
     tests/kubernetes/run "$packages" --seed "$seed"
+}
+
+# The alert rules fire when they should, and use only metrics that exist.
+step_alerts() {
+    # Debian's package is only unpacked, because installing it would start a server.
+    local package="$CARGO_TARGET_DIR/prometheus"
+    PATH="$package/usr/bin:$PATH"
+    if ! installed promtool; then
+        apt-get -q update
+        (cd "$scratch" && apt-get -q download prometheus && dpkg-deb --extract prometheus_*.deb "$package")
+    fi
+    promtool check rules packaging/chart/alerts.yaml
+    promtool test rules tests/alerts/rules.test.yaml
+    local metric
+    while read -r metric; do
+        grep -qF "| \`$metric\` |" docs/metrics.md || fail "an alert rule uses $metric, which is not in docs/metrics.md"
+    done < <(grep -oE 'retcd_[a-z_]+' packaging/chart/alerts.yaml)
 }
 
 step_manual() {
@@ -197,6 +213,12 @@ step_h2spec() {
 # Client libraries in Go, Python, JavaScript and Rust, against members that emulate the oldest and the newest version.
 step_clients() {
     CI=true tests/clients/run all --etcd "$bin/etcd" --emulate 3.5 --emulate 3.7 --folder "$tmpfs"
+}
+
+# The linter and the type checker on the status page's script, and the page in Chromium.
+step_status_page() {
+    installed chromium || apt_install chromium
+    tests/status-page/run "$bin"
 }
 
 # The examples of the crate retcd, and a project outside the workspace that depends on it by git URL.
@@ -300,8 +322,9 @@ step_memory() {
 
 # A smoke test of the load generator. The run is too short to measure anything.
 step_bench() {
-    "$bin/bench" compare real "$bin/etcd" --rounds 1 --seconds 0.5 --warmup 0.2 --folder "$scratch" \
+    "$bin/bench" compare real "$bin/etcd" --rounds 1 --seconds 0.3 --warmup 0 --folder "$scratch" \
         --load-keys 20000 --load-rounds 1
     "$bin/bench" defrag real "$bin/etcd" --file-mb 60 --rate 500 --seconds 1 --folder "$scratch"
     "$bin/bench" large real "$bin/etcd" --data-mb 10 --connections 30 --leases 200 --rate 100 --folder "$scratch"
+    "$bin/bench" rate-limit "$bin/etcd" --rate 100 --limit 10 --rounds 1 --seconds 0.5 --folder "$scratch"
 }
