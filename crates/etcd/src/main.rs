@@ -530,6 +530,8 @@ mod tests {
         let mut of_flags = flags::read(&["--data-dir=d".to_owned()], &[]).unwrap().config;
         // This list is only for the log and the metrics. The effects of the gates have fields of their own.
         of_flags.features.clear();
+        // And this one is only for `etcdctl config show`.
+        of_flags.settings.clear();
         assert_eq!(format!("{:?}", server::Config::new("d")), format!("{of_flags:?}"));
     }
 }

@@ -115,7 +115,7 @@ fn doctor_does_not_take_a_member_of_another_cluster_for_the_lost_one() {
         std::fs::remove_dir_all(cluster.nodes()[2].data_dir()).unwrap();
         cluster.set_flags(vec!["--initial-cluster-token=another".to_owned()]);
         cluster.start_node(2).unwrap();
-        cluster.wait_logged(2, "cluster ID mismatch").await.unwrap();
+        cluster.wait_logged(2, "request cluster ID mismatch").await.unwrap();
         let expected = [("member-down", name(cluster, 2)), ("no-spare-member", None)];
         expect(&url(cluster, 0), "--dial-timeout=500ms --command-timeout=1s", &expected).await;
     });
