@@ -35,7 +35,7 @@ pub enum CompatMode {
     /// - a member that learns from a heartbeat that its log lost data refuses all messages from then on instead of crashing;
     /// - proposals between two calls of [`Core::ready`](crate::Core::ready) go out in one append to each follower;
     /// - a follower's configuration change waits at the leader if the one before it is committed, but not applied there yet;
-    /// - reads share rounds of heartbeats, with one round under way at a time;
+    /// - reads share rounds of heartbeats to the voters, with one round under way at a time;
     /// - an acknowledgement is not sent if a newer one covers it, or if the append only raised the commit index;
     /// - a learner forgets a leader that has been silent for an election timeout;
     /// - election timeouts allow for the time that votes take to sync;

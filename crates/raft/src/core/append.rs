@@ -59,7 +59,13 @@ impl<S: Storage> Core<S> {
             return;
         }
         if unsent.heartbeat {
-            self.broadcast_heartbeat();
+            // Only voters can confirm a read.
+            let context = self.reads.heartbeat_context();
+            self.for_each_follower(|core, id| {
+                if core.tracker.config.voters.contains(id) {
+                    core.send_heartbeat(id, context.clone());
+                }
+            });
         }
         if unsent.entries {
             self.for_each_follower(|core, id| while core.send_append(id, IfEmpty::Skip) {});

@@ -6,6 +6,7 @@ mod candidate;
 mod cluster;
 mod exploration;
 mod hostile;
+mod learner;
 mod properties;
 mod removed_leader;
 mod scripts;

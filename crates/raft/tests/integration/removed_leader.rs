@@ -6,7 +6,7 @@ use raft::{
     ReadState, Role, SplitMix64, codec,
 };
 
-fn founder(id: u64) -> Core<MemoryStorage> {
+pub(crate) fn founder(id: u64) -> Core<MemoryStorage> {
     let config = Config::new(NodeId(id), Box::new(SplitMix64::new(id)));
     let mut core = Core::new(config, MemoryStorage::new()).unwrap();
     let peer = |id| Peer { id: NodeId(id), context: Bytes::new() };
@@ -23,7 +23,7 @@ fn write(core: &mut Core<MemoryStorage>, append: Append) {
 }
 
 /// Writes and applies everything that is ready. Returns the messages for the other member, and the answered reads.
-fn run(core: &mut Core<MemoryStorage>) -> (Vec<Message>, Vec<ReadState>) {
+pub(crate) fn run(core: &mut Core<MemoryStorage>) -> (Vec<Message>, Vec<ReadState>) {
     let (mut sent, mut reads) = (Vec::new(), Vec::new());
     while core.has_ready() {
         let ready = core.ready();
@@ -46,7 +46,7 @@ fn run(core: &mut Core<MemoryStorage>) -> (Vec<Message>, Vec<ReadState>) {
 }
 
 /// Runs both members until they have nothing more to say to each other.
-fn settle(cores: &mut [Core<MemoryStorage>; 2]) {
+pub(crate) fn settle(cores: &mut [Core<MemoryStorage>; 2]) {
     loop {
         let sent: Vec<Message> = cores.iter_mut().flat_map(|core| run(core).0).collect();
         if sent.is_empty() {
