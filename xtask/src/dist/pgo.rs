@@ -23,6 +23,12 @@ const COUNTERS_ONLY: &str = "-Cllvm-args=-disable-vp";
 const MAPPED: &str = "-Cllvm-args=-runtime-counter-relocation";
 /// Name of the file that all processes of a program share.
 const FILE_PATTERN: &str = "%c%m.profraw";
+/// One of the two servers runs with the features that add work to each request. The compiler would otherwise treat their code as cold.
+const FEATURE_FLAGS: [&str; 3] = [
+    "--enable-status-page",
+    "--audit-log-outputs={folder}/audit.log",
+    "--rate-limits=user:*=10000000,prefix:=10000000",
+];
 
 /// Returns the flags for rustc that use the counts in a file.
 pub(super) fn flags(counts: &Path) -> Result<Vec<String>> {
@@ -59,6 +65,7 @@ pub(crate) fn run(root: &Path) -> Result<PathBuf> {
         bench.arg("compare").args([&etcd, &etcd]).args(["--members", members]);
         bench.args(["--rounds", "1", "--seconds", "1", "--load-keys", "100000"]);
         bench.args(["--load-rounds", "1"]).arg("--folder").arg(scratch.path());
+        bench.args(FEATURE_FLAGS.map(|flag| format!("--subject-flag={flag}")));
         bench.env("LLVM_PROFILE_FILE", scratch.path().join(FILE_PATTERN));
         tools::run(&mut bench)?;
     }
