@@ -72,7 +72,6 @@ pub enum Error {
 impl Error {
     /// Attaches the file and the step to an error of the operating system.
     pub(crate) fn io(file: impl ToString, action: &'static str) -> impl FnOnce(io::Error) -> Error {
-        let file = file.to_string();
-        move |source| Error::Io { file, action, source }
+        move |source| Error::Io { file: file.to_string(), action, source }
     }
 }
