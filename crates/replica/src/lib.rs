@@ -172,7 +172,8 @@ pub enum Effect {
     /// Replace the content of the state machine by that of a received snapshot, before applying later entries. The log already
     /// has a durable record of the snapshot.
     Install(Snapshot),
-    /// Write to the log. When the write is durable, return this with [`Input::Persisted`]; the replica then sends the responses.
+    /// Write to the log. When the write is durable, return this with [`Input::Persisted`]; the replica then sends the responses,
+    /// unless the caller has taken them out.
     Persist(Append),
     /// Apply entries to the state machine, and report it with [`Input::Applied`].
     Apply(Apply),
@@ -404,6 +405,12 @@ impl Replica {
         self.core.proposed_bytes() > self.limits.proposed_bytes
             // Small entries take much more memory than their data while they wait for the WAL.
             || (self.unwritten_bytes > self.limits.needed_bytes / 2 && self.core.is_leader())
+    }
+
+    /// Returns whether [`Input::Persisted`] could have effects other than its responses. Call it after [`Replica::flush`].
+    #[must_use]
+    pub fn awaits_persisted(&self) -> bool {
+        self.core.awaits_persisted()
     }
 
     /// Returns whether raft takes proposals now: there is a leader, and if it is this member, it is not transferring leadership.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::{raftpb, walpb};
-use raft::{Append, HardState};
+use raft::{Append, HardState, Message};
 use vfs::Dir;
 use wal::{Batch, Wal};
 
@@ -237,6 +237,12 @@ impl LogWriter {
     pub fn close(self) -> Result<(), wal::Error> {
         self.wal.close()
     }
+}
+
+/// Takes the votes and acknowledgements out of durable writes, so that the log writer's thread can send them. Queue the writes for the
+/// node loop first: it must see a write before any answer to its responses.
+pub fn take_responses(persisted: &mut [Append]) -> Vec<Message> {
+    persisted.iter_mut().flat_map(|append| append.responses.drain(..)).collect()
 }
 
 /// Puts a snapshot that came from the leader in the place of the log so far: the file first, then the record of it. Its database

@@ -18,6 +18,10 @@
 //! A write that has only a commit index need not be durable. If no earlier write is under way, the node loop confirms it itself, which
 //! saves waking the log writer and being woken by it.
 //!
+//! The log writer's thread sends the responses of a write itself ([`crate::log::take_responses`]). After that a follower usually
+//! waits for the commit index, and a leader for a follower. So a completed write wakes the node loop only if it
+//! [waits for that](NodeLoop::awaits_log).
+//!
 //! The caller drives a turn like this:
 //!
 //! ```text
@@ -471,6 +475,12 @@ impl<W> NodeLoop<W> {
     #[must_use]
     pub fn runs_inline(&self) -> bool {
         matches!(self.stages, Stages::Inline(_))
+    }
+
+    /// Returns whether a completed write needs a turn at once. Otherwise it can wait for the next turn. Call it between turns.
+    #[must_use]
+    pub fn awaits_log(&self) -> bool {
+        self.replica.awaits_persisted() || !self.admission.is_empty()
     }
 
     /// Returns when the next turn is due, if no input comes before.

@@ -4,13 +4,15 @@
 //! client ─► any member ─ PUT ─► leader ─ APPEND ─► followers ─ ACK ─► leader ─ COMMIT ─► followers ─► client
 //! ```
 //!
-//! A member has one thread for all its sockets and one for its log, because heartbeats must not wait for a disk. The first byte of a
+//! A member has one thread for all its sockets and one for its log, because heartbeats must not wait for a disk. As in retcd, a
+//! follower's log thread sends the acknowledgement, and the leader's wakes the other thread only if that waits for it. The first byte of a
 //! message is its kind, and the second the member that has the client.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd as _;
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -42,6 +44,8 @@ struct Member {
     request_bytes: usize,
     log: mpsc::Sender<Vec<u8>>,
     written: mpsc::Receiver<Vec<u8>>,
+    /// Whether a follower is ahead of the leader's log, so that the next write must wake the leader.
+    awaits_log: Arc<AtomicBool>,
     /// On the leader: the entries that each token has acknowledged, and those that are committed.
     acknowledged: [u64; LOG + 1],
     committed: u64,
@@ -56,15 +60,34 @@ pub(super) fn start(members: [Served; 3], request_bytes: usize) -> Result<Vec<Th
         let (file, poll) = (prepare_file()?, Poll::new()?);
         let waker = Waker::new(poll.registry(), Token(LOG))?;
         let ((log, entries), (report, written)) = (mpsc::channel(), mpsc::channel());
+        let (leader, awaits_log) = (peers[0].try_clone()?, Arc::new(AtomicBool::new(false)));
+        let is_awaited = Arc::clone(&awaits_log);
         threads.push(thread::spawn(move || {
-            write_log(&file, &entries, |entry| {
+            write_log(&file, &entries, |mut entry| {
+                entry.truncate(SHORT_BYTES);
+                entry[0] = ACK;
+                if id != LEADER {
+                    return Ok((&leader).write_all(&entry)?);
+                }
                 report.send(entry)?;
-                Ok(waker.wake()?)
+                if is_awaited.swap(false, SeqCst) {
+                    waker.wake()?;
+                }
+                Ok(())
             })
         }));
-        let acknowledged = [0; LOG + 1];
-        let member =
-            Member { id, served, peers, request_bytes, log, written, acknowledged, committed: 0 };
+        let (acknowledged, committed) = ([0; LOG + 1], 0);
+        let member = Member {
+            id,
+            served,
+            peers,
+            request_bytes,
+            log,
+            written,
+            awaits_log,
+            acknowledged,
+            committed,
+        };
         threads.push(thread::spawn(move || member.run(poll)));
     }
     Ok(threads)
@@ -85,7 +108,6 @@ impl Member {
             poll.poll(&mut events, None)?;
             for Token(from) in events.iter().map(mio::event::Event::token) {
                 if from == LOG {
-                    self.acknowledge_written()?;
                     continue;
                 }
                 let socket = self.peers.get_mut(from).unwrap_or(&mut self.served.client);
@@ -99,6 +121,7 @@ impl Member {
                     self.handle(from, message)?;
                 }
             }
+            self.acknowledge_written()?;
         }
     }
 
@@ -109,13 +132,12 @@ impl Member {
     }
 
     fn acknowledge_written(&mut self) -> Result<()> {
-        while let Ok(mut entry) = self.written.try_recv() {
-            entry.truncate(SHORT_BYTES);
-            entry[0] = ACK;
-            match self.id {
-                LEADER => self.handle(LOG, entry)?,
-                _ => self.send(&entry)?,
-            }
+        while self.acknowledged.iter().any(|count| *count > self.acknowledged[LOG]) {
+            // Before the look at the channel, so that no write is missed.
+            self.awaits_log.swap(true, SeqCst);
+            let Ok(entry) = self.written.try_recv() else { break };
+            self.awaits_log.store(false, SeqCst);
+            self.handle(LOG, entry)?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use crate::{
     ready::{Append, Appended, Applied, Apply, Ready, Stable},
     storage::Storage,
     trace::trace,
-    types::{Entry, HardState, LogIndex, NodeId, SoftState, encoded_size, payload_size},
+    types::{Entry, HardState, LogIndex, NodeId, Role, SoftState, encoded_size, payload_size},
 };
 
 /// The state that the driver received last, to tell what has changed since.
@@ -177,6 +177,27 @@ impl<S: Storage> Core<S> {
         }
         if let Some(stable) = done.stable {
             self.mark_stable(stable);
+        }
+    }
+
+    /// Asynchronous mode: returns whether [`Core::persisted`] could lead to new work. If not, the driver may send the responses of a
+    /// durable write, and confirm it with its next input. Call this when [`Core::has_ready`] is false.
+    pub fn awaits_persisted(&self) -> bool {
+        let unstable = &self.log.unstable;
+        if unstable.snapshot().is_some() || unstable.offset() <= self.log.committed {
+            return true;
+        }
+        match self.role {
+            Role::Follower => false,
+            // Its own acknowledgement can complete a quorum only if another voter is ahead, or if there is no other.
+            Role::Leader => {
+                let own = self.tracker.progress.get(&self.config.id).map(|own| own.match_index);
+                let voters = self.tracker.progress.iter().filter(|(_, member)| !member.is_learner);
+                let others = voters.filter(|(id, _)| **id != self.config.id);
+                let furthest = others.map(|(_, other)| other.match_index).max();
+                furthest.is_none() || furthest > own
+            }
+            Role::PreCandidate | Role::Candidate => true,
         }
     }
 

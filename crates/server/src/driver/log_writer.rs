@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use replica::Input;
 use stages::LogWriter;
-use stages::log::LogWork;
+use stages::log::{LogWork, take_responses};
 
 use super::environment::MemberEnvironment;
 use crate::pipeline::Work;
@@ -32,7 +32,11 @@ pub(crate) fn run(
         drop(busy);
         let has_written = !persisted.is_empty();
         if has_written {
-            node.send_all(persisted.drain(..).map(Input::Persisted).map(Work::from));
+            let responses = take_responses(&mut persisted);
+            node.send_if_awaited(persisted.drain(..).map(Input::Persisted).map(Work::from));
+            if !responses.is_empty() {
+                env.peers.send(responses);
+            }
         }
         let busy = activities.wal.begin();
         log.record_snapshot(&mut env)?;

@@ -111,7 +111,8 @@ impl NodeThread {
                 // Let the streams run, however busy the inbox is.
                 yield_now().await;
             }
-            poll_fn(|context| match self.inbox.poll_take(&mut self.batch, context) {
+            let awaits_log = self.node.awaits_log();
+            poll_fn(|context| match self.inbox.poll_take(&mut self.batch, awaits_log, context) {
                 Poll::Pending => ticking.as_mut().poll(context),
                 // `self` has a sender for its own inbox, so it is never closed.
                 Poll::Ready(_) => Poll::Ready(()),

@@ -50,6 +50,8 @@ struct State<T> {
     is_receiver_waiting: bool,
     /// Whether the receiver's wait ends by itself.
     has_deadline: bool,
+    /// Whether the receiver waits for the items of [`Sender::send_if_awaited`].
+    is_awaiting: bool,
     /// Waker of a receiver that is a task. Without one, the receiver blocks its thread.
     task: Option<Waker>,
     is_receiver_gone: bool,
@@ -95,6 +97,7 @@ pub(crate) fn sized_mailbox<T>(
             bytes: 0,
             is_receiver_waiting: false,
             has_deadline: false,
+            is_awaiting: true,
             task: None,
             is_receiver_gone: false,
             senders: 1,
@@ -144,22 +147,30 @@ impl<T> Sender<T> {
     /// Queues all items, even beyond the capacity. For results of work that the receiver has handed out itself, which limits
     /// their number, and for rare requests that must not be refused. Does nothing if the receiver is gone.
     pub(crate) fn send_all(&self, items: impl IntoIterator<Item = T>) {
-        let mut state = self.shared.lock();
-        if state.is_receiver_gone {
-            return;
-        }
-        state.queue.extend(items);
-        self.wake(state);
+        self.send_and_wake_if(items, |_| true);
     }
 
     /// Like [`Sender::send_all`], for items that can wait: a receiver that waits with a deadline is not woken for them.
     pub(crate) fn send_by_deadline(&self, items: impl IntoIterator<Item = T>) {
+        self.send_and_wake_if(items, |state| !state.has_deadline);
+    }
+
+    /// Like [`Sender::send_all`], but does not wake a receiver that has told [`Receiver::poll_take`] that these items can wait.
+    pub(crate) fn send_if_awaited(&self, items: impl IntoIterator<Item = T>) {
+        self.send_and_wake_if(items, |state| state.is_awaiting);
+    }
+
+    fn send_and_wake_if(
+        &self,
+        items: impl IntoIterator<Item = T>,
+        wakes: impl FnOnce(&State<T>) -> bool,
+    ) {
         let mut state = self.shared.lock();
         if state.is_receiver_gone {
             return;
         }
         state.queue.extend(items);
-        if !state.has_deadline {
+        if wakes(&state) {
             self.wake(state);
         }
     }
@@ -229,8 +240,14 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Like [`Receiver::take`], for a receiver that is a task. The caller must have a deadline of its own.
-    pub(crate) fn poll_take(&self, into: &mut VecDeque<T>, context: &Context<'_>) -> Poll<Wait> {
+    /// Like [`Receiver::take`], for a receiver that is a task. The caller must have a deadline of its own. `is_awaiting`:
+    /// [`Sender::send_if_awaited`] wakes the task.
+    pub(crate) fn poll_take(
+        &self,
+        into: &mut VecDeque<T>,
+        is_awaiting: bool,
+        context: &Context<'_>,
+    ) -> Poll<Wait> {
         debug_assert!(into.is_empty(), "the last batch is worked off before the next is taken");
         let mut state = self.shared.lock();
         if !state.queue.is_empty() {
@@ -241,6 +258,7 @@ impl<T> Receiver<T> {
             return Poll::Ready(Wait::Closed);
         }
         (state.is_receiver_waiting, state.has_deadline) = (true, true);
+        state.is_awaiting = is_awaiting;
         match &mut state.task {
             Some(task) => task.clone_from(context.waker()),
             none => *none = Some(context.waker().clone()),
@@ -312,14 +330,30 @@ mod tests {
     async fn mailbox_wakes_receiver_that_is_a_task() {
         let (sender, receiver) = mailbox(10);
         let mut batch = VecDeque::new();
-        let mut take = async || poll_fn(|context| receiver.poll_take(&mut batch, context)).await;
+        let mut take =
+            async || poll_fn(|context| receiver.poll_take(&mut batch, true, context)).await;
         let (waited, sent) = tokio::join!(biased; take(), async { sender.send(7) });
         assert_eq!((waited, sent), (Wait::Ready, Ok(())));
         batch.clear();
         let leaving = std::thread::spawn(|| drop(sender));
-        let waited = poll_fn(|context| receiver.poll_take(&mut batch, context)).await;
+        let waited = poll_fn(|context| receiver.poll_take(&mut batch, true, context)).await;
         assert_eq!(waited, Wait::Closed);
         leaving.join().unwrap();
+    }
+
+    #[test]
+    fn send_if_awaited_wakes_only_a_task_that_asked_for_it() {
+        let (sender, receiver) = mailbox(10);
+        let (mut batch, context) = (VecDeque::new(), Context::from_waker(Waker::noop()));
+        for is_awaiting in [false, true] {
+            assert!(receiver.poll_take(&mut batch, is_awaiting, &context).is_pending());
+            sender.send_if_awaited([1]);
+            assert_eq!(sender.shared.lock().task.is_none(), is_awaiting);
+            sender.send(2).unwrap();
+            assert!(sender.shared.lock().task.is_none(), "other items always wake it");
+            assert!(receiver.poll_take(&mut batch, is_awaiting, &context).is_ready());
+            assert_eq!(mem::take(&mut batch), [1, 2]);
+        }
     }
 
     #[test]

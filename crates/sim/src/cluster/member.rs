@@ -11,6 +11,8 @@ use raft::{
 pub(super) use replica::Status;
 use replica::{Effect, Input, Proposal, Replica, Setup};
 
+use crate::violation::{Violation, broken};
+
 /// The state and the settings that a member starts with.
 pub(super) struct Start {
     pub(super) id: u64,
@@ -133,6 +135,25 @@ impl Member {
             }
         };
         self.replica.handle(input, &mut self.effects);
+    }
+
+    pub(super) fn awaits_persisted(&self) -> bool {
+        self.replica.awaits_persisted()
+    }
+
+    /// Confirms a write for which the server would not wake its node loop, and checks that only its responses follow.
+    pub(super) fn persist_without_work(&mut self, mut append: Append) -> Result<(), Violation> {
+        let (responses, before) = (std::mem::take(&mut append.responses), self.effects.len());
+        self.replica.handle(Input::Persisted(append), &mut self.effects);
+        self.replica.flush(&mut self.effects);
+        if let Some(effect) = self.effects.get(before) {
+            return broken(
+                "raft awaits the writes that cause work",
+                format!("n{}: {effect:?}", self.id),
+            );
+        }
+        self.effects.push(Effect::Send(responses));
+        Ok(())
     }
 
     /// Moves all pending effects to `effects`.

@@ -16,11 +16,11 @@ use mvcc::EventBatch;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::nested::Nested as _;
-use raft::{Append, NodeId, Role};
+use raft::{Append, Message, NodeId, Role};
 use replica::Status;
 use stages::apply::{Order, Output};
 use stages::commit::{AfterCommit, Job};
-use stages::log::LogWork;
+use stages::log::{LogWork, take_responses};
 use stages::node::{Effect, Input};
 use stages::stall::Sample;
 use stages::watch::Work;
@@ -80,16 +80,7 @@ impl Live {
 
     fn carry_out(&mut self, effect: Effect<()>, env: &mut Env) -> Step {
         match effect {
-            Effect::Send(messages) => {
-                for message in messages {
-                    env.witness.sends(self.id(), &message, &self.seen.durable)?;
-                    let to = message.to;
-                    // The transport notices some of the losses.
-                    if !env.send(self.id(), message) && env.workload.percent(20) {
-                        self.push_raft_input(replica::Input::Unreachable(to), env);
-                    }
-                }
-            }
+            Effect::Send(messages) => self.send(messages, env)?,
             Effect::ReadReady { index, context } => self.confirm_read(&context, index, env)?,
             Effect::Dropped { request_id } => {
                 env.trace(self.id(), "dropped", [request_id, 0, 0]);
@@ -111,6 +102,18 @@ impl Live {
                 self.wake(Actor::Apply, env);
             }
             Effect::Applied(output) => self.deliver(output, env)?,
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, messages: Vec<Message>, env: &mut Env) -> Step {
+        for message in messages {
+            env.witness.sends(self.id(), &message, &self.seen.durable)?;
+            let to = message.to;
+            // The transport notices some of the losses.
+            if !env.send(self.id(), message) && env.workload.percent(20) {
+                self.push_raft_input(replica::Input::Unreachable(to), env);
+            }
         }
         Ok(())
     }
@@ -153,9 +156,9 @@ impl Live {
         Ok(())
     }
 
-    /// Lets the log writer write everything in its mailbox.
-    pub(super) fn run_log(&mut self, env: &mut Env) -> Step {
-        let now = self.local(env);
+    /// Lets the log writer write everything in its mailbox. `is_armed`: the power fails during that write.
+    pub(super) fn run_log(&mut self, is_armed: bool, env: &mut Env) -> Step {
+        let (now, writes) = (self.local(env), self.seen.durable_writes);
         let Some(log) = &mut self.log else { return Ok(()) };
         let batch = self.log_batch.take().unwrap_or(self.log_in.len());
         for work in self.log_in.drain(..batch) {
@@ -170,6 +173,11 @@ impl Live {
         if now.subsec_micros().is_multiple_of(2) {
             log.write_staged()?;
         }
+        if is_armed && self.seen.durable_writes > writes {
+            // Stop before the responses are sent.
+            return Err(Stop::Torn);
+        }
+        let responses = take_responses(&mut persisted);
         for append in persisted {
             if let Some(snapshot) = &append.snapshot
                 && env.plant == PlantedBug::ReceivedGoesEarly
@@ -177,9 +185,13 @@ impl Live {
                 wal::snap::remove_orphan_dbs(&self.snap, snapshot.metadata.index.0)?;
             }
             if env.plant != PlantedBug::AckBeforeFsync {
-                self.push_raft_input(replica::Input::Persisted(append), env);
+                self.node_in.push_back(Input::Replica(replica::Input::Persisted(append)));
+                if self.node.awaits_log() {
+                    self.wake(Actor::Node, env);
+                }
             }
         }
+        self.send(responses, env)?;
         if !self.log_in.is_empty() {
             self.wake(Actor::Log, env);
         }

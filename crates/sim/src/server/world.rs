@@ -200,7 +200,7 @@ impl World {
         live.has_bad_disk = has_bad_disk;
         let step = match actor {
             Actor::Node => live.run_node(is_armed, env),
-            Actor::Log => live.run_log(env),
+            Actor::Log => live.run_log(is_armed, env),
             Actor::Apply => live.run_apply(env),
             Actor::Committer => live.run_committer(env),
             Actor::Watch => live.run_watch(env),

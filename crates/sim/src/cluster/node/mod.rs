@@ -388,8 +388,16 @@ impl Node {
     pub(super) fn wake(&mut self, env: &mut Env) -> Result<(), Violation> {
         let Some(live) = &mut self.live else { return Ok(()) };
         live.is_waking = false;
-        for input in live.inbox.drain(..) {
-            live.member.take_input(input);
+        let is_one_write = matches!(live.inbox.as_slice(), [NodeInput::Persisted(_)]);
+        let can_wait = is_one_write && !live.member.awaits_persisted();
+        for mut input in live.inbox.drain(..) {
+            if let NodeInput::Persisted(append) = &mut input
+                && can_wait
+            {
+                live.member.persist_without_work(std::mem::take(append))?;
+            } else {
+                live.member.take_input(input);
+            }
         }
         self.carry_out_effects(env)
     }
