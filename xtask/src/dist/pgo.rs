@@ -23,7 +23,7 @@ const COUNTERS_ONLY: &str = "-Cllvm-args=-disable-vp";
 const MAPPED: &str = "-Cllvm-args=-runtime-counter-relocation";
 /// Name of the file that all processes of a program share.
 const FILE_PATTERN: &str = "%c%m.profraw";
-/// One of the two servers runs with the features that add work to each request. The compiler would otherwise treat their code as cold.
+/// Flags for the second server: the features that add work to each request. The compiler would otherwise treat their code as cold.
 const FEATURE_FLAGS: [&str; 3] = [
     "--enable-status-page",
     "--audit-log-outputs={folder}/audit.log",
