@@ -5,7 +5,8 @@
 //! ```
 //!
 //! A member has one thread for all its sockets and one for its log, because heartbeats must not wait for a disk. As in retcd, a
-//! follower's log thread sends the acknowledgement, and the leader's wakes the other thread only if that waits for it. The first byte of a
+//! follower's log thread sends the acknowledgement, and the leader's log thread wakes the socket thread only if a follower is ahead.
+//! The first byte of a
 //! message is its kind, and the second the member that has the client.
 
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -133,7 +134,7 @@ impl Member {
 
     fn acknowledge_written(&mut self) -> Result<()> {
         while self.acknowledged.iter().any(|count| *count > self.acknowledged[LOG]) {
-            // Before the look at the channel, so that no write is missed.
+            // Set the flag before checking the channel, so that no wake-up is lost.
             self.awaits_log.swap(true, SeqCst);
             let Ok(entry) = self.written.try_recv() else { break };
             self.awaits_log.store(false, SeqCst);

@@ -191,7 +191,7 @@ impl<S: Storage> Core<S> {
             Role::Follower => false,
             // Its own acknowledgement can complete a quorum only if another voter is ahead, or if there is no other.
             Role::Leader => {
-                // A leader that was demoted has not yet counted the quorum of the new voters. Any acknowledgement makes it do so.
+                // `None`, which compares lowest, for a removed or demoted leader: its own acknowledgement makes it count the new quorum.
                 let own = self.tracker.progress.get(&self.config.id).filter(|own| !own.is_learner);
                 let own = own.map(|own| own.match_index);
                 let voters = self.tracker.progress.iter().filter(|(_, member)| !member.is_learner);

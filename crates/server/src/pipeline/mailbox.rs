@@ -240,8 +240,8 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Like [`Receiver::take`], for a receiver that is a task. The caller must have a deadline of its own. `is_awaiting`:
-    /// [`Sender::send_if_awaited`] wakes the task.
+    /// Like [`Receiver::take`], for a receiver that is a task. The caller must have a deadline of its own.
+    /// [`Sender::send_if_awaited`] wakes the task only if `is_awaiting` is set.
     pub(crate) fn poll_take(
         &self,
         into: &mut VecDeque<T>,
