@@ -10,7 +10,6 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use tls::Stream;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -71,7 +70,9 @@ where
     /// # Errors
     /// hyper cannot set up the connection.
     pub async fn start(dialled: Dialled, case: HeaderCase) -> Result<Self, hyper::Error> {
-        let (sender, driver) = handshake(dialled.stream, case).await?;
+        let mut builder = http1::Builder::new();
+        builder.title_case_headers(case == HeaderCase::Title);
+        let (sender, driver) = builder.handshake(TokioIo::new(dialled.stream)).await?;
         let task = DriverTask(tokio::spawn(driver));
         Ok(Self { sender, forwarding: dialled.forwarding, is_retired: false, task })
     }
@@ -156,27 +157,8 @@ impl Drop for DriverTask {
     }
 }
 
-/// Reads and writes the socket. It must be polled for requests and response bodies to make progress.
-pub type Driver<B> = http1::Connection<TokioIo<Stream>, B>;
-
-/// Starts HTTP/1.1 without a task, for a caller that polls the driver itself to save a task switch for each read.
-///
-/// # Errors
-/// hyper cannot set up the connection.
-pub async fn handshake<B>(
-    stream: Stream,
-    case: HeaderCase,
-) -> Result<(SendRequest<B>, Driver<B>), hyper::Error>
-where
-    B: Body<Data: Send, Error: Into<BoxError>> + 'static,
-{
-    let mut builder = http1::Builder::new();
-    builder.title_case_headers(case == HeaderCase::Title).handshake(TokioIo::new(stream)).await
-}
-
 /// Returns true if a request's error only says that the connection has ended, not why.
-#[must_use]
-pub fn hides_cause(error: &hyper::Error) -> bool {
+fn hides_cause(error: &hyper::Error) -> bool {
     error.is_canceled() || error.is_closed()
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  Dialler::dial ──► Dialled ──► Connection::start ──► send ──► response head ──► read_body, or frame by frame
 //!   TCP or Unix socket,     │     a task drives it
-//!   proxy, TLS              └──► handshake: the caller polls the driver
+//!   proxy, TLS              └──► streaming::open: the caller reads the body from the socket
 //! ```
 //!
 //! - A [`Connection`] owns the task that drives it, and dropping it closes the socket. [`Connection::send`] passes it on to the
@@ -16,12 +16,12 @@
 mod connection;
 mod dialler;
 mod proxy;
+pub mod streaming;
 #[cfg(test)]
 mod tests;
 
 pub use connection::{
-    BodyError, Connection, Driver, HeaderCase, ResponseBody, SendError, TrySendError, handshake,
-    hides_cause, read_body,
+    BodyError, Connection, HeaderCase, ResponseBody, SendError, TrySendError, read_body,
 };
 pub use dialler::{Address, DialError, Dialled, Dialler, Server};
 pub use proxy::{Forwarding, Probe, Proxy, Tunnel};

@@ -1,7 +1,7 @@
 //! Multi-version store: the value of each key at each revision, stored in the rows of the `key` bucket.
 //!
 //! ```text
-//!   one writer (the apply thread)                 many readers (worker threads)
+//!   one writer (the apply stage)                  many readers (worker threads)
 //!   Store ── begin ──► WriteTxn                   Reader::range, txn, hash_kv
 //!     │                  │ rows ──► backend::Writer        │ index (read lock, short) + backend view
 //!     │                  │ index (write lock, short)       ▼

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::Shared;
 use super::codec::StreamKind;
-use super::incoming::StreamReader;
+use super::incoming::Incoming;
 use super::outgoing::{Outgoing, Pushed};
 use super::pipeline::{self, Sender};
 #[cfg(test)]
@@ -90,7 +90,7 @@ impl Channels {
         }
         if member_kind == MemberKind::Peer {
             for kind in StreamKind::ALL {
-                let reader = StreamReader {
+                let incoming = Incoming {
                     kind,
                     peer: id,
                     urls: Arc::clone(&this.urls),
@@ -98,7 +98,7 @@ impl Channels {
                     shared: Arc::clone(&this.shared),
                 };
                 let streams = this.shared.options.streams.clone();
-                this.spawn_on(reader.run(), &streams);
+                this.spawn_on(incoming.run(), &streams);
             }
             this.spawn(Arc::clone(&this.prober).run());
             tracing::info!(remote_peer_id = %id, "started remote peer");

@@ -19,7 +19,7 @@
 
 use std::fmt;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use raft::codec::{
@@ -288,15 +288,12 @@ impl Decoder {
         loop {
             match self.step {
                 Step::Type => {
-                    let Some(byte) = self.input.take(1) else { return Ok(None) };
-                    self.step = match byte.first() {
-                        Some(&LINK_HEARTBEAT) => Step::Type,
-                        Some(&ENTRIES) => Step::EntryCount,
-                        Some(&WHOLE_MESSAGE) => Step::MessageLength,
-                        other => {
-                            let kind = other.copied().unwrap_or_default();
-                            return Err(StreamError::UnknownType { kind });
-                        }
+                    let Some(byte) = self.input.latest.try_get_u8().ok() else { return Ok(None) };
+                    self.step = match byte {
+                        LINK_HEARTBEAT => Step::Type,
+                        ENTRIES => Step::EntryCount,
+                        WHOLE_MESSAGE => Step::MessageLength,
+                        kind => return Err(StreamError::UnknownType { kind }),
                     };
                 }
                 Step::MessageLength => {
@@ -417,6 +414,10 @@ impl Input {
     }
 
     fn take_u64(&mut self) -> Option<u64> {
+        if self.gathered.is_empty() && !(1..8).contains(&self.latest.len()) {
+            // Without `take`, which would change the reference count of the piece.
+            return self.latest.try_get_u64().ok();
+        }
         let bytes = self.take(8)?;
         Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?))
     }

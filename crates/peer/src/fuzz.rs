@@ -241,6 +241,7 @@ impl Member {
             snap_dir: disk.dir(),
             metrics: Arc::default(),
             streams: Handle::current(),
+            poller: Arc::new(crate::Poller::new().expect("three file descriptors are free")),
         };
         let told: Arc<dyn Host> = Arc::clone(&host) as _;
         let transport = Transport::new(identity(LOCAL), options, told, Handle::current());

@@ -1,39 +1,36 @@
-//! Streams that this member reads. It dials the peer and requests them, and dials again whenever they end.
+//! Streams that this member reads. It dials the peer and requests them, hands them to the `poller`, and dials again whenever they end.
 
-use std::future::Future as _;
-use std::pin::{Pin, pin};
+use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body as RequestBody;
-use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use httpclient::{Dialled, Driver, Forwarding, handshake, hides_cause};
-use hyper::body::{Body as _, Incoming};
+use httpclient::streaming::{self, BodyStart};
+use httpclient::{Dialled, Forwarding};
 use raft::NodeId;
-use tokio::task::yield_now;
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::io::AsyncReadExt as _;
+use tokio::time::{Instant, timeout};
 
-use super::codec::{Decoder, StreamError, StreamKind};
-use super::dial::{DialError, HEADER_CASE, is_refusal};
+use super::codec::{Decoder, StreamKind};
+use super::dial::{DialError, is_refusal};
 use super::headers::RAFT_TO;
 use super::status::{LogThrottle, Status};
+use super::stream_reader::{LastRead, ReadError, StreamReader};
 use super::urls::Urls;
-use super::{Delivery, Shared, Url, client};
+use super::{Shared, Url, client};
 
 /// Shortest time between two attempts, as in etcd.
 const TRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A peer that is not admitted after this many attempts gets a warning. The first attempts of a good peer may fail too.
 const ADMISSION_TRIES: u64 = 10;
-/// After this many bytes the task yields, because it shares its thread with the node loop.
-const AT_ONCE_BYTES: usize = 256 * 1024;
 /// Largest error text that is read from a refusal.
 const REFUSAL_BYTES_MAX: usize = 4096;
 
-/// Reads a single kind of stream from a single peer.
+/// Dials a single kind of stream from a single peer.
 #[derive(Debug)]
-pub(crate) struct StreamReader {
+pub(crate) struct Incoming {
     pub(crate) kind: StreamKind,
     pub(crate) peer: NodeId,
     pub(crate) urls: Arc<Urls>,
@@ -46,8 +43,8 @@ pub(crate) struct StreamReader {
 enum AskError {
     #[error(transparent)]
     Dial(#[from] DialError),
-    #[error("{}", super::innermost(.0))]
-    Http(#[from] hyper::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     #[error("the request cannot be written: {0}")]
     Request(#[from] http::Error),
     #[error("the member has been permanently removed from the cluster")]
@@ -66,22 +63,7 @@ enum AskError {
     TimedOut,
 }
 
-/// Reasons why a stream ended.
-#[derive(Debug, thiserror::Error)]
-enum ReadError {
-    #[error("EOF")]
-    End,
-    #[error("{}", super::innermost(.0))]
-    Http(#[from] hyper::Error),
-    #[error("i/o timeout")]
-    TimedOut,
-    #[error(transparent)]
-    Stream(#[from] StreamError),
-    #[error("this member is stopping")]
-    Stopped,
-}
-
-impl StreamReader {
+impl Incoming {
     /// Runs until the caller aborts it, which happens when the peer is removed.
     pub(crate) async fn run(self) {
         let channel = self.kind.to_string();
@@ -100,7 +82,10 @@ impl StreamReader {
                     ReadError::Stopped => return,
                     // A peer closes a stream when it stops, or when it has a newer one.
                     ReadError::End => {}
-                    error @ (ReadError::Http(_) | ReadError::TimedOut | ReadError::Stream(_)) => {
+                    error @ (ReadError::CutOff
+                    | ReadError::Io(_)
+                    | ReadError::TimedOut
+                    | ReadError::Stream(_)) => {
                         self.status.deactivate(&channel, "read", &error);
                     }
                 },
@@ -153,28 +138,10 @@ impl StreamReader {
         }
         let mut request = client::request(Method::GET, url, &path, headers, RequestBody::empty())?;
         let dialler = &self.shared.options.dialler;
-        let Dialled { stream: socket, forwarding } = dialler.dial(url).await?;
+        let Dialled { stream: mut socket, forwarding } = dialler.dial(url).await?;
         self.shared.callers.record_dialled(self.peer.0, dialler, &socket);
-        let (mut sender, mut driver) = handshake(socket, HEADER_CASE).await?;
         forwarding.prepare(&mut request)?;
-        let answer = async {
-            let mut answer = pin!(sender.send_request(request));
-            // Polls the connection here instead of in a task of its own, so that received bytes are decoded without a task
-            // switch.
-            std::future::poll_fn(|context| {
-                let driven = Pin::new(&mut driver).poll(context);
-                match (answer.as_mut().poll(context), driven) {
-                    (Poll::Ready(Err(told)), Poll::Ready(Err(cause))) if hides_cause(&told) => {
-                        Poll::Ready(Err(cause.into()))
-                    }
-                    (Poll::Ready(answer), _) => Poll::Ready(answer.map_err(AskError::from)),
-                    (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
-                    (Poll::Pending, Poll::Ready(Ok(())) | Poll::Pending) => Poll::Pending,
-                }
-            })
-            .await
-        };
-        let read_timeout = self.shared.options.dialler.timeouts.read;
+        let answer = async { Ok(streaming::open(&mut socket, request).await?) };
         let answered = timeout(dialler.head_timeout(&forwarding), answer).await;
         let response = answered.unwrap_or(Err(AskError::TimedOut)).inspect_err(|error| {
             forwarding.report_failure(&format!("no response to a stream request: {error}"));
@@ -187,7 +154,7 @@ impl StreamReader {
             return Err(AskError::NotAdmitted);
         }
         let (head, body) = response.into_parts();
-        let stream = Stream::new(driver, body, forwarding, read_timeout);
+        let stream = Stream { socket, body, forwarding };
         if !self.shared.identity.is_streaming(&head.headers) {
             return Err(AskError::NoStreams);
         }
@@ -195,12 +162,14 @@ impl StreamReader {
             StatusCode::OK => Ok(stream),
             StatusCode::GONE => Err(AskError::Removed),
             StatusCode::NOT_FOUND => Err(AskError::Unknown),
-            StatusCode::PRECONDITION_FAILED => Err(AskError::Incompatible(stream.refusal().await)),
+            StatusCode::PRECONDITION_FAILED => {
+                Err(AskError::Incompatible(stream.refusal(dialler.timeouts.read).await))
+            }
             other => Err(AskError::Status(other)),
         }
     }
 
-    async fn read(&self, mut stream: Stream) -> ReadError {
+    async fn read(&self, stream: Stream) -> ReadError {
         self.status.activate();
         tracing::info!(
             stream_reader_type = %self.kind,
@@ -208,9 +177,11 @@ impl StreamReader {
             remote_peer_id = %self.peer,
             "established TCP streaming connection with remote peer"
         );
-        let ended = self.deliver_all(&mut stream).await;
-        if matches!(ended, ReadError::TimedOut) || !stream.has_data {
-            stream.forwarding.report_failure(&format!("the stream delivers no data: {ended}"));
+        let Stream { socket, body, forwarding } = stream;
+        let last_read = Arc::new(LastRead::new());
+        let Err(ended) = self.deliver_all(socket, body, &last_read).await;
+        if matches!(ended, ReadError::TimedOut) || !last_read.has_data() {
+            forwarding.report_failure(&format!("the stream delivers no data: {ended}"));
         }
         tracing::warn!(
             stream_reader_type = %self.kind,
@@ -222,122 +193,67 @@ impl StreamReader {
         ended
     }
 
-    async fn deliver_all(&self, stream: &mut Stream) -> ReadError {
+    /// Lets the poller read the stream, until it ends or falls silent.
+    async fn deliver_all(
+        &self,
+        socket: tls::Stream,
+        body: BodyStart,
+        last_read: &Arc<LastRead>,
+    ) -> Result<Infallible, ReadError> {
         let local = NodeId(self.shared.identity.member_id);
-        let mut decoder =
-            Decoder::new(self.kind, local, self.peer, self.shared.sizes.message_bytes);
-        let mut messages = Vec::new();
-        let mut since_pause = 0;
-        loop {
-            let arrived = match stream.next().await {
-                Ok(arrived) => arrived,
-                Err(error) => return error,
-            };
-            self.status.figures().received_bytes.add(arrived.len() as u64);
-            stream.has_data = true;
-            since_pause += arrived.len();
-            let decoded = decoder.decode(arrived, &mut messages);
-            for message in messages.drain(..) {
-                match self.shared.accept(message) {
-                    // Raft tolerates lost messages, so a refused message does not end the stream.
-                    Ok(Delivery::Taken | Delivery::Full) | Err(_) => {}
-                    Ok(Delivery::Stopped) => return ReadError::Stopped,
-                }
-            }
-            if let Err(error) = decoded {
-                self.status.figures().receive_failures.count();
-                return error.into();
-            }
-            if since_pause >= AT_ONCE_BYTES {
-                since_pause = 0;
-                yield_now().await;
+        let mut reader = StreamReader {
+            socket: tls::Reader::new(socket)?,
+            body: body.decoder,
+            decoder: Decoder::new(self.kind, local, self.peer, self.shared.sizes.message_bytes),
+            messages: Vec::new(),
+            last_read: Arc::clone(last_read),
+            status: Arc::clone(&self.status),
+            shared: Arc::clone(&self.shared),
+        };
+        reader.deliver(&body.arrived)?;
+        let (registration, mut ended) = self.shared.options.poller.register(reader)?;
+        // Peers send link heartbeats, so a stream that is silent for this long is dead.
+        let limit = self.shared.options.dialler.timeouts.read;
+        while let Some(left) = limit.checked_sub(last_read.elapsed()) {
+            match timeout(left, &mut ended).await {
+                Ok(reason) => return Err(reason.unwrap_or(ReadError::Stopped)),
+                // This process may have been paused, with data waiting in the socket.
+                Err(_) => registration.read_now(),
             }
         }
+        Err(ReadError::TimedOut)
     }
 }
 
-/// The response body, with the connection that it is read from and a limit on silence.
+/// The response to a stream request, after its head.
 struct Stream {
-    driver: Option<Driver<RequestBody>>,
-    body: Incoming,
+    socket: tls::Stream,
+    body: BodyStart,
     forwarding: Forwarding,
-    /// Whether any data has arrived.
-    has_data: bool,
-    /// Reset only when it fires, not for each read, because most reads end long before.
-    silence: Pin<Box<Sleep>>,
-    last_read: Instant,
-    /// Peers send link heartbeats, so a stream that is silent for this long is dead.
-    read_timeout: Duration,
 }
 
 impl Stream {
-    fn new(
-        driver: Driver<RequestBody>,
-        body: Incoming,
-        forwarding: Forwarding,
-        read_timeout: Duration,
-    ) -> Self {
-        Self {
-            driver: Some(driver),
-            body,
-            forwarding,
-            has_data: false,
-            silence: Box::pin(sleep(read_timeout)),
-            read_timeout,
-            last_read: Instant::now(),
-        }
-    }
-
-    async fn next(&mut self) -> Result<Bytes, ReadError> {
-        self.last_read = Instant::now();
-        std::future::poll_fn(|context| self.poll_next(context)).await
-    }
-
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, ReadError>> {
-        loop {
-            if let Poll::Ready(read) = self.poll_frame(context) {
-                return Poll::Ready(read);
+    /// Reads the error text of a refused request, as far as it arrives within `limit`.
+    async fn refusal(mut self, limit: Duration) -> String {
+        let BodyStart { mut decoder, mut arrived } = self.body;
+        let mut text = Vec::new();
+        let reading = async {
+            loop {
+                let mut input = arrived.as_slice();
+                while let Some(piece) = decoder.next_piece(&mut input)? {
+                    text.extend(piece);
+                }
+                arrived.clear();
+                if decoder.is_complete()
+                    || text.len() >= REFUSAL_BYTES_MAX
+                    || self.socket.read_buf(&mut arrived).await? == 0
+                {
+                    return io::Result::Ok(());
+                }
             }
-            let Some(driver) = &mut self.driver else { break };
-            // Polling the driver may make data available, even when the connection has ended.
-            let driven = Pin::new(driver).poll(context);
-            if let Poll::Ready(read) = self.poll_frame(context) {
-                return Poll::Ready(read);
-            }
-            match driven {
-                Poll::Ready(Ok(())) => self.driver = None,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                Poll::Pending => break,
-            }
-        }
-        while self.silence.as_mut().poll(context).is_ready() {
-            let limit = self.last_read + self.read_timeout;
-            if limit <= Instant::now() {
-                return Poll::Ready(Err(ReadError::TimedOut));
-            }
-            self.silence.as_mut().reset(limit);
-        }
-        Poll::Pending
-    }
-
-    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, ReadError>> {
-        Pin::new(&mut self.body).poll_frame(context).map(|frame| match frame {
-            None => Err(ReadError::End),
-            Some(Err(error)) => Err(error.into()),
-            // Trailers are ignored.
-            Some(Ok(frame)) => Ok(frame.into_data().unwrap_or_default()),
-        })
-    }
-
-    /// Reads the error text of a refused request.
-    async fn refusal(mut self) -> String {
-        let mut text = BytesMut::new();
-        while text.len() < REFUSAL_BYTES_MAX {
-            match self.next().await {
-                Ok(bytes) => text.extend_from_slice(&bytes),
-                Err(_) => break,
-            }
-        }
+        };
+        // The refusal is the error to report, even if its text is cut off.
+        let _ = timeout(limit, reading).await;
         text.truncate(REFUSAL_BYTES_MAX);
         String::from_utf8_lossy(&text).trim().to_owned()
     }

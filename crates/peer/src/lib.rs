@@ -21,9 +21,9 @@
 //! - `prober` measures each peer's response time and clock, for the log and for metrics. `answers` decodes members' responses,
 //!   `requests` their requests to the paths that the server answers. [`renewals`] forwards lease renewals in batches.
 //! - The server is behind the trait [`Host`]: this crate does not know it.
-//! - Streams are read by tasks on [`Options::streams`], the thread of the node loop, and written by the thread that sends
+//! - Streams are read by the thread that runs the node loop ([`Poller`], `stream_reader`), and written by the thread that sends
 //!   (`stream_writer`): a message goes from the socket to the node loop, and from there to the next socket, without a change of
-//!   threads. These tasks are few, take turns, and never block. Handshakes, other requests, database transfers and probes run on the
+//!   threads. Tasks on [`Options::streams`] dial the streams and complete long writes. Handshakes, other requests, database transfers and probes run on the
 //!   executor of client requests, because strangers can cause them in any number. A connection leaves the HTTP server when it is
 //!   answered with a stream (`routes::TakeOver`), and takes no further request.
 //! - Each task belongs to a `channels::Channels` or to a connection of [`serve()`], and ends with it.
@@ -55,6 +55,7 @@ mod member_row;
 pub mod metrics;
 mod outgoing;
 mod pipeline;
+mod poller;
 mod prober;
 mod queue;
 pub mod renewals;
@@ -65,6 +66,7 @@ mod size_limits;
 mod snapshot_receive;
 mod snapshot_send;
 mod status;
+mod stream_reader;
 mod stream_writer;
 mod timely;
 mod timeouts;
@@ -88,6 +90,7 @@ pub use self::dial::{DialError, Dialler};
 pub use self::headers::Identity;
 pub use self::member_row::MemberRow;
 use self::metrics::PeerTable;
+pub use self::poller::{Polled, Poller};
 pub use self::serve::{serve, serve_with_timeouts};
 pub use self::size_limits::SizeLimits;
 use self::status::LogThrottle;
@@ -134,8 +137,10 @@ pub struct Options {
     pub snap_dir: Arc<dyn vfs::Dir>,
     /// Metrics of the traffic with other members.
     pub metrics: Arc<PeerTable>,
-    /// Executor of the tasks that read and write streams.
+    /// Executor of the tasks that dial streams, and that write what a sender could not.
     pub streams: Handle,
+    /// Takes the streams from other members once they are open. The caller waits on it and reads them.
+    pub poller: Arc<Poller>,
 }
 
 /// State shared by all channels.

@@ -259,7 +259,7 @@ impl StreamWriter {
             if has_encoded {
                 poll_fn(|context| connection.with_output(|output| output.poll_write(context)))
                     .await?;
-                // The node loop shares this thread.
+                // The other streams share this thread.
                 yield_now().await;
             } else if is_closed {
                 return Ok(());

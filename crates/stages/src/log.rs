@@ -183,6 +183,18 @@ impl LogWriter {
         self.purge(env)
     }
 
+    /// Returns whether [`LogWriter::record_snapshot`] has anything to do.
+    #[must_use]
+    pub fn has_snapshot_work(&self, env: &impl Environment) -> bool {
+        self.snapshot.is_some() || self.due_purge(env).is_some()
+    }
+
+    /// Returns the index of the last snapshot, if it is time to remove the files that it covers.
+    fn due_purge(&self, env: &impl Environment) -> Option<u64> {
+        self.purge_to
+            .filter(|_| env.now().saturating_sub(self.purged_at) >= self.files.purge_interval)
+    }
+
     /// Releases the segments that a snapshot covers, so that they can be removed.
     fn release_to(&mut self, index: u64) {
         self.wal.release_to(index);
@@ -191,12 +203,9 @@ impl LogWriter {
 
     /// Removes files that are no longer needed, if it is time.
     fn purge(&mut self, env: &mut impl Environment) -> Result<(), wal::Error> {
-        let Some(index) = self.purge_to else { return Ok(()) };
-        let (now, files) = (env.now(), &self.files);
-        if now.saturating_sub(self.purged_at) < files.purge_interval {
-            return Ok(());
-        }
-        self.purged_at = now;
+        let Some(index) = self.due_purge(env) else { return Ok(()) };
+        let files = &self.files;
+        self.purged_at = env.now();
         self.purge_to = None;
         let segments = wal::purge(&files.parent, &files.name, files.segments_max)?;
         let snapshots = wal::snap::purge(&files.snap_dir, files.snapshots_max, index)?;
@@ -239,7 +248,7 @@ impl LogWriter {
     }
 }
 
-/// Takes the votes and acknowledgements out of durable writes, so that the log writer's thread can send them. Queue the writes for the
+/// Takes the votes and acknowledgements out of durable writes, so that the log writer can send them. Queue the writes for the
 /// node loop first: it must see a write before any answer to its responses.
 pub fn take_responses(persisted: &mut [Append]) -> Vec<Message> {
     persisted.iter_mut().flat_map(|append| append.responses.drain(..)).collect()

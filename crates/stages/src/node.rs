@@ -18,7 +18,9 @@
 //! A write that has only a commit index need not be durable. If no earlier write is under way, the node loop confirms it itself, which
 //! saves waking the log writer and being woken by it.
 //!
-//! The log writer's thread sends the responses of a write itself ([`crate::log::take_responses`]). After that a follower usually
+//! The server shares these threads between the three stages, in a way that lets no stage wait for another.
+//!
+//! The log writer sends the responses of a write itself ([`crate::log::take_responses`]). After that a follower usually
 //! waits for the commit index, and a leader for a follower. So a completed write wakes the node loop only if it
 //! [waits for that](NodeLoop::awaits_log).
 //!
@@ -61,7 +63,7 @@ pub enum Input<W> {
     Apply(apply::Request<W>),
     /// The file of a raft snapshot is complete: the log may record it.
     SnapshotSaved(walpb::Snapshot),
-    /// The apply stage, which has a thread of its own, has made its last commit.
+    /// The apply stage, which does not run inline, has made its last commit.
     ApplyEnded,
     /// This stage has stalled, or none is stalled any more. See [`crate::stall`].
     Stalled(Option<Stage>),
@@ -92,9 +94,9 @@ pub enum Effect<W> {
     },
     /// The status of raft has changed.
     Status(Status),
-    /// For the log writer, which has a thread of its own.
+    /// For the log writer, once it does not run inline.
     Log(LogWork),
-    /// For the apply stage, which has a thread of its own.
+    /// For the apply stage, once it does not run inline.
     Apply(Order<W>),
     /// Give the log writer and the apply stage threads of their own. They hold work already.
     StartThreads(Box<(LogWriter, ApplyStage<W>)>),

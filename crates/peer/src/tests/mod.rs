@@ -82,7 +82,7 @@ struct Member {
     host_calls: mpsc::UnboundedReceiver<HostCall>,
     stop: watch::Sender<bool>,
     serving: JoinHandle<()>,
-    /// The thread of the streams, like the node loop's in a real member, runs until this is dropped.
+    /// The threads of the streams run until this is dropped.
     _streams: oneshot::Sender<()>,
 }
 
@@ -137,9 +137,24 @@ impl Member {
         let (held, dropped) = oneshot::channel::<()>();
         let executor = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let streams = executor.handle().clone();
-        std::thread::spawn(move || executor.block_on(dropped));
+        let poller = Arc::new(Poller::new().unwrap());
+        let polled = Arc::clone(&poller);
+        std::thread::spawn(move || {
+            let is_stopped = AtomicBool::new(false);
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    while !is_stopped.load(Ordering::SeqCst) {
+                        polled.wait(!polled.read_ready()).unwrap();
+                    }
+                });
+                let _ = executor.block_on(dropped);
+                is_stopped.store(true, Ordering::SeqCst);
+                polled.wake();
+            });
+        });
         let disk = vfs::sim::SimDisk::new();
-        let options = Options { dialler, snap_dir: disk.dir(), metrics: Arc::default(), streams };
+        let options =
+            Options { dialler, snap_dir: disk.dir(), metrics: Arc::default(), streams, poller };
         let asked: Arc<dyn Host> = Arc::clone(&host) as _;
         let transport = Transport::new(identity, options, asked, Handle::current());
         let (stop, stopping) = watch::channel(false);

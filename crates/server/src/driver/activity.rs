@@ -5,9 +5,8 @@
 //! lasts, the observer asks the kernel whether the thread is runnable or has run since the last sample. A thread that hangs on its
 //! disk is neither.
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use stages::stall::Sample;
 
@@ -15,13 +14,21 @@ use stages::stall::Sample;
 /// also wakes a thread that it throttles because writeback is stuck.
 const WAL_WAKEUPS_MAX: u32 = 5;
 
-/// The activity of one thread. Relaxed accesses suffice: the count guards no other memory.
+thread_local! {
+    /// The id of this thread as `/proc` shows it, which may belong to another PID namespace. Zero if there is no `/proc`.
+    static THREAD_ID: u32 = std::fs::read_link("/proc/thread-self")
+        .ok()
+        .and_then(|path| path.file_name()?.to_str()?.parse().ok())
+        .unwrap_or(0);
+}
+
+/// The activity of one stage. Relaxed accesses suffice: the count guards no other memory.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     /// Odd while the thread works.
     steps: AtomicU64,
-    /// The thread's status file in `/proc`; `None` if there is none.
-    status: OnceLock<Option<PathBuf>>,
+    /// The thread that does the current piece of work.
+    thread: AtomicU32,
 }
 
 /// A piece of work. It ends when this is dropped.
@@ -30,12 +37,9 @@ pub(crate) struct Activity {
 pub(crate) struct Busy<'a>(&'a Activity);
 
 impl Activity {
-    /// Begins a piece of work. Only one thread may call this.
+    /// Begins a piece of work. Only the thread that runs the stage may call this.
     pub(crate) fn begin(&self) -> Busy<'_> {
-        self.status.get_or_init(|| {
-            let thread = std::fs::read_link("/proc/thread-self").ok()?;
-            Some(Path::new("/proc").join(thread).join("status"))
-        });
+        self.thread.store(THREAD_ID.with(|id| *id), Ordering::Relaxed);
         self.step();
         Busy(self)
     }
@@ -46,7 +50,8 @@ impl Activity {
 
     /// Returns whether the thread is runnable, and how often it has gone to sleep; `None` if the kernel does not say.
     fn scheduling(&self) -> Option<(bool, u64)> {
-        let status = std::fs::read_to_string(self.status.get()?.as_ref()?).ok()?;
+        let thread = self.thread.load(Ordering::Relaxed);
+        let status = std::fs::read_to_string(format!("/proc/self/task/{thread}/status")).ok()?;
         let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let sleeps = field("voluntary_ctxt_switches:")?.parse().ok().filter(|&count| count > 0)?;
         Some((field("State:")?.starts_with('R'), sleeps))

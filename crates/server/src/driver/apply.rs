@@ -1,4 +1,4 @@
-//! Thread of the apply stage, and the delivery of its answers and events.
+//! The turns of the apply stage on a member that has peers, and the delivery of its answers and events.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -10,9 +10,11 @@ use stages::node::Input;
 use tokio::runtime::Handle;
 
 use super::environment::MemberEnvironment;
+use super::schedule::Stage;
 use super::watching::Watching;
+use super::workers::Due;
 use crate::pipeline::Work;
-use crate::pipeline::mailbox::{Receiver, Sender, Wait};
+use crate::pipeline::mailbox::{Receiver, Sender};
 use crate::pipeline::proposals::Outcome;
 use crate::pipeline::proposals::Waiters;
 use crate::pipeline::{Waiter, waking};
@@ -21,41 +23,47 @@ use crate::pipeline::{Waiter, waking};
 /// Otherwise it finds the report at its next turn.
 const UNREPORTED_BYTES_MAX: u64 = 64 << 10;
 
-/// Runs the stage until it is told to stop, then makes the last commit.
-pub(crate) fn run(
-    mut stage: ApplyStage<Waiter>,
-    inbox: &Receiver<Order<Waiter>>,
-    node: &Sender<Work>,
-    recipients: &Recipients,
-    mut env: MemberEnvironment,
-) -> Result<(), machine::Fatal> {
-    let mut arrived = VecDeque::new();
-    let mut output = Output::default();
-    let mut unreported_bytes = 0;
-    let activities = Arc::clone(&env.activities);
-    loop {
-        let busy = activities.apply.begin();
-        while stage.step(&mut env, &mut output)? {
-            report(mem::take(&mut output.inputs), node, &mut unreported_bytes);
-            recipients.deliver_from_thread(mem::take(&mut output));
+/// The apply stage, with everything that its turns need.
+pub(crate) struct ApplyDriver {
+    pub(crate) stage: ApplyStage<Waiter>,
+    pub(crate) inbox: Receiver<Order<Waiter>>,
+    pub(crate) node: Sender<Work>,
+    pub(crate) recipients: Recipients,
+    pub(crate) env: MemberEnvironment,
+    /// Empty between turns.
+    pub(crate) batch: VecDeque<Order<Waiter>>,
+    pub(crate) unreported_bytes: u64,
+}
+
+impl ApplyDriver {
+    /// Carries out the orders that have gathered, and the work that is due. Returns true after the last commit.
+    pub(crate) fn turn(&mut self, due: &mut Due) -> Result<bool, machine::Fatal> {
+        self.inbox.try_take(&mut self.batch);
+        for order in self.batch.drain(..) {
+            self.stage.push(order);
         }
-        stage.run_due_work(&mut env, &mut output)?;
-        report(mem::take(&mut output.inputs), node, &mut unreported_bytes);
-        recipients.deliver_from_thread(mem::take(&mut output));
-        if stage.has_ended() {
-            stage.last_commit()?;
-            node.send_all([Work::Node(Input::ApplyEnded)]);
-            return Ok(());
+        let activities = Arc::clone(&self.env.activities);
+        let _busy = activities.apply.begin();
+        let mut output = Output::default();
+        while self.stage.step(&mut self.env, &mut output)? {
+            self.deliver(mem::take(&mut output));
         }
-        drop(busy);
-        let deadline = stage.deadline().map(|due| env.instant(due));
-        if inbox.take(&mut arrived, deadline) == Wait::Closed {
-            // The node loop has ended without stopping this stage: another stage has failed, and the member ends.
-            return Ok(());
+        self.stage.run_due_work(&mut self.env, &mut output)?;
+        self.deliver(output);
+        if self.stage.has_ended() {
+            self.stage.last_commit()?;
+            self.node.send_all([Work::Node(Input::ApplyEnded)]);
+            return Ok(true);
         }
-        for order in arrived.drain(..) {
-            stage.push(order);
+        if let Some(deadline) = self.stage.deadline() {
+            due.by(Stage::Apply, self.env.instant(deadline));
         }
+        Ok(false)
+    }
+
+    fn deliver(&mut self, mut output: Output<Waiter>) {
+        report(mem::take(&mut output.inputs), &self.node, &mut self.unreported_bytes);
+        self.recipients.deliver_from_worker(output);
     }
 }
 
@@ -67,7 +75,7 @@ fn report(inputs: Vec<replica::Input>, node: &Sender<Work>, unreported_bytes: &m
             if *unreported_bytes + done.encoded_bytes <= UNREPORTED_BYTES_MAX =>
         {
             *unreported_bytes += done.encoded_bytes;
-            node.send_by_deadline(inputs.into_iter().map(Work::from));
+            node.send_quietly(inputs.into_iter().map(Work::from));
         }
         _ => {
             *unreported_bytes = 0;
@@ -95,9 +103,9 @@ impl Recipients {
         drop(replaced);
     }
 
-    /// Delivers the output from the stage's own thread, after [`report`]. Here it is faster to let the executor wake the waiting tasks; in the
-    /// thread of the node loop it is not.
-    fn deliver_from_thread(&self, output: Output<Waiter>) {
+    /// Delivers the output from a worker, after [`report`]. Here it is faster to let the executor wake the waiting tasks; on a
+    /// single member it is not.
+    fn deliver_from_worker(&self, output: Output<Waiter>) {
         let Output { inputs: _, answers, events, reloaded, jobs, replaced } = output;
         if !answers.is_empty() {
             let waiters = Arc::clone(&self.waiters);

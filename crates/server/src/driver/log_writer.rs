@@ -1,56 +1,81 @@
-//! The thread of the log writer.
+//! The turns of the log writer, on a member that has peers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use raft::Append;
 use replica::Input;
 use stages::LogWriter;
 use stages::log::{LogWork, take_responses};
 
 use super::environment::MemberEnvironment;
+use super::schedule::Stage;
+use super::workers::Due;
 use crate::pipeline::Work;
-use crate::pipeline::mailbox::{Receiver, Sender, Wait};
+use crate::pipeline::mailbox::{Receiver, Sender};
 
-/// Time without a write after which the last commit index is written, although nothing waits for it. A commit index usually follows a
-/// write within this time, and then does not wake the thread.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Time without a write after which the last commit index is written, although nothing waits for it. Under load, the next write takes it
+/// along before.
+pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 
-/// Runs the log writer until the node loop has ended, then closes the log.
-pub(crate) fn run(
-    mut log: LogWriter,
-    inbox: &Receiver<LogWork>,
-    node: &Sender<Work>,
-    mut env: MemberEnvironment,
-) -> Result<(), wal::Error> {
-    let mut batch = VecDeque::new();
-    let mut persisted = Vec::new();
-    let activities = Arc::clone(&env.activities);
-    loop {
+/// The log writer, with everything that its turns need.
+pub(crate) struct LogDriver {
+    pub(crate) log: LogWriter,
+    pub(crate) inbox: Receiver<LogWork>,
+    pub(crate) node: Sender<Work>,
+    pub(crate) env: MemberEnvironment,
+    /// Like `persisted`, it is empty between turns.
+    pub(crate) batch: VecDeque<LogWork>,
+    pub(crate) persisted: Vec<Append>,
+}
+
+impl LogDriver {
+    /// Writes what has gathered, and sends the responses.
+    pub(crate) fn turn(&mut self, node_waker: &Waker, due: &mut Due) -> Result<(), wal::Error> {
+        let activities = Arc::clone(&self.env.activities);
+        self.take_work();
         let busy = activities.wal.begin();
-        log.write(false, &mut env, &mut persisted)?;
+        if self.log.pending_writes() == 0 {
+            self.log.write_staged()?;
+        }
+        self.log.write(false, &mut self.env, &mut self.persisted)?;
         drop(busy);
-        let has_written = !persisted.is_empty();
-        if has_written {
-            let responses = take_responses(&mut persisted);
-            node.send_if_awaited(persisted.drain(..).map(Input::Persisted).map(Work::from));
-            if !responses.is_empty() {
-                env.peers.send(responses);
+        let responses = take_responses(&mut self.persisted);
+        let is_awaited =
+            self.node.send_quietly(self.persisted.drain(..).map(Input::Persisted).map(Work::from));
+        if !responses.is_empty() {
+            self.env.peers.send(responses);
+        }
+        if self.log.has_snapshot_work(&self.env) {
+            if is_awaited {
+                // This worker stays busy with the disk, so another must run the node loop.
+                node_waker.wake_by_ref();
             }
-        }
-        let busy = activities.wal.begin();
-        log.record_snapshot(&mut env)?;
-        drop(busy);
-        let pause_ends = (has_written || log.has_staged()).then(|| Instant::now() + PAUSE);
-        if inbox.take(&mut batch, pause_ends) == Wait::Closed {
-            return log.close();
-        }
-        for work in batch.drain(..) {
-            log.push(work);
-        }
-        if log.pending_writes() == 0 && pause_ends.is_some_and(|end| Instant::now() >= end) {
             let _busy = activities.wal.begin();
-            log.write_staged()?;
+            self.log.record_snapshot(&mut self.env)?;
+        } else if is_awaited {
+            due.now(Stage::Node);
+        }
+        if self.log.has_staged() {
+            due.by(Stage::Log, Instant::now() + PAUSE);
+        }
+        Ok(())
+    }
+
+    /// Writes the remaining work, and closes the log.
+    pub(crate) fn close(mut self) -> Result<(), wal::Error> {
+        self.take_work();
+        self.log.write(false, &mut self.env, &mut self.persisted)?;
+        self.log.record_snapshot(&mut self.env)?;
+        self.log.close()
+    }
+
+    fn take_work(&mut self) {
+        self.inbox.try_take(&mut self.batch);
+        for work in self.batch.drain(..) {
+            self.log.push(work);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The threads of a member. Each has a mailbox.
+//! The threads of a member. Each stage has a mailbox.
 //!
 //! ```text
 //!  rpc tasks ──► node loop ──► log writer ──► apply ──► callers
@@ -8,14 +8,14 @@
 //!                       (bolt commits, raft snapshots, defragmentation)
 //! ```
 //!
-//! The crate `stages` contains the logic of each thread. The modules [`node_loop`], [`log_writer`], [`apply`], [`committer`]
+//! The crate `stages` contains the logic of each stage. The modules [`node_loop`], [`log_writer`], [`apply`], [`committer`]
 //! and [`watching`] run it: they wait for work, pass it to their stage, and deliver the results. [`environment`] gives the
 //! stages the time, and writes log lines and metrics about them. [`activity`] shows whether their threads make progress.
 //! [`wal_space`] allocates and frees WAL segments, so that the log writer does not wait for that.
 //!
 //! Node loop, log writer and apply stage share one thread until the member learns of another member
-//! ([`stages::node`] explains why). Messages to and from other members go through [`crate::pipeline::peers`]. Their
-//! streams are tasks on the node loop's thread.
+//! ([`stages::node`] explains why). From then on, three [`workers`] share them. Messages to and from other members go through
+//! [`crate::pipeline::peers`].
 //!
 //! A stage that fails or panics reports that through [`Failures`] and ends. Then the member stops, because it can no longer trust
 //! its state. The node loop is told too, and ends the other stages. This is also needed while the member is already
@@ -31,8 +31,10 @@ pub(crate) mod environment;
 pub(crate) mod log_writer;
 pub(crate) mod node_loop;
 pub(crate) mod response_memory;
+mod schedule;
 pub(crate) mod wal_space;
 pub(crate) mod watching;
+mod workers;
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -84,15 +86,25 @@ impl Failures {
     ) -> std::io::Result<JoinHandle<()>> {
         let failures = self.clone();
         std::thread::Builder::new().name(stage.to_owned()).spawn(move || {
-            // A panic may leave shared state inconsistent. That is safe here, because the member stops without committing it.
-            let failure = match catch_unwind(AssertUnwindSafe(run)) {
-                Ok(Ok(())) => return,
-                Ok(Err(cause)) => Failure { stage, cause: cause.into() },
-                Err(panic) => Failure::from_panic(stage, &*panic),
-            };
-            // Without a receiver, the member has already ended for another reason.
-            let _ = failures.member.send(failure);
-            failures.node.send_all([Work::Abort]);
+            failures.catch(stage, run);
         })
+    }
+
+    /// Runs work of a stage. If it fails or panics, reports that and returns `None`.
+    fn catch<T, E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+        &self,
+        stage: &'static str,
+        run: impl FnOnce() -> Result<T, E>,
+    ) -> Option<T> {
+        // A panic may leave shared state inconsistent. That is safe here, because the member stops without committing it.
+        let failure = match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(Ok(value)) => return Some(value),
+            Ok(Err(cause)) => Failure { stage, cause: cause.into() },
+            Err(panic) => Failure::from_panic(stage, &*panic),
+        };
+        // Without a receiver, the member has already ended for another reason.
+        let _ = self.member.send(failure);
+        self.node.send_all([Work::Abort]);
+        None
     }
 }

@@ -1,32 +1,31 @@
-//! Thread of the node loop.
+//! The turns of the node loop.
 //!
-//! Once the member learns of another member, the streams from other members are tasks on this thread, which run between the
-//! turns of the node loop, and a turn writes its messages itself. So a message needs one wake-up from socket to socket instead of three with a change
-//! of threads each, and it does not wait for requests of clients. Everything else between members (handshakes, posted
-//! messages, databases, probes) runs on the executor of the client requests.
+//! A single member runs them on one thread. Once the member learns of another member, the node loop moves to the [`workers`]. Each turn then
+//! reads the streams from other members first, and writes its messages itself. So a message needs one wake-up from socket to socket, and it
+//! does not wait for requests of clients. Everything else between members (handshakes, posted messages, databases, probes) runs on the
+//! executor of the client requests.
 
 use std::collections::VecDeque;
-use std::future::{Future as _, poll_fn};
 use std::mem;
 use std::ops::ControlFlow;
-use std::panic::resume_unwind;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
-use std::thread::JoinHandle;
+use std::task::Waker;
+use std::time::Instant;
 
+use peer::Poller;
 use replica::Status;
 use stages::apply::Order;
 use stages::log::LogWork;
-use stages::node::Effect;
+use stages::node::{Effect, Failure};
 use stages::{ApplyStage, LogWriter, NodeLoop};
 use tokio::runtime::Runtime;
-use tokio::task::yield_now;
-use tokio::time::sleep_until;
 
-use super::apply::{self, Recipients};
+use super::apply::{ApplyDriver, Recipients};
 use super::environment::MemberEnvironment;
-use super::{Failures, log_writer};
+use super::log_writer::{LogDriver, PAUSE};
+use super::schedule::Stage;
+use super::workers::Due;
+use super::{Failures, workers};
 use crate::pipeline::mailbox::{Receiver, Sender, mailbox};
 use crate::pipeline::proposals::Outcome;
 use crate::pipeline::proposals::Waiters;
@@ -42,17 +41,14 @@ pub(crate) const INBOX_CAPACITY: usize = 20_000;
 pub(crate) enum NodeFailure {
     /// A stage that runs in this thread failed, or the log lacks entries that this member acknowledged.
     #[error(transparent)]
-    Stage(#[from] stages::node::Failure),
-    /// The thread of a stage cannot be started.
+    Stage(#[from] Failure),
+    /// A worker thread cannot be started.
     #[error("start a thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
-/// The inbox and the thread of a stage.
-type Stage<W> = (Sender<W>, JoinHandle<()>);
-
-/// The node loop, with everything that its thread needs.
-pub(crate) struct NodeThread {
+/// The node loop, with everything that its turns need.
+pub(crate) struct NodeDriver {
     pub(crate) node: NodeLoop<Waiter>,
     pub(crate) inbox: Receiver<Work>,
     /// Sender for the inbox, for the other stages.
@@ -60,17 +56,20 @@ pub(crate) struct NodeThread {
     pub(crate) failures: Failures,
     pub(crate) reads: Arc<Reads>,
     pub(crate) waiters: Arc<Waiters<Outcome>>,
-    /// Recipients of the apply stage's output. They move to its thread once it has one.
+    /// Recipients of the apply stage's output. They move with the stage when it stops running inline.
     pub(crate) recipients: Option<Recipients>,
     pub(crate) env: MemberEnvironment,
-    /// The log writer and the apply stage, once they have threads.
-    pub(crate) stages: Option<(Stage<LogWork>, Stage<Order<Waiter>>)>,
+    pub(crate) poller: Arc<Poller>,
+    /// The inboxes of the log writer and the apply stage, once they do not run inline.
+    pub(crate) stages: Option<(Sender<LogWork>, Sender<Order<Waiter>>)>,
+    /// Those two stages, until the workers take them.
+    pub(crate) detached: Option<(LogDriver, ApplyDriver)>,
     /// Work from the inbox. Like `effects`, it is empty between turns.
     pub(crate) batch: VecDeque<Work>,
     pub(crate) effects: Vec<Effect<Waiter>>,
 }
 
-impl NodeThread {
+impl NodeDriver {
     /// Runs until it is told to stop. Then the state machine makes its last commit and the log is closed. `streams` is the
     /// executor of this thread, for the streams from and to other members.
     pub(crate) fn run(self, streams: Runtime) -> Result<(), NodeFailure> {
@@ -84,17 +83,19 @@ impl NodeThread {
         let activities = Arc::clone(&self.env.activities);
         loop {
             let busy = activities.inline.begin();
-            if self.turn()?.is_break() {
-                return self.finish();
-            }
-            drop(busy);
-            if !self.node.runs_inline() {
-                // As a task, it runs right after a stream has delivered a message. Before the future of `block_on`, tokio would poll
-                // the sockets again.
-                return match streams.block_on(streams.spawn(self.run_beside_streams())) {
-                    Ok(ended) => ended?.finish(),
-                    Err(error) => resume_unwind(error.into_panic()),
-                };
+            // The workers begin with a turn of each stage, so what is due does not matter here.
+            let has_ended = self.turn(&mut Due::default())?.is_break();
+            match self.detached.take() {
+                Some((log, apply)) if has_ended => {
+                    drop(apply);
+                    return Ok(log.close().map_err(Failure::Log)?);
+                }
+                Some(stages) => {
+                    drop(busy);
+                    return Ok(workers::run(self, stages, streams)?);
+                }
+                None if has_ended => return Ok(self.node.finish()?),
+                None => drop(busy),
             }
             let deadline = self.env.instant(self.node.deadline());
             // `self` has a sender for its own inbox, so it is never closed.
@@ -102,34 +103,23 @@ impl NodeThread {
         }
     }
 
-    /// Runs the node loop once there are other members. The tasks of the streams run while the inbox is
-    /// empty, and between two turns. Returns when the node loop has to end.
-    async fn run_beside_streams(mut self) -> Result<Self, NodeFailure> {
-        let mut ticking = pin!(sleep_until(self.env.instant(self.node.deadline()).into()));
-        loop {
-            if !self.inbox.is_empty() {
-                // Let the streams run, however busy the inbox is.
-                yield_now().await;
-            }
-            let awaits_log = self.node.awaits_log();
-            poll_fn(|context| match self.inbox.poll_take(&mut self.batch, awaits_log, context) {
-                Poll::Pending => ticking.as_mut().poll(context),
-                // `self` has a sender for its own inbox, so it is never closed.
-                Poll::Ready(_) => Poll::Ready(()),
-            })
-            .await;
-            if self.turn()?.is_break() {
-                return Ok(self);
-            }
-            let deadline = self.env.instant(self.node.deadline());
-            if ticking.deadline().into_std() != deadline {
-                ticking.as_mut().reset(deadline.into());
-            }
+    /// Reads the streams and runs a turn. `waker` is called for the next input. Returns true when the node loop has ended.
+    pub(crate) fn worker_turn(&mut self, waker: &Waker, due: &mut Due) -> Result<bool, Failure> {
+        self.inbox.unpark();
+        let is_data_left = self.poller.read_ready();
+        self.inbox.try_take(&mut self.batch);
+        if self.turn(due)?.is_break() {
+            return Ok(true);
         }
+        if is_data_left || !self.inbox.park(waker, self.node.awaits_log()) {
+            due.now(Stage::Node);
+        }
+        due.by(Stage::Node, self.env.instant(self.node.deadline()));
+        Ok(false)
     }
 
     /// Handles the batch and its effects. Returns `Break` when the node loop has to end.
-    fn turn(&mut self) -> Result<ControlFlow<()>, NodeFailure> {
+    fn turn(&mut self, due: &mut Due) -> Result<ControlFlow<()>, Failure> {
         self.node.begin_turn(self.env.backlog.is_full());
         for work in self.batch.drain(..) {
             match work {
@@ -143,7 +133,7 @@ impl NodeThread {
         while self.node.step(&mut self.env, &mut self.effects)? {
             let mut effects = mem::take(&mut self.effects);
             for effect in effects.drain(..) {
-                self.carry_out(effect, &mut messages)?;
+                self.carry_out(effect, &mut messages, due);
             }
             self.effects = effects;
         }
@@ -158,7 +148,8 @@ impl NodeThread {
         &mut self,
         effect: Effect<Waiter>,
         outbox: &mut Vec<raft::Message>,
-    ) -> Result<(), NodeFailure> {
+        due: &mut Due,
+    ) {
         match effect {
             Effect::Send(messages) if outbox.is_empty() => *outbox = messages,
             Effect::Send(messages) => outbox.extend(messages),
@@ -167,24 +158,28 @@ impl NodeThread {
                 self.waiters.finish_dropped(request_id, Outcome::Dropped);
             }
             Effect::Status(status) => self.share_status(&status),
-            Effect::Log(work) => match (&self.stages, &work) {
-                (Some(((log, _), _)), LogWork::Commit(_)) => log.send_by_deadline([work]),
-                (Some(((log, _), _)), _) => log.send_all([work]),
-                (None, _) => {}
-            },
+            Effect::Log(work) => {
+                match work {
+                    LogWork::Commit(_) => due.by(Stage::Log, Instant::now() + PAUSE),
+                    LogWork::Write(_) | LogWork::RecordSnapshot(_) => due.now(Stage::Log),
+                }
+                if let Some((log, _)) = &self.stages {
+                    log.send_all([work]);
+                }
+            }
             Effect::Apply(order) => {
-                if let Some((_, (apply, _))) = &self.stages {
+                due.now(Stage::Apply);
+                if let Some((_, apply)) = &self.stages {
                     apply.send_all([order]);
                 }
             }
-            Effect::StartThreads(stages) => self.start_threads(*stages)?,
+            Effect::StartThreads(stages) => self.detach(*stages),
             Effect::Applied(output) => {
                 if let Some(recipients) = &self.recipients {
                     recipients.deliver(output);
                 }
             }
         }
-        Ok(())
     }
 
     fn share_status(&self, status: &Status) {
@@ -200,40 +195,19 @@ impl NodeThread {
         }
     }
 
-    /// Gives log writer and apply stage threads of their own.
-    pub(crate) fn start_threads(
-        &mut self,
-        (log, apply): (LogWriter, ApplyStage<Waiter>),
-    ) -> std::io::Result<()> {
-        let Some(recipients) = self.recipients.take() else { return Ok(()) };
+    /// Prepares the log writer and the apply stage for the workers.
+    pub(crate) fn detach(&mut self, (log, stage): (LogWriter, ApplyStage<Waiter>)) {
+        let Some(recipients) = self.recipients.take() else { return };
         let (log_sender, inbox) = mailbox(usize::MAX);
         let (node, env) = (self.sender.clone(), self.env.clone());
-        let log_thread =
-            self.failures.spawn("wal", move || log_writer::run(log, &inbox, &node, env))?;
+        let log =
+            LogDriver { log, inbox, node, env, batch: VecDeque::new(), persisted: Vec::new() };
         let (apply_sender, inbox) = mailbox(usize::MAX);
-        let (node, env) = (self.sender.clone(), self.env.clone());
-        let apply_thread = self
-            .failures
-            .spawn("apply", move || apply::run(apply, &inbox, &node, &recipients, env))?;
-        self.stages = Some(((log_sender, log_thread), (apply_sender, apply_thread)));
-        Ok(())
+        let (node, env, batch) = (self.sender.clone(), self.env.clone(), VecDeque::new());
+        let apply = ApplyDriver { stage, inbox, node, recipients, env, batch, unreported_bytes: 0 };
+        self.stages = Some((log_sender, apply_sender));
+        self.detached = Some((log, apply));
     }
-
-    /// Ends the stages, the apply stage first. The log is closed even if the last commit fails, because the
-    /// next start begins with it.
-    fn finish(self) -> Result<(), NodeFailure> {
-        if let Some((log, apply)) = self.stages {
-            join_stage(apply);
-            join_stage(log);
-        }
-        Ok(self.node.finish()?)
-    }
-}
-
-/// Closes a stage's inbox and waits for its thread. If the stage failed, it has already reported that.
-fn join_stage<W>((inbox, thread): Stage<W>) {
-    drop(inbox);
-    let _ = thread.join();
 }
 
 /// Logs a change of leader, in the words of etcd's raft.

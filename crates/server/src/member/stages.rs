@@ -21,7 +21,7 @@ use crate::config::{ClusterState, Config};
 use crate::driver::activity::Activities;
 use crate::driver::apply::Recipients;
 use crate::driver::environment::{CallbackState, MemberEnvironment};
-use crate::driver::node_loop::{INBOX_CAPACITY, NodeThread};
+use crate::driver::node_loop::{INBOX_CAPACITY, NodeDriver};
 use crate::driver::response_memory::ResponseMemory;
 use crate::driver::watching::Watching;
 use crate::driver::{Failure, Failures, committer, wal_space};
@@ -226,6 +226,9 @@ impl Member {
             .enable_all()
             .build()
             .map_err(|source| StartError::System { what: "start a runtime", source })?;
+        let poller = peer::Poller::new().map(Arc::new);
+        let poller =
+            poller.map_err(|source| StartError::System { what: "create an epoll", source })?;
         let transport = Transport::with_limits(
             Identity {
                 cluster_id,
@@ -243,6 +246,7 @@ impl Member {
                 snap_dir: Arc::clone(&dirs.snap),
                 metrics: Arc::clone(&metrics.peers),
                 streams: streams.handle().clone(),
+                poller: Arc::clone(&poller),
             },
             peer::SizeLimits::new(&server.memory.limits, server.config.max_request_bytes),
             peers.transport_host(cluster),
@@ -279,7 +283,7 @@ impl Member {
         node.set_limits(log_limits(&limits));
         let stage_error = |source| StartError::System { what: "start a thread", source };
         let own_stages = if has_no_peers { None } else { node.take_stages() };
-        let mut node = NodeThread {
+        let mut node = NodeDriver {
             node,
             inbox: node_inbox,
             sender: node_sender.clone(),
@@ -293,12 +297,14 @@ impl Member {
                 executor: tokio::runtime::Handle::current(),
             }),
             env: env.clone(),
+            poller,
             stages: None,
+            detached: None,
             batch: VecDeque::new(),
             effects: Vec::new(),
         };
         if let Some(stages) = own_stages {
-            node.start_threads(*stages).map_err(stage_error)?;
+            node.detach(*stages);
         }
         let snap_dir = Arc::clone(&dirs.snap);
         let committer = Committer::new(backend.clone(), dirs.snap, config.snapshot_catchup_entries);

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::Waker;
 use std::time::Instant;
 
 /// The sending side; clones share the queue.
@@ -48,11 +48,9 @@ struct State<T> {
     /// Size of the items that came through [`Sender::send`].
     bytes: usize,
     is_receiver_waiting: bool,
-    /// Whether the receiver's wait ends by itself.
-    has_deadline: bool,
-    /// Whether the receiver waits for the items of [`Sender::send_if_awaited`].
+    /// See [`Receiver::park`].
     is_awaiting: bool,
-    /// Waker of a receiver that is a task. Without one, the receiver blocks its thread.
+    /// Waker of a receiver that has no thread of its own. Without one, the receiver blocks its thread.
     task: Option<Waker>,
     is_receiver_gone: bool,
     senders: usize,
@@ -96,8 +94,7 @@ pub(crate) fn sized_mailbox<T>(
             queue: VecDeque::new(),
             bytes: 0,
             is_receiver_waiting: false,
-            has_deadline: false,
-            is_awaiting: true,
+            is_awaiting: false,
             task: None,
             is_receiver_gone: false,
             senders: 1,
@@ -147,32 +144,21 @@ impl<T> Sender<T> {
     /// Queues all items, even beyond the capacity. For results of work that the receiver has handed out itself, which limits
     /// their number, and for rare requests that must not be refused. Does nothing if the receiver is gone.
     pub(crate) fn send_all(&self, items: impl IntoIterator<Item = T>) {
-        self.send_and_wake_if(items, |_| true);
-    }
-
-    /// Like [`Sender::send_all`], for items that can wait: a receiver that waits with a deadline is not woken for them.
-    pub(crate) fn send_by_deadline(&self, items: impl IntoIterator<Item = T>) {
-        self.send_and_wake_if(items, |state| !state.has_deadline);
-    }
-
-    /// Like [`Sender::send_all`], but does not wake a receiver that has told [`Receiver::poll_take`] that these items can wait.
-    pub(crate) fn send_if_awaited(&self, items: impl IntoIterator<Item = T>) {
-        self.send_and_wake_if(items, |state| state.is_awaiting);
-    }
-
-    fn send_and_wake_if(
-        &self,
-        items: impl IntoIterator<Item = T>,
-        wakes: impl FnOnce(&State<T>) -> bool,
-    ) {
         let mut state = self.shared.lock();
-        if state.is_receiver_gone {
-            return;
-        }
-        state.queue.extend(items);
-        if wakes(&state) {
+        if !state.is_receiver_gone {
+            state.queue.extend(items);
             self.wake(state);
         }
+    }
+
+    /// Like [`Sender::send_all`], but wakes nobody: the receiver finds the items with the next others, or at its own deadline. Returns
+    /// whether the receiver has [parked](Receiver::park) with `is_awaiting`.
+    pub(crate) fn send_quietly(&self, items: impl IntoIterator<Item = T>) -> bool {
+        let mut state = self.shared.lock();
+        if !state.is_receiver_gone {
+            state.queue.extend(items);
+        }
+        state.is_receiver_waiting && state.is_awaiting && !state.queue.is_empty()
     }
 
     /// Whether the receiver waits for items, and has worked off all earlier ones.
@@ -219,7 +205,7 @@ impl<T> Receiver<T> {
             if state.senders == 0 {
                 return Wait::Closed;
             }
-            (state.is_receiver_waiting, state.has_deadline) = (true, deadline.is_some());
+            state.is_receiver_waiting = true;
             state = match deadline {
                 None => self.shared.arrived.wait(state).unwrap_or_else(PoisonError::into_inner),
                 Some(deadline) => {
@@ -240,35 +226,27 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Like [`Receiver::take`], for a receiver that is a task. The caller must have a deadline of its own.
-    /// [`Sender::send_if_awaited`] wakes the task only if `is_awaiting` is set.
-    pub(crate) fn poll_take(
-        &self,
-        into: &mut VecDeque<T>,
-        is_awaiting: bool,
-        context: &Context<'_>,
-    ) -> Poll<Wait> {
+    /// Takes all items, without waiting.
+    pub(crate) fn try_take(&self, into: &mut VecDeque<T>) {
         debug_assert!(into.is_empty(), "the last batch is worked off before the next is taken");
-        let mut state = self.shared.lock();
-        if !state.queue.is_empty() {
-            state.take_all(into);
-            return Poll::Ready(Wait::Ready);
-        }
-        if state.senders == 0 {
-            return Poll::Ready(Wait::Closed);
-        }
-        (state.is_receiver_waiting, state.has_deadline) = (true, true);
-        state.is_awaiting = is_awaiting;
-        match &mut state.task {
-            Some(task) => task.clone_from(context.waker()),
-            none => *none = Some(context.waker().clone()),
-        }
-        Poll::Pending
+        self.shared.lock().take_all(into);
     }
 
-    /// Whether nothing is queued.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.shared.lock().queue.is_empty()
+    /// Makes the next item call `waker`. Returns false instead if there are items already. `is_awaiting` is for
+    /// [`Sender::send_quietly`].
+    pub(crate) fn park(&self, waker: &Waker, is_awaiting: bool) -> bool {
+        let mut state = self.shared.lock();
+        if !state.queue.is_empty() {
+            return false;
+        }
+        (state.is_receiver_waiting, state.is_awaiting) = (true, is_awaiting);
+        state.task.get_or_insert_with(|| waker.clone());
+        true
+    }
+
+    /// Undoes [`Receiver::park`].
+    pub(crate) fn unpark(&self) {
+        self.shared.lock().is_receiver_waiting = false;
     }
 }
 
@@ -285,30 +263,9 @@ impl<T> Drop for Receiver<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
     use std::time::Duration;
 
     use super::*;
-
-    #[test]
-    fn items_that_can_wait_wake_only_a_receiver_without_a_deadline() {
-        for limit in [None, Some(Duration::from_millis(50))] {
-            let (sender, receiver) = mailbox(10);
-            let deadline = limit.map(|limit| Instant::now() + limit);
-            let taking = std::thread::spawn(move || {
-                let mut batch = VecDeque::new();
-                while receiver.take(&mut batch, deadline) == Wait::TimedOut {}
-                (batch, Instant::now())
-            });
-            while !sender.is_receiver_idle() && deadline.is_none_or(|due| Instant::now() < due) {
-                std::thread::yield_now();
-            }
-            sender.send_by_deadline([7]);
-            let (batch, taken) = taking.join().unwrap();
-            assert_eq!(batch, [7]);
-            assert!(deadline.is_none_or(|due| taken >= due));
-        }
-    }
 
     #[test]
     fn mailbox_wakes_waiting_receiver_after_an_empty_send() {
@@ -326,32 +283,18 @@ mod tests {
         assert_eq!(taken.join().unwrap(), [7]);
     }
 
-    #[tokio::test]
-    async fn mailbox_wakes_receiver_that_is_a_task() {
+    #[test]
+    fn parked_receiver_is_not_woken_by_quiet_items() {
         let (sender, receiver) = mailbox(10);
         let mut batch = VecDeque::new();
-        let mut take =
-            async || poll_fn(|context| receiver.poll_take(&mut batch, true, context)).await;
-        let (waited, sent) = tokio::join!(biased; take(), async { sender.send(7) });
-        assert_eq!((waited, sent), (Wait::Ready, Ok(())));
-        batch.clear();
-        let leaving = std::thread::spawn(|| drop(sender));
-        let waited = poll_fn(|context| receiver.poll_take(&mut batch, true, context)).await;
-        assert_eq!(waited, Wait::Closed);
-        leaving.join().unwrap();
-    }
-
-    #[test]
-    fn send_if_awaited_wakes_only_a_task_that_asked_for_it() {
-        let (sender, receiver) = mailbox(10);
-        let (mut batch, context) = (VecDeque::new(), Context::from_waker(Waker::noop()));
         for is_awaiting in [false, true] {
-            assert!(receiver.poll_take(&mut batch, is_awaiting, &context).is_pending());
-            sender.send_if_awaited([1]);
-            assert_eq!(sender.shared.lock().task.is_none(), is_awaiting);
+            assert!(receiver.park(Waker::noop(), is_awaiting));
+            assert_eq!(sender.send_quietly([1]), is_awaiting);
+            assert!(sender.shared.lock().task.is_some());
             sender.send(2).unwrap();
-            assert!(sender.shared.lock().task.is_none(), "other items always wake it");
-            assert!(receiver.poll_take(&mut batch, is_awaiting, &context).is_ready());
+            assert!(sender.shared.lock().task.is_none(), "other items wake it");
+            assert!(!receiver.park(Waker::noop(), is_awaiting));
+            receiver.try_take(&mut batch);
             assert_eq!(mem::take(&mut batch), [1, 2]);
         }
     }

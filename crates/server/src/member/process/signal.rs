@@ -149,7 +149,7 @@ pub fn handle_other_signals(print: fn(&str)) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns the state of each thread, as far as the system shows it: `thread 7 "apply": S futex_wait_queue`.
+/// Returns the state of each thread, as far as the system shows it: `thread 7 "commit": S futex_wait_queue`.
 fn threads() -> String {
     let mut text = "SIGQUIT: quit\n".to_owned();
     for task in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {

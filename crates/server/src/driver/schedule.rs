@@ -1,0 +1,303 @@
+//! Decides which worker thread runs which stage, and when a thread must be woken. It has no threads or clock of its own.
+//!
+//! A worker asks for its [`Action`] each time it has finished one. The rules:
+//!
+//! 1. One worker at a time runs a stage.
+//! 2. A worker starts a stage that can wait for the disk only if another worker polls or runs the node loop. So heartbeats and votes
+//!    never wait for the disk, and with a worker for each stage, neither does one stage wait for another.
+//! 3. A worker that has nothing to do polls, unless the node loop is running: then it sleeps, and the node loop's worker polls between
+//!    its turns. Otherwise each message to a busy member would wake a thread for nothing.
+//!
+//! Under light load, two workers poll, and the one that receives a message does all the work that follows from it. Under heavy load,
+//! one worker tends to stay with the node loop and wakes the others.
+
+use std::time::Instant;
+
+/// The stages that workers run, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Node,
+    Log,
+    Apply,
+}
+
+impl Stage {
+    pub(crate) const ALL: [Self; 3] = [Self::Node, Self::Log, Self::Apply];
+}
+
+/// What a worker does next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Action {
+    Run(Stage),
+    /// Wait in the poller.
+    Poll,
+    /// Take the poller's events without waiting.
+    Peek,
+    /// Wait until another thread wakes this one.
+    Sleep,
+    Exit,
+}
+
+/// The kind of worker that the caller must wake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Wake {
+    Nobody,
+    Poller,
+    Sleeper,
+}
+
+/// See the [module's documentation](self).
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Schedule {
+    stages: [StageState; 3],
+    /// Workers whose action is `Poll` or `Peek`. All begin as if they had polled.
+    pollers: usize,
+    sleepers: usize,
+    /// A worker was woken and none has returned from a wait since. That worker wakes the next if needed.
+    is_waking: bool,
+    /// When the poller's alarm goes off.
+    alarm: Option<Instant>,
+    is_stopped: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct StageState {
+    is_due: bool,
+    is_running: bool,
+    /// When the stage becomes due by itself.
+    deadline: Option<Instant>,
+}
+
+impl Schedule {
+    /// Returns a schedule in which all stages are due. The first call of each worker reports [`Action::Peek`] as finished.
+    pub(crate) fn new() -> Self {
+        let stage = StageState { is_due: true, ..StageState::default() };
+        Self { stages: [stage; 3], pollers: Stage::ALL.len(), ..Self::default() }
+    }
+
+    /// Notes that a stage has work. For a worker that calls [`Schedule::next`] afterwards.
+    pub(crate) fn set_due(&mut self, stage: Stage) {
+        self.stages[stage as usize].is_due = true;
+    }
+
+    /// Notes that the node loop has work. For any thread.
+    pub(crate) fn wake_node(&mut self) -> Wake {
+        self.set_due(Stage::Node);
+        if self.is_node_running() || self.is_waking {
+            return Wake::Nobody;
+        }
+        self.is_waking = true;
+        if self.pollers > 0 { Wake::Poller } else { Wake::Sleeper }
+    }
+
+    /// Makes a stage due at `deadline`, unless it runs before.
+    pub(crate) fn set_deadline(&mut self, stage: Stage, deadline: Instant) {
+        let current = &mut self.stages[stage as usize].deadline;
+        *current = Some(current.map_or(deadline, |current| current.min(deadline)));
+    }
+
+    /// Handles the poller's alarm.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.alarm = None;
+        for stage in &mut self.stages {
+            stage.is_due |= stage.deadline.take_if(|deadline| *deadline <= now).is_some();
+        }
+    }
+
+    /// Returns the time to which the caller must set the alarm, if any. An alarm that is too early stays: most deadlines move with each
+    /// request.
+    pub(crate) fn next_alarm(&mut self) -> Option<Instant> {
+        let first = self.stages.iter().filter_map(|stage| stage.deadline).min()?;
+        self.alarm.is_none_or(|alarm| first < alarm).then(|| *self.alarm.insert(first))
+    }
+
+    /// Ends the workers. The caller wakes all sleepers; pollers wake one another.
+    pub(crate) fn stop(&mut self) {
+        self.is_stopped = true;
+    }
+
+    /// Returns the next action of a worker that has finished one, and whom it must wake first.
+    pub(crate) fn next(&mut self, finished: Action) -> (Action, Wake) {
+        match finished {
+            Action::Run(stage) => self.stages[stage as usize].is_running = false,
+            Action::Poll | Action::Peek => {
+                (self.pollers, self.is_waking) = (self.pollers - 1, false)
+            }
+            Action::Sleep => (self.sleepers, self.is_waking) = (self.sleepers - 1, false),
+            Action::Exit => {}
+        }
+        if self.is_stopped {
+            return (Action::Exit, Wake::Poller);
+        }
+        let action = self.choose(finished);
+        match action {
+            Action::Run(stage) => {
+                self.stages[stage as usize] =
+                    StageState { is_running: true, ..StageState::default() };
+            }
+            Action::Poll | Action::Peek => self.pollers += 1,
+            Action::Sleep => self.sleepers += 1,
+            Action::Exit => {}
+        }
+        if action == Action::Peek || self.is_waking || self.first_runnable().is_none() {
+            return (action, Wake::Nobody);
+        }
+        self.is_waking = true;
+        (action, if self.sleepers > 0 { Wake::Sleeper } else { Wake::Poller })
+    }
+
+    fn choose(&self, finished: Action) -> Action {
+        let has_polled = matches!(finished, Action::Poll | Action::Peek);
+        match self.first_runnable() {
+            // Read the streams, however busy the inbox is.
+            Some(Stage::Node) if self.pollers == 0 && !has_polled => Action::Peek,
+            Some(Stage::Node) => Action::Run(Stage::Node),
+            Some(stage) if self.pollers > 0 || self.is_node_running() => Action::Run(stage),
+            None if self.is_node_running() => Action::Sleep,
+            Some(_) | None => Action::Poll,
+        }
+    }
+
+    fn first_runnable(&self) -> Option<Stage> {
+        let mut stages = Stage::ALL.into_iter().zip(self.stages);
+        stages.find(|(_, state)| state.is_due && !state.is_running).map(|(stage, _)| stage)
+    }
+
+    fn is_node_running(&self) -> bool {
+        self.stages[Stage::Node as usize].is_running
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// The workers, with the wake-ups that have not arrived yet.
+    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+    struct Model {
+        schedule: Schedule,
+        workers: [Action; 3],
+        has_poller_event: bool,
+        /// Sleepers that were notified. A condition variable forgets a notification that finds none.
+        notified: usize,
+    }
+
+    impl Model {
+        fn new() -> Self {
+            let workers = [Action::Peek; 3];
+            Self { schedule: Schedule::new(), workers, has_poller_event: false, notified: 0 }
+        }
+
+        fn wake(&mut self, wake: Wake) {
+            self.has_poller_event |= wake == Wake::Poller;
+            self.notified += usize::from(wake == Wake::Sleeper);
+            self.notified = self.notified.min(self.schedule.sleepers);
+        }
+
+        fn finish(&self, worker: usize, due: &[Stage]) -> Self {
+            let mut next = self.clone();
+            match self.workers[worker] {
+                Action::Poll | Action::Peek => next.has_poller_event = false,
+                Action::Sleep => next.notified = next.notified.saturating_sub(1),
+                Action::Run(_) | Action::Exit => {}
+            }
+            due.iter().for_each(|stage| next.schedule.set_due(*stage));
+            let (action, wake) = next.schedule.next(self.workers[worker]);
+            next.workers[worker] = action;
+            next.workers.sort_unstable();
+            next.wake(wake);
+            next
+        }
+
+        /// Lets the workers run without new work, while the stages in `hung` never finish.
+        fn settle(mut self, hung: &[Stage]) -> Self {
+            for _ in 0..100 {
+                let can_finish = |action: &Action| match action {
+                    Action::Run(stage) => !hung.contains(stage),
+                    Action::Poll => self.has_poller_event,
+                    Action::Peek => true,
+                    Action::Sleep => self.notified > 0,
+                    Action::Exit => false,
+                };
+                let Some(worker) = self.workers.iter().position(can_finish) else { return self };
+                self = self.finish(worker, &[]);
+            }
+            panic!("the workers never rest: {self:?}");
+        }
+    }
+
+    #[test]
+    fn no_stage_waits_for_another_in_any_reachable_state() {
+        use Stage::{Apply, Log, Node};
+        let subsets: Vec<Vec<Stage>> = (0..8)
+            .map(|bits| {
+                Stage::ALL.into_iter().filter(|stage| bits >> *stage as usize & 1 == 1).collect()
+            })
+            .collect();
+        let (mut seen, mut open) = (BTreeSet::new(), vec![Model::new()]);
+        while let Some(model) = open.pop() {
+            if !seen.insert(model.clone()) {
+                continue;
+            }
+            for stage in Stage::ALL {
+                assert!(
+                    model.workers.iter().filter(|action| **action == Action::Run(stage)).count()
+                        <= 1
+                );
+            }
+            for hung in [&[][..], &[Log], &[Apply], &[Log, Apply]] {
+                let settled = model.clone().settle(hung);
+                assert_eq!(settled.schedule.first_runnable(), None, "{model:?}, {hung:?}");
+                assert!(settled.workers.contains(&Action::Poll), "{model:?}, {hung:?}");
+                assert!(!settled.workers.contains(&Action::Run(Node)));
+            }
+            let mut stopped = model.clone();
+            stopped.schedule.stop();
+            (stopped.notified, stopped.has_poller_event) = (stopped.schedule.sleepers, true);
+            assert_eq!(stopped.settle(&[]).workers, [Action::Exit; 3], "{model:?}");
+
+            let mut woken = model.clone();
+            let wake = woken.schedule.wake_node();
+            woken.wake(wake);
+            open.push(woken);
+            // Any wait may end at any time, and any action may make any stages due.
+            open.extend(
+                (0..3)
+                    .flat_map(|worker| subsets.iter().map(move |due| (worker, due)))
+                    .map(|(worker, due)| model.finish(worker, due)),
+            );
+        }
+        assert!(seen.len() > 100);
+    }
+
+    #[test]
+    fn append_and_commit_on_an_idle_follower_wake_no_second_thread() {
+        let mut schedule = Schedule::new();
+        schedule.stages = Default::default();
+        for stage in [Stage::Log, Stage::Apply] {
+            schedule.set_due(Stage::Node);
+            assert_eq!(schedule.next(Action::Poll), (Action::Run(Stage::Node), Wake::Nobody));
+            schedule.set_due(stage);
+            assert_eq!(schedule.next(Action::Run(Stage::Node)), (Action::Run(stage), Wake::Nobody));
+            assert_eq!(schedule.next(Action::Run(stage)), (Action::Poll, Wake::Nobody));
+        }
+    }
+
+    #[test]
+    fn alarm_is_set_for_the_first_deadline() {
+        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        let [early, late] = [1, 2].map(|seconds| now + Duration::from_secs(seconds));
+        schedule.set_deadline(Stage::Node, late);
+        assert_eq!(schedule.next_alarm(), Some(late));
+        schedule.set_deadline(Stage::Apply, early);
+        schedule.set_deadline(Stage::Apply, late);
+        assert_eq!([schedule.next_alarm(), schedule.next_alarm()], [Some(early), None]);
+        schedule.expire(early);
+        assert_eq!(schedule.first_runnable(), Some(Stage::Apply));
+        assert_eq!(schedule.next_alarm(), Some(late));
+    }
+}

@@ -1,0 +1,216 @@
+//! The worker threads of a member that has peers. They share the node loop, the log writer and the apply stage.
+//!
+//! Waking a thread costs about as much as applying a put. So a stage has no thread of its own: the worker whose turn has made work for
+//! another stage runs that stage next, while a second worker waits for messages. This is the Leader/Followers pattern;
+//! [`super::schedule`] has its rules.
+//!
+//! Each stage is behind a lock, which only the worker that runs it takes. The schedule's lock is never held during a turn.
+//!
+//! A stage that fails is reported and dropped, and the node loop is told to end. The worker that ends the node loop closes the other
+//! two stages, after their current turns.
+
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::thread;
+use std::time::Instant;
+
+use peer::Poller;
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+
+use super::Failures;
+use super::apply::ApplyDriver;
+use super::log_writer::LogDriver;
+use super::node_loop::NodeDriver;
+use super::schedule::{Action, Schedule, Stage, Wake};
+
+/// The work that a turn leaves for the stages.
+#[derive(Debug, Default)]
+pub(crate) struct Due {
+    now: [bool; 3],
+    deadlines: [Option<Instant>; 3],
+    is_alarm: bool,
+}
+
+impl Due {
+    pub(crate) fn now(&mut self, stage: Stage) {
+        self.now[stage as usize] = true;
+    }
+
+    /// The stage must run by `deadline`. A turn of the stage clears its deadline.
+    pub(crate) fn by(&mut self, stage: Stage, deadline: Instant) {
+        self.deadlines[stage as usize] = Some(deadline);
+    }
+}
+
+/// The schedule, and the two places where workers wait. As a [`Waker`], it makes the node loop due.
+#[derive(Debug)]
+struct Scheduler {
+    schedule: Mutex<Schedule>,
+    sleeping: Condvar,
+    poller: Arc<Poller>,
+}
+
+impl Scheduler {
+    /// Returns a worker's next action. Sleeps if there is none.
+    fn next(&self, finished: Action, due: &Due) -> io::Result<Action> {
+        let mut schedule = lock(&self.schedule);
+        for stage in Stage::ALL {
+            if due.now[stage as usize] {
+                schedule.set_due(stage);
+            }
+            if let Some(deadline) = due.deadlines[stage as usize] {
+                schedule.set_deadline(stage, deadline);
+            }
+        }
+        if due.is_alarm {
+            schedule.expire(Instant::now());
+        }
+        let (mut action, mut wake) = schedule.next(finished);
+        // Under the lock, so that a later time cannot overwrite an earlier one.
+        if let Some(alarm) = schedule.next_alarm() {
+            self.poller.set_alarm(alarm.saturating_duration_since(Instant::now()))?;
+        }
+        while action == Action::Sleep {
+            schedule = self.sleeping.wait(schedule).unwrap_or_else(PoisonError::into_inner);
+            (action, wake) = schedule.next(Action::Sleep);
+        }
+        drop(schedule);
+        self.wake_worker(wake);
+        Ok(action)
+    }
+
+    fn wake_worker(&self, wake: Wake) {
+        match wake {
+            Wake::Nobody => {}
+            Wake::Poller => self.poller.wake(),
+            Wake::Sleeper => self.sleeping.notify_one(),
+        }
+    }
+
+    fn stop(&self) {
+        lock(&self.schedule).stop();
+        self.sleeping.notify_all();
+        self.poller.wake();
+    }
+}
+
+impl std::task::Wake for Scheduler {
+    fn wake(self: Arc<Self>) {
+        let wake = lock(&self.schedule).wake_node();
+        self.wake_worker(wake);
+    }
+}
+
+/// The state that the workers share. A stage is `None` once it has ended.
+struct Workers {
+    scheduler: Arc<Scheduler>,
+    node_waker: Waker,
+    node: Mutex<Option<NodeDriver>>,
+    log: Mutex<Option<LogDriver>>,
+    apply: Mutex<Option<ApplyDriver>>,
+    failures: Failures,
+}
+
+/// Runs the stages until the node loop ends. The calling thread runs the tasks of `streams` meanwhile.
+pub(crate) fn run(
+    node: NodeDriver,
+    (log, apply): (LogDriver, ApplyDriver),
+    streams: &Runtime,
+) -> io::Result<()> {
+    let scheduler = Arc::new(Scheduler {
+        schedule: Mutex::new(Schedule::new()),
+        sleeping: Condvar::new(),
+        poller: Arc::clone(&node.poller),
+    });
+    let workers = &Workers {
+        node_waker: Waker::from(Arc::clone(&scheduler)),
+        scheduler,
+        failures: node.failures.clone(),
+        node: Mutex::new(Some(node)),
+        log: Mutex::new(Some(log)),
+        apply: Mutex::new(Some(apply)),
+    };
+    thread::scope(|scope| {
+        // Closed when the last worker has ended.
+        let (running, mut ended) = mpsc::channel::<()>(1);
+        for _ in Stage::ALL {
+            let running = running.clone();
+            let started =
+                thread::Builder::new().name("node".to_owned()).spawn_scoped(scope, move || {
+                    workers.failures.catch("node", || workers.work());
+                    workers.finish();
+                    drop(running);
+                });
+            started.inspect_err(|_| workers.scheduler.stop())?;
+        }
+        drop(running);
+        streams.block_on(ended.recv());
+        Ok(())
+    })
+}
+
+impl Workers {
+    fn work(&self) -> io::Result<()> {
+        let (mut action, mut due) = (Action::Peek, Due::default());
+        loop {
+            action = self.scheduler.next(action, &due)?;
+            due = Due::default();
+            match action {
+                Action::Run(Stage::Node) => {
+                    let has_ended = self.turn("node", &self.node, |node| {
+                        node.worker_turn(&self.node_waker, &mut due)
+                    });
+                    if has_ended {
+                        return Ok(());
+                    }
+                }
+                Action::Run(Stage::Log) => {
+                    self.turn("wal", &self.log, |log| {
+                        log.turn(&self.node_waker, &mut due).map(|()| false)
+                    });
+                }
+                Action::Run(Stage::Apply) => {
+                    self.turn("apply", &self.apply, |apply| apply.turn(&mut due));
+                }
+                Action::Poll | Action::Peek => {
+                    let polled = self.scheduler.poller.wait(action == Action::Poll)?;
+                    due.now[Stage::Node as usize] = polled.is_readable;
+                    due.is_alarm = polled.is_alarm;
+                }
+                Action::Sleep | Action::Exit => return Ok(()),
+            }
+        }
+    }
+
+    /// Runs a turn, which returns true if the stage has ended. Drops a stage that has ended or failed, and then returns true.
+    fn turn<S, E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+        &self,
+        name: &'static str,
+        stage: &Mutex<Option<S>>,
+        turn: impl FnOnce(&mut S) -> Result<bool, E>,
+    ) -> bool {
+        let mut stage = lock(stage);
+        let has_ended = stage.as_mut().and_then(|stage| self.failures.catch(name, || turn(stage)));
+        if has_ended != Some(false) {
+            *stage = None;
+        }
+        stage.is_none()
+    }
+
+    /// Stops the workers and ends the stages. The log is closed even if the last commit has failed, because the next start begins with it.
+    fn finish(&self) {
+        self.scheduler.stop();
+        *lock(&self.node) = None;
+        *lock(&self.apply) = None;
+        if let Some(log) = lock(&self.log).take() {
+            self.failures.catch("wal", || log.close());
+        }
+    }
+}
+
+/// Ignores poisoning: turns catch their panics, and any other panic stops the member.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
