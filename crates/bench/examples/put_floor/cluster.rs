@@ -4,24 +4,21 @@
 //! client ─► any member ─ PUT ─► leader ─ APPEND ─► followers ─ ACK ─► leader ─ COMMIT ─► followers ─► client
 //! ```
 //!
-//! A member has one thread for all its sockets and one for its log, because heartbeats must not wait for a disk. As in retcd, a
-//! follower's log thread sends the acknowledgement, and the leader's log thread wakes the socket thread only if a follower is ahead.
-//! The first byte of a
-//! message is its kind, and the second the member that has the client.
+//! A member has a single thread for its sockets and its log, so that no hand-off counts. A real member needs a second thread that stands by,
+//! because heartbeats must not wait for a disk. The first byte of a message is its kind, and the second the member that has the client.
 
+use std::fs::File;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd as _;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use mio::unix::SourceFd;
-use mio::{Events, Interest, Poll, Token, Waker};
+use mio::{Events, Interest, Poll, Token};
 
-use super::{Served, Thread, cpu_time, prepare_file, socket_pair, write_log};
+use super::{Served, Thread, cpu_time, prepare_file, socket_pair, write_record};
 
 pub(super) const PUT: u8 = 1;
 const APPEND: u8 = 2;
@@ -43,10 +40,8 @@ struct Member {
     /// The followers, or the leader.
     peers: Vec<TcpStream>,
     request_bytes: usize,
-    log: mpsc::Sender<Vec<u8>>,
-    written: mpsc::Receiver<Vec<u8>>,
-    /// Whether a follower is ahead of the leader's log, so that the next write must wake the leader.
-    awaits_log: Arc<AtomicBool>,
+    log: File,
+    log_bytes: u64,
     /// On the leader: the entries that each token has acknowledged, and those that are committed.
     acknowledged: [u64; LOG + 1],
     committed: u64,
@@ -58,37 +53,10 @@ pub(super) fn start(members: [Served; 3], request_bytes: usize) -> Result<Vec<Th
     let peers = [vec![first.0, second.0], vec![first.1], vec![second.1]];
     let mut threads = Vec::new();
     for (id, (served, peers)) in (LEADER..).zip(members.into_iter().zip(peers)) {
-        let (file, poll) = (prepare_file()?, Poll::new()?);
-        let waker = Waker::new(poll.registry(), Token(LOG))?;
-        let ((log, entries), (report, written)) = (mpsc::channel(), mpsc::channel());
-        let (leader, awaits_log) = (peers[0].try_clone()?, Arc::new(AtomicBool::new(false)));
-        let is_awaited = Arc::clone(&awaits_log);
-        threads.push(thread::spawn(move || {
-            write_log(&file, &entries, |mut entry| {
-                entry.truncate(SHORT_BYTES);
-                entry[0] = ACK;
-                if id != LEADER {
-                    return Ok((&leader).write_all(&entry)?);
-                }
-                report.send(entry)?;
-                if is_awaited.swap(false, SeqCst) {
-                    waker.wake()?;
-                }
-                Ok(())
-            })
-        }));
-        let (acknowledged, committed) = ([0; LOG + 1], 0);
-        let member = Member {
-            id,
-            served,
-            peers,
-            request_bytes,
-            log,
-            written,
-            awaits_log,
-            acknowledged,
-            committed,
-        };
+        let (log, poll) = (prepare_file()?, Poll::new()?);
+        let (log_bytes, acknowledged, committed) = (0, [0; LOG + 1], 0);
+        let member =
+            Member { id, served, peers, request_bytes, log, log_bytes, acknowledged, committed };
         threads.push(thread::spawn(move || member.run(poll)));
     }
     Ok(threads)
@@ -108,9 +76,6 @@ impl Member {
         loop {
             poll.poll(&mut events, None)?;
             for Token(from) in events.iter().map(mio::event::Event::token) {
-                if from == LOG {
-                    continue;
-                }
                 let socket = self.peers.get_mut(from).unwrap_or(&mut self.served.client);
                 match socket.read(&mut buffer) {
                     Ok(0) => return Ok(cpu_time()?.saturating_sub(begin)),
@@ -122,7 +87,6 @@ impl Member {
                     self.handle(from, message)?;
                 }
             }
-            self.acknowledge_written()?;
         }
     }
 
@@ -132,15 +96,11 @@ impl Member {
         (received.len() >= bytes).then(|| received.drain(..bytes).collect())
     }
 
-    fn acknowledge_written(&mut self) -> Result<()> {
-        while self.acknowledged.iter().any(|count| *count > self.acknowledged[LOG]) {
-            // Set the flag before checking the channel, so that no wake-up is lost.
-            self.awaits_log.swap(true, SeqCst);
-            let Ok(entry) = self.written.try_recv() else { break };
-            self.awaits_log.store(false, SeqCst);
-            self.handle(LOG, entry)?;
-        }
-        Ok(())
+    fn write_and_acknowledge(&mut self, mut entry: Vec<u8>) -> Result<()> {
+        write_record(&self.log, &mut self.log_bytes, &entry)?;
+        entry.truncate(SHORT_BYTES);
+        entry[0] = ACK;
+        if self.id == LEADER { self.handle(LOG, entry) } else { self.send(&entry) }
     }
 
     fn handle(&mut self, from: usize, mut message: Vec<u8>) -> Result<()> {
@@ -152,9 +112,9 @@ impl Member {
             PUT => {
                 message[0] = APPEND;
                 self.send(&message)?;
-                Ok(self.log.send(message)?)
+                self.write_and_acknowledge(message)
             }
-            APPEND => Ok(self.log.send(message)?),
+            APPEND => self.write_and_acknowledge(message),
             ACK => {
                 self.acknowledged[from] += 1;
                 if self.acknowledged.iter().filter(|count| **count > self.committed).count() < 2 {

@@ -164,12 +164,17 @@ fn write_log(
     let begin = cpu_time()?;
     let mut offset = 0;
     for request in requests {
-        file.write_all_at(&request, offset % FILE_BYTES as u64)?;
-        offset += request.len() as u64;
-        file.sync_data()?;
+        write_record(file, &mut offset, &request)?;
         written(request)?;
     }
     Ok(cpu_time()?.saturating_sub(begin))
+}
+
+/// Writes and syncs a record, and advances the offset.
+fn write_record(file: &File, offset: &mut u64, record: &[u8]) -> Result<()> {
+    file.write_all_at(record, *offset % FILE_BYTES as u64)?;
+    *offset += record.len() as u64;
+    Ok(file.sync_data()?)
 }
 
 /// Returns the CPU time of this thread.
