@@ -33,7 +33,7 @@ const EVENTS_MAX: usize = 32;
 const BUFFER_BYTES: usize = 64 * 1024;
 const ZERO: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 
-/// See the [module's documentation](self).
+/// Waits for the streams from other members, for a wake-up, or for an alarm. Several threads may wait at once.
 #[derive(Debug)]
 pub struct Poller {
     epoll: OwnedFd,
@@ -45,7 +45,7 @@ pub struct Poller {
     streams: Mutex<Streams>,
 }
 
-/// What ended a [`Poller::wait`]. Neither is set after [`Poller::wake`].
+/// The events that ended a [`Poller::wait`]. Neither is set after [`Poller::wake`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Polled {
     /// [`Poller::read_ready`] has work.

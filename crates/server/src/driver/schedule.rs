@@ -25,7 +25,7 @@ impl Stage {
     pub(crate) const ALL: [Self; 3] = [Self::Node, Self::Log, Self::Apply];
 }
 
-/// What a worker does next.
+/// The next step of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Action {
     Run(Stage),
