@@ -6,7 +6,7 @@
 //! cargo run --release -p bench --example put_floor -- 500 --members 3 --val-size 2048
 //! ```
 //!
-//! Like `etcd`, it has a thread for connections and one for the log:
+//! Like `etcd`, a single member has a thread for connections and one for the log:
 //!
 //! ```text
 //!  client ──► connection thread ──► log thread: write, fdatasync ──► connection thread ──► client, watcher

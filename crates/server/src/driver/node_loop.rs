@@ -62,7 +62,7 @@ pub(crate) struct NodeDriver {
     pub(crate) poller: Arc<Poller>,
     /// The inboxes of the log writer and the apply stage, once they do not run inline.
     pub(crate) stages: Option<(Sender<LogWork>, Sender<Order<Waiter>>)>,
-    /// Those two stages, until the workers take them.
+    /// The log writer and the apply stage, from [`NodeDriver::detach`] until the workers start.
     pub(crate) detached: Option<(LogDriver, ApplyDriver)>,
     /// Work from the inbox. Like `effects`, it is empty between turns.
     pub(crate) batch: VecDeque<Work>,

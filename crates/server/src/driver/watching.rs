@@ -40,10 +40,10 @@ const CATCH_UP_ROWS: usize = 4096;
 /// Maximum number of messages that a stream takes at once.
 const POLL_MESSAGES: usize = 64;
 
-/// Maximum number of changes that the apply stage's thread passes on itself.
+/// Maximum number of changes that the apply stage passes on itself.
 const DIRECT_BATCHES_MAX: usize = 4;
 
-/// Maximum number of events that the last turn queued for watchers, so that the apply stage's thread runs the next turn. If there are
+/// Maximum number of events that the last turn queued for watchers, so that the apply stage runs the next turn. If there are
 /// more after all, they delay other requests once: 10,000 events by about a millisecond.
 const DIRECT_EVENTS_MAX: u64 = 16;
 
