@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
+use super::content::{ENTRYPOINT, PROGRAMS};
 use super::tools;
 
 /// Otherwise the programs would need this machine's version of glibc, or a later one. Parts of glibc look for shared libraries even
@@ -14,7 +15,8 @@ const STATIC: &str = "-Ctarget-feature=+crt-static";
 pub(super) struct Build<'a> {
     /// Another architecture needs its standard library (`rustup target add`), its C compiler, and its linker in cargo's configuration.
     pub(super) target: &'a str,
-    pub(super) packages: &'a [&'a str],
+    /// Builds only this binary, instead of all that the packages have.
+    pub(super) only: Option<&'a str>,
     /// More flags for rustc.
     pub(super) flags: Vec<String>,
     /// The folder for all output.
@@ -34,9 +36,12 @@ impl Build<'_> {
         // Lists of strings are written in TOML as in JSON.
         let flags = serde_json::to_string(&flags)?;
         command.args(["--config", &format!("target.{target}.rustflags={flags}")]);
-        for package in self.packages {
+        // Always all packages. Cargo unifies their features, and features are hashed into the symbol names by which the compiler finds a
+        // function in a PGO profile.
+        for package in PROGRAMS.iter().chain([&ENTRYPOINT]) {
             command.args(["--package", package]);
         }
+        command.args(self.only.iter().flat_map(|binary| ["--bin", binary]));
         tools::build(&mut command).with_context(|| {
             format!("build for {target}, which `rustup target add {target}` installs")
         })?;

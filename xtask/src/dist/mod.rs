@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use self::build::Build;
-use self::content::{Content, ENTRYPOINT, PROGRAMS};
+use self::content::Content;
 pub(crate) use self::pgo::run as pgo;
 use self::release::Release;
 use crate::metadata::Metadata;
@@ -79,9 +79,8 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<PathBuf> {
         Some(folder) => folder.clone(),
         None => {
             let flags = options.pgo.as_deref().map(pgo::flags).transpose()?.unwrap_or_default();
-            let packages: Vec<&str> = PROGRAMS.iter().copied().chain([ENTRYPOINT]).collect();
             let output = root.join("target");
-            Build { target: &options.target, packages: &packages, flags, output }.run(root)?
+            Build { target: &options.target, only: None, flags, output }.run(root)?
         }
     };
     let scratch = tempfile::tempdir().context("create a temporary folder")?;

@@ -47,7 +47,7 @@ pub(crate) fn run(root: &Path) -> Result<PathBuf> {
     tools::build(bench.arg("--target-dir").arg(&target))?;
     let build = Build {
         target: DEFAULT_TARGET,
-        packages: &["etcd"],
+        only: Some("etcd"),
         flags: vec![
             // Without a folder, whose name would be new each time, and all would be built again.
             "-Cprofile-generate".to_owned(),
