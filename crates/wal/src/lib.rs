@@ -37,6 +37,7 @@ mod recover;
 mod scrub;
 mod segment;
 pub mod snap;
+mod zero_fill;
 
 pub use error::Error;
 pub use log::{

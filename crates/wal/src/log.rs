@@ -14,6 +14,7 @@ use crate::frame::Encoder;
 use crate::prealloc::{Preallocator, Reserved};
 use crate::recover::{self, Content, LogReader, Stripping};
 use crate::segment::{self, Segment, SegmentName};
+use crate::zero_fill::ZeroFill;
 use crate::{Error, SEGMENT_BYTES, Scrubber};
 
 /// Staged bytes are written at this size even if no sync is needed. etcd's write buffer has the same size.
@@ -129,6 +130,7 @@ pub struct Wal {
     current: Segment,
     /// Offset of the next write in the current segment.
     offset: u64,
+    zero_fill: ZeroFill,
     staged: Encoder,
     must_sync: bool,
     /// Whether records were written that are not synced yet.
@@ -184,6 +186,7 @@ impl Wal {
             older: VecDeque::new(),
             current: Segment { name: segment_name, file, path: segment_path },
             offset: head.buffer.len() as u64,
+            zero_fill: ZeroFill::default(),
             staged: Encoder::new(head.chain),
             must_sync: false,
             is_unsynced: false,
@@ -263,6 +266,7 @@ impl Wal {
             older: segments,
             current,
             offset,
+            zero_fill: ZeroFill::default(),
             staged: Encoder::new(chain),
             must_sync: false,
             is_unsynced: false,
@@ -428,9 +432,12 @@ impl Wal {
             return Ok(());
         }
         let file = &self.current.file;
-        let written = match self.staged.buffer.is_empty() {
+        let append = self.offset..self.offset + self.staged.buffer.len() as u64;
+        let written = match append.is_empty() {
             true => Ok(()),
-            false => file.write_at(&self.staged.buffer, self.offset),
+            false => file
+                .write_at(&self.staged.buffer, self.offset)
+                .and_then(|()| self.zero_fill.run(&**file, append, self.options.segment_bytes)),
         };
         let written = written
             .map_err(Error::io(&self.current.path, "append"))
@@ -488,6 +495,7 @@ impl Wal {
         let new = Segment { name, file: reserved.file, path };
         self.older.push_back(std::mem::replace(&mut self.current, new));
         self.offset = head.buffer.len() as u64;
+        self.zero_fill = ZeroFill::default();
         self.staged.chain = head.chain;
         Ok(())
     }
