@@ -23,6 +23,10 @@ use crate::pipeline::{Waiter, waking};
 /// Otherwise it finds the report at its next turn.
 const UNREPORTED_BYTES_MAX: u64 = 64 << 10;
 
+/// Up to this many answers and revisions, the worker writes the responses itself. More of them mean that the member is busy. Then apply
+/// must not spend its time on sockets, and the executor is probably awake.
+const DIRECT_MAX: usize = 2;
+
 /// The apply stage, with everything that its turns need.
 pub(crate) struct ApplyDriver {
     pub(crate) stage: ApplyStage<Waiter>,
@@ -103,15 +107,23 @@ impl Recipients {
         drop(replaced);
     }
 
-    /// Delivers the output from a worker, after [`report`]. Here it is faster to let the executor wake the waiting tasks; on a
-    /// single member it is not.
+    /// Delivers the output from a worker, after [`report`]. The worker writes a few responses itself. For many, it is faster to let the
+    /// executor wake the waiting tasks; on a single member it is not.
     fn deliver_from_worker(&self, output: Output<Waiter>) {
         let Output { inputs: _, answers, events, reloaded, jobs, replaced } = output;
-        if !answers.is_empty() {
-            let waiters = Arc::clone(&self.waiters);
-            waking::wake(answers.len(), &self.executor, move || answer(&waiters, answers));
+        if answers.len() <= DIRECT_MAX && events.len() <= DIRECT_MAX {
+            let _entered = self.executor.enter();
+            serving::connection::respond_directly(|| {
+                answer(&self.waiters, answers);
+                self.deliver_rest((events, reloaded), jobs);
+            });
+        } else {
+            if !answers.is_empty() {
+                let waiters = Arc::clone(&self.waiters);
+                waking::wake(answers.len(), &self.executor, move || answer(&waiters, answers));
+            }
+            self.deliver_rest((events, reloaded), jobs);
         }
-        self.deliver_rest((events, reloaded), jobs);
         drop(replaced);
     }
 

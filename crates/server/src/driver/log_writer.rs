@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use raft::Append;
@@ -33,7 +32,11 @@ pub(crate) struct LogDriver {
 
 impl LogDriver {
     /// Writes what has gathered, and sends the responses.
-    pub(crate) fn turn(&mut self, node_waker: &Waker, due: &mut Due) -> Result<(), wal::Error> {
+    pub(crate) fn turn(
+        &mut self,
+        wake_node: impl FnOnce(),
+        due: &mut Due,
+    ) -> Result<(), wal::Error> {
         let activities = Arc::clone(&self.env.activities);
         self.take_work();
         let busy = activities.wal.begin();
@@ -51,7 +54,7 @@ impl LogDriver {
         if self.log.has_snapshot_work(&self.env) {
             if is_awaited {
                 // This worker stays busy with the disk, so another must run the node loop.
-                node_waker.wake_by_ref();
+                wake_node();
             }
             let _busy = activities.wal.begin();
             self.log.record_snapshot(&mut self.env)?;

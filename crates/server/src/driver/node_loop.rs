@@ -8,8 +8,7 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::ops::ControlFlow;
-use std::sync::Arc;
-use std::task::Waker;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use peer::Poller;
@@ -26,7 +25,7 @@ use super::log_writer::{LogDriver, PAUSE};
 use super::schedule::Stage;
 use super::workers::Due;
 use super::{Failures, workers};
-use crate::pipeline::mailbox::{Receiver, Sender, mailbox};
+use crate::pipeline::mailbox::{Receiver, Runner, Sender, mailbox};
 use crate::pipeline::proposals::Outcome;
 use crate::pipeline::proposals::Waiters;
 use crate::pipeline::reads::Reads;
@@ -103,15 +102,19 @@ impl NodeDriver {
         }
     }
 
-    /// Reads the streams and runs a turn. `waker` is called for the next input. Returns true when the node loop has ended.
-    pub(crate) fn worker_turn(&mut self, waker: &Waker, due: &mut Due) -> Result<bool, Failure> {
+    /// Reads the streams and runs a turn. `runner` is woken for the next input. Returns true when the node loop has ended.
+    pub(crate) fn worker_turn(
+        &mut self,
+        runner: &Weak<dyn Runner>,
+        due: &mut Due,
+    ) -> Result<bool, Failure> {
         self.inbox.unpark();
         let is_data_left = self.poller.read_ready();
         self.inbox.try_take(&mut self.batch);
         if self.turn(due)?.is_break() {
             return Ok(true);
         }
-        if is_data_left || !self.inbox.park(waker, self.node.awaits_log()) {
+        if is_data_left || !self.inbox.park(runner, self.node.awaits_log()) {
             due.now(Stage::Node);
         }
         due.by(Stage::Node, self.env.instant(self.node.deadline()));

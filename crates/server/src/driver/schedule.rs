@@ -7,11 +7,17 @@
 //!    never wait for the disk, and with a worker for each stage, neither does one stage wait for another.
 //! 3. A worker that has nothing to do polls, unless the node loop is running: then it sleeps, and the node loop's worker polls between
 //!    its turns. Otherwise each message to a busy member would wake a thread for nothing.
+//! 4. A thread outside the pool may run one turn of an idle node loop, as a guest. It runs no other stage and never polls, so it wakes a
+//!    worker for whatever is left.
 //!
 //! Under light load, two workers poll, and the one that receives a message does all the work that follows from it. Under heavy load,
 //! one worker tends to stay with the node loop and wakes the others.
 
-use std::time::Instant;
+use std::mem;
+use std::time::{Duration, Instant};
+
+/// The alarm is never postponed to a deadline that is further away than this. The next request would only bring it forward again.
+const NEAR: Duration = Duration::from_millis(10);
 
 /// The stages that workers run, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +97,25 @@ impl Schedule {
         if self.pollers > 0 { Wake::Poller } else { Wake::Sleeper }
     }
 
+    /// Lets a guest run a turn of the node loop, if the loop is idle and no worker is on its way to it.
+    pub(crate) fn begin_guest_turn(&mut self) -> bool {
+        let is_idle = !self.is_node_running() && !self.is_waking && !self.is_stopped;
+        if is_idle {
+            self.begin(Stage::Node);
+        }
+        is_idle
+    }
+
+    /// Ends the turn of a guest. Returns whom it must wake.
+    pub(crate) fn end_guest_turn(&mut self) -> Wake {
+        self.stages[Stage::Node as usize].is_running = false;
+        // Workers may have stopped polling, because the node loop was running.
+        if self.pollers > 0 && self.first_runnable().is_none() {
+            return Wake::Nobody;
+        }
+        self.wake_worker()
+    }
+
     /// Makes a stage due at `deadline`, unless it runs before.
     pub(crate) fn set_deadline(&mut self, stage: Stage, deadline: Instant) {
         let current = &mut self.stages[stage as usize].deadline;
@@ -105,11 +130,17 @@ impl Schedule {
         }
     }
 
-    /// Returns the time to which the caller must set the alarm, if any. An alarm that is too early stays: most deadlines move with each
-    /// request.
-    pub(crate) fn next_alarm(&mut self) -> Option<Instant> {
+    /// Returns the time to which the caller must set the alarm, if any.
+    ///
+    /// Most deadlines move with each request, so an alarm that is too early usually stays. It follows a [near](NEAR) deadline once it
+    /// would go off in the first half of the wait: setting it costs less than a wake-up for nothing.
+    pub(crate) fn next_alarm(&mut self, now: Instant) -> Option<Instant> {
         let first = self.stages.iter().filter_map(|stage| stage.deadline).min()?;
-        self.alarm.is_none_or(|alarm| first < alarm).then(|| *self.alarm.insert(first))
+        let wait = first.saturating_duration_since(now);
+        let must_move = |alarm: Instant| {
+            first < alarm || (wait <= NEAR && (now..now + wait / 2).contains(&alarm))
+        };
+        self.alarm.is_none_or(must_move).then(|| *self.alarm.insert(first))
     }
 
     /// Ends the workers. The caller wakes all sleepers; pollers wake one another.
@@ -132,19 +163,27 @@ impl Schedule {
         }
         let action = self.choose(finished);
         match action {
-            Action::Run(stage) => {
-                self.stages[stage as usize] =
-                    StageState { is_running: true, ..StageState::default() };
-            }
+            Action::Run(stage) => self.begin(stage),
             Action::Poll | Action::Peek => self.pollers += 1,
             Action::Sleep => self.sleepers += 1,
             Action::Exit => {}
         }
-        if action == Action::Peek || self.is_waking || self.first_runnable().is_none() {
+        if action == Action::Peek || self.first_runnable().is_none() {
             return (action, Wake::Nobody);
         }
-        self.is_waking = true;
-        (action, if self.sleepers > 0 { Wake::Sleeper } else { Wake::Poller })
+        (action, self.wake_worker())
+    }
+
+    fn begin(&mut self, stage: Stage) {
+        self.stages[stage as usize] = StageState { is_running: true, ..StageState::default() };
+    }
+
+    fn wake_worker(&mut self) -> Wake {
+        match mem::replace(&mut self.is_waking, true) {
+            true => Wake::Nobody,
+            false if self.sleepers > 0 => Wake::Sleeper,
+            false => Wake::Poller,
+        }
     }
 
     fn choose(&self, finished: Action) -> Action {
@@ -172,7 +211,6 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::time::Duration;
 
     use super::*;
 
@@ -181,6 +219,7 @@ mod tests {
     struct Model {
         schedule: Schedule,
         workers: [Action; 3],
+        has_guest: bool,
         has_poller_event: bool,
         /// Sleepers that were notified. A condition variable forgets a notification that finds none.
         notified: usize,
@@ -189,7 +228,13 @@ mod tests {
     impl Model {
         fn new() -> Self {
             let workers = [Action::Peek; 3];
-            Self { schedule: Schedule::new(), workers, has_poller_event: false, notified: 0 }
+            Self {
+                schedule: Schedule::new(),
+                workers,
+                has_guest: false,
+                has_poller_event: false,
+                notified: 0,
+            }
         }
 
         fn wake(&mut self, wake: Wake) {
@@ -213,8 +258,19 @@ mod tests {
             next
         }
 
+        fn finish_guest(&self, due: &[Stage]) -> Self {
+            let mut next = Self { has_guest: false, ..self.clone() };
+            due.iter().for_each(|stage| next.schedule.set_due(*stage));
+            let wake = next.schedule.end_guest_turn();
+            next.wake(wake);
+            next
+        }
+
         /// Lets the workers run without new work, while the stages in `hung` never finish.
         fn settle(mut self, hung: &[Stage]) -> Self {
+            if self.has_guest {
+                self = self.finish_guest(&[]);
+            }
             for _ in 0..100 {
                 let can_finish = |action: &Action| match action {
                     Action::Run(stage) => !hung.contains(stage),
@@ -244,10 +300,8 @@ mod tests {
                 continue;
             }
             for stage in Stage::ALL {
-                assert!(
-                    model.workers.iter().filter(|action| **action == Action::Run(stage)).count()
-                        <= 1
-                );
+                let workers = model.workers.iter().filter(|action| **action == Action::Run(stage));
+                assert!(workers.count() + usize::from(model.has_guest && stage == Node) <= 1);
             }
             for hung in [&[][..], &[Log], &[Apply], &[Log, Apply]] {
                 let settled = model.clone().settle(hung);
@@ -264,6 +318,12 @@ mod tests {
             let wake = woken.schedule.wake_node();
             woken.wake(wake);
             open.push(woken);
+            let mut visited = model.clone();
+            if model.has_guest {
+                open.extend(subsets.iter().map(|due| model.finish_guest(due)));
+            } else if visited.schedule.begin_guest_turn() {
+                open.push(Model { has_guest: true, ..visited });
+            }
             // Any wait may end at any time, and any action may make any stages due.
             open.extend(
                 (0..3)
@@ -292,12 +352,38 @@ mod tests {
         let (mut schedule, now) = (Schedule::default(), Instant::now());
         let [early, late] = [1, 2].map(|seconds| now + Duration::from_secs(seconds));
         schedule.set_deadline(Stage::Node, late);
-        assert_eq!(schedule.next_alarm(), Some(late));
+        assert_eq!(schedule.next_alarm(now), Some(late));
         schedule.set_deadline(Stage::Apply, early);
         schedule.set_deadline(Stage::Apply, late);
-        assert_eq!([schedule.next_alarm(), schedule.next_alarm()], [Some(early), None]);
+        assert_eq!([schedule.next_alarm(now), schedule.next_alarm(now)], [Some(early), None]);
         schedule.expire(early);
         assert_eq!(schedule.first_runnable(), Some(Stage::Apply));
-        assert_eq!(schedule.next_alarm(), Some(late));
+        assert_eq!(schedule.next_alarm(early), Some(late));
+    }
+
+    #[test]
+    fn alarm_never_goes_off_while_steady_writes_postpone_a_deadline() {
+        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        schedule.set_deadline(Stage::Node, start + Duration::from_secs(1));
+        let mut settings = 0;
+        for now in (0..100).map(|millis| start + Duration::from_millis(millis)) {
+            assert!(schedule.alarm.is_none_or(|alarm| alarm > now));
+            schedule.begin(Stage::Log);
+            settings += schedule.next_alarm(now).iter().count();
+            let deadline = now + Duration::from_millis(5);
+            schedule.set_deadline(Stage::Log, deadline);
+            settings += schedule.next_alarm(now).iter().count();
+            assert!(schedule.alarm.is_some_and(|alarm| alarm <= deadline));
+        }
+        assert!(settings < 40, "{settings}");
+    }
+
+    #[test]
+    fn guest_that_only_forwards_a_proposal_wakes_nobody() {
+        let mut schedule = Schedule::new();
+        schedule.stages = Default::default();
+        assert!(schedule.begin_guest_turn());
+        assert!(!schedule.begin_guest_turn());
+        assert_eq!(schedule.end_guest_turn(), Wake::Nobody);
     }
 }

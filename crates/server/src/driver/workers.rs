@@ -4,14 +4,16 @@
 //! another stage runs that stage next, while a second worker waits for messages. This is the Leader/Followers pattern;
 //! [`super::schedule`] has its rules.
 //!
-//! Each stage is behind a lock, which only the worker that runs it takes. The schedule's lock is never held during a turn.
+//! For the same reason, the rpc thread that has a member's only proposal runs that turn of the node loop itself ([`Runner::run`]). On a
+//! follower, it thus forwards the proposal without waking anybody. The node loop never waits for a disk, so neither does that thread.
+//!
+//! Each stage is behind a lock, which only the thread that runs it takes. The schedule's lock is never held during a turn.
 //!
 //! A stage that fails is reported and dropped, and the node loop is told to end. The worker that ends the node loop closes the other
 //! two stages, after their current turns.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Instant;
 
@@ -24,6 +26,7 @@ use super::apply::ApplyDriver;
 use super::log_writer::LogDriver;
 use super::node_loop::NodeDriver;
 use super::schedule::{Action, Schedule, Stage, Wake};
+use crate::pipeline::mailbox::Runner;
 
 /// The work that a turn leaves for the stages.
 #[derive(Debug, Default)]
@@ -44,7 +47,7 @@ impl Due {
     }
 }
 
-/// The schedule, and the two places where workers wait. As a [`Waker`], it makes the node loop due.
+/// The schedule, and the two places where workers wait.
 #[derive(Debug)]
 struct Scheduler {
     schedule: Mutex<Schedule>,
@@ -55,6 +58,29 @@ struct Scheduler {
 impl Scheduler {
     /// Returns a worker's next action. Sleeps if there is none.
     fn next(&self, finished: Action, due: &Due) -> io::Result<Action> {
+        let mut schedule = self.lock_with(due);
+        let (mut action, mut wake) = schedule.next(finished);
+        self.set_alarm(&mut schedule)?;
+        while action == Action::Sleep {
+            schedule = self.sleeping.wait(schedule).unwrap_or_else(PoisonError::into_inner);
+            (action, wake) = schedule.next(Action::Sleep);
+        }
+        drop(schedule);
+        self.wake_worker(wake);
+        Ok(action)
+    }
+
+    fn end_guest_turn(&self, due: &Due) -> io::Result<()> {
+        let mut schedule = self.lock_with(due);
+        let wake = schedule.end_guest_turn();
+        let alarm = self.set_alarm(&mut schedule);
+        drop(schedule);
+        self.wake_worker(wake);
+        alarm
+    }
+
+    /// Locks the schedule, and adds the work that a turn has left.
+    fn lock_with(&self, due: &Due) -> MutexGuard<'_, Schedule> {
         let mut schedule = lock(&self.schedule);
         for stage in Stage::ALL {
             if due.now[stage as usize] {
@@ -67,18 +93,14 @@ impl Scheduler {
         if due.is_alarm {
             schedule.expire(Instant::now());
         }
-        let (mut action, mut wake) = schedule.next(finished);
-        // Under the lock, so that a later time cannot overwrite an earlier one.
-        if let Some(alarm) = schedule.next_alarm() {
-            self.poller.set_alarm(alarm.saturating_duration_since(Instant::now()))?;
-        }
-        while action == Action::Sleep {
-            schedule = self.sleeping.wait(schedule).unwrap_or_else(PoisonError::into_inner);
-            (action, wake) = schedule.next(Action::Sleep);
-        }
-        drop(schedule);
-        self.wake_worker(wake);
-        Ok(action)
+        schedule
+    }
+
+    /// Runs under the schedule's lock, so that a later time cannot overwrite an earlier one.
+    fn set_alarm(&self, schedule: &mut Schedule) -> io::Result<()> {
+        let now = Instant::now();
+        let Some(alarm) = schedule.next_alarm(now) else { return Ok(()) };
+        self.poller.set_alarm(alarm.saturating_duration_since(now))
     }
 
     fn wake_worker(&self, wake: Wake) {
@@ -96,17 +118,11 @@ impl Scheduler {
     }
 }
 
-impl std::task::Wake for Scheduler {
-    fn wake(self: Arc<Self>) {
-        let wake = lock(&self.schedule).wake_node();
-        self.wake_worker(wake);
-    }
-}
-
 /// The state that the workers share. A stage is `None` once it has ended.
 struct Workers {
-    scheduler: Arc<Scheduler>,
-    node_waker: Waker,
+    scheduler: Scheduler,
+    /// `self`, for the inbox of the node loop.
+    runner: Weak<dyn Runner>,
     node: Mutex<Option<NodeDriver>>,
     log: Mutex<Option<LogDriver>>,
     apply: Mutex<Option<ApplyDriver>>,
@@ -119,19 +135,18 @@ pub(crate) fn run(
     (log, apply): (LogDriver, ApplyDriver),
     streams: &Runtime,
 ) -> io::Result<()> {
-    let scheduler = Arc::new(Scheduler {
-        schedule: Mutex::new(Schedule::new()),
-        sleeping: Condvar::new(),
-        poller: Arc::clone(&node.poller),
-    });
-    let workers = &Workers {
-        node_waker: Waker::from(Arc::clone(&scheduler)),
-        scheduler,
+    let workers = &Arc::new_cyclic(|workers: &Weak<Workers>| Workers {
+        scheduler: Scheduler {
+            schedule: Mutex::new(Schedule::new()),
+            sleeping: Condvar::new(),
+            poller: Arc::clone(&node.poller),
+        },
+        runner: workers.clone(),
         failures: node.failures.clone(),
         node: Mutex::new(Some(node)),
         log: Mutex::new(Some(log)),
         apply: Mutex::new(Some(apply)),
-    };
+    });
     thread::scope(|scope| {
         // Closed when the last worker has ended.
         let (running, mut ended) = mpsc::channel::<()>(1);
@@ -159,16 +174,13 @@ impl Workers {
             due = Due::default();
             match action {
                 Action::Run(Stage::Node) => {
-                    let has_ended = self.turn("node", &self.node, |node| {
-                        node.worker_turn(&self.node_waker, &mut due)
-                    });
-                    if has_ended {
+                    if self.node_turn(&mut due) {
                         return Ok(());
                     }
                 }
                 Action::Run(Stage::Log) => {
                     self.turn("wal", &self.log, |log| {
-                        log.turn(&self.node_waker, &mut due).map(|()| false)
+                        log.turn(|| self.wake(), &mut due).map(|()| false)
                     });
                 }
                 Action::Run(Stage::Apply) => {
@@ -182,6 +194,11 @@ impl Workers {
                 Action::Sleep | Action::Exit => return Ok(()),
             }
         }
+    }
+
+    /// Returns true if the node loop has ended.
+    fn node_turn(&self, due: &mut Due) -> bool {
+        self.turn("node", &self.node, |node| node.worker_turn(&self.runner, due))
     }
 
     /// Runs a turn, which returns true if the stage has ended. Drops a stage that has ended or failed, and then returns true.
@@ -206,6 +223,25 @@ impl Workers {
         *lock(&self.apply) = None;
         if let Some(log) = lock(&self.log).take() {
             self.failures.catch("wal", || log.close());
+        }
+    }
+}
+
+impl Runner for Workers {
+    fn wake(&self) {
+        let wake = lock(&self.scheduler.schedule).wake_node();
+        self.scheduler.wake_worker(wake);
+    }
+
+    fn run(&self) {
+        if !lock(&self.scheduler.schedule).begin_guest_turn() {
+            return self.wake();
+        }
+        let mut due = Due::default();
+        if self.node_turn(&mut due) {
+            self.scheduler.stop();
+        } else {
+            self.failures.catch("node", || self.scheduler.end_guest_turn(&due));
         }
     }
 }

@@ -6,8 +6,7 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
 /// The sending side; clones share the queue.
@@ -20,6 +19,15 @@ pub(crate) struct Sender<T> {
 #[derive(Debug)]
 pub(crate) struct Receiver<T> {
     shared: Arc<Shared<T>>,
+}
+
+/// Runs a receiver that has no thread of its own.
+pub(crate) trait Runner: Send + Sync {
+    /// Makes another thread run the receiver.
+    fn wake(&self);
+
+    /// Runs the receiver on this thread if that saves a wake-up. Otherwise like [`Runner::wake`].
+    fn run(&self);
 }
 
 /// Why an item was not queued. Contains the item.
@@ -50,8 +58,8 @@ struct State<T> {
     is_receiver_waiting: bool,
     /// See [`Receiver::park`].
     is_awaiting: bool,
-    /// Waker of a receiver that has no thread of its own. Without one, the receiver blocks its thread.
-    task: Option<Waker>,
+    /// Without one, the receiver blocks its thread.
+    runner: Option<Weak<dyn Runner>>,
     is_receiver_gone: bool,
     senders: usize,
 }
@@ -95,7 +103,7 @@ pub(crate) fn sized_mailbox<T>(
             bytes: 0,
             is_receiver_waiting: false,
             is_awaiting: false,
-            task: None,
+            runner: None,
             is_receiver_gone: false,
             senders: 1,
         }),
@@ -112,11 +120,11 @@ impl<T> Shared<T> {
     }
 
     /// Wakes the receiver, after releasing the lock.
-    fn wake_receiver(&self, mut state: MutexGuard<'_, State<T>>) {
-        let task = state.task.take();
+    fn wake_receiver(&self, state: MutexGuard<'_, State<T>>, wake: fn(&dyn Runner)) {
+        let runner = state.runner.as_ref().and_then(Weak::upgrade);
         drop(state);
-        match task {
-            Some(task) => task.wake(),
+        match runner {
+            Some(runner) => wake(&*runner),
             None => self.arrived.notify_one(),
         }
     }
@@ -125,6 +133,16 @@ impl<T> Shared<T> {
 impl<T> Sender<T> {
     /// Queues an item, if there is room.
     pub(crate) fn send(&self, item: T) -> Result<(), SendError<T>> {
+        self.send_with(item, |runner| runner.wake())
+    }
+
+    /// Like [`Sender::send`], but may [run](Runner::run) an idle receiver on this thread. For an item that has no others to be batched
+    /// with. The caller must hold no lock.
+    pub(crate) fn send_and_run(&self, item: T) -> Result<(), SendError<T>> {
+        self.send_with(item, |runner| runner.run())
+    }
+
+    fn send_with(&self, item: T, wake: fn(&dyn Runner)) -> Result<(), SendError<T>> {
         let bytes = (self.shared.bytes_of)(&item);
         let mut state = self.shared.lock();
         if state.is_receiver_gone {
@@ -137,7 +155,7 @@ impl<T> Sender<T> {
         }
         state.bytes += bytes;
         state.queue.push_back(item);
-        self.wake(state);
+        self.wake(state, wake);
         Ok(())
     }
 
@@ -147,7 +165,7 @@ impl<T> Sender<T> {
         let mut state = self.shared.lock();
         if !state.is_receiver_gone {
             state.queue.extend(items);
-            self.wake(state);
+            self.wake(state, |runner| runner.wake());
         }
     }
 
@@ -167,10 +185,10 @@ impl<T> Sender<T> {
         state.is_receiver_waiting && state.queue.is_empty()
     }
 
-    fn wake(&self, mut state: MutexGuard<'_, State<T>>) {
+    fn wake(&self, mut state: MutexGuard<'_, State<T>>, wake: fn(&dyn Runner)) {
         // Check the queue first: a call without items must not clear the flag while the receiver waits.
         if !state.queue.is_empty() && mem::take(&mut state.is_receiver_waiting) {
-            self.shared.wake_receiver(state);
+            self.shared.wake_receiver(state, wake);
         }
     }
 }
@@ -187,7 +205,7 @@ impl<T> Drop for Sender<T> {
         let mut state = self.shared.lock();
         state.senders -= 1;
         if state.senders == 0 {
-            self.shared.wake_receiver(state);
+            self.shared.wake_receiver(state, |runner| runner.wake());
         }
     }
 }
@@ -232,15 +250,15 @@ impl<T> Receiver<T> {
         self.shared.lock().take_all(into);
     }
 
-    /// Makes the next item call `waker`. Returns false instead if there are items already. `is_awaiting` is for
+    /// Makes the next item wake `runner`. Returns false instead if there are items already. `is_awaiting` is for
     /// [`Sender::send_quietly`].
-    pub(crate) fn park(&self, waker: &Waker, is_awaiting: bool) -> bool {
+    pub(crate) fn park(&self, runner: &Weak<dyn Runner>, is_awaiting: bool) -> bool {
         let mut state = self.shared.lock();
         if !state.queue.is_empty() {
             return false;
         }
         (state.is_receiver_waiting, state.is_awaiting) = (true, is_awaiting);
-        state.task.get_or_insert_with(|| waker.clone());
+        state.runner.get_or_insert_with(|| Weak::clone(runner));
         true
     }
 
@@ -283,20 +301,56 @@ mod tests {
         assert_eq!(taken.join().unwrap(), [7]);
     }
 
+    #[derive(Default)]
+    struct Recorder(Mutex<Vec<&'static str>>);
+
+    impl Runner for Recorder {
+        fn wake(&self) {
+            self.0.lock().unwrap().push("wake");
+        }
+
+        fn run(&self) {
+            self.0.lock().unwrap().push("run");
+        }
+    }
+
+    impl Recorder {
+        fn new() -> (Arc<Self>, Weak<dyn Runner>) {
+            let recorder = Arc::new(Self::default());
+            let runner = Arc::downgrade(&recorder);
+            (recorder, runner)
+        }
+
+        fn take(&self) -> Vec<&'static str> {
+            mem::take(&mut self.0.lock().unwrap())
+        }
+    }
+
     #[test]
     fn parked_receiver_is_not_woken_by_quiet_items() {
         let (sender, receiver) = mailbox(10);
+        let (recorder, runner) = Recorder::new();
         let mut batch = VecDeque::new();
         for is_awaiting in [false, true] {
-            assert!(receiver.park(Waker::noop(), is_awaiting));
+            assert!(receiver.park(&runner, is_awaiting));
             assert_eq!(sender.send_quietly([1]), is_awaiting);
-            assert!(sender.shared.lock().task.is_some());
+            assert!(recorder.take().is_empty());
             sender.send(2).unwrap();
-            assert!(sender.shared.lock().task.is_none(), "other items wake it");
-            assert!(!receiver.park(Waker::noop(), is_awaiting));
+            assert_eq!(recorder.take(), ["wake"]);
+            assert!(!receiver.park(&runner, is_awaiting));
             receiver.try_take(&mut batch);
             assert_eq!(mem::take(&mut batch), [1, 2]);
         }
+    }
+
+    #[test]
+    fn sender_runs_only_a_parked_receiver() {
+        let (sender, receiver) = mailbox(10);
+        let (recorder, runner) = Recorder::new();
+        assert!(receiver.park(&runner, false));
+        sender.send_and_run(1).unwrap();
+        sender.send_and_run(2).unwrap();
+        assert_eq!(recorder.take(), ["run"]);
     }
 
     #[test]

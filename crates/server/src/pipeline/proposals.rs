@@ -8,7 +8,7 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -58,6 +58,8 @@ const SHARDS: usize = 16;
 pub(crate) struct Waiters<T> {
     /// Each lock is held for a few map operations. No thread holds two of them.
     shards: [Mutex<HashMap<u64, Waiter<T>>>; SHARDS],
+    /// Number of [`Waiting`] guards. It guards no other data, so it is relaxed.
+    guards: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -69,7 +71,10 @@ struct Waiter<T> {
 
 impl<T> Default for Waiters<T> {
     fn default() -> Self {
-        Self { shards: std::array::from_fn(|_| Mutex::new(HashMap::new())) }
+        Self {
+            shards: std::array::from_fn(|_| Mutex::new(HashMap::new())),
+            guards: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -84,7 +89,8 @@ impl<T> Waiters<T> {
     pub(crate) fn register(&self, request_id: u64, data: Bytes) -> Waiting<'_, T> {
         let (sender, receiver) = oneshot::channel();
         self.shard(request_id).insert(request_id, Waiter { data, sender });
-        Waiting { waiters: self, request_id, receiver }
+        let is_alone = self.guards.fetch_add(1, Ordering::Relaxed) == 0;
+        Waiting { waiters: self, request_id, receiver, is_alone }
     }
 
     /// Delivers the outcome of a committed entry, if a task of this member waits for it. `data` is the content of the entry:
@@ -138,6 +144,8 @@ pub(crate) struct Waiting<'a, T> {
     waiters: &'a Waiters<T>,
     request_id: u64,
     receiver: oneshot::Receiver<T>,
+    /// No other task of this member was waiting when this one began.
+    pub(crate) is_alone: bool,
 }
 
 impl<T> Waiting<'_, T> {
@@ -151,6 +159,7 @@ impl<T> Drop for Waiting<'_, T> {
     fn drop(&mut self) {
         // After an outcome, the waiter is no longer in the map.
         self.waiters.shard(self.request_id).remove(&self.request_id);
+        self.waiters.guards.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

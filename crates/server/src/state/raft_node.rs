@@ -223,7 +223,7 @@ impl RaftNode {
             } else {
                 Input::Propose(proposal)
             };
-            if let Err(refusal) = self.send(input) {
+            if let Err(refusal) = self.send(input, waiting.is_alone) {
                 failure_guard.settle();
                 return Err(refusal);
             }
@@ -288,7 +288,7 @@ impl RaftNode {
                     _ = waiting.outcome() => return Err(Refusal::Stopped),
                 }
             }
-            self.send(Input::ProposeConfChange { request_id, change: change.clone() })?;
+            self.send(Input::ProposeConfChange { request_id, change: change.clone() }, false)?;
             match waiting.outcome().await {
                 Some(Outcome::Applied(outcome)) => {
                     // A conf change has no other answer.
@@ -321,7 +321,7 @@ impl RaftNode {
     /// Transfers leadership to a member, and waits until it leads.
     pub(crate) async fn move_leader(&self, to: raft::NodeId) -> Result<(), Refusal> {
         let mut leadership = self.status.leadership();
-        self.send(Input::TransferLeader(to))?;
+        self.send(Input::TransferLeader(to), false)?;
         let moved = async {
             while self.status.leader() != to {
                 leadership.changed().await.map_err(|_| Refusal::Stopped)?;
@@ -364,8 +364,10 @@ impl RaftNode {
         Ok((Arc::new(request), data))
     }
 
-    fn send(&self, input: Input) -> Result<(), Refusal> {
-        match self.pipeline.node.send(input.into()) {
+    /// `is_alone`: there are no other proposals to batch this one with, so this thread may run the node loop.
+    fn send(&self, input: Input, is_alone: bool) -> Result<(), Refusal> {
+        let (node, work) = (&self.pipeline.node, input.into());
+        match if is_alone { node.send_and_run(work) } else { node.send(work) } {
             Ok(()) => Ok(()),
             Err(SendError::Full(_)) => Err(Refusal::TooManyRequests),
             Err(SendError::Closed(_)) => Err(Refusal::Stopped),

@@ -2,15 +2,21 @@
 //!
 //! Each call has a slot, and each slot a waker, which later calls use again. A call that can go on adds its slot to a list, and
 //! wakes the task if that is not running. So the task polls only these calls, and a call costs no allocation for its waker.
+//! Within [`direct::respond_directly`], the waking thread polls them instead.
 //! A late wake-up of an earlier call polls the present one once in vain.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Wake, Waker};
 
+use super::direct::{self, Lender};
+
 /// Calls that can go on, and request bodies that were read. The lock is held to add an entry, or to take all.
-#[derive(Debug, Default)]
-pub(super) struct Wakeups(Mutex<Pending>);
+#[derive(Debug)]
+pub(super) struct Wakeups {
+    pending: Mutex<Pending>,
+    lender: Weak<dyn Lender>,
+}
 
 #[derive(Debug, Default)]
 struct Pending {
@@ -37,9 +43,13 @@ impl Woken {
 }
 
 impl Wakeups {
+    pub(super) fn new(lender: Weak<dyn Lender>) -> Self {
+        Self { pending: Mutex::default(), lender }
+    }
+
     /// Poison is ignored, because no code panics while it holds the lock.
     fn lock(&self) -> MutexGuard<'_, Pending> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn add(&self, add: impl FnOnce(&mut Woken)) {
@@ -49,7 +59,7 @@ impl Wakeups {
             if std::mem::take(&mut pending.is_waiting) { pending.task.clone() } else { None };
         drop(pending);
         if let Some(task) = task {
-            task.wake();
+            direct::wake(&self.lender, task);
         }
     }
 
@@ -181,7 +191,7 @@ mod tests {
 
     #[test]
     fn call_is_listed_once_until_it_is_polled() {
-        let wakeups = Arc::new(Wakeups::default());
+        let wakeups = Arc::new(Wakeups::new(direct::no_lender()));
         let mut calls = Calls::new(&wakeups);
         let slots = [calls.add('a'), calls.add('b')];
         let waker = calls.for_poll(slots[1]).unwrap().1.clone();

@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::body::{BodyWriter, RequestBody};
 use super::calls::{Calls, Signal, Wakeups, Woken};
+use super::direct::{Lender, Respond};
 use super::head::{RequestHeads, encode_headers, encode_response, expects_continue};
 use super::pings::PingPolicy;
 use super::{
@@ -166,6 +167,8 @@ pub(super) struct Http2Task<S, H: RequestHandler> {
     signal: Signal,
     /// `None` once the server is stopping.
     stopping: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// The error of [`Respond::respond`], with which the task ends.
+    error: Option<io::Error>,
 }
 
 /// Sends the response of a successful unary gRPC call.
@@ -195,8 +198,9 @@ where
         options: &ConnectionOptions,
         budget: &Budget,
         mut stopping: watch::Receiver<bool>,
+        lender: Weak<dyn Lender>,
     ) -> Self {
-        let wakeups = Arc::new(Wakeups::default());
+        let wakeups = Arc::new(Wakeups::new(lender));
         let signal = Signal::new(OWN_SLOT, &wakeups);
         // The timer and the end of the server are polled once, to be registered.
         signal.for_poll().wake_by_ref();
@@ -234,6 +238,7 @@ where
             phase: Phase::Open,
             timer: (Timer::Silence, Box::pin(sleep_until(silence))),
             stopping: Some(Box::pin(async move { stopped(&mut stopping).await })),
+            error: None,
         }
     }
 
@@ -595,6 +600,18 @@ where
         self.poll_request_memory(context).is_ready() && !self.connection.is_output_full()
     }
 
+    /// Whether the connection is open, and nothing of it waits for the socket, for flow control or for memory.
+    fn is_at_rest(&self) -> bool {
+        self.phase == Phase::Open
+            && self.error.is_none()
+            && !self.is_stopping()
+            && !self.connection.is_closing()
+            && !self.connection.is_output_full()
+            && !self.must_flush
+            && !self.holds_memory()
+            && self.postponed.is_empty()
+    }
+
     /// Frees empty buffers while there is nothing to do: most connections are silent most of the time.
     fn free_buffers(&mut self) {
         if self.input.is_empty() {
@@ -603,6 +620,30 @@ where
         let output = self.connection.output();
         if output.is_empty() {
             *output = BytesMut::new();
+        }
+    }
+}
+
+impl<S, H> Respond for Http2Task<S, H>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    H: RequestHandler,
+{
+    fn respond(&mut self, context: &mut Context<'_>) -> bool {
+        if !self.is_at_rest() {
+            return false;
+        }
+        match self.poll_woken().and_then(|()| Ok(self.write(context)?)) {
+            Ok(written) if written == Poll::Ready(Written::All) && self.is_at_rest() => {
+                self.account_for_memory();
+                self.free_buffers();
+                self.wakeups.wait(context)
+            }
+            Ok(_) => false,
+            Err(error) => {
+                self.error = Some(error);
+                false
+            }
         }
     }
 }
@@ -616,6 +657,9 @@ where
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if let Some(error) = this.error.take() {
+            return Poll::Ready(Err(error));
+        }
         for _ in 0..ROUNDS_MAX {
             if this.phase != Phase::Open {
                 return this.poll_end(context);

@@ -7,6 +7,7 @@
 //!
 //! A connection is one task. It reads requests, polls their calls, and writes the responses that are ready with one system call.
 //! So a call that needs much time without waiting delays the other calls of its connection, and has to use a blocking thread.
+//! A thread that completes a call can also [write the response itself](respond_directly).
 //!
 //! # What can fail
 //! The client breaks a rule of the protocol, pings too often, does not answer pings, or disconnects: its calls are dropped, which
@@ -36,6 +37,7 @@
 mod arrival;
 mod body;
 mod calls;
+mod direct;
 mod head;
 mod http1;
 mod http2_task;
@@ -56,6 +58,8 @@ use tokio::sync::watch;
 
 pub use arrival::NoRequestMemory;
 pub use body::RequestBody;
+use direct::Lending;
+pub use direct::respond_directly;
 pub use http1::Http1Body;
 pub use http2::COUNTED_BYTES_MAX;
 use http2_task::Http2Task;
@@ -179,7 +183,8 @@ where
             return http1::serve(socket, begin, handler, budget, stopping).await;
         }
     }
-    Http2Task::new(socket, begin, handler, options, budget, stopping).await
+    Lending::new(|lender| Http2Task::new(socket, begin, handler, options, budget, stopping, lender))
+        .await
 }
 
 /// Waits until the server is stopping.

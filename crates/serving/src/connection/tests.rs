@@ -1,3 +1,4 @@
+mod direct_responses;
 mod slow_clients;
 
 use std::time::Duration;

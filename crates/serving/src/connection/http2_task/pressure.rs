@@ -165,7 +165,7 @@ where
         }
     }
 
-    fn holds_memory(&self) -> bool {
+    pub(super) fn holds_memory(&self) -> bool {
         self.connection.unsent_bytes() > 0 || self.incomplete_bytes() > arrival::FREE_BYTES
     }
 
