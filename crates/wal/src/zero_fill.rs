@@ -10,7 +10,8 @@ use std::ops::Range;
 
 use vfs::File;
 
-const BLOCK_BYTES: u64 = 4096;
+const ZEROS: &[u8] = &[0; 4096];
+const BLOCK_BYTES: u64 = ZEROS.len() as u64;
 /// Bytes that are filled at once. More saves no further CPU time, and delays that one append for longer.
 const AHEAD_BYTES: u64 = 64 << 10;
 
@@ -29,8 +30,7 @@ impl ZeroFill {
         segment_bytes: u64,
     ) -> std::io::Result<()> {
         // One write for each block. For a larger write Linux takes a large folio, and counts all of it as written at each later sync.
-        self.next_blocks(append, segment_bytes)
-            .try_for_each(|offset| file.write_at(&[0; BLOCK_BYTES as usize], offset))
+        self.next_blocks(append, segment_bytes).try_for_each(|offset| file.write_at(ZEROS, offset))
     }
 
     /// Returns the offsets of the blocks to fill.

@@ -268,5 +268,13 @@ pub(crate) fn is_unary_kv(path: &[u8]) -> bool {
     [RANGE_PATH, PUT_PATH, TXN_PATH, DELETE_RANGE_PATH].iter().any(|known| known.as_bytes() == path)
 }
 
+/// Returns true if the call with this path only encodes its response or events once an entry is applied. Others may take long: a login
+/// signs a token, and a lock reads keys.
+pub(crate) fn only_responds_after_apply(path: &[u8]) -> bool {
+    [PUT_PATH, TXN_PATH, DELETE_RANGE_PATH, "/etcdserverpb.Watch/Watch"]
+        .iter()
+        .any(|known| known.as_bytes() == path)
+}
+
 #[cfg(test)]
 mod tests;

@@ -35,7 +35,7 @@ mod txn_ranges;
 mod watch;
 
 pub(crate) use call::{Answer, CallBody, into_http};
-pub(crate) use methods::is_unary_kv;
+pub(crate) use methods::{is_unary_kv, only_responds_after_apply};
 pub(crate) use receive::reserve as reserve_request;
 pub(crate) use services::Services;
 

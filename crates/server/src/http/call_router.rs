@@ -23,7 +23,7 @@ use tonic::service::Routes;
 use tower_service::Service;
 
 use crate::access::ConnectionInfo;
-use crate::grpc::{Answer, CallBody, Services, into_http, is_unary_kv};
+use crate::grpc::{Answer, CallBody, Services, into_http, is_unary_kv, only_responds_after_apply};
 
 /// Handles all requests of a listener.
 #[derive(Debug, Clone)]
@@ -128,6 +128,10 @@ impl RequestHandler for ConnectionRouter {
 
     fn needs_whole_body(&self, path: &[u8]) -> bool {
         self.router.services.is_some() && is_unary_kv(path)
+    }
+
+    fn may_respond_directly(&self, path: &[u8]) -> bool {
+        only_responds_after_apply(path)
     }
 
     fn is_endless(&self, target: &[u8]) -> bool {

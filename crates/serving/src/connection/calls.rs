@@ -75,6 +75,13 @@ impl Wakeups {
         std::mem::swap(&mut pending.woken, woken);
     }
 
+    /// Undoes [`Wakeups::take`], and empties `woken`. The caller wakes the task.
+    pub(super) fn put_back(&self, woken: &mut Woken) {
+        let mut pending = self.lock();
+        pending.woken.slots.append(&mut woken.slots);
+        pending.woken.released.append(&mut woken.released);
+    }
+
     /// Registers the task. Returns false if there is a reason already.
     pub(super) fn wait(&self, context: &Context<'_>) -> bool {
         let mut pending = self.lock();

@@ -6,11 +6,14 @@
 //!
 //! The task owns the connection, and lends it only between its polls. Neither side waits for the other: a borrower that finds the
 //! connection in use wakes the task, and a task that finds it borrowed is woken when it comes back. The task also gets everything that is
-//! not a plain response: a full socket, an error, a connection that is closing.
+//! not a plain response: a full socket, an error, a panic, a connection that is closing, and the calls that
+//! [have more to do](super::RequestHandler::may_respond_directly).
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::future::Future;
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
@@ -18,9 +21,12 @@ use std::task::{Context, Poll, Waker};
 /// Maximum number of connections that one [`respond_directly`] serves. It wakes the tasks of the others.
 const CONNECTIONS_MAX: usize = 4;
 
+/// A connection and its task.
+type Woken = (Weak<dyn Lender>, Waker);
+
 thread_local! {
-    /// The connections that were woken within [`respond_directly`], with their tasks. `None` outside it.
-    static WOKEN: RefCell<Option<Vec<(Weak<dyn Lender>, Waker)>>> = const { RefCell::new(None) };
+    /// The connections that were woken within [`respond_directly`]. `None` outside it.
+    static WOKEN: RefCell<Option<Vec<Woken>>> = const { RefCell::new(None) };
 }
 
 /// Calls `wake`, and then continues on this thread the HTTP/2 calls that it has woken.
@@ -91,6 +97,8 @@ enum Place<C> {
         /// The task was polled while a borrower had it.
         is_missed: bool,
     },
+    /// A call has panicked while a borrower polled it. The task panics in its place.
+    Panicked(Box<dyn Any + Send>),
     /// The task was dropped.
     Ended,
 }
@@ -108,7 +116,11 @@ impl<C> Shared<C> {
         match mem::replace(&mut *place, Place::Taken { is_missed: false }) {
             Place::Idle(connection) => return Some(connection),
             Place::Taken { is_missed } => *place = Place::Taken { is_missed: is_missed || is_task },
-            Place::Ended => *place = Place::Ended,
+            Place::Panicked(panic) if is_task => {
+                drop(place);
+                resume_unwind(panic)
+            }
+            ended @ (Place::Panicked(_) | Place::Ended) => *place = ended,
         }
         None
     }
@@ -125,8 +137,15 @@ impl<C> Shared<C> {
 impl<C: Respond> Lender for Shared<C> {
     fn respond(&self, task: &Waker) -> bool {
         let Some(mut connection) = self.take(false) else { return false };
-        let is_done = connection.respond(&mut Context::from_waker(task));
-        !self.put_back(connection) && is_done
+        // The connection is not used again after a panic.
+        match catch_unwind(AssertUnwindSafe(|| connection.respond(&mut Context::from_waker(task))))
+        {
+            Ok(is_done) => !self.put_back(connection) && is_done,
+            Err(panic) => {
+                *self.lock() = Place::Panicked(panic);
+                false
+            }
+        }
     }
 }
 
@@ -233,6 +252,16 @@ mod tests {
             Pin::new(task.lock().unwrap().as_mut().unwrap()).poll(context).is_pending()
         });
         assert_eq!(wakes, 1);
+    }
+
+    #[test]
+    fn panic_of_a_call_ends_the_task_and_not_the_borrower() {
+        let (task, wakes) = wake_directly(1, |_| panic!("in a call"));
+        assert_eq!(wakes, 1);
+        let mut task = task.lock().unwrap().take().unwrap();
+        let poll = || Pin::new(&mut task).poll(&mut Context::from_waker(Waker::noop()));
+        let panic = catch_unwind(AssertUnwindSafe(poll)).unwrap_err();
+        assert_eq!(panic.downcast_ref(), Some(&"in a call"));
     }
 
     #[test]

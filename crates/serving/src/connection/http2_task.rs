@@ -481,6 +481,24 @@ where
         Ok(())
     }
 
+    /// Like [`Self::poll_woken`], for a borrower. Returns false, and polls nothing, unless all woken calls allow that.
+    fn poll_woken_directly(&mut self) -> bool {
+        let mut woken = std::mem::take(&mut self.woken);
+        self.wakeups.take(&mut woken);
+        let is_allowed = woken.released.is_empty()
+            && woken.slots.iter().all(|slot| {
+                let call = self.calls.get_mut(*slot);
+                call.is_some_and(|call| self.handler.may_respond_directly(&call.head.path))
+            });
+        if is_allowed {
+            woken.slots.drain(..).for_each(|slot| self.poll_call(slot));
+        } else {
+            self.wakeups.put_back(&mut woken);
+        }
+        self.woken = woken;
+        is_allowed
+    }
+
     /// Writes responses. Calls whose responses had to wait for that go on.
     fn write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Written>> {
         let mut burst = 0;
@@ -630,17 +648,17 @@ where
     H: RequestHandler,
 {
     fn respond(&mut self, context: &mut Context<'_>) -> bool {
-        if !self.is_at_rest() {
+        if !self.is_at_rest() || !self.poll_woken_directly() {
             return false;
         }
-        match self.poll_woken().and_then(|()| Ok(self.write(context)?)) {
-            Ok(written) if written == Poll::Ready(Written::All) && self.is_at_rest() => {
+        match self.write(context) {
+            Poll::Ready(Ok(Written::All)) if self.is_at_rest() => {
                 self.account_for_memory();
                 self.free_buffers();
                 self.wakeups.wait(context)
             }
-            Ok(_) => false,
-            Err(error) => {
+            Poll::Ready(Ok(_)) | Poll::Pending => false,
+            Poll::Ready(Err(error)) => {
                 self.error = Some(error);
                 false
             }

@@ -144,6 +144,12 @@ pub trait RequestHandler: Send + Unpin + 'static {
         false
     }
 
+    /// Whether [`respond_directly`] may poll the call for this path. After each of its waits, such a call must do little more than encode
+    /// its response, because the polling thread has other work.
+    fn may_respond_directly(&self, _path: &[u8]) -> bool {
+        false
+    }
+
     /// The client's address, for the log.
     fn remote(&self) -> Option<SocketAddr> {
         None

@@ -21,6 +21,10 @@ impl RequestHandler for Gated {
         true
     }
 
+    fn may_respond_directly(&self, path: &[u8]) -> bool {
+        path == b"/whole"
+    }
+
     fn call(&self, _: Request<RequestBody>) -> BoxedAnswer {
         let (gate, bytes) = (Arc::clone(&self.0), self.1);
         Box::pin(async move {
@@ -67,6 +71,20 @@ async fn response_is_written_without_the_task() {
     }
     // And it is still woken in the usual way.
     gate.add_permits(1);
+    assert_eq!(read_message(&mut served.client).await, body(100));
+}
+
+#[tokio::test]
+async fn other_calls_are_left_to_the_task() {
+    let _watchdog = testenv::watchdog();
+    let (mut served, gate) = waiting_call(100).await;
+    gate.add_permits(1);
+    read_message(&mut served.client).await;
+    served.client.write_all(&frame(HEADERS, 5, 3, b"\x83\x86\x04\x06/login")).await.unwrap();
+    yield_now().await;
+    respond_directly(|| gate.add_permits(1));
+    let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(std::pin::pin!(read_frame(&mut served.client)).poll(context).is_pending());
     assert_eq!(read_message(&mut served.client).await, body(100));
 }
 
