@@ -23,8 +23,8 @@ use crate::pipeline::{Waiter, waking};
 /// Otherwise it finds the report at its next turn.
 const UNREPORTED_BYTES_MAX: u64 = 64 << 10;
 
-/// Up to this many answers and revisions, the worker writes the responses itself. More of them mean that the member is busy. Then apply
-/// must not spend its time on sockets, and the executor is probably awake.
+/// The worker writes responses and watch events itself if a step has at most this many answers and revisions. A larger step means that the
+/// member is busy: apply has no time for sockets then, and the executor is probably awake.
 const DIRECT_MAX: usize = 2;
 
 /// The apply stage, with everything that its turns need.

@@ -1,11 +1,11 @@
 //! Thread of the watch stage, and the watch streams that take their messages from it.
 //!
 //! [`WatchStage`] is a plain value behind a lock. Its thread passes events to it, lets it catch up lagging watchers and send
-//! progress, and wakes the streams that have messages. The streams' tasks then take their messages. The apply stage does not
-//! wait for this: its events go through a mailbox, and while there are no streams they are not sent at all. It passes on a few
-//! events for a few watchers itself while the stage's thread is idle, since to wake that thread costs more. It may then also
-//! poll their streams ([`serving::connection::respond_directly`]). Only in these cases can it wait for the lock, if the stage's thread
-//! begins a turn at that moment.
+//! progress, and wakes the streams that have messages. The streams' tasks then take their messages.
+//!
+//! The apply stage sends events through a mailbox, and sends none while there are no streams. If the watch thread is idle and there are only
+//! a few events and watchers, apply saves the wake-up: it runs the turn itself, and may poll the streams
+//! ([`serving::connection::respond_directly`]). That is the only case in which apply can block on the watch stage's lock.
 //!
 //! Memory. If the mailbox is full (`Limits::watch_mailbox_bytes`), the apply stage skips events, and watchers read them from
 //! history. The `watch` pool is divided as follows. No stream ever waits for it.

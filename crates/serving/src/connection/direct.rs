@@ -4,10 +4,11 @@
 //! the response. Within [`respond_directly`], the thread borrows the connection instead, polls the calls that it has woken, and writes to
 //! the socket without blocking. It never reads, so it starts no request.
 //!
-//! The task owns the connection, and lends it only between its polls. Neither side waits for the other: a borrower that finds the
-//! connection in use wakes the task, and a task that finds it borrowed is woken when it comes back. The task also gets everything that is
-//! not a plain response: a full socket, an error, a panic, a connection that is closing, and the calls that
-//! [have more to do](super::RequestHandler::may_respond_directly).
+//! The task owns the connection, and lends it only between its polls. Neither side blocks. If the task is running, the borrower just wakes
+//! it. If the task is polled while the connection is borrowed, the borrower wakes it afterwards.
+//!
+//! The task handles all other cases: a full socket, an error, a panic, a connection that is closing, and calls that
+//! [may not be polled directly](super::RequestHandler::may_respond_directly).
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -29,9 +30,9 @@ thread_local! {
     static WOKEN: RefCell<Option<Vec<Woken>>> = const { RefCell::new(None) };
 }
 
-/// Calls `wake`, and then continues on this thread the HTTP/2 calls that it has woken.
+/// Calls `wake`, and then polls on this thread the HTTP/2 calls that it has woken.
 ///
-/// Those calls run until they next wait, so the caller must hold no lock that they take, and must have entered their tokio runtime.
+/// The caller must have entered their tokio runtime. It must not hold a lock that those calls need, or it deadlocks.
 pub fn respond_directly(wake: impl FnOnce()) {
     let woken = {
         let _collecting = Collecting::begin();

@@ -144,8 +144,8 @@ pub trait RequestHandler: Send + Unpin + 'static {
         false
     }
 
-    /// Whether [`respond_directly`] may poll the call for this path. After each of its waits, such a call must do little more than encode
-    /// its response, because the polling thread has other work.
+    /// Whether [`respond_directly`] may poll the call for this path. Each poll of such a call must be short, because it delays the thread
+    /// that woke the call.
     fn may_respond_directly(&self, _path: &[u8]) -> bool {
         false
     }
