@@ -32,6 +32,7 @@ pub enum CompatMode {
     ///   and does not answer reads (found by `tests/integration/cluster`);
     /// - if two members ask for pre-votes at the same moment, the one with the lower id steps back when it grants
     ///   the other's request, so that they do not split the votes;
+    /// - a follower that rejects a pre-vote for a shorter log campaigns at once, if the other cannot win and the leader is silent;
     /// - a member that learns from a heartbeat that its log lost data refuses all messages from then on instead of crashing;
     /// - proposals between two calls of [`Core::ready`](crate::Core::ready) go out in one append to each follower;
     /// - a follower's configuration change waits at the leader if the one before it is committed, but not applied there yet;

@@ -31,6 +31,8 @@
 //!    the token to [`Core::applied`]. Entries come here only when they are committed *and* durable on this member.
 //! 5. Again, while [`Core::has_ready`].
 //!
+//! Thrifty replication ([`Core::set_batch_interval`]) is optional, and needs a finer clock than ticks.
+//!
 //! A snapshot message ([`Body::Snapshot`]) may be replaced by a newer one on the way, as etcd does; its sender then calls
 //! [`Core::snapshot_made`], and in any case [`Core::report_snapshot`]. A snapshot to install arrives in [`Append::snapshot`]:
 //! install it before `persisted`; that also counts as applying it. The state machine may then still be given entries that

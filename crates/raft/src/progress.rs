@@ -18,7 +18,7 @@
 //!
 //! Upstream: tracker/progress.go (3.7).
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use crate::{inflights::Inflights, types::LogIndex};
 
@@ -63,6 +63,10 @@ pub struct Progress {
     pub append_paused: bool,
     /// A heartbeat response has caused an append in this heartbeat interval.
     pub(crate) was_probed: bool,
+    /// Thrifty replication: when the follower must get the entries and the commit index that the leader has deferred.
+    pub(crate) deferred_until: Option<Duration>,
+    /// Thrifty replication: the follower is not deferred until it was sent this commit index.
+    pub(crate) awaited: LogIndex,
     /// Appends in flight in [`ProgressState::Replicate`].
     pub inflights: Inflights,
     /// The member receives the log and does not vote.
@@ -81,6 +85,8 @@ impl Progress {
             recent_active: false,
             append_paused: false,
             was_probed: false,
+            deferred_until: None,
+            awaited: LogIndex::ZERO,
             inflights,
             is_learner,
         }
@@ -168,6 +174,11 @@ impl Progress {
     /// sent last covers all entries that were sent.
     pub(crate) fn can_bump_commit(&self, commit: LogIndex) -> bool {
         commit > self.sent_commit && self.sent_commit < self.next.prev()
+    }
+
+    /// Returns whether a client of the follower probably waits for a commit index that was not sent yet.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.awaited > self.sent_commit
     }
 
     /// Handles an acknowledgement up to `index`. Returns false if it is stale.

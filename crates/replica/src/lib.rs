@@ -30,6 +30,7 @@ mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::etcdserverpb::InternalRaftRequest;
@@ -307,6 +308,22 @@ impl Replica {
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
         self.core.set_byte_limits(limits.applying_bytes, limits.inflight_bytes());
+    }
+
+    /// Turns thrifty replication on. See [`Core::set_batch_interval`].
+    pub fn set_batch_interval(&mut self, interval: Duration) {
+        self.core.set_batch_interval(interval);
+    }
+
+    /// Sets the time for thrifty replication. Call it before each [`Replica::flush`].
+    pub fn set_time(&mut self, now: Duration) {
+        self.core.set_time(now);
+    }
+
+    /// Returns when [`Replica::set_time`] must be called, because a deferred append is due.
+    #[must_use]
+    pub fn deferred_until(&self) -> Option<Duration> {
+        self.core.deferred_until()
     }
 
     /// Handles an input and adds its immediate effects to `effects`. After a batch of inputs, call [`Replica::flush`].

@@ -199,6 +199,11 @@ impl<W> NodeLoop<W> {
         self.replica.set_limits(limits);
     }
 
+    /// Lets this member, as leader, defer appends to followers outside the quorum for up to `interval`.
+    pub fn set_batch_interval(&mut self, interval: Duration) {
+        self.replica.set_batch_interval(interval);
+    }
+
     /// Begins a turn. `is_backlogged`: so much waits for a commit of the database that large proposals must wait.
     pub fn begin_turn(&mut self, is_backlogged: bool) {
         self.is_backlogged = is_backlogged;
@@ -303,7 +308,9 @@ impl<W> NodeLoop<W> {
     }
 
     fn tick(&mut self, env: &mut impl Environment) {
-        let Some(ticks) = self.ticker.take(env.now()) else { return };
+        let now = env.now();
+        self.replica.set_time(now);
+        let Some(ticks) = self.ticker.take(now) else { return };
         // Before anything that waits is served: a leader that was held up may lead no more.
         env.ticked(self.ticker.had_paused(ticks.late));
         let has_followers = self.status.role == Role::Leader && !self.runs_inline();
@@ -491,7 +498,8 @@ impl<W> NodeLoop<W> {
             Stages::Inline(stages) => stages.1.deadline(),
             Stages::Threads => None,
         };
-        inline.map_or(self.ticker.next(), |due| due.min(self.ticker.next()))
+        let others = inline.into_iter().chain(self.replica.deferred_until());
+        others.fold(self.ticker.next(), Duration::min)
     }
 
     /// Returns whether all work is done after [`Input::Stop`], but for the last commit of an inline stage.

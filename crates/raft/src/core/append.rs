@@ -68,8 +68,13 @@ impl<S: Storage> Core<S> {
             });
         }
         if unsent.entries {
-            self.for_each_follower(|core, id| while core.send_append(id, IfEmpty::Skip) {});
+            self.broadcast_batch();
         }
+    }
+
+    /// Sends a follower the entries that it lacks, as far as it has room for them.
+    pub(super) fn send_entries(&mut self, to: NodeId) {
+        while self.send_append(to, IfEmpty::Skip) {}
     }
 
     pub(super) fn for_each_follower(&mut self, mut visit: impl FnMut(&mut Self, NodeId)) {
@@ -115,6 +120,7 @@ impl<S: Storage> Core<S> {
             return false;
         }
         let commit = self.log.committed;
+        progress.deferred_until = None;
         progress.sent_entries(entries.len(), payload_size(&entries));
         progress.sent_commit(commit);
         self.send(to, Body::Append { prev: EntryId { term, index }, entries, commit });
@@ -167,14 +173,18 @@ impl<S: Storage> Core<S> {
 
         if self.maybe_commit() {
             self.release_early_reads();
-            self.broadcast_append();
-        } else if can_bump_commit {
+            self.for_each_follower(|core, id| {
+                if !core.defer(id, last) {
+                    core.send_append(id, IfEmpty::Send);
+                }
+            });
+        } else if can_bump_commit && !self.defer(from, last) {
             // The next heartbeat would announce the commit index too, but later.
             self.send_append(from, IfEmpty::Send);
         }
-        if !is_own {
+        if !is_own && !self.defer(from, last) {
             // The acknowledgement may have made room for several appends.
-            while self.send_append(from, IfEmpty::Skip) {}
+            self.send_entries(from);
         }
         if from == self.transferee && is_caught_up {
             trace!(

@@ -296,6 +296,22 @@ impl<S: Storage> Core<S> {
         if would_split && from > self.config.id && self.config.compat == CompatMode::Hardened {
             self.become_follower(self.term, NodeId::NONE);
         }
+        if is_pre_vote && is_free && !grant && self.must_campaign_instead() {
+            self.campaign();
+        }
+    }
+
+    /// Returns whether this follower should campaign in place of a pre-candidate with a shorter log: the leader is silent for both, and
+    /// the other cannot win. The group would otherwise wait for the longer of their two timeouts.
+    fn must_campaign_instead(&self) -> bool {
+        let refuses = |id| (id == self.config.id || id == self.leader).then_some(false);
+        self.config.compat == CompatMode::Hardened
+            && self.config.pre_vote
+            && self.role == Role::Follower
+            && self.election_elapsed >= self.config.election_ticks
+            && self.campaign_delay() == 0
+            && self.is_promotable()
+            && self.tracker.config.voters.vote_result(refuses) == VoteResult::Lost
     }
 
     pub(super) fn handle_vote_response(&mut self, kind: MessageKind, from: NodeId, reject: bool) {
@@ -436,6 +452,7 @@ impl<S: Storage> Core<S> {
         self.held_conf_change = None;
         self.uncommitted_bytes = 0;
         self.unsent = Unsent::default();
+        self.thrifty.reset();
         self.reads.reset();
         self.early_reads.clear();
     }

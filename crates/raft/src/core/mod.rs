@@ -11,6 +11,7 @@
 //! | `quarantine` | keeping a member with a damaged state machine from leading |
 //! | `propose` | appending or forwarding proposals |
 //! | `append` | replicating the log, heartbeats, committing |
+//! | `thrifty` | deferring appends to followers outside the quorum |
 //! | `snapshot` | snapshots for followers that are too far behind |
 //! | `read` | linearizable reads |
 //! | `membership` | configuration changes, bootstrap |
@@ -46,6 +47,7 @@ mod ready;
 mod slow_disk;
 mod snapshot;
 mod terms;
+mod thrifty;
 mod transfer;
 
 pub use election::LISTEN_TICKS;
@@ -70,6 +72,7 @@ pub struct Core<S> {
     messages: Vec<Message>,
     /// Broadcasts that wait for the next ready, so that several proposals or reads share one message to each follower.
     unsent: outbox::Unsent,
+    thrifty: thrifty::Thrifty,
     /// Messages to other members that must wait until all state and entries queued before them are durable.
     after_append: Vec<Message>,
     /// Messages to this member itself that wait for the same.
@@ -130,6 +133,7 @@ impl<S: Storage> Core<S> {
             restored_index: LogIndex::ZERO,
             messages: Vec::new(),
             unsent: outbox::Unsent::default(),
+            thrifty: thrifty::Thrifty::default(),
             after_append: Vec::new(),
             self_acks: Vec::new(),
             election_elapsed: 0,

@@ -158,6 +158,7 @@ impl<S: Storage> Core<S> {
             self.broadcast_append();
         } else {
             self.unsent.entries = true;
+            self.expedite(from, self.log.last_index());
         }
         Ok(())
     }

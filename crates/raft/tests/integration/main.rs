@@ -10,3 +10,4 @@ mod learner;
 mod properties;
 mod removed_leader;
 mod scripts;
+mod thrifty;

@@ -281,6 +281,7 @@ impl Member {
             now,
         );
         node.set_limits(log_limits(&limits));
+        node.set_batch_interval(config.replication_batch_interval);
         let stage_error = |source| StartError::System { what: "start a thread", source };
         let own_stages = if has_no_peers { None } else { node.take_stages() };
         let mut node = NodeDriver {

@@ -267,6 +267,7 @@ impl Node {
             stale: None,
         };
         live.node.set_limits(env.swarm.log_limits);
+        live.node.set_batch_interval(env.swarm.batch_interval);
         live.wake_at(Actor::Stall, HEARTBEAT, env);
         if founded_alone {
             env.mark(Mark::StartedAlone);

@@ -120,6 +120,8 @@ pub(super) struct Swarm {
     pub(super) downtime_us: u64,
     pub(super) weights: Vec<u64>,
     pub(super) log_limits: replica::Limits,
+    /// For thrifty replication. Simulated clients are slow, so most runs have a longer interval than a real member.
+    pub(super) batch_interval: Duration,
     /// Bytes that wait for a commit, above which apply pauses.
     pub(super) backlog_bytes: u64,
     /// The condition, if this is a degraded run.
@@ -206,6 +208,10 @@ impl Swarm {
             downtime_us: pick(rng, &[50_000, 300_000, 1_500_000]),
             weights,
             log_limits: if has_little_memory { little } else { replica::Limits::DEFAULT },
+            batch_interval: Duration::from_millis(pick(
+                &mut Stream::new(seed, "thrifty replication"),
+                &[0, 3, 30, 100],
+            )),
             backlog_bytes: if has_little_memory { 4_000 } else { u64::MAX },
             degraded: None,
         }

@@ -1,0 +1,173 @@
+//! Thrifty replication: under steady load, the leader sends an entry at once only to the followers that it needs.
+//!
+//! An append costs a follower two wake-ups and a WAL sync, whether it has one entry or ten. A commit needs only a quorum, so the other
+//! followers can get several entries in one append. The leader defers their appends, and new commit indexes, for at most the
+//! [batch interval](Core::set_batch_interval). Watchers and serializable reads on these followers see a write that much later.
+//!
+//! ```text
+//!             put via A          put via the leader      put via B
+//! to A    append 1, commit 1         append 2            (deferred)
+//! to B        (deferred)            (deferred)       append 1-3, commit 3
+//! ```
+//!
+//! The leader decides anew for each batch of proposals. It defers nothing unless all of this holds:
+//!
+//! - The previous batch came within half the interval. Otherwise no further entry is likely to share the append.
+//! - All earlier entries are committed, and in the leader's WAL. A slower or busier cluster forms batches by itself, and should
+//!   commit with its fastest members.
+//! - Enough voters for a quorum have acknowledged all that they were sent. So a voter that hangs delays one batch, by at most the interval.
+//! - No membership change or leadership transfer is under way.
+//!
+//! A follower is never deferred while it waits for a proposal that it forwarded, or while it catches up. A read index request ends the
+//! deferral of its sender, which also gets the next entry at once, because more reads are likely to follow.
+//!
+//! To a follower, a deferred append is a message that the network has delayed. So safety is not affected, and Go members need no change.
+
+use std::{mem, time::Duration};
+
+use super::{Core, append::IfEmpty};
+use crate::{
+    progress::{Progress, ProgressState},
+    storage::Storage,
+    types::{LogIndex, NodeId, Role},
+};
+
+/// The leader's state for thrifty replication. [`Progress`] has the part that concerns one follower.
+#[derive(Debug, Default)]
+pub(super) struct Thrifty {
+    interval: Duration,
+    now: Duration,
+    /// When the previous batch of proposals was sent.
+    batch_time: Duration,
+    /// The last entry of that batch.
+    batch_index: LogIndex,
+    /// Whether followers may be deferred until the next batch.
+    is_active: bool,
+}
+
+impl Thrifty {
+    /// Forgets the batches of an earlier term or role.
+    pub(super) fn reset(&mut self) {
+        *self = Self { interval: self.interval, now: self.now, ..Self::default() };
+    }
+}
+
+impl<S: Storage> Core<S> {
+    /// Lets a leader defer appends to followers outside the quorum for up to `interval`. Zero, the default, defers nothing.
+    /// Otherwise the driver must call [`Core::set_time`] before each [`Core::ready`], and at [`Core::deferred_until`].
+    pub fn set_batch_interval(&mut self, interval: Duration) {
+        self.thrifty.interval = interval;
+    }
+
+    /// Sets the time, on a monotonic clock with any origin, and sends the deferred appends that are due.
+    pub fn set_time(&mut self, now: Duration) {
+        self.thrifty.now = now;
+        while let Some((until, id)) = self.first_deferred()
+            && until <= now
+        {
+            // If the entries are not committed yet, their commit index must not wait another interval.
+            self.thrifty.is_active = false;
+            self.send_deferred(id);
+        }
+    }
+
+    /// Returns when the next deferred append is due.
+    pub fn deferred_until(&self) -> Option<Duration> {
+        self.first_deferred().map(|(until, _)| until)
+    }
+
+    fn first_deferred(&self) -> Option<(Duration, NodeId)> {
+        if self.role != Role::Leader {
+            return None;
+        }
+        let members = self.tracker.progress.iter();
+        members.filter_map(|(id, progress)| Some((progress.deferred_until?, *id))).min()
+    }
+
+    /// Sends a batch of proposals to a quorum, and to the other followers unless they can be deferred.
+    pub(super) fn broadcast_batch(&mut self) {
+        let Thrifty { interval, now, .. } = self.thrifty;
+        let gap = now.saturating_sub(mem::replace(&mut self.thrifty.batch_time, now));
+        let previous = mem::replace(&mut self.thrifty.batch_index, self.log.last_index());
+        self.thrifty.is_active =
+            gap < interval / 2 && self.is_settled(previous) && self.send_to_quorum(previous);
+        self.for_each_follower(|core, id| {
+            if !core.defer(id, previous) {
+                core.send_entries(id);
+            }
+        });
+    }
+
+    /// Returns whether the entries up to `index` are committed, and in this leader's WAL.
+    fn is_settled(&self, index: LogIndex) -> bool {
+        let own = self.tracker.progress.get(&self.config.id);
+        self.log.committed >= index
+            && own.is_some_and(|own| !own.is_learner && own.match_index >= index)
+    }
+
+    /// Sends the entries after `previous` to as many idle voters as a quorum needs. Returns false if there are too few.
+    fn send_to_quorum(&mut self, previous: LogIndex) -> bool {
+        let (own, last) = (self.config.id, self.log.last_index());
+        let voters = self.tracker.progress.values().filter(|member| !member.is_learner).count();
+        for _ in 0..voters / 2 {
+            let idle = self.tracker.progress.iter().filter(|(id, follower)| {
+                **id != own
+                    && !follower.is_learner
+                    && follower.is_current(previous)
+                    && follower.match_index == follower.next.prev()
+                    && follower.next <= last
+            });
+            // A voter that waits gets the entries anyway. The one that is furthest ahead has acknowledged most recently.
+            let best = idle.max_by_key(|(_, voter)| (voter.is_waiting(), voter.match_index));
+            let Some((&id, _)) = best else { return false };
+            self.send_entries(id);
+        }
+        true
+    }
+
+    /// Defers the entries and the commit index that a follower lacks, if it may wait. It must have been sent the entries up to `sent`,
+    /// or be deferred already. Returns false if the caller has to send them.
+    pub(super) fn defer(&mut self, id: NodeId, sent: LogIndex) -> bool {
+        let may_defer = self.thrifty.is_active
+            && self.transferee == NodeId::NONE
+            && self.pending_conf_index <= self.log.applied
+            && !self.tracker.config.voters.is_joint();
+        let Some(follower) = self.tracker.progress.get_mut(&id) else { return false };
+        if !may_defer || follower.is_waiting() || !follower.is_current(sent) {
+            return false;
+        }
+        if follower.next <= self.log.last_index() || follower.can_bump_commit(self.log.committed) {
+            let until = self.thrifty.now.saturating_add(self.thrifty.interval);
+            follower.deferred_until.get_or_insert(until);
+        }
+        true
+    }
+
+    /// Notes that a follower waits for `index` to be committed.
+    pub(super) fn expedite(&mut self, id: NodeId, index: LogIndex) {
+        if let Some(follower) = self.tracker.progress.get_mut(&id) {
+            follower.awaited = follower.awaited.max(index);
+        }
+    }
+
+    /// Ends the deferral of a follower, if there is one.
+    pub(super) fn send_deferred(&mut self, id: NodeId) {
+        let Some(follower) = self.tracker.progress.get_mut(&id) else { return };
+        if follower.deferred_until.take().is_none() {
+            return;
+        }
+        if follower.can_bump_commit(self.log.committed) {
+            self.send_append(id, IfEmpty::Send);
+        }
+        self.send_entries(id);
+    }
+}
+
+impl Progress {
+    /// Returns whether the follower was sent the entries up to `index`, or lacks only entries that were deferred.
+    fn is_current(&self, index: LogIndex) -> bool {
+        self.state == ProgressState::Replicate
+            && !self.append_paused
+            && (self.next > index || self.deferred_until.is_some())
+    }
+}
