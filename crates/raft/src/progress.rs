@@ -67,6 +67,10 @@ pub struct Progress {
     pub(crate) deferred_until: Option<Duration>,
     /// Thrifty replication: the follower is not deferred until it was sent this commit index.
     pub(crate) awaited: LogIndex,
+    /// Thrifty replication: the last entry that the follower has forwarded.
+    pub(crate) proposed: LogIndex,
+    /// Thrifty replication: the last entry that went to all followers, and that this one acknowledged before it was committed.
+    pub(crate) fast_index: LogIndex,
     /// Appends in flight in [`ProgressState::Replicate`].
     pub inflights: Inflights,
     /// The member receives the log and does not vote.
@@ -87,6 +91,8 @@ impl Progress {
             was_probed: false,
             deferred_until: None,
             awaited: LogIndex::ZERO,
+            proposed: LogIndex::ZERO,
+            fast_index: LogIndex::ZERO,
             inflights,
             is_learner,
         }

@@ -451,13 +451,14 @@ impl Replica {
             && (self.unwritten_bytes > 0 || self.core.applied_index() < self.core.commit())
     }
 
-    /// Returns the voters that could take over from this leader: they respond, and have written all committed entries.
+    /// Returns the voters that could take over from this leader: they respond, and have written all committed entries that were
+    /// not deferred.
     #[must_use]
     pub fn successors(&self) -> Vec<NodeId> {
         let is_fit = |(id, progress): &(NodeId, &raft::Progress)| {
             *id != self.core.id()
                 && !progress.is_learner
-                && progress.match_index >= self.core.commit()
+                && (progress.match_index >= self.core.commit() || progress.lacks_only_deferred())
                 && self.retention.keeps_entries_for(*id, progress)
         };
         self.core.progress().filter(is_fit).map(|(id, _)| id).collect()

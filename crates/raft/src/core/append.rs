@@ -168,6 +168,9 @@ impl<S: Storage> Core<S> {
             ProgressState::Snapshot => {}
             ProgressState::Replicate => progress.inflights.free_up_to(index),
         }
+        if index > self.log.committed && self.thrifty.has_sent_to_all() {
+            progress.fast_index = index;
+        }
         let can_bump_commit = !is_own && progress.can_bump_commit(self.log.committed);
         let is_caught_up = progress.match_index == last;
 

@@ -158,7 +158,7 @@ impl<S: Storage> Core<S> {
             self.broadcast_append();
         } else {
             self.unsent.entries = true;
-            self.expedite(from, self.log.last_index());
+            self.note_proposer(from);
         }
         Ok(())
     }

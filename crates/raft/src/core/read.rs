@@ -66,8 +66,7 @@ impl<S: Storage> Core<S> {
         let index = self.log.committed;
         let needs_quorum = self.reads.mode == ReadMode::Safe && !self.is_sole_voter();
         for request in requests {
-            self.send_deferred(request.from);
-            self.expedite(request.from, self.log.last_index().next());
+            self.note_reader(request.from);
             if !needs_quorum {
                 self.answer_read(request, index);
             } else if !self.reads.is_full() {

@@ -12,11 +12,15 @@
 //!
 //! The leader decides anew for each batch of proposals. It defers nothing unless all of this holds:
 //!
-//! - The previous batch came within half the interval. Otherwise no further entry is likely to share the append.
+//! - On average, batches come less than half the interval apart. Otherwise no further entry is likely to share the append. A short burst
+//!   does not bring the average down that far.
 //! - All earlier entries are committed, and in the leader's WAL. A slower or busier cluster forms batches by itself, and should
 //!   commit with its fastest members.
 //! - Enough voters for a quorum have acknowledged all that they were sent. So a voter that hangs delays one batch, by at most the interval.
 //! - No membership change or leadership transfer is under way.
+//!
+//! The quorum is the leader, the proposer, and the fastest other voters. To find those, the first batch after each heartbeat goes to all
+//! followers, and the leader notes which of them acknowledge it before it is committed.
 //!
 //! A follower is never deferred while it waits for a proposal that it forwarded, or while it catches up. A read index request ends the
 //! deferral of its sender, which also gets the next entry at once, because more reads are likely to follow.
@@ -32,6 +36,9 @@ use crate::{
     types::{LogIndex, NodeId, Role},
 };
 
+/// The weight of a new gap between batches in their moving average is one in this many.
+const GAPS_AVERAGED: u32 = 8;
+
 /// The leader's state for thrifty replication. [`Progress`] has the part that concerns one follower.
 #[derive(Debug, Default)]
 pub(super) struct Thrifty {
@@ -41,6 +48,10 @@ pub(super) struct Thrifty {
     batch_time: Duration,
     /// The last entry of that batch.
     batch_index: LogIndex,
+    /// Moving average of the time between batches.
+    mean_gap: Duration,
+    /// Whether the next batch must go to all followers, to find the fastest.
+    must_compare: bool,
     /// Whether followers may be deferred until the next batch.
     is_active: bool,
 }
@@ -49,6 +60,23 @@ impl Thrifty {
     /// Forgets the batches of an earlier term or role.
     pub(super) fn reset(&mut self) {
         *self = Self { interval: self.interval, now: self.now, ..Self::default() };
+    }
+
+    /// Lets the next batch go to all followers.
+    pub(super) fn compare_followers(&mut self) {
+        self.must_compare = true;
+    }
+
+    /// Records a batch. Returns whether the load is steady enough to defer it.
+    fn note_batch(&mut self) -> bool {
+        let gap = self.now.saturating_sub(mem::replace(&mut self.batch_time, self.now));
+        self.mean_gap = self.mean_gap - self.mean_gap / GAPS_AVERAGED + gap / GAPS_AVERAGED;
+        !mem::take(&mut self.must_compare) && self.mean_gap < self.interval / 2
+    }
+
+    /// Returns whether the last batch went to all followers at once.
+    pub(super) fn has_sent_to_all(&self) -> bool {
+        !self.is_active
     }
 }
 
@@ -86,11 +114,9 @@ impl<S: Storage> Core<S> {
 
     /// Sends a batch of proposals to a quorum, and to the other followers unless they can be deferred.
     pub(super) fn broadcast_batch(&mut self) {
-        let Thrifty { interval, now, .. } = self.thrifty;
-        let gap = now.saturating_sub(mem::replace(&mut self.thrifty.batch_time, now));
         let previous = mem::replace(&mut self.thrifty.batch_index, self.log.last_index());
         self.thrifty.is_active =
-            gap < interval / 2 && self.is_settled(previous) && self.send_to_quorum(previous);
+            self.thrifty.note_batch() && self.is_settled(previous) && self.send_to_quorum(previous);
         self.for_each_follower(|core, id| {
             if !core.defer(id, previous) {
                 core.send_entries(id);
@@ -117,8 +143,8 @@ impl<S: Storage> Core<S> {
                     && follower.match_index == follower.next.prev()
                     && follower.next <= last
             });
-            // A voter that waits gets the entries anyway. The one that is furthest ahead has acknowledged most recently.
-            let best = idle.max_by_key(|(_, voter)| (voter.is_waiting(), voter.match_index));
+            // A proposer gets the entries anyway.
+            let best = idle.max_by_key(|(_, voter)| (voter.proposed > previous, voter.fast_index));
             let Some((&id, _)) = best else { return false };
             self.send_entries(id);
         }
@@ -143,15 +169,24 @@ impl<S: Storage> Core<S> {
         true
     }
 
-    /// Notes that a follower waits for `index` to be committed.
-    pub(super) fn expedite(&mut self, id: NodeId, index: LogIndex) {
+    /// Notes that a follower has forwarded the last entry, and waits for its commit.
+    pub(super) fn note_proposer(&mut self, id: NodeId) {
         if let Some(follower) = self.tracker.progress.get_mut(&id) {
-            follower.awaited = follower.awaited.max(index);
+            follower.proposed = self.log.last_index();
+            follower.awaited = follower.proposed;
+        }
+    }
+
+    /// Brings a follower that has requested a read index up to date, and keeps it so for the next entry.
+    pub(super) fn note_reader(&mut self, id: NodeId) {
+        self.send_deferred(id);
+        if let Some(follower) = self.tracker.progress.get_mut(&id) {
+            follower.awaited = self.log.last_index().next();
         }
     }
 
     /// Ends the deferral of a follower, if there is one.
-    pub(super) fn send_deferred(&mut self, id: NodeId) {
+    fn send_deferred(&mut self, id: NodeId) {
         let Some(follower) = self.tracker.progress.get_mut(&id) else { return };
         if follower.deferred_until.take().is_none() {
             return;
@@ -164,6 +199,11 @@ impl<S: Storage> Core<S> {
 }
 
 impl Progress {
+    /// Returns whether the follower has acknowledged all that it was sent, and the leader has deferred the rest.
+    pub fn lacks_only_deferred(&self) -> bool {
+        self.deferred_until.is_some() && self.match_index == self.next.prev()
+    }
+
     /// Returns whether the follower was sent the entries up to `index`, or lacks only entries that were deferred.
     fn is_current(&self, index: LogIndex) -> bool {
         self.state == ProgressState::Replicate

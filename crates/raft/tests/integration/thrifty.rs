@@ -19,6 +19,8 @@ struct Group {
     down: BTreeSet<usize>,
     /// Members whose writes never complete.
     hung: BTreeSet<usize>,
+    /// A member that runs only when all others are idle.
+    slowest: Option<usize>,
     /// WAL syncs of each member.
     syncs: Vec<u32>,
 }
@@ -41,7 +43,8 @@ impl Group {
         };
         let cores = peers.iter().map(start).collect();
         let (down, hung) = Default::default();
-        let mut group = Self { cores, now: Duration::ZERO, down, hung, syncs: vec![0; size] };
+        let mut group =
+            Self { cores, now: Duration::ZERO, down, hung, slowest: None, syncs: vec![0; size] };
         group.wait(Duration::ZERO);
         group.cores[LEADER].campaign();
         group.wait(Duration::from_secs(1));
@@ -49,13 +52,21 @@ impl Group {
         group
     }
 
-    /// Returns a group of three after two puts in quick succession, and the followers that have and lack the second.
+    /// Returns a group of three under steady load, and the followers that have and lack the last entry.
     fn with_a_deferred_follower() -> (Self, usize, usize) {
         let mut group = Self::new(3, INTERVAL);
-        group.put(LEADER);
-        group.put(LEADER);
+        group.warm_up();
         let [deferred] = group.lacking()[..] else { panic!("{:?}", group.lacking()) };
         (group, 3 - deferred, deferred)
+    }
+
+    /// Puts entries until the leader defers one.
+    fn warm_up(&mut self) {
+        let defers = (0..100).any(|_| {
+            self.put(LEADER);
+            !self.lacking().is_empty()
+        });
+        assert!(defers);
     }
 
     /// Moves the clock on, and runs the members until they are idle.
@@ -63,7 +74,8 @@ impl Group {
         self.now += time;
         self.cores.iter_mut().for_each(|core| core.set_time(self.now));
         while let Some(member) = (0..self.cores.len())
-            .find(|member| !self.down.contains(member) && self.cores[*member].has_ready())
+            .filter(|member| !self.down.contains(member) && self.cores[*member].has_ready())
+            .min_by_key(|member| self.slowest == Some(*member))
         {
             self.run(member);
         }
@@ -116,6 +128,8 @@ impl Group {
 fn steady_puts_save_syncs_and_no_client_waits() {
     for (size, most_syncs) in [(3, 605), (5, 1205)] {
         let mut group = Group::new(size, INTERVAL);
+        group.warm_up();
+        group.syncs.fill(0);
         for member in (0..size).cycle().take(300) {
             group.put(member);
             assert!(group.has_applied_all(member));
@@ -127,6 +141,7 @@ fn steady_puts_save_syncs_and_no_client_waits() {
 #[test]
 fn every_member_applies_an_entry_within_the_interval() {
     let mut group = Group::new(5, INTERVAL);
+    group.warm_up();
     let mut indexes = Vec::new();
     for number in 0..50 {
         if number < 40 {
@@ -143,10 +158,13 @@ fn every_member_applies_an_entry_within_the_interval() {
 }
 
 #[test]
-fn nothing_is_deferred_at_a_low_rate_or_without_an_interval() {
-    for (interval, pause) in [(INTERVAL, MILLISECOND), (Duration::ZERO, Duration::ZERO)] {
+fn nothing_is_deferred_at_a_low_rate_in_a_burst_or_without_an_interval() {
+    let none = Duration::ZERO;
+    for (interval, pause, puts) in
+        [(INTERVAL, MILLISECOND, 200), (INTERVAL, none, 20), (none, none, 200)]
+    {
         let mut group = Group::new(3, interval);
-        for _ in 0..5 {
+        for _ in 0..puts {
             group.wait(pause);
             group.put(LEADER);
             assert!((0..3).all(|member| group.has_applied_all(member)));
@@ -158,8 +176,7 @@ fn nothing_is_deferred_at_a_low_rate_or_without_an_interval() {
 fn hung_disk_delays_one_put_by_the_interval_and_no_later_put() {
     for is_leader_hung in [false, true] {
         let (mut group, current, deferred) = Group::with_a_deferred_follower();
-        group.wait(Duration::from_secs(1));
-        group.put(current);
+        group.put(deferred);
         group.hung.insert(if is_leader_hung { LEADER } else { current });
         group.put(current);
         let leader = &group.cores[LEADER];
@@ -171,6 +188,22 @@ fn hung_disk_delays_one_put_by_the_interval_and_no_later_put() {
             group.put(member);
             assert_eq!(group.cores[LEADER].commit(), group.cores[LEADER].last_index());
         }
+    }
+}
+
+#[test]
+fn leader_chooses_the_fastest_follower_even_if_the_other_has_readers() {
+    let (mut group, ..) = Group::with_a_deferred_follower();
+    for slowest in [1, 2, 1] {
+        group.slowest = Some(slowest);
+        group.cores[LEADER].tick();
+        group.put(LEADER);
+        group.put(LEADER);
+        assert_eq!(group.lacking(), [slowest]);
+
+        group.cores[slowest].read_index(Bytes::from(format!("{:?}", group.now)));
+        group.put(LEADER);
+        assert_eq!(group.lacking(), [0; 0]);
     }
 }
 
