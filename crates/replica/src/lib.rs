@@ -315,7 +315,7 @@ impl Replica {
         self.core.set_batch_interval(interval);
     }
 
-    /// Sets the time for thrifty replication. Call it before each [`Replica::flush`].
+    /// Sets the time for thrifty replication. Call it once for each batch of inputs, before [`Replica::flush`].
     pub fn set_time(&mut self, now: Duration) {
         self.core.set_time(now);
     }

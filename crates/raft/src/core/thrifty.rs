@@ -36,7 +36,7 @@ use crate::{
     types::{LogIndex, NodeId, Role},
 };
 
-/// The weight of a new gap between batches in their moving average is one in this many.
+/// Smoothing of [`Thrifty::mean_gap`]: a new gap has the weight `1 / GAPS_AVERAGED`.
 const GAPS_AVERAGED: u32 = 8;
 
 /// The leader's state for thrifty replication. [`Progress`] has the part that concerns one follower.
@@ -74,7 +74,7 @@ impl Thrifty {
         !mem::take(&mut self.must_compare) && self.mean_gap < self.interval / 2
     }
 
-    /// Returns whether the last batch went to all followers at once.
+    /// Returns whether the last batch went to all followers: at once, or because the interval has passed.
     pub(super) fn has_sent_to_all(&self) -> bool {
         !self.is_active
     }
@@ -82,7 +82,7 @@ impl Thrifty {
 
 impl<S: Storage> Core<S> {
     /// Lets a leader defer appends to followers outside the quorum for up to `interval`. Zero, the default, defers nothing.
-    /// Otherwise the driver must call [`Core::set_time`] before each [`Core::ready`], and at [`Core::deferred_until`].
+    /// Otherwise the driver must call [`Core::set_time`] once for each batch of inputs, and at [`Core::deferred_until`].
     pub fn set_batch_interval(&mut self, interval: Duration) {
         self.thrifty.interval = interval;
     }
