@@ -111,7 +111,7 @@
 //! | [`types`], [`message`], [`ready`] | the vocabulary |
 //! | `core` | the state machine; its table names the concerns, a file each |
 //! | `log`, `unstable`, [`storage`] | the log: what is stored, what is on its way there |
-//! | [`tracker`], [`progress`], [`inflights`] | what the leader knows about the others |
+//! | [`tracker`], [`progress`], [`inflights`], `latency` | what the leader knows about the others |
 //! | [`quorum`], [`confchange`] | who decides, and how that changes |
 //! | `read_only` | counting confirmations of reads |
 //! | [`codec`] | raftpb, on disk and between peers |
@@ -128,6 +128,7 @@ pub mod config;
 mod core;
 pub mod error;
 pub mod inflights;
+mod latency;
 mod log;
 pub mod message;
 pub mod progress;

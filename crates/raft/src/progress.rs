@@ -20,7 +20,7 @@
 
 use std::{fmt, time::Duration};
 
-use crate::{inflights::Inflights, types::LogIndex};
+use crate::{inflights::Inflights, latency::AppendLatency, types::LogIndex};
 
 /// How the leader replicates to a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,12 +65,12 @@ pub struct Progress {
     pub(crate) was_probed: bool,
     /// Thrifty replication: when the follower must get the entries and the commit index that the leader has deferred.
     pub(crate) deferred_until: Option<Duration>,
-    /// Thrifty replication: the follower is not deferred until it was sent this commit index.
-    pub(crate) awaited: LogIndex,
+    /// Thrifty replication: the entry after the follower's last read index request.
+    pub(crate) read_ahead: LogIndex,
     /// Thrifty replication: the last entry that the follower has forwarded.
     pub(crate) proposed: LogIndex,
-    /// Thrifty replication: the last entry that went to all followers, and that this one acknowledged before it was committed.
-    pub(crate) fast_index: LogIndex,
+    /// Thrifty replication: how long the follower takes to acknowledge an append.
+    pub(crate) latency: AppendLatency,
     /// Appends in flight in [`ProgressState::Replicate`].
     pub inflights: Inflights,
     /// The member receives the log and does not vote.
@@ -90,9 +90,9 @@ impl Progress {
             append_paused: false,
             was_probed: false,
             deferred_until: None,
-            awaited: LogIndex::ZERO,
+            read_ahead: LogIndex::ZERO,
             proposed: LogIndex::ZERO,
-            fast_index: LogIndex::ZERO,
+            latency: AppendLatency::default(),
             inflights,
             is_learner,
         }
@@ -184,7 +184,7 @@ impl Progress {
 
     /// Returns whether a client of the follower probably waits for a commit index that was not sent yet.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.awaited > self.sent_commit
+        self.proposed.max(self.read_ahead) > self.sent_commit
     }
 
     /// Handles an acknowledgement up to `index`. Returns false if it is stale.

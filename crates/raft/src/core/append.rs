@@ -121,6 +121,9 @@ impl<S: Storage> Core<S> {
         }
         let commit = self.log.committed;
         progress.deferred_until = None;
+        if let Some(last) = entries.last() {
+            progress.latency.sent(last.index, self.thrifty.now);
+        }
         progress.sent_entries(entries.len(), payload_size(&entries));
         progress.sent_commit(commit);
         self.send(to, Body::Append { prev: EntryId { term, index }, entries, commit });
@@ -167,9 +170,6 @@ impl<S: Storage> Core<S> {
             }
             ProgressState::Snapshot => {}
             ProgressState::Replicate => progress.inflights.free_up_to(index),
-        }
-        if index > self.log.committed && self.thrifty.has_sent_to_all() {
-            progress.fast_index = index;
         }
         let can_bump_commit = !is_own && progress.can_bump_commit(self.log.committed);
         let is_caught_up = progress.match_index == last;

@@ -152,7 +152,6 @@ impl<S: Storage> Core<S> {
             for progress in self.tracker.progress.values_mut() {
                 progress.was_probed = false;
             }
-            self.thrifty.compare_followers();
             self.broadcast_heartbeat();
         }
     }

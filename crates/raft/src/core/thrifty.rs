@@ -19,8 +19,8 @@
 //! - Enough voters for a quorum have acknowledged all that they were sent. So a voter that hangs delays one batch, by at most the interval.
 //! - No membership change or leadership transfer is under way.
 //!
-//! The quorum is the leader, the proposer, and the fastest other voters. To find those, the first batch after each heartbeat goes to all
-//! followers, and the leader notes which of them acknowledge it before it is committed.
+//! The quorum is the leader, the proposer, and the other voters with the lowest [append latency](crate::latency). Voters that are about
+//! equally fast take turns, so that their deferral rarely expires: an append at that time would cost a sync that no commit needs.
 //!
 //! A follower is never deferred while it waits for a proposal that it forwarded, or while it catches up. A read index request ends the
 //! deferral of its sender, which also gets the next entry at once, because more reads are likely to follow.
@@ -31,27 +31,27 @@ use std::{mem, time::Duration};
 
 use super::{Core, append::IfEmpty};
 use crate::{
+    latency::moving_average,
     progress::{Progress, ProgressState},
     storage::Storage,
     types::{LogIndex, NodeId, Role},
 };
 
-/// Smoothing of [`Thrifty::mean_gap`]: a new gap has the weight `1 / GAPS_AVERAGED`.
-const GAPS_AVERAGED: u32 = 8;
+/// A voter counts as equally fast if its latency exceeds the lowest by at most `1 / LATENCY_MARGIN`. A smaller margin would be within the
+/// noise of a busy machine.
+const LATENCY_MARGIN: u32 = 4;
 
 /// The leader's state for thrifty replication. [`Progress`] has the part that concerns one follower.
 #[derive(Debug, Default)]
 pub(super) struct Thrifty {
     interval: Duration,
-    now: Duration,
+    pub(super) now: Duration,
     /// When the previous batch of proposals was sent.
     batch_time: Duration,
     /// The last entry of that batch.
     batch_index: LogIndex,
     /// Moving average of the time between batches.
     mean_gap: Duration,
-    /// Whether the next batch must go to all followers, to find the fastest.
-    must_compare: bool,
     /// Whether followers may be deferred until the next batch.
     is_active: bool,
 }
@@ -62,27 +62,17 @@ impl Thrifty {
         *self = Self { interval: self.interval, now: self.now, ..Self::default() };
     }
 
-    /// Lets the next batch go to all followers.
-    pub(super) fn compare_followers(&mut self) {
-        self.must_compare = true;
-    }
-
     /// Records a batch. Returns whether the load is steady enough to defer it.
     fn note_batch(&mut self) -> bool {
         let gap = self.now.saturating_sub(mem::replace(&mut self.batch_time, self.now));
-        self.mean_gap = self.mean_gap - self.mean_gap / GAPS_AVERAGED + gap / GAPS_AVERAGED;
-        !mem::take(&mut self.must_compare) && self.mean_gap < self.interval / 2
-    }
-
-    /// Returns whether the last batch went to all followers: at once, or because the interval has passed.
-    pub(super) fn has_sent_to_all(&self) -> bool {
-        !self.is_active
+        self.mean_gap = moving_average(self.mean_gap, gap);
+        self.mean_gap < self.interval / 2
     }
 }
 
 impl<S: Storage> Core<S> {
     /// Lets a leader defer appends to followers outside the quorum for up to `interval`. Zero, the default, defers nothing.
-    /// Otherwise the driver must call [`Core::set_time`] once for each batch of inputs, and at [`Core::deferred_until`].
+    /// Otherwise the driver must call [`Core::set_time`] after each batch of inputs, and at [`Core::deferred_until`].
     pub fn set_batch_interval(&mut self, interval: Duration) {
         self.thrifty.interval = interval;
     }
@@ -90,6 +80,12 @@ impl<S: Storage> Core<S> {
     /// Sets the time, on a monotonic clock with any origin, and sends the deferred appends that are due.
     pub fn set_time(&mut self, now: Duration) {
         self.thrifty.now = now;
+        if self.role != Role::Leader {
+            return;
+        }
+        for member in self.tracker.progress.values_mut() {
+            member.latency.acknowledged(member.match_index, now);
+        }
         while let Some((until, id)) = self.first_deferred()
             && until <= now
         {
@@ -143,9 +139,7 @@ impl<S: Storage> Core<S> {
                     && follower.match_index == follower.next.prev()
                     && follower.next <= last
             });
-            // A proposer gets the entries anyway.
-            let best = idle.max_by_key(|(_, voter)| (voter.proposed > previous, voter.fast_index));
-            let Some((&id, _)) = best else { return false };
+            let Some(id) = choose_voter(&idle, previous) else { return false };
             self.send_entries(id);
         }
         true
@@ -173,7 +167,6 @@ impl<S: Storage> Core<S> {
     pub(super) fn note_proposer(&mut self, id: NodeId) {
         if let Some(follower) = self.tracker.progress.get_mut(&id) {
             follower.proposed = self.log.last_index();
-            follower.awaited = follower.proposed;
         }
     }
 
@@ -181,7 +174,7 @@ impl<S: Storage> Core<S> {
     pub(super) fn note_reader(&mut self, id: NodeId) {
         self.send_deferred(id);
         if let Some(follower) = self.tracker.progress.get_mut(&id) {
-            follower.awaited = self.log.last_index().next();
+            follower.read_ahead = self.log.last_index().next();
         }
     }
 
@@ -196,6 +189,21 @@ impl<S: Storage> Core<S> {
         }
         self.send_entries(id);
     }
+}
+
+/// Chooses one of the `idle` voters for the entries after `previous`: their proposer, which gets them anyway, or else the fast voter that
+/// has been deferred longest.
+fn choose_voter<'a>(
+    idle: &(impl Iterator<Item = (&'a NodeId, &'a Progress)> + Clone),
+    previous: LogIndex,
+) -> Option<NodeId> {
+    let lowest = idle.clone().map(|(_, voter)| voter.latency.mean()).min()?;
+    let limit = lowest.saturating_add(lowest / LATENCY_MARGIN);
+    let best = idle.clone().min_by_key(|(_, voter)| {
+        let until = voter.deferred_until.unwrap_or(Duration::MAX);
+        (voter.proposed <= previous, voter.latency.mean() > limit, until)
+    });
+    best.map(|(id, _)| *id)
 }
 
 impl Progress {

@@ -4,14 +4,15 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use raft::{
-    Body, ConfChange, ConfChangeKind, Config, Core, MemoryStorage, NodeId, Peer, SplitMix64, codec,
+    Append, Body, ConfChange, ConfChangeKind, Config, Core, MemoryStorage, Message, NodeId, Peer,
+    SplitMix64, codec,
 };
 
 const INTERVAL: Duration = Duration::from_millis(3);
 const MILLISECOND: Duration = Duration::from_millis(1);
 const LEADER: usize = 0;
 
-/// A group whose messages and writes take no time. A member's id is its position plus one.
+/// A group whose messages take no time, nor by default its writes. A member's id is its position plus one.
 struct Group {
     cores: Vec<Core<MemoryStorage>>,
     now: Duration,
@@ -19,8 +20,10 @@ struct Group {
     down: BTreeSet<usize>,
     /// Members whose writes never complete.
     hung: BTreeSet<usize>,
-    /// A member that runs only when all others are idle.
-    slowest: Option<usize>,
+    /// The time that a WAL sync takes on each member.
+    sync_times: Vec<Duration>,
+    /// Writes in progress, with their end and their member.
+    writes: Vec<(Duration, usize, Append)>,
     /// WAL syncs of each member.
     syncs: Vec<u32>,
 }
@@ -43,8 +46,9 @@ impl Group {
         };
         let cores = peers.iter().map(start).collect();
         let (down, hung) = Default::default();
-        let mut group =
-            Self { cores, now: Duration::ZERO, down, hung, slowest: None, syncs: vec![0; size] };
+        let (sync_times, syncs) = (vec![Duration::ZERO; size], vec![0; size]);
+        let (now, writes) = (Duration::ZERO, Vec::new());
+        let mut group = Self { cores, now, down, hung, sync_times, writes, syncs };
         group.wait(Duration::ZERO);
         group.cores[LEADER].campaign();
         group.wait(Duration::from_secs(1));
@@ -69,27 +73,58 @@ impl Group {
         assert!(defers);
     }
 
-    /// Moves the clock on, and runs the members until they are idle.
+    /// Moves the clock on, and runs the members until they are idle: at the end of each write, and at the end of `time`.
     fn wait(&mut self, time: Duration) {
-        self.now += time;
-        self.cores.iter_mut().for_each(|core| core.set_time(self.now));
-        while let Some(member) = (0..self.cores.len())
-            .filter(|member| !self.down.contains(member) && self.cores[*member].has_ready())
-            .min_by_key(|member| self.slowest == Some(*member))
-        {
+        let end = self.now + time;
+        loop {
+            let first = self.writes.iter().enumerate().min_by_key(|(_, write)| write.0);
+            let due = first.filter(|(_, write)| write.0 <= end).map(|(position, _)| position);
+            match due.map(|position| self.writes.remove(position)) {
+                Some((now, member, append)) => {
+                    self.now = now;
+                    self.complete(member, append);
+                }
+                None => self.now = end,
+            }
+            self.settle();
+            if due.is_none() {
+                return;
+            }
+        }
+    }
+
+    fn settle(&mut self) {
+        loop {
+            self.cores.iter_mut().for_each(|core| core.set_time(self.now));
+            let Some(member) = (0..self.cores.len())
+                .find(|member| !self.down.contains(member) && self.cores[*member].has_ready())
+            else {
+                return;
+            };
             self.run(member);
         }
     }
 
+    fn complete(&mut self, member: usize, append: Append) {
+        self.syncs[member] += u32::from(append.must_sync);
+        self.cores[member].storage_mut().append(append.entries);
+        self.cores[member].persisted(append.done);
+        self.deliver(append.responses);
+    }
+
     fn run(&mut self, member: usize) {
-        let core = &mut self.cores[member];
-        let mut ready = core.ready();
-        if let Some(mut append) = ready.append.filter(|_| !self.hung.contains(&member)) {
-            self.syncs[member] += u32::from(append.must_sync);
-            ready.messages.append(&mut append.responses);
-            core.storage_mut().append(append.entries);
-            core.persisted(append.done);
+        let ready = self.cores[member].ready();
+        if let Some(append) = ready.append.filter(|_| !self.hung.contains(&member)) {
+            let earlier = self.writes.iter().rfind(|write| write.1 == member);
+            let start = earlier.map_or(self.now, |write| write.0);
+            let end = start + self.sync_times[member] * u32::from(append.must_sync);
+            if earlier.is_none() && end == self.now {
+                self.complete(member, append);
+            } else {
+                self.writes.push((end, member, append));
+            }
         }
+        let core = &mut self.cores[member];
         if let Some(apply) = ready.apply {
             for entry in &apply.entries {
                 if let Some(change) = codec::conf_change_of(entry).unwrap() {
@@ -98,7 +133,11 @@ impl Group {
             }
             core.applied(apply.done);
         }
-        for message in ready.messages {
+        self.deliver(ready.messages);
+    }
+
+    fn deliver(&mut self, messages: Vec<Message>) {
+        for message in messages {
             let to = (0..self.cores.len()).find(|to| id(*to) == message.to).unwrap();
             if !self.down.contains(&to) {
                 self.cores[to].step(message).unwrap();
@@ -192,18 +231,37 @@ fn hung_disk_delays_one_put_by_the_interval_and_no_later_put() {
 }
 
 #[test]
-fn leader_chooses_the_fastest_follower_even_if_the_other_has_readers() {
-    let (mut group, ..) = Group::with_a_deferred_follower();
-    for slowest in [1, 2, 1] {
-        group.slowest = Some(slowest);
-        group.cores[LEADER].tick();
-        group.put(LEADER);
-        group.put(LEADER);
-        assert_eq!(group.lacking(), [slowest]);
+fn followers_that_are_about_equally_fast_take_turns() {
+    let mut group = Group::new(3, INTERVAL);
+    group.sync_times = [300, 300, 360].map(Duration::from_micros).to_vec();
+    (0..100).for_each(|_| group.put(LEADER));
+    group.syncs.fill(0);
+    (0..100).for_each(|_| group.put(LEADER));
+    assert_eq!(group.syncs, [100, 50, 50]);
+}
 
-        group.cores[slowest].read_index(Bytes::from(format!("{:?}", group.now)));
-        group.put(LEADER);
-        assert_eq!(group.lacking(), [0; 0]);
+#[test]
+fn commits_never_wait_for_the_slower_follower_even_if_it_has_readers() {
+    let (fast, slow) = (Duration::from_micros(300), Duration::from_micros(600));
+    let mut group = Group::new(3, INTERVAL);
+    for (slowest, has_readers) in [(1, false), (2, false), (1, true), (2, true)] {
+        group.sync_times.fill(fast);
+        group.sync_times[slowest] = slow;
+        for number in 0..200 {
+            if has_readers {
+                group.cores[slowest].read_index(Bytes::from(format!("{:?}", group.now)));
+                group.wait(Duration::ZERO);
+            }
+            group.wait(MILLISECOND.saturating_sub(fast));
+            group.cores[LEADER].propose(Bytes::from_static(b"put")).unwrap();
+            group.wait(Duration::ZERO);
+            group.wait(fast);
+            if number == 100 {
+                group.syncs.fill(0);
+            }
+            assert!(number < 100 || group.has_applied_all(LEADER), "{slowest} {number}");
+        }
+        assert_eq!(group.syncs[slowest] < 50, !has_readers, "{:?}", group.syncs);
     }
 }
 

@@ -1,0 +1,43 @@
+//! Append latency: the time from sending entries to a follower until it acknowledges them. It includes the follower's WAL sync.
+//!
+//! One append at a time is measured, as TCP does for its round-trip time. A lost append counts until its entries arrive again.
+
+use std::time::Duration;
+
+use crate::types::LogIndex;
+
+/// A new sample has the weight `1 / SAMPLES_AVERAGED`, as in TCP.
+const SAMPLES_AVERAGED: u32 = 8;
+
+/// Adds a sample to an exponential moving average.
+pub(crate) fn moving_average(mean: Duration, sample: Duration) -> Duration {
+    mean.saturating_sub(mean / SAMPLES_AVERAGED).saturating_add(sample / SAMPLES_AVERAGED)
+}
+
+/// The append latency of one follower.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AppendLatency {
+    /// The last entry of the append that is being measured, and when it was sent.
+    pending: Option<(LogIndex, Duration)>,
+    mean: Option<Duration>,
+}
+
+impl AppendLatency {
+    /// Records an append that ends with the entry `last`.
+    pub(crate) fn sent(&mut self, last: LogIndex, now: Duration) {
+        self.pending.get_or_insert((last, now));
+    }
+
+    /// Records that the follower has acknowledged the entries up to `index`.
+    pub(crate) fn acknowledged(&mut self, index: LogIndex, now: Duration) {
+        if let Some((_, sent)) = self.pending.take_if(|(last, _)| *last <= index) {
+            let sample = now.saturating_sub(sent);
+            self.mean = Some(self.mean.map_or(sample, |mean| moving_average(mean, sample)));
+        }
+    }
+
+    /// Returns the moving average. A follower that was never measured counts as the slowest.
+    pub(crate) fn mean(&self) -> Duration {
+        self.mean.unwrap_or(Duration::MAX)
+    }
+}
