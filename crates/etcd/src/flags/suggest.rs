@@ -108,7 +108,10 @@ fn converted(flag: &Flag, text: &str) -> Option<String> {
         (Kind::OneOf(words), _) => {
             words.iter().find(|word| word.eq_ignore_ascii_case(text)).map(|word| (*word).to_owned())
         }
-        (Kind::Duration, _) => go::decimal(text).map(|seconds| format!("{seconds}s")),
+        (Kind::Duration, _) => {
+            let unit = if flag.default.ends_with("ms") { "ms" } else { "s" };
+            go::decimal(text).map(|number| format!("{number}{unit}"))
+        }
         (_, "heartbeat-interval" | "election-timeout") => time(1_000_000),
         (_, "auth-token-ttl") => time(1_000_000_000),
         (_, "bootstrap-defrag-threshold-megabytes") => {
@@ -152,6 +155,7 @@ mod tests {
             ("heartbeat-interval", "100 ", "; write 100"),
             ("auth-token-ttl", "5m", "; write 300"),
             ("grpc-keepalive-timeout", "20", "; write 20s"),
+            ("replication-batch-interval", "3", "; write 3ms"),
             ("pre-vote", "\"true\"", "; write true without quotes"),
             ("pre-vote", "Yes\r", "; write true"),
             ("initial-cluster-state", "New", "; write new"),
