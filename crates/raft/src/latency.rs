@@ -1,6 +1,7 @@
 //! Append latency: the time from sending entries to a follower until it acknowledges them. It includes the follower's WAL sync.
 //!
 //! One append at a time is measured, as TCP does for its round-trip time. A lost append counts until its entries arrive again.
+//! An append in response to a message has the time of the previous batch of inputs, so its sample can be too long by the leader's idle time.
 
 use std::time::Duration;
 
@@ -32,11 +33,13 @@ impl AppendLatency {
     pub(crate) fn acknowledged(&mut self, index: LogIndex, now: Duration) {
         if let Some((_, sent)) = self.pending.take_if(|(last, _)| *last <= index) {
             let sample = now.saturating_sub(sent);
-            self.mean = Some(self.mean.map_or(sample, |mean| moving_average(mean, sample)));
+            let mean = self.mean.map_or(sample, |mean| moving_average(mean, sample));
+            // A follower that has recovered from an outage would otherwise look slow for dozens of samples.
+            self.mean = Some(mean.min(sample.saturating_mul(2)));
         }
     }
 
-    /// Returns the moving average. A follower that was never measured counts as the slowest.
+    /// Returns the moving average, or twice the last sample if that is lower. A follower that was never measured counts as the slowest.
     pub(crate) fn mean(&self) -> Duration {
         self.mean.unwrap_or(Duration::MAX)
     }

@@ -37,8 +37,8 @@ use crate::{
     types::{LogIndex, NodeId, Role},
 };
 
-/// A voter counts as equally fast if its latency exceeds the lowest by at most `1 / LATENCY_MARGIN`. A smaller margin would be within the
-/// noise of a busy machine.
+/// A voter counts as equally fast if its latency exceeds the lowest of the remaining candidates by at most `1 / LATENCY_MARGIN`. A smaller
+/// margin would be within the noise of a busy machine.
 const LATENCY_MARGIN: u32 = 4;
 
 /// The leader's state for thrifty replication. [`Progress`] has the part that concerns one follower.

@@ -266,6 +266,22 @@ fn commits_never_wait_for_the_slower_follower_even_if_it_has_readers() {
 }
 
 #[test]
+fn fast_follower_is_chosen_again_soon_after_its_disk_has_stalled() {
+    let mut group = Group::new(3, INTERVAL);
+    group.sync_times = [200, 200, 800].map(Duration::from_micros).to_vec();
+    (0..100).for_each(|_| group.put(LEADER));
+    let fast = std::mem::replace(&mut group.sync_times[1], 100 * MILLISECOND);
+    group.put(LEADER);
+    group.sync_times[1] = fast;
+    (0..130).for_each(|_| group.put(LEADER));
+    for _ in 0..10 {
+        group.put(LEADER);
+        group.wait(fast);
+        assert!(group.has_applied_all(LEADER));
+    }
+}
+
+#[test]
 fn linearizable_read_never_waits_for_the_interval() {
     let (mut group, current, deferred) = Group::with_a_deferred_follower();
     for _ in 0..3 {
