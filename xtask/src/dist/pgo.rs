@@ -30,10 +30,26 @@ const FEATURE_FLAGS: [&str; 3] = [
     "--rate-limits=user:*=10000000,prefix:=10000000",
 ];
 
+/// The rows at a fixed rate, which run a second time with [`LOW_RATE_WEIGHT`].
+const LOW_RATE_ROWS: &str = "--rows=put-rate-1000,put-rate-500-2048B,watch-many-10000-rate-500,lease-keepalive-rate-300,kubernetes-500";
+/// Code layout matters most at a low rate, where each request finds cold caches. But the saturated rows count about 50 times as much.
+const LOW_RATE_WEIGHT: u32 = 150;
+/// Flags that save cache misses and mispredicted branches in code that runs after a sleep. The instrumented build lacks them, so
+/// they must not change the control flow that a profile refers to. `-Cjump-tables=no` would.
+const LAYOUT: [&str; 4] = [
+    // Direct calls between crates, instead of calls through the GOT. The linker flag restores full RELRO.
+    "-Crelro-level=partial",
+    "-Clink-arg=-Wl,-z,now",
+    // Moves the cold blocks out of hot functions, and keeps the hot code together.
+    "-Cllvm-args=-enable-split-machine-functions",
+    "-Clink-arg=-Wl,-z,keep-text-section-prefix",
+];
+
 /// Returns the flags for rustc that use the counts in a file.
 pub(super) fn flags(counts: &Path) -> Result<Vec<String>> {
     let counts = fs::canonicalize(counts).with_context(|| format!("find {}", counts.display()))?;
-    Ok(vec![format!("-Cprofile-use={}", counts.display()), COUNTERS_ONLY.to_owned()])
+    let profile = format!("-Cprofile-use={}", counts.display());
+    Ok([&profile, COUNTERS_ONLY].into_iter().chain(LAYOUT).map(str::to_owned).collect())
 }
 
 /// Writes the counts, and returns their file.
@@ -59,24 +75,30 @@ pub(crate) fn run(root: &Path) -> Result<PathBuf> {
     let etcd = build.run(root)?.join("etcd");
 
     let scratch = tempfile::tempdir_in(&target).context("create a folder for the counts")?;
-    for members in ["1", "3"] {
+    let compare = |folder: &Path, members: &str| {
         // Both servers are the same program: their figures do not matter here.
         let mut bench = Command::new(target.join("release/bench"));
-        bench.arg("compare").args([&etcd, &etcd]).args(["--members", members]);
-        bench.args(["--rounds", "1", "--seconds", "1", "--load-keys", "100000"]);
-        bench.args(["--load-rounds", "1"]).arg("--folder").arg(scratch.path());
+        bench.arg("compare").args([&etcd, &etcd]).args(["--members", members, "--rounds", "1"]);
+        bench.arg("--folder").arg(scratch.path());
+        bench.env("LLVM_PROFILE_FILE", folder.join(FILE_PATTERN));
+        bench
+    };
+    let (all, low_rate) = (scratch.path().join("all"), scratch.path().join("low-rate"));
+    for members in ["1", "3"] {
+        let mut bench = compare(&all, members);
+        bench.args(["--seconds", "1", "--load-keys", "100000", "--load-rounds", "1"]);
         bench.args(FEATURE_FLAGS.map(|flag| format!("--subject-flag={flag}")));
-        bench.env("LLVM_PROFILE_FILE", scratch.path().join(FILE_PATTERN));
         tools::run(&mut bench)?;
     }
+    tools::run(compare(&low_rate, "3").args(["--seconds", "3", LOW_RATE_ROWS]))?;
 
     let counts = target.join("etcd.profdata");
     let mut command = Command::new(merge);
     command.args(["merge", "--sparse", "--output"]).arg(&counts);
-    for entry in fs::read_dir(scratch.path()).context("list the counts")? {
-        let file = entry.context("list the counts")?.path();
-        if file.extension().is_some_and(|extension| extension == "profraw") {
-            command.arg(file);
+    for (folder, weight) in [(all, 1), (low_rate, LOW_RATE_WEIGHT)] {
+        for entry in fs::read_dir(folder).context("list the counts")? {
+            let file = entry.context("list the counts")?.path();
+            command.arg(format!("--weighted-input={weight},{}", file.display()));
         }
     }
     tools::run(&mut command)?;
