@@ -1,7 +1,9 @@
 //! Append latency: the time from sending entries to a follower until it acknowledges them. It includes the follower's WAL sync.
 //!
-//! One append at a time is measured, as TCP does for its round-trip time. A lost append counts until its entries arrive again.
-//! An append in response to a message has the time of the previous batch of inputs, so its sample can be too long by the leader's idle time.
+//! The leader times one append per follower at a time. If that append is lost, the sample includes the retransmission.
+//!
+//! The driver updates the clock after it has handled its inputs. If an input triggers an append, the send time is therefore that of the
+//! previous turn, and the sample includes the time for which the leader was idle.
 
 use std::time::Duration;
 

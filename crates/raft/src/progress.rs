@@ -65,8 +65,9 @@ pub struct Progress {
     pub(crate) was_probed: bool,
     /// Thrifty replication: when the follower must get the entries and the commit index that the leader has deferred.
     pub(crate) deferred_until: Option<Duration>,
-    /// Thrifty replication: the entry after the follower's last read index request.
-    pub(crate) read_ahead: LogIndex,
+    /// Thrifty replication: the first entry after the follower's last read index request. The follower is not deferred until that entry
+    /// is committed, because more reads are likely to follow.
+    pub(crate) after_last_read: LogIndex,
     /// Thrifty replication: the last entry that the follower has forwarded.
     pub(crate) proposed: LogIndex,
     /// Thrifty replication: how long the follower takes to acknowledge an append.
@@ -90,7 +91,7 @@ impl Progress {
             append_paused: false,
             was_probed: false,
             deferred_until: None,
-            read_ahead: LogIndex::ZERO,
+            after_last_read: LogIndex::ZERO,
             proposed: LogIndex::ZERO,
             latency: AppendLatency::default(),
             inflights,
@@ -184,7 +185,7 @@ impl Progress {
 
     /// Returns whether a client of the follower probably waits for a commit index that was not sent yet.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.proposed.max(self.read_ahead) > self.sent_commit
+        self.proposed.max(self.after_last_read) > self.sent_commit
     }
 
     /// Handles an acknowledgement up to `index`. Returns false if it is stale.

@@ -32,7 +32,8 @@ const FEATURE_FLAGS: [&str; 3] = [
 
 /// The rows at a fixed rate, which run a second time with [`LOW_RATE_WEIGHT`].
 const LOW_RATE_ROWS: &str = "--rows=put-rate-1000,put-rate-500-2048B,watch-many-10000-rate-500,lease-keepalive-rate-300,kubernetes-500";
-/// Code layout matters most at a low rate, where each request finds cold caches. But the saturated rows count about 50 times as much.
+/// Code layout matters most at a low rate, where each request finds cold caches. The other runs execute about 50 times as much
+/// code, so this weight gives the low-rate run three quarters of the profile.
 const LOW_RATE_WEIGHT: u32 = 150;
 /// Flags that save cache misses and mispredicted branches in code that runs after a sleep. The instrumented build lacks them, so
 /// they must not change the control flow that a profile refers to. `-Cjump-tables=no` would.

@@ -174,7 +174,7 @@ impl<S: Storage> Core<S> {
     pub(super) fn note_reader(&mut self, id: NodeId) {
         self.send_deferred(id);
         if let Some(follower) = self.tracker.progress.get_mut(&id) {
-            follower.read_ahead = self.log.last_index().next();
+            follower.after_last_read = self.log.last_index().next();
         }
     }
 
