@@ -3,6 +3,7 @@
 //! A server may refuse any of their requests. Only the actions that succeed are counted, and a load without one fails.
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,6 +27,16 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Time for requests to leave before their client stops or vanishes.
 const SEND_TIME: Duration = Duration::from_millis(100);
 
+/// Time for the other clients to connect before idle connections take all descriptors.
+const IDLE_START: Duration = Duration::from_millis(500);
+
+/// A client that overwrites keeps the history of its last puts, and compacts when it has this many more.
+const KEPT_PUTS: usize = 24;
+const PUTS_PER_COMPACTION: usize = 5;
+
+/// After this time without a response, that client goes to the next member.
+const OVERWRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The behaviour of the misbehaving clients at each member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
@@ -45,6 +56,11 @@ pub(crate) enum Load {
     JsonLists,
     /// A client puts a value of 1 MB ten times a second.
     LargeWrites,
+    /// 400 clients connect and make no call. A client whose connection is closed returns after up to a second.
+    IdleConnections,
+    /// A client overwrites a value of 1 MB this many times a second, and compacts regularly. It is the only client
+    /// for all members: it keeps its connection until a request fails, and then goes to the next member.
+    Overwrites(u32),
 }
 
 /// The keys that the loads read. They must be stored first.
@@ -66,12 +82,14 @@ enum Action {
     JsonList,
     PutWatched,
     PutLarge,
+    StayIdle,
+    Overwrite(u32),
 }
 
 impl Load {
     /// Each action with its number of clients and its period in milliseconds.
-    fn actions(self) -> &'static [(Action, usize, u64)] {
-        match self {
+    fn actions(self) -> Vec<(Action, usize, u64)> {
+        let actions: &[_] = match self {
             Self::StalledLists => &[(Action::StallLists, 1, 0)],
             Self::StalledWatches => &[(Action::StallWatch, 100, 0), (Action::PutWatched, 1, 100)],
             Self::Vanishing => &[
@@ -84,7 +102,10 @@ impl Load {
             Self::SortedLists => &[(Action::SortedList, 4, 0)],
             Self::JsonLists => &[(Action::JsonList, 4, 0)],
             Self::LargeWrites => &[(Action::PutLarge, 1, 100)],
-        }
+            Self::IdleConnections => &[(Action::StayIdle, 400, 1000)],
+            Self::Overwrites(rate) => &[(Action::Overwrite(rate), 1, 0)],
+        };
+        actions.to_vec()
     }
 
     /// Runs the clients until `stop`, and returns the number of their successful actions.
@@ -93,12 +114,15 @@ impl Load {
             bulk: bulk(),
             watched: Dataset::new("watched", 1, 100_000),
             large: Dataset::new("large", 1, 1_000_000),
+            endpoints: endpoints.clone(),
+            connections: Cell::new(0),
             successes: Cell::new(0),
             last_error: Cell::new(None),
         });
         let start = Instant::now();
-        for endpoint in &endpoints {
-            for &(action, clients, period_ms) in self.actions() {
+        let members = if matches!(self, Self::Overwrites(_)) { 1 } else { endpoints.len() };
+        for endpoint in endpoints.iter().take(members) {
+            for (action, clients, period_ms) in self.actions() {
                 for _ in 0..clients {
                     let client = Client { shared: Rc::clone(&shared), endpoint: endpoint.clone() };
                     spawn_local(client.repeat(action, start, Duration::from_millis(period_ms)));
@@ -117,6 +141,9 @@ struct Shared {
     bulk: Dataset,
     watched: Dataset,
     large: Dataset,
+    endpoints: Vec<String>,
+    /// Connection attempts of the client that overwrites.
+    connections: Cell<usize>,
     successes: Cell<u64>,
     last_error: Cell<Option<anyhow::Error>>,
 }
@@ -188,9 +215,40 @@ impl Client {
             }
             Action::PutWatched => drop(self.call(grpc::PUT, frame(&watched.put(0))).await?),
             Action::PutLarge => drop(self.call(grpc::PUT, frame(&large.put(0))).await?),
+            Action::StayIdle => {
+                sleep(IDLE_START).await;
+                let (_connection, driver) = Connection::open_undriven(&self.endpoint).await?;
+                self.count_success();
+                return Ok(driver.await?);
+            }
+            Action::Overwrite(rate) => return self.overwrite(rate).await,
         }
         self.count_success();
         Ok(())
+    }
+
+    /// Overwrites and compacts until a request fails.
+    async fn overwrite(&self, rate: u32) -> Result<()> {
+        let Shared { endpoints, connections, .. } = &*self.shared;
+        let endpoint = &endpoints[connections.replace(connections.get() + 1) % endpoints.len()];
+        let mut connection = Connection::open(endpoint, &Access::default()).await?;
+        connection.set_timeout(OVERWRITE_TIMEOUT);
+        let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
+        let mut revisions = VecDeque::new();
+        loop {
+            for _ in 0..PUTS_PER_COMPACTION {
+                ticks.tick().await;
+                let put: pb::PutResponse =
+                    connection.call(grpc::PUT, &self.shared.large.put(0)).await?;
+                revisions.push_back(put.header.context("no header")?.revision);
+                self.count_success();
+            }
+            let old = revisions.len().saturating_sub(KEPT_PUTS);
+            if let Some(revision) = revisions.drain(..old).next_back() {
+                let request = pb::CompactionRequest { revision, physical: false };
+                connection.call::<pb::CompactionResponse>(grpc::COMPACT, &request).await?;
+            }
+        }
     }
 
     fn count_success(&self) {

@@ -79,6 +79,22 @@ impl Dataset {
         Ok(())
     }
 
+    /// Stores each key with a put of its own, so that the raft log gets as many entries.
+    pub(crate) async fn store_singly(&self, endpoint: &str) -> Result<()> {
+        let connection = Connection::open(endpoint, &Access::default()).await?;
+        let target = connection.method(grpc::PUT);
+        for first in (0..self.count).step_by(BATCH_KEYS_MAX) {
+            let mut calls = Vec::new();
+            for index in first..self.count.min(first + BATCH_KEYS_MAX) {
+                calls.push(connection.send(&target, frame(&self.put(index))).await?);
+            }
+            for call in calls {
+                call.response().await?.finish().await.context("store keys")?;
+            }
+        }
+        Ok(())
+    }
+
     /// Fails unless `kv` has the key and the value of this index.
     pub(crate) fn check(&self, index: usize, kv: &KeyValue) -> Result<()> {
         ensure!(kv.key == self.key(index), "expected {:?}, got {:?}", self.key(index), kv.key);

@@ -30,6 +30,9 @@ const PAGE_KEYS: usize = 300;
 /// with a shorter TTL, chance would decide whether their leases survive.
 const LEASE_TTL_SECONDS: u8 = 7;
 
+/// etcd's client renews at its first check after a third of the TTL, and checks every [`KEEP_ALIVE_RETRY`].
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(2500);
+
 /// etcd's client waits this long before it repeats an unanswered keep-alive, or reopens the stream.
 const KEEP_ALIVE_RETRY: Duration = Duration::from_millis(500);
 
@@ -134,7 +137,7 @@ impl Client {
     async fn request(&self, operation: Operation, turn: &Turn, request: Bytes) -> Option<Bytes> {
         let (method, repeat) = match operation {
             Operation::Put => (grpc::PUT, Repeat::Unsafe),
-            Operation::Get | Operation::Page => (grpc::RANGE, Repeat::Safe),
+            Operation::Get | Operation::Page | Operation::Watch => (grpc::RANGE, Repeat::Safe),
         };
         let start = Instant::now();
         let result = self.balancer.call(turn, method, request, repeat, self.request_timeout).await;
@@ -184,7 +187,7 @@ impl Client {
 
     /// Watches the client's key, and resumes at the next member when the stream fails.
     async fn watch(self: Rc<Self>, member: usize, mut start_revision: i64) -> Result<()> {
-        let (turn, mut version) = (Turn::new(member), 0);
+        let (turn, mut version) = (Turn::new(member), Some(0));
         loop {
             let connection = self.balancer.pick_for_stream(&turn).await;
             let create = frame_watch(pb::WatchCreateRequest { start_revision, ..self.own.watch() });
@@ -193,10 +196,19 @@ impl Client {
             {
                 while let Ok(Some(response)) = incoming.next().await {
                     let response = pb::WatchResponse::decode(response)?;
+                    if response.compact_revision > 0 {
+                        let (now, error) = (Instant::now(), Some("compacted".to_owned()));
+                        let failure =
+                            Request { operation: Operation::Watch, time: now..now, error };
+                        self.history.lock().requests.push(failure);
+                        (version, start_revision) = (None, response.compact_revision);
+                        break;
+                    }
                     ensure!(!response.canceled, "watch canceled: {}", response.cancel_reason);
                     for kv in response.events.into_iter().filter_map(|event| event.kv) {
-                        ensure!(kv.version == version + 1, "event {} after {version}", kv.version);
-                        (version, start_revision) = (kv.version, kv.mod_revision + 1);
+                        let is_next = version.is_none_or(|version| kv.version == version + 1);
+                        ensure!(is_next, "event {} after {version:?}", kv.version);
+                        (version, start_revision) = (Some(kv.version), kv.mod_revision + 1);
                         self.history.lock().events[member].insert(kv.mod_revision, Instant::now());
                     }
                 }
@@ -207,15 +219,20 @@ impl Client {
 
     /// Renews a lease, and continues at the next member when the stream fails.
     async fn keep_alive(self: Rc<Self>, member: usize, id: i64) -> Result<()> {
-        let turn = Turn::new(member);
+        let (turn, mut renewed) = (Turn::new(member), Instant::now());
         loop {
             // A failed stream counts only if the lease expires because of it.
-            let _ = self.keep_alive_on_one_stream(&turn, id).await;
+            let _ = self.keep_alive_on_one_stream(&turn, id, &mut renewed).await;
             sleep(KEEP_ALIVE_RETRY).await;
         }
     }
 
-    async fn keep_alive_on_one_stream(&self, turn: &Turn, id: i64) -> Result<(), CallError> {
+    async fn keep_alive_on_one_stream(
+        &self,
+        turn: &Turn,
+        id: i64,
+        renewed: &mut Instant,
+    ) -> Result<(), CallError> {
         let request = frame(&pb::LeaseKeepAliveRequest { id });
         let connection = self.balancer.pick_for_stream(turn).await;
         let target = connection.method(grpc::LEASE_KEEP_ALIVE);
@@ -223,7 +240,12 @@ impl Client {
         let mut wait = KEEP_ALIVE_RETRY;
         loop {
             match timeout(wait, incoming.next()).await.ok().transpose()? {
-                Some(Some(_)) => wait = Duration::from_secs(LEASE_TTL_SECONDS.into()) / 3,
+                Some(Some(_)) => {
+                    let gap = std::mem::replace(renewed, Instant::now()).elapsed();
+                    let mut history = self.history.lock();
+                    history.longest_renewal_gap = history.longest_renewal_gap.max(gap);
+                    wait = KEEP_ALIVE_INTERVAL;
+                }
                 Some(None) => return Ok(()),
                 None => {
                     outgoing.send(request.clone())?;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use testkit::cluster::SyncDelays;
 use testkit::cluster::proxy::Link;
+use testkit::cluster::{Environment, SyncDelays};
 
 use super::figures::Figure;
 use crate::bad_clients::Load;
@@ -32,6 +32,9 @@ pub(super) enum Fault {
     /// SIGTERM and a restart, one member at a time.
     Restart(Members),
     Clients(Members, Load),
+    /// The [`Members::Follower`] misses more entries than the leader keeps, before the measurement. It starts again when
+    /// this fault is injected, and the condition lasts until it has caught up.
+    FollowerReturns,
 }
 
 /// Faults that are injected together, in this order.
@@ -39,6 +42,9 @@ pub(super) enum Fault {
 pub(super) struct Condition {
     pub(super) name: String,
     pub(super) faults: Vec<Fault>,
+    pub(super) environment: Environment,
+    /// The faults need this much time to have their effect, even if the run's plan gives them less.
+    pub(super) fault_time_min: Duration,
 }
 
 /// The conditions of the short form, with upper bounds. In each of them the client must also be served during the
@@ -57,7 +63,28 @@ pub(super) const CHECKED: &[(&str, &[(Figure, f64)])] = &[
 
 impl Condition {
     fn new(name: &str, faults: &[Fault]) -> Self {
-        Self { name: name.to_owned(), faults: faults.to_vec() }
+        Self {
+            name: name.to_owned(),
+            faults: faults.to_vec(),
+            environment: Environment { has_sync_delays: true, ..Environment::default() },
+            fault_time_min: Duration::ZERO,
+        }
+    }
+
+    /// Returns true if a member that exits is a result of the run. In other conditions, it fails the run.
+    pub(super) fn exhausts_resource(&self) -> bool {
+        self.environment.descriptors.is_some() || self.environment.volume_bytes.is_some()
+    }
+
+    pub(super) fn has_catch_up(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault, Fault::FollowerReturns))
+    }
+
+    /// Returns true if `etcdctl doctor` or `top` can be expected to name a cause: the fault lasts, and etcdctl can connect.
+    pub(super) fn has_culprit(&self) -> bool {
+        !matches!(self.faults[..], [Fault::Restart(_)])
+            && !self.exhausts_resource()
+            && !self.has_catch_up()
     }
 
     /// Returns true if the condition needs the CPUs, so that it must run alone. The others mostly wait.
@@ -112,7 +139,33 @@ fn all() -> Vec<Condition> {
         ("heavy-lists-json", &[Clients(All, Load::JsonLists)]),
     ];
     conditions.extend(others.map(|(name, faults)| Condition::new(name, faults)));
+    conditions.extend(shortages());
     conditions
+}
+
+/// The conditions in which descriptors, disk space or bandwidth are short.
+fn shortages() -> [Condition; 3] {
+    use Fault::{Clients, FollowerReturns, Links};
+    use Members::{All, Follower, Leader};
+    // A WAL segment has 64 MB and the next one is open already, so the members need a new file after about six seconds.
+    let faults = [Clients(Leader, Load::Overwrites(20)), Clients(All, Load::IdleConnections)];
+    let mut descriptors = Condition::new("descriptors-exhausted", &faults);
+    descriptors.environment.descriptors = Some(256);
+    descriptors.fault_time_min = Duration::from_secs(8);
+
+    // The client writes 480 MB, which is more than the volume holds.
+    let mut volume = Condition::new("volume-full", &[Clients(All, Load::Overwrites(30))]);
+    volume.environment.volume_bytes = Some(384 << 20);
+    volume.fault_time_min = Duration::from_secs(16);
+
+    let link = Link::Limit(16_000_000);
+    let faults =
+        [Links(All, Follower, link), Clients(Leader, Load::Overwrites(8)), FollowerReturns];
+    let mut catch_up = Condition::new("slow-catch-up", &faults);
+    // With this limit, the writes during a transfer exceed the entries that retcd keeps in memory. etcd has no such limit.
+    catch_up.environment.variables =
+        &[("ETCD_SNAPSHOT_COUNT", "1000"), ("ETCD_MEMORY_LIMIT", "128MiB")];
+    [descriptors, volume, catch_up]
 }
 
 /// The conditions with these names, or all if there is no name. A name that no condition has selects all that contain it.

@@ -23,6 +23,12 @@ pub(super) enum Figure {
     MemoryMib,
     /// File descriptors that a member still has in excess after misbehaving clients have left.
     LeakedDescriptors,
+    /// Members that exited when a resource ran out.
+    Exits,
+    /// Database transfers that were started for a follower that returned.
+    Transfers,
+    /// The time until that follower had caught up; infinite if it did not.
+    CatchUpSeconds,
 }
 
 /// The results of a run.
@@ -39,31 +45,62 @@ struct Column {
     election_margin: f64,
 }
 
-const COLUMNS: [Column; 8] = {
-    const fn column(
-        figure: Figure,
-        heading: &'static str,
-        decimals: usize,
-        (factor, margin, election_margin): (f64, f64, f64),
-    ) -> Column {
-        Column { figure, heading, decimals, factor, margin, election_margin }
-    }
-    [
-        // The client sends about 40 requests a second.
-        column(Figure::Failed, "failed", 0, (1.25, 3.0, 40.0)),
-        column(Figure::P99Ms, "p99 ms", 0, (1.5, 100.0, 1000.0)),
-        column(Figure::OutageMs, "outage ms", 0, (1.5, 100.0, 1000.0)),
-        // A member without a leader ends its watches at a check that runs once a second, which adds a second of noise.
-        column(Figure::WatchDelayMs, "watch delay ms", 0, (1.5, 200.0, 2000.0)),
-        column(Figure::Elections, "elections", 0, (1.0, 1.0, 0.0)),
-        column(Figure::ExpiredLeases, "expired leases", 0, (1.0, 0.0, 0.0)),
-        column(Figure::PeerMb, "peer MB", 1, (1.5, 0.5, 0.0)),
-        column(Figure::MemoryMib, "memory MiB", 0, (1.25, 16.0, 0.0)),
-    ]
-};
+const fn column(
+    figure: Figure,
+    heading: &'static str,
+    decimals: usize,
+    (factor, margin, election_margin): (f64, f64, f64),
+) -> Column {
+    Column { figure, heading, decimals, factor, margin, election_margin }
+}
+
+const COLUMNS: [Column; 8] = [
+    // The client sends about 40 requests a second.
+    column(Figure::Failed, "failed", 0, (1.25, 3.0, 40.0)),
+    column(Figure::P99Ms, "p99 ms", 0, (1.5, 100.0, 1000.0)),
+    column(Figure::OutageMs, "outage ms", 0, (1.5, 100.0, 1000.0)),
+    // A member without a leader ends its watches at a check that runs once a second, which adds a second of noise.
+    column(Figure::WatchDelayMs, "watch delay ms", 0, (1.5, 200.0, 2000.0)),
+    column(Figure::Elections, "elections", 0, (1.0, 1.0, 0.0)),
+    column(Figure::ExpiredLeases, "expired leases", 0, (1.0, 0.0, 0.0)),
+    column(Figure::PeerMb, "peer MB", 1, (1.5, 0.5, 0.0)),
+    column(Figure::MemoryMib, "memory MiB", 0, (1.25, 16.0, 0.0)),
+];
+
+/// Figures that only some conditions have. They are printed below the table.
+const EXTRAS: [Column; 3] = [
+    column(Figure::Exits, "members that exited", 0, (1.0, 0.0, 0.0)),
+    column(Figure::Transfers, "database transfers", 0, (1.0, 0.0, 0.0)),
+    column(Figure::CatchUpSeconds, "seconds to catch up", 1, (1.25, 2.0, 0.0)),
+];
 
 impl Column {
+    fn value(&self, figures: &Figures) -> String {
+        match figures[&self.figure] {
+            f64::INFINITY => "never".to_owned(),
+            value => format!("{value:.*}", self.decimals),
+        }
+    }
+
+    /// `reference → subject`, marked if the subject is worse beyond noise.
+    fn cell(&self, reference: Option<&Figures>, subject: Option<&Figures>) -> String {
+        let [left, right] = [reference, subject]
+            .map(|figures| figures.map_or_else(|| "error".to_owned(), |found| self.value(found)));
+        match reference.zip(subject) {
+            Some((reference, subject)) if self.is_worse(reference, subject) => {
+                format!("**{left} → {right} (worse)**")
+            }
+            Some(_) | None => format!("{left} → {right}"),
+        }
+    }
+
     fn is_worse(&self, reference: &Figures, subject: &Figures) -> bool {
+        // Members that exit accept fewer writes, and so have less to replicate.
+        if self.figure == Figure::PeerMb
+            && reference.get(&Figure::Exits) > subject.get(&Figure::Exits)
+        {
+            return false;
+        }
         let had_election = reference[&Figure::Elections] > 0.0;
         let margin = self.margin + if had_election { self.election_margin } else { 0.0 };
         subject[&self.figure] > reference[&self.figure] * self.factor + margin
@@ -78,9 +115,10 @@ pub(super) fn medians(runs: &[&Figures]) -> Option<Figures> {
 
 /// The figures of one run as text.
 pub(super) fn one_line(figures: &Figures) -> String {
-    COLUMNS
-        .map(|column| format!("{} {:.*}", column.heading, column.decimals, figures[&column.figure]))
-        .join(", ")
+    let columns =
+        COLUMNS.iter().chain(&EXTRAS).filter(|column| figures.contains_key(&column.figure));
+    let parts = columns.map(|column| format!("{} {}", column.heading, column.value(figures)));
+    parts.collect::<Vec<_>>().join(", ")
 }
 
 /// The first two lines of the table.
@@ -95,19 +133,23 @@ pub(super) fn table_row(
     reference: Option<&Figures>,
     subject: Option<&Figures>,
 ) -> String {
-    let cells = COLUMNS.map(|column| {
-        let [left, right] = [reference, subject].map(|figures| match figures {
-            Some(figures) => format!("{:.*}", column.decimals, figures[&column.figure]),
-            None => "error".to_owned(),
-        });
-        match reference.zip(subject) {
-            Some((reference, subject)) if column.is_worse(reference, subject) => {
-                format!("**{left} → {right} (worse)**")
-            }
-            Some(_) | None => format!("{left} → {right}"),
-        }
-    });
+    let cells = COLUMNS.map(|column| column.cell(reference, subject));
     format!("| {name} | {} |", cells.join(" | "))
+}
+
+/// A list item for each figure of this condition that has no column.
+pub(super) fn extra_lines(
+    name: &str,
+    reference: Option<&Figures>,
+    subject: Option<&Figures>,
+) -> Vec<String> {
+    let is_measured = |column: &&Column| {
+        reference.or(subject).is_some_and(|figures| figures.contains_key(&column.figure))
+    };
+    let line = |column: &Column| {
+        format!("- {name}, {}: {}", column.heading, column.cell(reference, subject))
+    };
+    EXTRAS.iter().filter(is_measured).map(line).collect()
 }
 
 #[cfg(test)]
@@ -127,5 +169,18 @@ mod tests {
         };
         assert!(row(0.0).contains("| **1000 → 2000 (worse)** |"));
         assert!(!row(1.0).contains("worse"));
+    }
+
+    #[test]
+    fn follower_that_never_catches_up_is_marked_below_the_table() {
+        let [reference, subject] = [9.0, f64::INFINITY].map(|seconds| {
+            let mut figures = figures(0.0, 0.0);
+            figures.insert(Figure::CatchUpSeconds, seconds);
+            figures
+        });
+        assert_eq!(
+            extra_lines("row", Some(&reference), Some(&subject)),
+            ["- row, seconds to catch up: **9.0 → never (worse)**"]
+        );
     }
 }

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// The kinds of unary requests.
+/// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     Put,
     Get,
     /// A page of a list.
     Page,
+    /// A watch. It is recorded only if it has lost events to a compaction.
+    Watch,
 }
 
 /// A request that has ended, including its retries.
@@ -29,6 +31,8 @@ pub(super) struct History {
     pub(super) puts: BTreeMap<i64, Instant>,
     /// For each watch, when the event of each revision arrived.
     pub(super) events: Vec<BTreeMap<i64, Instant>>,
+    /// The longest time between two keep-alive responses for a lease. etcd's client gives a lease up if this exceeds the TTL.
+    pub(super) longest_renewal_gap: Duration,
 }
 
 impl History {

@@ -9,6 +9,7 @@
 
 mod balancer;
 mod blame;
+mod catch_up;
 mod client;
 mod conditions;
 mod figures;
@@ -24,7 +25,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use testkit::cluster::Kind;
 
-use self::conditions::{CHECKED, Condition, Fault};
+use self::conditions::{CHECKED, Condition};
 use self::figures::Figures;
 use self::run::Plan;
 pub(crate) use self::run::endpoint;
@@ -109,11 +110,13 @@ impl<'a> Job<'a> {
 
 /// Runs the conditions on both servers and prints the table. Fails afterwards if a run has failed.
 pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
-    let conditions = conditions::select(&arguments.common.rows)?;
+    let mut conditions = conditions::select(&arguments.common.rows)?;
     if arguments.list {
         conditions.iter().for_each(|condition| report::print_line(&condition.name));
         return Ok(());
     }
+    let skipped = skip_impossible(&mut conditions);
+    ensure!(!conditions.is_empty(), "{}", skipped.join("\n"));
     let kinds = [Kind::parse(&arguments.reference)?, Kind::parse(&arguments.subject)?];
     // The two servers run side by side, so that a change in the machine's speed affects both.
     let runs_per_condition = arguments.rounds.get() * kinds.len();
@@ -134,6 +137,7 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
 
     report::print_line(&format!("{} → {}\n", kinds[0].label, kinds[1].label));
     report::print_line(&figures::table_head());
+    let mut notes = Vec::new();
     for (condition, jobs) in conditions.iter().zip(jobs.chunks(runs_per_condition)) {
         let [reference, subject] = [0, 1].map(|side| {
             let runs = jobs.iter().skip(side).step_by(kinds.len()).map(|job| job.figures.get());
@@ -144,8 +148,28 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
             reference.as_ref(),
             subject.as_ref(),
         ));
+        notes.extend(figures::extra_lines(&condition.name, reference.as_ref(), subject.as_ref()));
+    }
+    notes.extend(skipped.iter().map(|reason| format!("- {reason}")));
+    if !notes.is_empty() {
+        report::print_line(&format!("\n{}", notes.join("\n")));
     }
     ensure_all_succeeded(&jobs)
+}
+
+/// Removes the conditions that this user cannot set up, and returns the reasons.
+fn skip_impossible(conditions: &mut Vec<Condition>) -> Vec<String> {
+    let mut reasons = Vec::new();
+    conditions.retain(|condition| {
+        if condition.environment.volume_bytes.is_some()
+            && let Err(error) = crate::block_on(testkit::cluster::check_volumes())
+        {
+            reasons.push(format!("{} was skipped: failed to {error}", condition.name));
+            return false;
+        }
+        true
+    });
+    reasons
 }
 
 /// Runs the conditions that have bounds. Fails if the client is not served during a fault, or a bound is exceeded.
@@ -171,7 +195,7 @@ pub(crate) fn check(arguments: &CheckArguments) -> Result<()> {
 pub(crate) fn blame(arguments: &CheckArguments) -> Result<()> {
     let kind = Kind::parse(&arguments.subject)?;
     let mut conditions = conditions::select(&arguments.common.rows)?;
-    conditions.retain(|condition| !matches!(condition.faults[..], [Fault::Restart(_)]));
+    conditions.retain(Condition::has_culprit);
     // With the page, a member counts requests before `top` asks for them.
     let flags = ["--enable-status-page".to_owned()];
     let jobs: Vec<_> = conditions
@@ -229,6 +253,8 @@ fn run_all(
 
 fn describe(measured: &run::Measured) -> String {
     let mut lines = vec![figures::one_line(&measured.figures)];
+    lines
+        .push(format!("at most {:.1?} between keep-alive responses", measured.longest_renewal_gap));
     lines.extend(measured.blamed.clone());
     if measured.load_actions > 0 {
         lines.push(format!("{} actions of other clients succeeded", measured.load_actions));

@@ -14,6 +14,7 @@ use testkit::cluster::{Cluster, Config, Kind, Node, SyncDelays};
 use tokio::time::{sleep, sleep_until};
 
 use super::blame::{BAD_CLIENTS, Blame};
+use super::catch_up;
 use super::client::{self, SharedHistory};
 use super::conditions::{Condition, Fault, Members};
 use super::figures::{Figure, Figures};
@@ -65,11 +66,13 @@ pub(super) struct Measured {
     pub(super) failures: BTreeMap<String, usize>,
     /// Successful actions of the misbehaving clients.
     pub(super) load_actions: u64,
+    pub(super) longest_renewal_gap: Duration,
     /// The findings of etcdctl about the faults.
     pub(super) blamed: Option<String>,
 }
 
-/// Runs a condition on members of this kind. Fails if a member exits, returns wrong data or does not recover.
+/// Runs a condition on members of this kind. Fails if a member returns wrong data or does not recover, or if it exits
+/// although no resource was exhausted.
 pub(super) async fn run(
     kind: &Kind,
     flags: &[String],
@@ -77,14 +80,14 @@ pub(super) async fn run(
     plan: Plan,
     folder: &Path,
 ) -> Result<Measured> {
-    let mut cluster = Cluster::start_with_sync_delays(Config {
+    let config = Config {
         kinds: vec![kind.clone(); MEMBERS],
         flags: crate::compare::with_folder(flags, folder),
         folder: folder.to_owned(),
         is_proxied: true,
         has_disks: false,
-    })
-    .await?;
+    };
+    let mut cluster = Cluster::start_in(config, condition.environment).await?;
     let endpoints: Vec<String> = cluster.nodes().iter().map(endpoint).collect();
     client::listed().store(&endpoints[0]).await?;
     if condition.is_cpu_bound() {
@@ -100,11 +103,20 @@ pub(super) async fn run(
     let before = cluster.wait_healthy(PROGRESS_TIMEOUT).await?;
     let memory = PeakMemory::start(pids(&cluster));
     let mut run = Run { cluster, leader: before.leader, memory, loads: Vec::new() };
-    let (descriptors, peer_bytes, start) = (run.descriptors()?, run.peer_bytes()?, Instant::now());
+    let descriptors = run.descriptors()?;
+    let follower = run.indexes(Members::Follower)[0];
+    if condition.has_catch_up() {
+        catch_up::fall_behind(&mut run.cluster, run.leader, follower).await?;
+    }
+    let (peer_bytes, start) = (run.peer_bytes()?, Instant::now());
     for fault in &condition.faults {
         run.inject(*fault).await?;
     }
-    sleep_until((start + plan.fault_time).into()).await;
+    let mut figures = Figures::new();
+    if condition.has_catch_up() {
+        figures.extend(catch_up::measure(&run.cluster, run.leader, follower).await?);
+    }
+    sleep_until((start + plan.fault_time.max(condition.fault_time_min)).into()).await;
     if plan.must_serve {
         wait_served(&client, &history).await.context("during the fault")?;
     }
@@ -113,7 +125,10 @@ pub(super) async fn run(
         let blame = run.blame(kind, condition);
         blamed = Some(tokio::task::spawn_blocking(move || blame.wait()).await??);
     }
-    let load_actions = run.repair().await?;
+    if condition.exhausts_resource() {
+        figures.insert(Figure::Exits, run.collect_exits().await? as f64);
+    }
+    let load_actions = run.repair(condition).await?;
     sleep(RECOVERY).await;
     let window = start..Instant::now();
     let peer_bytes = (run.peer_bytes()? - peer_bytes) as f64;
@@ -125,7 +140,7 @@ pub(super) async fn run(
     let history = history.lock();
     let failures = history.failures(start);
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
-    let figures = Figures::from([
+    figures.extend([
         (Figure::Failed, failures.values().sum::<usize>() as f64),
         (Figure::P99Ms, ms(history.p99(start, plan.request_timeout))),
         (Figure::OutageMs, ms(history.longest_outage(&window))),
@@ -137,7 +152,13 @@ pub(super) async fn run(
         (Figure::MemoryMib, run.memory.peak_mib()),
         (Figure::LeakedDescriptors, leaked as f64),
     ]);
-    Ok(Measured { figures, failures, load_actions, blamed })
+    Ok(Measured {
+        figures,
+        failures,
+        load_actions,
+        longest_renewal_gap: history.longest_renewal_gap,
+        blamed,
+    })
 }
 
 /// Waits until requests of each kind succeed that start from now on, or until the client ends with its own error.
@@ -216,6 +237,7 @@ impl Run {
                     sleep(RESTART_PAUSE).await;
                 }
             }
+            Fault::FollowerReturns => self.start_node(self.indexes(Members::Follower)[0])?,
             Fault::Clients(members, load) => {
                 let nodes = self.cluster.nodes();
                 let endpoints =
@@ -236,7 +258,7 @@ impl Run {
             | Fault::Syncs(members, _)
             | Fault::Pause(members)
             | Fault::Kill(members) => Some(self.indexes(members)),
-            Fault::Restart(_) | Fault::Clients(..) => None,
+            Fault::Restart(_) | Fault::Clients(..) | Fault::FollowerReturns => None,
         });
         let nodes = self.cluster.nodes();
         Blame {
@@ -247,10 +269,22 @@ impl Run {
         }
     }
 
+    /// Returns the number of members that have exited. [`Self::repair`] starts them again.
+    async fn collect_exits(&mut self) -> Result<usize> {
+        let mut exits = 0;
+        for index in 0..MEMBERS {
+            exits += usize::from(self.cluster.wait_ended(index, Duration::ZERO).await?.is_some());
+        }
+        Ok(exits)
+    }
+
     /// Ends all faults, and returns the number of successful actions of the misbehaving clients.
-    async fn repair(&mut self) -> Result<u64> {
+    async fn repair(&mut self, condition: &Condition) -> Result<u64> {
         self.cluster.proxy().context("no proxy")?.heal();
         for index in 0..MEMBERS {
+            if condition.environment.volume_bytes.is_some() {
+                self.cluster.grow_volume(index).await?;
+            }
             self.cluster.delay_syncs(index, SyncDelays::default())?;
             let node = &self.cluster.nodes()[index];
             if node.pid().is_none() {

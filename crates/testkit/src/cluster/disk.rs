@@ -1,4 +1,4 @@
-//! A disk for a member that can be frozen or filled: a file system in an image file.
+//! A disk for a member that can be frozen or filled: a file system in an image file. A tmpfs serves as a small volume.
 //!
 //! A shell script owns the mount and reads orders from its standard input. When the input ends for any reason (drop, an
 //! interrupt, SIGKILL of the test), the script thaws and unmounts the file system. If it stayed frozen, its writers
@@ -19,11 +19,11 @@ const MEGABYTES: u64 = 256;
 /// Arguments of mkfs.ext4. No blocks are reserved for root, because members run as root and must find the disk full too.
 const MAKE: &[&str] = &["-q", "-F", "-m", "0"];
 
-/// The shell script. Its parameters are the image and the mount point. It answers each order with `ok` or `failed`.
+/// The shell script. Its parameters are the source, the mount point and the options of `mount`. It answers each order with `ok` or `failed`.
 const KEEPER: &str = r#"
 trap '' INT TERM HUP
 PATH=$PATH:/usr/sbin:/sbin
-mount -o loop "$1" "$2" || exit 1
+mount $3 "$1" "$2" || exit 1
 echo ok
 while read -r order; do
     case $order in
@@ -34,6 +34,7 @@ while read -r order; do
             fallocate -l "$(df -P -B1 "$2" | awk 'NR == 2 {print $4}')" "$2/filler" 2>/dev/null
             ! cat /dev/zero >"$2/filler.rest" 2>/dev/null
             ;;
+        grow) mount -o remount,size=50% "$2" ;;
         free) rm -f "$2/filler" "$2/filler.rest" ;;
         *) false ;;
     esac && echo ok || echo failed
@@ -65,9 +66,22 @@ impl Disk {
             crate::process::timed_output(make.args(MAKE).arg(&image).env("PATH", path)).await;
         let made = made.context("run mkfs.ext4 (e2fsprogs)")?;
         ensure!(made.status.success(), "mkfs.ext4: {}", String::from_utf8_lossy(&made.stderr));
+        Self::mount(&image, mount, "-o loop").await
+    }
+
+    /// Mounts a tmpfs of this size. It cannot be frozen.
+    pub(crate) async fn tmpfs(mount: &Path, bytes: u64) -> Result<Self> {
+        std::fs::create_dir_all(mount).context("make a mount point")?;
+        let mounted =
+            Self::mount(Path::new("tmpfs"), mount, &format!("-t tmpfs -o size={bytes}")).await;
+        mounted.context("mount a tmpfs, which needs root")
+    }
+
+    async fn mount(source: &Path, mount: &Path, options: &str) -> Result<Self> {
         let mut keeper = Command::new("/bin/sh")
             .args(["-c", KEEPER, "keeper"])
-            .args([&image, mount])
+            .args([source, mount])
+            .arg(options)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -104,6 +118,11 @@ impl Disk {
         self.order("free").await
     }
 
+    /// Gives a tmpfs the default size, half of the memory.
+    pub(crate) async fn grow(&mut self) -> Result<()> {
+        self.order("grow").await
+    }
+
     async fn order(&mut self, order: &str) -> Result<()> {
         let orders = self.orders.as_mut().context("the keeper has ended")?;
         orders.write_all(format!("{order}\n").as_bytes()).await.context("tell the keeper")?;
@@ -125,6 +144,12 @@ impl Drop for Disk {
         self.orders = None;
         let _ = self.keeper.timed_wait();
     }
+}
+
+/// Tries to mount a volume for [`Environment::volume_bytes`](super::Environment::volume_bytes).
+pub async fn check_volumes() -> Result<()> {
+    let folder = tempfile::Builder::new().prefix("retcd-disk-").tempdir()?;
+    Disk::tmpfs(&folder.path().join("disk"), 1 << 20).await.map(drop)
 }
 
 /// Tries to make a disk, which needs root, loop devices and e2fsprogs. Returns the error if that fails.

@@ -3,7 +3,7 @@
 //! - [`Kind`] is the program that a member runs, and [`Cluster`] starts, stops, kills, pauses, replaces, adds and
 //!   removes members;
 //! - `disk` and `trace` make a member's writes fail, and `sync_delay` makes its syncs slow;
-//! - [`proxy`] stands in front of each member's peer port and can delay, stall, drop or cut each direction of each link;
+//! - [`proxy`] stands in front of each member's peer port and can delay, limit, stall, drop or cut each direction of each link;
 //! - [`workload`] runs many clients that record their operations ([`history`]), and [`check`] verifies that record;
 //! - [`Trial`] combines these: load on a cluster, then a quiet phase with all checks;
 //! - the runs: [`roll`], [`pairs`], [`snapshot`], [`learner`], [`faults`], [`failover`], [`tokens`], [`deploy`],
@@ -39,8 +39,9 @@ mod trial;
 pub mod v2;
 pub mod workload;
 
+pub use disk::check_volumes;
 pub use kind::Kind;
-pub use members::{Cluster, Config, HashAt, Health, Node};
+pub use members::{Cluster, Config, Environment, HashAt, Health, Node};
 pub use setup::Setup;
 pub use sync_delay::SyncDelays;
 pub use trial::Trial;

@@ -7,7 +7,7 @@
 //! A link is one *direction* between two members: the bytes that a member sends to the other, on the connections that
 //! it has opened and on those that it has accepted. (etcd sends most of its messages on the latter.)
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -19,11 +19,18 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
 
 use super::socket_owner;
 
 /// Size of the copy buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
+
+/// Bytes that one direction of a connection may have in flight over a delayed link, like a TCP window.
+const WINDOW_BYTES: usize = 16 << 20;
+
+/// A limited link that was idle may catch up on this much time. Otherwise late timers would lower its rate.
+const BURST: Duration = Duration::from_millis(10);
 
 /// How long a new connection over a cut link is held before it is closed.
 const REFUSE_AFTER: Duration = Duration::from_millis(300);
@@ -34,8 +41,10 @@ pub enum Link {
     /// Data passes.
     #[default]
     Pass,
-    /// Data passes after a delay.
+    /// Each byte arrives this long after it was sent, in order. Later bytes do not wait for earlier ones to arrive.
     Delay(Duration),
+    /// Data passes at this many bytes per second, which all connections of the link share.
+    Limit(u32),
     /// Data waits, and passes when the link is repaired (a half-open connection).
     Stall,
     /// Data is lost. A connection that lost data is closed when the link is repaired, because a TCP stream has no gaps.
@@ -55,6 +64,8 @@ enum Direction {
 struct State {
     /// By sender and receiver, as indexes of nodes.
     links: BTreeMap<(usize, usize), Link>,
+    /// The time at which each limited link has sent the bytes that it has accepted.
+    busy_until: BTreeMap<(usize, usize), Instant>,
     processes: BTreeMap<usize, u32>,
 }
 
@@ -90,16 +101,27 @@ impl Accepted {
         if state.links.is_empty() {
             return Link::Pass;
         }
+        let Some(nodes) = self.nodes(&state, direction) else { return Link::Cut };
+        state.links.get(&nodes).copied().unwrap_or_default()
+    }
+
+    /// Returns sender and receiver; `None` if the connection is not from a member, or was closed already.
+    fn nodes(&self, state: &State, direction: Direction) -> Option<(usize, usize)> {
         let find = || socket_owner::find(&state.processes, self.from, self.front);
-        // The connection is not from a member, or was closed already.
-        let Some(dialler) = *self.dialler.get_or_init(find) else {
-            return Link::Cut;
-        };
-        let nodes = match direction {
+        let dialler = (*self.dialler.get_or_init(find))?;
+        Some(match direction {
             Direction::FromDialler => (dialler, self.target),
             Direction::ToDialler => (self.target, dialler),
-        };
-        state.links.get(&nodes).copied().unwrap_or_default()
+        })
+    }
+
+    /// Occupies a limited link for `time`, after the other connections' turns. Returns the end of that time.
+    fn reserve(&self, direction: Direction, time: Duration) -> Instant {
+        let (mut state, now) = (self.shared.lock(), Instant::now());
+        let Some(nodes) = self.nodes(&state, direction) else { return now };
+        let busy_until = state.busy_until.entry(nodes).or_insert(now);
+        *busy_until = (*busy_until).max(now - BURST) + time;
+        *busy_until
     }
 
     fn is_cut(&self) -> bool {
@@ -222,6 +244,34 @@ async fn carry(accepted: Accepted, stream: TcpStream, back: SocketAddr) {
     }
 }
 
+/// The bytes that are in flight in one direction of a connection.
+#[derive(Debug, Default)]
+struct DelayLine {
+    /// With their times of arrival. A chunk never overtakes an earlier one.
+    chunks: VecDeque<(Instant, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl DelayLine {
+    fn push(&mut self, arrival: Instant, chunk: &[u8]) {
+        self.bytes += chunk.len();
+        self.chunks.push_back((arrival, chunk.to_vec()));
+    }
+
+    fn next_arrival(&self) -> Option<Instant> {
+        self.chunks.front().map(|(arrival, _)| *arrival)
+    }
+
+    /// Writes the chunks that have arrived.
+    async fn deliver(&mut self, to: &mut OwnedWriteHalf) -> std::io::Result<()> {
+        while let Some((_, chunk)) = self.chunks.pop_front_if(|(at, _)| *at <= Instant::now()) {
+            self.bytes -= chunk.len();
+            to.write_all(&chunk).await?;
+        }
+        Ok(())
+    }
+}
+
 /// Forwards the bytes of one direction. Returns when the connection is to be closed.
 async fn pump(
     accepted: &Accepted,
@@ -232,10 +282,16 @@ async fn pump(
     let shared = &accepted.shared;
     let mut changed = shared.changed.subscribe();
     let mut buffer = vec![0; BUFFER_BYTES];
-    let mut is_broken = false;
-    loop {
+    let mut line = DelayLine::default();
+    let (mut is_broken, mut is_open) = (false, true);
+    while line.deliver(&mut to).await.is_ok() {
+        let arrival = line.next_arrival();
+        if !is_open && arrival.is_none() {
+            return;
+        }
         let read = tokio::select! {
-            read = from.read(&mut buffer) => read,
+            read = from.read(&mut buffer), if is_open && line.bytes < WINDOW_BYTES => read,
+            () = sleep_until(arrival.unwrap_or_else(Instant::now)), if arrival.is_some() => continue,
             // The receiver waits for the lost bytes and sends nothing, so the connection is closed as soon as the link
             // is repaired.
             _ = changed.changed(), if is_broken => {
@@ -245,38 +301,73 @@ async fn pump(
                 return;
             }
         };
-        let Ok(count) = read else { return };
-        if count == 0 {
-            return;
-        }
+        let Ok(count @ 1..) = read else {
+            is_open = false;
+            continue;
+        };
         shared.sent_bytes.fetch_add(count as u64, Ordering::Relaxed);
-        loop {
-            match accepted.link(direction) {
-                Link::Stall => {
-                    if changed.changed().await.is_err() {
-                        return;
-                    }
-                }
-                Link::Drop => {
-                    is_broken = true;
-                    break;
-                }
-                Link::Delay(_) | Link::Pass if is_broken => return,
-                Link::Delay(time) => {
-                    tokio::time::sleep(time).await;
-                    if to.write_all(&buffer[..count]).await.is_err() {
-                        return;
-                    }
-                    break;
-                }
-                Link::Pass => {
-                    if to.write_all(&buffer[..count]).await.is_err() {
-                        return;
-                    }
-                    break;
-                }
-                Link::Cut => return,
+        let mut link = accepted.link(direction);
+        while link == Link::Stall && changed.changed().await.is_ok() {
+            link = accepted.link(direction);
+        }
+        let chunk = &buffer[..count];
+        match link {
+            Link::Stall | Link::Cut => return,
+            Link::Drop => is_broken = true,
+            Link::Pass | Link::Delay(_) | Link::Limit(_) if is_broken => return,
+            Link::Pass => line.push(Instant::now(), chunk),
+            Link::Delay(time) => line.push(Instant::now() + time, chunk),
+            Link::Limit(rate) => {
+                let time = Duration::from_secs_f64(count as f64 / f64::from(rate.max(1)));
+                sleep_until(accepted.reserve(direction, time)).await;
+                line.push(Instant::now(), chunk);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends `data` over each of `connections` and closes them. Returns the time until all of it has arrived intact.
+    async fn transfer(link: Link, connections: usize, data: &[u8]) -> Duration {
+        let proxy = Proxy::default();
+        proxy.set(0, 1, link);
+        let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let back = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (mut copies, start) = (tokio::task::JoinSet::new(), Instant::now());
+        for _ in 0..connections {
+            let address = front.local_addr().unwrap();
+            let mut sender = TcpStream::connect(address).await.unwrap();
+            let (stream, from) = front.accept().await.unwrap();
+            let (shared, dialler) = (Arc::clone(&proxy.shared), OnceLock::from(Some(0)));
+            let accepted = Accepted { shared, from, front: address, target: 1, dialler };
+            tokio::spawn(carry(accepted, stream, back.local_addr().unwrap()));
+            let (mut receiver, _) = back.accept().await.unwrap();
+            let sent = data.to_vec();
+            tokio::spawn(async move { sender.write_all(&sent).await.unwrap() });
+            copies.spawn(async move {
+                let mut received = Vec::new();
+                receiver.read_to_end(&mut received).await.unwrap();
+                received
+            });
+        }
+        assert!(copies.join_all().await.iter().all(|received| received == data));
+        start.elapsed()
+    }
+
+    #[tokio::test]
+    async fn delayed_link_keeps_order_and_delays_many_chunks_only_once() {
+        let delay = Duration::from_millis(300);
+        let data: Vec<u8> = (0..=250).cycle().take(100 * BUFFER_BYTES).collect();
+        let time = transfer(Link::Delay(delay), 1, &data).await;
+        assert!((delay..50 * delay).contains(&time), "{time:?}");
+    }
+
+    #[tokio::test]
+    async fn connections_share_the_rate_of_a_limited_link() {
+        let time = transfer(Link::Limit(1_000_000), 3, &vec![7; 100_000]).await;
+        assert!(time >= Duration::from_millis(300), "{time:?}");
     }
 }

@@ -56,6 +56,19 @@ pub struct Config {
     pub has_disks: bool,
 }
 
+/// What the members' processes run in. The default has no limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Environment {
+    /// Whether [`Cluster::delay_syncs`] works. Needs Linux 5.19.
+    pub has_sync_delays: bool,
+    /// The soft and hard `RLIMIT_NOFILE`. Needs `prlimit` of util-linux.
+    pub descriptors: Option<u32>,
+    /// The size of a tmpfs for each member's data directory. Needs root.
+    pub volume_bytes: Option<u64>,
+    /// Environment variables. Unlike flags, etcd ignores those that it does not know.
+    pub variables: &'static [(&'static str, &'static str)],
+}
+
 /// A running cluster, with the proxy between its members if it has one.
 #[derive(Debug)]
 pub struct Cluster {
@@ -63,7 +76,7 @@ pub struct Cluster {
     address: Address,
     nodes: Vec<Node>,
     proxy: Option<Proxy>,
-    has_sync_delays: bool,
+    environment: Environment,
     /// The nodes that were started since the last [`Self::take_starts`], and when.
     starts: Vec<(usize, Instant)>,
     /// Actions on nodes since the last [`Self::take_notes`], for reports.
@@ -73,15 +86,17 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a new cluster, and waits until it is healthy.
     pub async fn start(config: Config) -> Result<Self> {
-        Self::bootstrap(config, false).await
+        Self::start_in(config, Environment::default()).await
     }
 
     /// Like [`Self::start`], with members on which [`Self::delay_syncs`] works. Needs Linux 5.19.
     pub async fn start_with_sync_delays(config: Config) -> Result<Self> {
-        Self::bootstrap(config, true).await
+        Self::start_in(config, Environment { has_sync_delays: true, ..Environment::default() })
+            .await
     }
 
-    async fn bootstrap(config: Config, has_sync_delays: bool) -> Result<Self> {
+    /// Like [`Self::start`], in the given environment.
+    pub async fn start_in(config: Config, environment: Environment) -> Result<Self> {
         std::fs::create_dir_all(&config.folder).context("make the folder of the cluster")?;
         let address = Address::new()?;
         let proxy = config.is_proxied.then(Proxy::default);
@@ -91,7 +106,7 @@ impl Cluster {
             address,
             nodes: Vec::new(),
             proxy,
-            has_sync_delays,
+            environment,
             starts: Vec::new(),
             notes: Vec::new(),
         };
@@ -150,15 +165,18 @@ impl Cluster {
         };
         let name = format!("m{index}");
         let place = self.config.folder.join(&name);
-        let disk = match self.config.has_disks {
-            true => Some(Disk::new(&place).await?),
-            false => None,
+        let disk = match self.environment.volume_bytes {
+            Some(bytes) => Some(Disk::tmpfs(&place, bytes).await?),
+            None if self.config.has_disks => Some(Disk::new(&place).await?),
+            None => None,
         };
+        let variables = self.environment.variables.iter();
         Ok(Node {
             // A new file system is not empty, so the data directory lies below it.
             data_dir: if disk.is_some() { place.join("data") } else { place.clone() },
             log_path: process::log_path(&place),
             disk,
+            variables: variables.map(|&(name, value)| (name.into(), value.into())).collect(),
             kind,
             client_url: url(client),
             id: 0,
@@ -169,7 +187,7 @@ impl Cluster {
             initial_cluster: String::new(),
             is_initial: false,
             process: None,
-            sync_delayer: self.has_sync_delays.then(SyncDelayer::new).transpose()?,
+            sync_delayer: self.environment.has_sync_delays.then(SyncDelayer::new).transpose()?,
             is_paused: false,
             api: Api::connect_lazily(&url(client))?,
             name,
@@ -180,8 +198,16 @@ impl Cluster {
     pub fn start_node(&mut self, index: usize) -> Result<()> {
         let node = &mut self.nodes[index];
         ensure!(node.process.is_none(), "{} runs already", node.name);
-        let mut command = bound_command(&node.kind.etcd);
+        let mut command = match self.environment.descriptors {
+            Some(limit) => {
+                let mut command = bound_command(Path::new("prlimit"));
+                command.arg(format!("--nofile={limit}")).arg("--").arg(&node.kind.etcd);
+                command
+            }
+            None => bound_command(&node.kind.etcd),
+        };
         command
+            .envs(node.variables.iter().cloned())
             .arg(format!("--name={}", node.name))
             .arg(format!("--data-dir={}", node.data_dir.display()))
             .arg(format!("--listen-client-urls={}", node.client_url))
@@ -211,6 +237,11 @@ impl Cluster {
     /// Sets the flags of all nodes that are started from now on.
     pub fn set_flags(&mut self, flags: Vec<String>) {
         self.config.flags = flags;
+    }
+
+    /// Sets an environment variable of a node, from its next start on.
+    pub fn set_variable(&mut self, index: usize, name: &str, value: &str) {
+        self.nodes[index].variables.push((name.to_owned(), value.to_owned()));
     }
 
     /// Sends this token with all further requests to the present nodes.
@@ -286,6 +317,11 @@ impl Cluster {
         let delayer = self.nodes[index].sync_delayer.as_ref();
         delayer.context("the cluster was started without sync delays")?.set(delays);
         Ok(())
+    }
+
+    /// Lifts the limit of [`Environment::volume_bytes`] for a node.
+    pub async fn grow_volume(&mut self, index: usize) -> Result<()> {
+        self.disk(index, "grow the volume of")?.grow().await
     }
 
     /// The disk of a node. `what` describes the action for reports.

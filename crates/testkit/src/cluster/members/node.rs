@@ -23,6 +23,8 @@ pub struct Node {
     pub is_learner: bool,
     /// Whether it was removed from the cluster.
     pub is_removed: bool,
+    /// Environment variables of its next process.
+    pub(super) variables: Vec<(String, String)>,
     pub(super) data_dir: PathBuf,
     pub(super) log_path: PathBuf,
     pub(super) listen_peer_url: String,
