@@ -369,6 +369,7 @@ pub(super) fn build(
         socket_reuse_port: get.boolean("socket-reuse-port")?,
         stops_grpc_on_defrag: gates.is_on("StopGRPCServiceOnDefrag"),
         learner_serve_reads: get.boolean("learner-serve-reads")?,
+        leader_priority: get.integer("leader-priority")?,
         replication_batch_interval: get.duration("replication-batch-interval")?,
         auto_promote_learners: gates.is_on("AutoPromoteLearners"),
         prioritizes_revocations: gates.is_on("PriorityRequest"),

@@ -452,6 +452,7 @@ pub(super) const FLAGS: &[Flag] = &[
     ),
     flag("max-learners", Signed, "1", Full, "Maximum number of learners in the cluster, from 3.6 on.").since(6),
     flag("learner-serve-reads", Bool, "false", Full, "As a learner, serve linearizable reads and watches, and stay a learner until promoted by hand.").retcd_only(),
+    flag("leader-priority", Unsigned(32), "0", Full, "The leader transfers leadership to a healthy voter with a higher priority. Elections are not affected.").retcd_only(),
     flag("replication-batch-interval", Duration, "3ms", Full, "Under steady load, maximum time for which the leader batches entries for followers that a commit does not need (0: send at once).").retcd_only(),
     flag(
         "emulated-version",

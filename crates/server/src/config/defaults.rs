@@ -85,6 +85,7 @@ impl Config {
             socket_reuse_port: false,
             stops_grpc_on_defrag: false,
             learner_serve_reads: false,
+            leader_priority: 0,
             replication_batch_interval: Duration::from_millis(3),
             auto_promote_learners: false,
             prioritizes_revocations: false,

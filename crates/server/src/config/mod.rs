@@ -239,6 +239,8 @@ pub struct Config {
     pub stops_grpc_on_defrag: bool,
     /// Whether this member, as a learner, serves linearizable reads and watches, and is not promoted automatically.
     pub learner_serve_reads: bool,
+    /// A leader transfers leadership to a healthy voter with a higher value.
+    pub leader_priority: u32,
     /// How long this member, as the leader, may defer appends to followers outside the quorum; zero for not at all.
     pub replication_batch_interval: Duration,
     /// Whether this member, as the leader, promotes learners that have caught up.

@@ -53,7 +53,7 @@ use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
-use crate::tasks::{auto_defrag, auto_promote, history, scrub};
+use crate::tasks::{auto_defrag, auto_promote, history, leader_priority, scrub};
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -166,6 +166,7 @@ impl Member {
             forwarded_promotions: Default::default(),
             jobs: watch::Sender::new(Jobs {
                 learner_serves_reads: config.learner_serve_reads,
+                leader_priority: config.leader_priority,
                 ..Jobs::default()
             }),
             quarantine: Default::default(),
@@ -337,6 +338,7 @@ impl Member {
         tasks.spawn(stall::watch(Arc::clone(&server), activities));
         tasks.spawn(auto_defrag::run(Arc::clone(&server)));
         tasks.spawn(auto_promote::run(Arc::clone(&server)));
+        tasks.spawn(leader_priority::run(Arc::clone(&server)));
         tasks.spawn(scrub::run(Arc::clone(&server), wal_scrubber));
         tasks.spawn(history::run(Arc::clone(&server)));
         tasks.spawn(descriptors::watch());

@@ -57,6 +57,7 @@ impl Member {
     /// # Errors
     /// A stage failed meanwhile, for example during the last commit. Everything else has ended nevertheless.
     pub async fn shutdown(mut self) -> Result<(), Failure> {
+        self.server.jobs.send_modify(|jobs| jobs.is_stopping = true);
         if *self.server.peers.removal().borrow() {
             auto_join::record_removal(&self.server.config).await;
             // If this member leads, it must still tell the others about the removal.

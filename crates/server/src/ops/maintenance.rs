@@ -114,6 +114,9 @@ pub(crate) async fn move_leader(server: &Server, target: u64) -> Result<(), Main
     }
     if target != server.local.member_id {
         server.raft.move_leader(raft::NodeId(target)).await?;
+        // The new leader reads this, and does not undo the transfer because of `--leader-priority`.
+        let term = server.raft.status.term().0;
+        server.jobs.send_modify(|jobs| jobs.moved_leader_term = Some(term));
     }
     Ok(())
 }

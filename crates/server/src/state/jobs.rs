@@ -32,4 +32,23 @@ pub(crate) struct Jobs {
     /// The member runs with `--learner-serve-reads`. If it is a learner, it is meant to stay one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) learner_serves_reads: bool,
+    /// `--leader-priority`. Only a member with a priority sets the next two fields.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) leader_priority: u32,
+    /// The member keeps up with applying entries, and its disk has not stalled recently.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_fit_to_lead: bool,
+    /// The member itself, and those that it is connected to.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) connected_members: Vec<u64>,
+    /// The term of the leader to which this member last transferred leadership at an operator's request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) moved_leader_term: Option<u64>,
+    /// The member has begun a graceful stop.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_stopping: bool,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }

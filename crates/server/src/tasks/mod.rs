@@ -1,5 +1,5 @@
 //! Background tasks that run as long as the member: lease expiry, auto-compaction, corruption checks, the cluster version,
-//! backups, automatic defragmentation, scrubbing, warnings about open files and old etcd releases, and the detection of stalled disks.
+//! leader priorities, backups, automatic defragmentation, scrubbing, warnings about open files and old etcd releases, and the detection of stalled disks.
 //!
 //! A task decides when to act. Work that a client can request too is in [`crate::ops`].
 
@@ -11,6 +11,7 @@ pub(crate) mod compactor;
 pub(crate) mod corruption;
 pub(crate) mod descriptors;
 pub(crate) mod history;
+pub(crate) mod leader_priority;
 pub(crate) mod lease_expiry;
 pub(crate) mod old_patch_versions;
 mod peer_jobs;

@@ -17,6 +17,7 @@ mod faulty;
 mod hostile;
 mod http;
 mod kill;
+mod leader_priority;
 mod learner_reads;
 mod metrics;
 mod operations;
