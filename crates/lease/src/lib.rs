@@ -5,7 +5,7 @@
 //! expires on the primary, it is revoked by a log entry, like any other.
 //!
 //! ```text
-//!            promote(extend)                    expired(now)            propose revoke
+//!         promote(term, extend)                 expired(now)            propose revoke
 //! follower -----------------> primary: expiry -------------> shell ----------------------> entry -> revoke
 //!          <----------------- now + remaining   (again after retry_after, until it is revoked)
 //!             demote          time + extend
@@ -19,6 +19,7 @@
 //! - a key is attached to at most one lease, and only to one that exists;
 //! - a lease is never reported as expired before its time to live has passed since it was granted or last renewed.
 //!   After a promotion, the remaining time of the last checkpoint counts, plus `extend`;
+//! - a checkpoint that was decided before a renewal is cleared before that renewal succeeds, even if it is not applied yet;
 //! - the cost of every operation except [`Lessor::leases`] and promotion grows at most logarithmically with the
 //!   number of leases.
 //!
@@ -153,6 +154,8 @@ pub enum Renewal {
     Renewed {
         /// The granted time to live.
         ttl: i64,
+        /// The term in which this lessor is the primary. The renewal is void if that term had ended before.
+        term: u64,
     },
     /// Not renewed yet. The replicated checkpoint has to be cleared first, or the next leader would count from it.
     /// Propose a checkpoint of 0 for this lease, and renew again when it is applied.
@@ -179,11 +182,22 @@ struct Lease {
     expiry: Option<Duration>,
     /// When the expiry queue checks the lease next. Other entries of this lease in the queue are void.
     queued_at: Option<Duration>,
+    /// The checkpoint that this primary has proposed and not applied yet.
+    proposed: Option<ProposedCheckpoint>,
+}
+
+/// A checkpoint on its way through the raft log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProposedCheckpoint {
+    /// It stores the remaining time.
+    Remaining,
+    /// It clears an earlier one.
+    Clear,
 }
 
 impl Lease {
     fn new(ttl: i64, remaining_ttl: i64) -> Self {
-        Self { ttl, remaining_ttl, expiry: None, queued_at: None }
+        Self { ttl, remaining_ttl, expiry: None, queued_at: None, proposed: None }
     }
 
     /// Returns the seconds that the lease has left for a new primary.
@@ -210,7 +224,8 @@ pub struct Lessor {
     config: Config,
     leases: BTreeMap<LeaseId, Lease>,
     attachments: Attachments,
-    is_primary: bool,
+    /// The term in which this member is the primary.
+    primary_term: Option<u64>,
     /// Empty unless this member is the primary.
     expiry: ExpiryQueue,
     /// Empty unless this member is the primary and checkpoints are enabled.
@@ -225,7 +240,7 @@ impl Lessor {
             config,
             leases: BTreeMap::new(),
             attachments: Attachments::default(),
-            is_primary: false,
+            primary_term: None,
             expiry: ExpiryQueue::default(),
             checkpoints: Checkpoints::default(),
         }
@@ -265,7 +280,19 @@ impl Lessor {
     /// Whether this member is the primary, which counts time.
     #[must_use]
     pub fn is_primary(&self) -> bool {
-        self.is_primary
+        self.primary_term.is_some()
+    }
+
+    /// Returns the term in which this member is the primary. Its expiries and checkpoints may be proposed only in that term.
+    #[must_use]
+    pub fn primary_term(&self) -> Option<u64> {
+        self.primary_term
+    }
+
+    /// Whether the lease exists and has expired.
+    #[must_use]
+    pub fn is_expired(&self, id: LeaseId, now: Duration) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.is_expired(now))
     }
 
     /// Returns all ids in order of expiry, or in order of the ids if this member is not the primary. Sorts at each call.
@@ -328,7 +355,7 @@ impl Lessor {
         let ttl = ttl.max(self.config.min_ttl);
         let mut lease = Lease::new(ttl, 0);
         rows::put(writer, &lease.row(id));
-        if self.is_primary {
+        if self.primary_term.is_some() {
             self.expiry.set(id, &mut lease, now.saturating_add(seconds(ttl)));
             self.checkpoints.schedule(self.config.checkpoint_interval, id, ttl, now);
         }
@@ -362,20 +389,19 @@ impl Lessor {
 
     /// Renews a lease for its full time to live. Takes constant time, apart from the lookup.
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Result<Renewal, RenewError> {
-        if !self.is_primary {
-            return Err(RenewError::NotPrimary);
-        }
+        let term = self.primary_term.ok_or(RenewError::NotPrimary)?;
         let lease = self.leases.get_mut(&id).ok_or(RenewError::NotFound { id })?;
         if lease.is_expired(now) {
             return Err(RenewError::Expired { id });
         }
         // Also with checkpoints disabled: this one may have been made while they were enabled.
-        if lease.remaining_ttl > 0 {
+        if lease.remaining_ttl > 0 || lease.proposed.is_some() {
+            lease.proposed = Some(ProposedCheckpoint::Clear);
             return Ok(Renewal::ClearCheckpoint);
         }
         let ttl = lease.ttl;
         self.expiry.set(id, lease, now.saturating_add(seconds(ttl)));
-        Ok(Renewal::Renewed { ttl })
+        Ok(Renewal::Renewed { ttl, term })
     }
 
     /// Returns up to `limit` expired leases, in order of expiry, which the caller revokes through the log. Each is
@@ -390,10 +416,10 @@ impl Lessor {
         self.expiry.next_look()
     }
 
-    /// Makes this member the primary. Every lease now has its remaining time (the full time to live, or that of the
+    /// Makes this member the primary of a term. Every lease now has its remaining time (the full time to live, or that of the
     /// last checkpoint) plus `extend` (the election timeout). If there are many leases, their expiries are spread.
-    pub fn promote(&mut self, extend: Duration, now: Duration) {
-        self.is_primary = true;
+    pub fn promote(&mut self, term: u64, extend: Duration, now: Duration) {
+        self.primary_term = Some(term);
         self.expiry.clear();
         self.checkpoints.clear();
         let mut order: Vec<(Duration, LeaseId)> = self
@@ -423,11 +449,12 @@ impl Lessor {
 
     /// Makes this member stop being the primary: its leases do not expire any more.
     pub fn demote(&mut self) {
-        self.is_primary = false;
+        self.primary_term = None;
         self.expiry.clear();
         self.checkpoints.clear();
         for lease in self.leases.values_mut() {
             lease.expiry = None;
+            lease.proposed = None;
             lease.queued_at = None;
         }
     }
@@ -438,16 +465,17 @@ impl Lessor {
         let mut due = Vec::new();
         while due.len() < limit {
             let Some(id) = self.checkpoints.pop_due(now) else { break };
-            let Some(lease) = self.leases.get(&id) else { continue };
+            let Some(lease) = self.leases.get_mut(&id) else { continue };
             let Some(left) = lease.expiry.and_then(|expiry| expiry.checked_sub(now)) else {
                 continue;
             };
             let remaining = left.as_secs().saturating_add(u64::from(left.subsec_nanos() > 0));
             let remaining = i64::try_from(remaining).unwrap_or(i64::MAX);
-            // The lease was just renewed, or extended by a promotion: no checkpoint is needed yet.
-            if left.is_zero() || remaining >= lease.ttl {
+            // The lease is being renewed, was just renewed, or was extended by a promotion: no checkpoint is needed yet.
+            if lease.proposed.is_some() || left.is_zero() || remaining >= lease.ttl {
                 continue;
             }
+            lease.proposed = Some(ProposedCheckpoint::Remaining);
             due.push((id, remaining));
         }
         due
@@ -469,10 +497,11 @@ impl Lessor {
     ) -> Result<(), NotFound> {
         let lease = self.leases.get_mut(&id).ok_or(NotFound { id })?;
         lease.remaining_ttl = remaining_ttl;
+        lease.proposed.take_if(|kind| (*kind == ProposedCheckpoint::Clear) == (remaining_ttl == 0));
         if persist || remaining_ttl == 0 {
             rows::put(writer, &lease.row(id));
         }
-        if self.is_primary {
+        if self.primary_term.is_some() {
             self.checkpoints.schedule(self.config.checkpoint_interval, id, lease.remaining(), now);
         }
         Ok(())

@@ -28,7 +28,7 @@ fn world(config: Config) -> World {
 
 fn primary() -> World {
     let mut world = world(Config::default());
-    world.lessor.promote(Duration::ZERO, at(0));
+    world.lessor.promote(1, Duration::ZERO, at(0));
     world
 }
 
@@ -136,7 +136,10 @@ fn lease_expires_after_its_ttl_and_never_before() {
     w.grant(1, TTL, at(0)).unwrap();
     assert_eq!(w.lessor.next_look(), Some(at(10)));
     assert_eq!(w.expired(at_ms(9_999)), [0; 0]);
-    assert_eq!(w.lessor.renew(LeaseId(1), at_ms(9_999)), Ok(Renewal::Renewed { ttl: TTL }));
+    assert_eq!(
+        w.lessor.renew(LeaseId(1), at_ms(9_999)),
+        Ok(Renewal::Renewed { ttl: TTL, term: 1 })
+    );
     assert_eq!(w.expired(at(10)), [0; 0]);
     assert_eq!(w.expired(at_ms(19_998)), [0; 0]);
     assert_eq!(w.expired(at_ms(19_999)), [1]);
@@ -157,7 +160,7 @@ fn lease_expiry_is_reported_in_order_and_repeated_until_revoked() {
     for (id, ttl) in [(1, 30), (2, 10), (3, 20), (4, 10)] {
         w.grant(id, ttl, at(0)).unwrap();
     }
-    assert_eq!(w.lessor.renew(LeaseId(4), at(5)), Ok(Renewal::Renewed { ttl: 10 })); // 15
+    assert_eq!(w.lessor.renew(LeaseId(4), at(5)), Ok(Renewal::Renewed { ttl: 10, term: 1 })); // 15
     let now = at(60);
     assert_eq!(ids(&w.lessor.expired(now, 3)), [2, 4, 3]);
     assert_eq!(ids(&w.lessor.expired(now, 3)), [1]);
@@ -218,13 +221,13 @@ fn lease_expires_only_on_the_primary() {
     w.grant(1, TTL, at(0)).unwrap();
     assert_eq!(w.expired(at(1_000_000)), [0; 0]);
     assert_eq!(w.lessor.renew(LeaseId(1), at(0)), Err(RenewError::NotPrimary));
-    w.lessor.promote(Duration::from_secs(1), at(100));
+    w.lessor.promote(1, Duration::from_secs(1), at(100));
     assert_eq!(w.expired(at_ms(110_999)), [0; 0]);
     assert_eq!(w.expired(at(111)), [1]);
     w.lessor.demote();
     assert_eq!(w.expired(at(1_000_000)), [0; 0]);
     assert!(!w.lessor.is_primary());
-    w.lessor.promote(Duration::ZERO, at(200));
+    w.lessor.promote(1, Duration::ZERO, at(200));
     assert_eq!(w.expired(at_ms(209_999)), [0; 0]);
     assert_eq!(w.expired(at(210)), [1]);
 }
@@ -236,7 +239,7 @@ fn lease_list_is_in_order_of_expiry() {
         w.grant(id, ttl, at(0)).unwrap();
     }
     assert_eq!(ids(&w.lessor.leases()), [-1, 1, 2, 3]);
-    w.lessor.promote(Duration::ZERO, at(0));
+    w.lessor.promote(1, Duration::ZERO, at(0));
     assert_eq!(ids(&w.lessor.leases()), [3, -1, 2, 1]);
     w.lessor.renew(LeaseId(3), at(9)).unwrap();
     w.lessor.renew(LeaseId(2), at(9)).unwrap();
@@ -254,7 +257,7 @@ fn lease_promotion_spreads_the_expiry_of_many_leases() {
         w.grant(id, if id % 13 == 0 { 100 } else { 5 }, at(0)).unwrap();
     }
     let extend = Duration::from_secs(1);
-    w.lessor.promote(extend, at(0));
+    w.lessor.promote(1, extend, at(0));
     let mut moments = Vec::new();
     let mut seen = 0;
     for ms in (0..200_000).step_by(100) {
@@ -281,7 +284,7 @@ fn lease_promotion_does_not_spread_few_leases() {
     for id in 1..1000 {
         w.grant(id, 5, at(0)).unwrap();
     }
-    w.lessor.promote(Duration::ZERO, at(0));
+    w.lessor.promote(1, Duration::ZERO, at(0));
     assert_eq!(w.lessor.expired(at(5), usize::MAX).len(), 999);
 }
 
@@ -292,7 +295,7 @@ fn with_checkpoints() -> Config {
 #[test]
 fn lease_checkpoint_is_due_only_for_long_leases() {
     let mut w = world(with_checkpoints());
-    w.lessor.promote(Duration::ZERO, at(0));
+    w.lessor.promote(1, Duration::ZERO, at(0));
     for (id, ttl) in [(1, 300), (2, 301), (3, 1000)] {
         w.grant(id, ttl, at(0)).unwrap();
     }
@@ -324,19 +327,32 @@ fn lease_checkpoint_is_the_remaining_ttl_for_the_next_primary() {
     w.grant(1, 1000, at(0)).unwrap();
     w.lessor.checkpoint(LeaseId(1), 700, false, at(0), &mut w.writer).unwrap();
     assert_eq!(w.stored().first().unwrap().remaining_ttl, 0, "not persisted");
-    w.lessor.promote(Duration::from_secs(1), at(0));
+    w.lessor.promote(1, Duration::from_secs(1), at(0));
     assert_eq!(w.expired(at_ms(700_999)), [0; 0]);
     assert_eq!(w.lessor.renew(LeaseId(1), at(10)), Ok(Renewal::ClearCheckpoint));
     w.lessor.checkpoint(LeaseId(1), 0, false, at(10), &mut w.writer).unwrap();
-    assert_eq!(w.lessor.renew(LeaseId(1), at(10)), Ok(Renewal::Renewed { ttl: 1000 }));
+    assert_eq!(w.lessor.renew(LeaseId(1), at(10)), Ok(Renewal::Renewed { ttl: 1000, term: 1 }));
     assert_eq!(w.expired(at_ms(1_009_999)), [0; 0]);
     assert_eq!(w.expired(at(1010)), [1]);
 }
 
 #[test]
+fn lease_renewal_clears_a_checkpoint_that_is_not_applied_yet() {
+    let mut w = world(with_checkpoints());
+    w.lessor.promote(1, Duration::ZERO, at(0));
+    w.grant(1, 1000, at(0)).unwrap();
+    assert_eq!(w.lessor.due_checkpoints(at(300), 1000), [(LeaseId(1), 700)]);
+    for remaining_ttl in [700, 0] {
+        assert_eq!(w.lessor.renew(LeaseId(1), at(301)), Ok(Renewal::ClearCheckpoint));
+        w.lessor.checkpoint(LeaseId(1), remaining_ttl, true, at(301), &mut w.writer).unwrap();
+    }
+    assert_eq!(w.lessor.renew(LeaseId(1), at(301)), Ok(Renewal::Renewed { ttl: 1000, term: 1 }));
+}
+
+#[test]
 fn lease_checkpoint_is_not_needed_after_a_renewal() {
     let mut w = world(with_checkpoints());
-    w.lessor.promote(Duration::ZERO, at(0));
+    w.lessor.promote(1, Duration::ZERO, at(0));
     w.grant(1, 1000, at(0)).unwrap();
     w.lessor.renew(LeaseId(1), at(300)).unwrap();
     assert_eq!(w.lessor.due_checkpoints(at(300), 1000), []);
@@ -358,7 +374,7 @@ fn lease_state_is_restored_after_a_restart() {
         Ok(TimeToLive { granted: 5, remaining: None })
     );
     again.attach(LeaseId(-3), b"k").unwrap();
-    again.promote(Duration::ZERO, at(0));
+    again.promote(1, Duration::ZERO, at(0));
     assert_eq!(ids(&again.expired(at(50), 10)), [1, 2, -3]);
 }
 
@@ -480,7 +496,7 @@ mod model {
                             Some(naive) if naive.rest > 0 => Ok(Renewal::ClearCheckpoint),
                             Some(naive) => {
                                 naive.expiry = Some(now + seconds(naive.ttl));
-                                Ok(Renewal::Renewed { ttl: naive.ttl })
+                                Ok(Renewal::Renewed { ttl: naive.ttl, term: 1 })
                             }
                         };
                         prop_assert_eq!(w.lessor.renew(lease, now), expected);
@@ -505,7 +521,7 @@ mod model {
                     }
                     Op::Promote(extend) => {
                         let extend = Duration::from_millis(extend);
-                        w.lessor.promote(extend, now);
+                        w.lessor.promote(1, extend, now);
                         is_primary = true;
                         for naive in model.values_mut() {
                             let rest = if naive.rest > 0 { naive.rest } else { naive.ttl };
@@ -561,19 +577,19 @@ mod model {
 #[test]
 fn lease_renewal_grants_the_full_ttl_after_checkpoints_were_disabled() {
     let mut w = world(with_checkpoints());
-    w.lessor.promote(Duration::ZERO, at(0));
+    w.lessor.promote(1, Duration::ZERO, at(0));
     w.grant(1, 3600, at(0)).unwrap();
     w.lessor.checkpoint(LeaseId(1), 10, true, at(3590), &mut w.writer).unwrap();
 
     w.lessor = Lessor::open(Config::default(), &w.writer.view()).unwrap();
-    w.lessor.promote(Duration::ZERO, at(3590));
+    w.lessor.promote(1, Duration::ZERO, at(3590));
     // The other members have the checkpoint too, so it has to be cleared through the log.
     assert_eq!(w.lessor.renew(LeaseId(1), at(3595)), Ok(Renewal::ClearCheckpoint));
     w.lessor.checkpoint(LeaseId(1), 0, false, at(3595), &mut w.writer).unwrap();
-    assert_eq!(w.lessor.renew(LeaseId(1), at(3595)), Ok(Renewal::Renewed { ttl: 3600 }));
+    assert_eq!(w.lessor.renew(LeaseId(1), at(3595)), Ok(Renewal::Renewed { ttl: 3600, term: 1 }));
 
     let remaining = |lessor: &mut Lessor| {
-        lessor.promote(Duration::ZERO, at(3600));
+        lessor.promote(1, Duration::ZERO, at(3600));
         lessor.time_to_live(LeaseId(1), at(3600)).unwrap().remaining
     };
     w.lessor.demote();
@@ -585,7 +601,7 @@ fn lease_renewal_grants_the_full_ttl_after_checkpoints_were_disabled() {
 #[test]
 fn lessor_of_a_follower_schedules_no_expiry_and_no_checkpoint() {
     let mut w = world(with_checkpoints());
-    w.lessor.promote(Duration::ZERO, at(0));
+    w.lessor.promote(1, Duration::ZERO, at(0));
     w.grant(1, 1000, at(0)).unwrap();
     w.lessor.demote();
     w.grant(2, 1000, at(0)).unwrap();

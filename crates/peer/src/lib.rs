@@ -152,7 +152,8 @@ struct Shared {
     options: Options,
     sizes: SizeLimits,
     host: Arc<dyn Host>,
-    client: PeerClient,
+    client: Arc<PeerClient>,
+    renewals: Arc<renewals::Renewals>,
     callers: Callers,
     /// Limits log lines about messages dropped because a queue was full, here or at the host.
     dropped: LogThrottle,
@@ -276,10 +277,12 @@ impl Transport {
         host: Arc<dyn Host>,
         runtime: Handle,
     ) -> Arc<Self> {
+        let client = Arc::new(PeerClient::new(options.dialler.clone()));
         let shared = Shared {
             sizes,
             request_headers: identity.request_headers(),
-            client: PeerClient::new(options.dialler.clone()),
+            renewals: renewals::Renewals::new(Arc::clone(&client)),
+            client,
             callers: Callers::new(&options.dialler),
             identity,
             options,
@@ -291,6 +294,12 @@ impl Transport {
             room: routes::Room::new(sizes.posted_bytes),
         };
         Arc::new(Self { shared: Arc::new(shared), runtime, known: RwLock::default() })
+    }
+
+    /// Returns the batcher of lease renewals. It shares its connections with the probes, so one to the leader is usually open already.
+    #[must_use]
+    pub fn renewals(&self) -> &Arc<renewals::Renewals> {
+        &self.shared.renewals
     }
 
     /// Sends messages to their members and drops those that find no room. Never waits, so any thread may call it. If there

@@ -5,7 +5,8 @@
 //! 200                   a TTL in seconds for each    the same; 0 if the lease was not renewed
 //! ```
 //!
-//! One request is in flight at a time, and renewals that arrive meanwhile form the next batch. If a batch does not renew a lease, the
+//! Renewals that arrive during a request form the next batch. That is sent when the request ends, or after [`PIPELINE_INTERVAL`], so
+//! over a long link a renewal takes one round trip, not two. If a batch does not renew a lease, the
 //! caller falls back to etcd's `/leases` request, which handles errors and retries. After a failed request (the leader is etcd, slow or
 //! gone), batching to that leader pauses for ten seconds. Each queued renewal belongs to a client request, which bounds the queue.
 
@@ -13,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::{PeerClient, Question};
 
@@ -22,6 +23,12 @@ pub const PATH: &str = "/retcd/leases";
 
 /// Most leases in a request.
 const LEASES_MAX: usize = 1024;
+
+/// Longest time for which a batch waits for the request before it.
+pub const PIPELINE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Most requests in flight. Each takes a connection.
+pub const IN_FLIGHT_MAX: usize = 16;
 
 /// Time without batches after one has failed.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -44,6 +51,7 @@ pub fn decode(body: &[u8]) -> Option<Vec<i64>> {
 #[derive(Debug)]
 pub struct Renewals {
     client: Arc<PeerClient>,
+    in_flight: Arc<Semaphore>,
     /// Locked to add a renewal or to take a batch.
     state: Mutex<State>,
 }
@@ -63,7 +71,11 @@ impl Renewals {
     /// Creates a batcher that sends through this client.
     #[must_use]
     pub fn new(client: Arc<PeerClient>) -> Arc<Self> {
-        Arc::new(Self { client, state: Mutex::default() })
+        Arc::new(Self {
+            client,
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            state: Mutex::default(),
+        })
     }
 
     /// Returns the lease's TTL if the leader at `url` has renewed it. A request may take `limit`; a renewal may also wait for the
@@ -86,7 +98,7 @@ impl Renewals {
     }
 
     async fn send_waiting(self: Arc<Self>, limit: Duration) {
-        loop {
+        while let Ok(permit) = Arc::clone(&self.in_flight).acquire_owned().await {
             let (url, batch) = {
                 let mut state = self.lock();
                 if state.waiting.is_empty() {
@@ -96,18 +108,28 @@ impl Renewals {
                 let count = state.waiting.len().min(LEASES_MAX);
                 (state.url.clone(), state.waiting.drain(..count).collect::<Vec<_>>())
             };
-            let request = Question::post(PATH, encode(batch.iter().map(|(id, _)| *id)));
-            let response = self.client.call(&url, request, limit).await.ok();
-            let response = response.filter(|response| response.status == StatusCode::OK);
-            match response.and_then(|response| decode(&response.body)) {
-                Some(ttls) if ttls.len() == batch.len() => {
-                    for ((_, caller), ttl) in batch.into_iter().zip(ttls) {
-                        // A caller that has gone needs no response.
-                        let _ = caller.send(ttl);
-                    }
+            let renewals = Arc::clone(&self);
+            let request = tokio::spawn(async move {
+                renewals.send(&url, batch, limit).await;
+                drop(permit);
+            });
+            // After the timeout, the request goes on beside the next one.
+            let _ = tokio::time::timeout(PIPELINE_INTERVAL, request).await;
+        }
+    }
+
+    async fn send(&self, url: &str, batch: Vec<(i64, oneshot::Sender<i64>)>, limit: Duration) {
+        let request = Question::post(PATH, encode(batch.iter().map(|(id, _)| *id)));
+        let response = self.client.call(url, request, limit).await.ok();
+        let response = response.filter(|response| response.status == StatusCode::OK);
+        match response.and_then(|response| decode(&response.body)) {
+            Some(ttls) if ttls.len() == batch.len() => {
+                for ((_, caller), ttl) in batch.into_iter().zip(ttls) {
+                    // A caller that has gone needs no response.
+                    let _ = caller.send(ttl);
                 }
-                Some(_) | None => self.pause(&url),
             }
+            Some(_) | None => self.pause(url),
         }
     }
 
@@ -139,13 +161,21 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(60);
 
+    /// The leader never responds to a batch of this lease.
+    const UNANSWERED: i64 = 404;
+
     /// Starts a leader that responds with `status`, and with each id as its TTL. Returns its URL and the count of its requests.
     async fn leader(status: StatusCode) -> (String, Arc<AtomicUsize>) {
         let requests = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&requests);
         let routes = Router::new().fallback(move |ids: Bytes| {
             counted.fetch_add(1, Ordering::Relaxed);
-            std::future::ready((status, ids))
+            async move {
+                if decode(&ids) == Some(vec![UNANSWERED]) {
+                    std::future::pending::<()>().await;
+                }
+                (status, ids)
+            }
         });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -166,6 +196,21 @@ mod tests {
         let renew = |id| renewals.renew(&url, id, LIMIT);
         assert_eq!(tokio::join!(renew(5), renew(0), renew(9)), (Some(5), None, Some(9)));
         assert_eq!(requests.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn renewal_does_not_wait_for_the_batch_before_it() {
+        let ((url, requests), renewals) = (leader(StatusCode::OK).await, renewals());
+        let later = async {
+            while requests.load(Ordering::Relaxed) == 0 {
+                tokio::task::yield_now().await;
+            }
+            renewals.renew(&url, 5, LIMIT).await
+        };
+        tokio::select! {
+            _ = renewals.renew(&url, UNANSWERED, LIMIT) => panic!("the first batch ended first"),
+            ttl = later => assert_eq!(ttl, Some(5)),
+        }
     }
 
     #[tokio::test]

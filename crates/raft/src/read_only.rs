@@ -13,7 +13,11 @@
 //! confirm a request that came after it. (etcd before 3.7 sends the requests' own contexts instead; there the echo
 //! of a first attempt can confirm a retry with the same context: etcd #20418.)
 //!
-//! Upstream: read_only.go (3.7).
+//! A voter's request needs no heartbeat if that voter and the leader form a quorum, as in a group of three. The voter ignores the
+//! response unless it is still in the leader's term. So when the read began, neither of the two had entered a later term, and no
+//! later leader existed.
+//!
+//! Upstream: read_only.go (3.7), which always sends heartbeats.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,8 +29,8 @@ use crate::{
     types::{LogIndex, NodeId},
 };
 
-/// Most read requests that wait at once. Further ones are dropped, and their members ask again. etcd has one
-/// request per member under way, so only an attacker comes near this limit.
+/// Most read requests that wait at once. Further ones are dropped, and their members ask again. A member batches
+/// its reads into few requests, so only an attacker comes near this limit.
 pub(crate) const WAITING_READS_MAX: usize = 16 * 1024;
 
 /// A request for a read index.
@@ -87,10 +91,9 @@ impl ReadOnly {
         Bytes::copy_from_slice(&self.asked.to_le_bytes())
     }
 
-    /// Returns whether requests wait and no heartbeats are under way that could confirm any of them. If those are
-    /// lost, the regular heartbeats replace them.
+    /// Returns whether requests wait that no heartbeat has counted yet. If heartbeats are lost, the regular ones replace them.
     pub(crate) fn needs_heartbeat_round(&self) -> bool {
-        !self.waiting.is_empty() && self.asked <= self.confirmed
+        !self.waiting.is_empty() && self.asked < self.issued()
     }
 
     /// Records that a member echoed `count`, or that the leader itself confirms it.
@@ -156,22 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn read_index_has_one_heartbeat_round_at_a_time() {
+    fn read_index_does_not_wait_for_the_heartbeat_round_before_it() {
         let mut reads = ReadOnly::new(ReadMode::Safe);
-        let voters = voters(&[1, 2, 3]);
         assert!(!reads.needs_heartbeat_round());
-        reads.add(LogIndex(5), request("a"));
-        assert!(reads.needs_heartbeat_round());
-        let _ = reads.heartbeat_context();
-        reads.add(LogIndex(5), request("b"));
-        assert!(!reads.needs_heartbeat_round(), "the echo is awaited");
-        reads.acknowledge(NodeId(1), 2);
-        reads.acknowledge(NodeId(2), 1);
-        assert_eq!(confirmed(&mut reads, &voters), ["a"]);
-        assert!(reads.needs_heartbeat_round(), "for the second");
-        let _ = reads.heartbeat_context();
-        reads.acknowledge(NodeId(3), 2);
-        assert_eq!(confirmed(&mut reads, &voters), ["b"]);
-        assert!(!reads.needs_heartbeat_round());
+        for name in ["a", "b"] {
+            reads.add(LogIndex(5), request(name));
+            assert!(reads.needs_heartbeat_round());
+            let _ = reads.heartbeat_context();
+            assert!(!reads.needs_heartbeat_round());
+        }
     }
 }

@@ -88,9 +88,9 @@ pub enum Input {
     Tick,
     /// Propose a client's write request.
     Propose(Proposal),
-    /// Propose a request that only the leader may make, such as revoking a lease that expired on its clock. If this member is not
-    /// the leader, the request is dropped instead of being forwarded.
-    ProposeAsLeader(Proposal),
+    /// Propose a request that this member decided on as the leader of this term, such as revoking a lease that expired on its clock.
+    /// Unless the member still leads in that term, the request is dropped.
+    ProposeAsLeader(Term, Proposal),
     /// Propose a membership change.
     ProposeConfChange {
         /// Identifies the request for the caller that waits for its outcome.
@@ -337,10 +337,10 @@ impl Replica {
                 self.compact_log();
             }
             Input::Propose(proposal) => self.propose(proposal, effects),
-            Input::ProposeAsLeader(proposal) if !self.core.is_leader() => {
+            Input::ProposeAsLeader(term, proposal) if self.leader_term() != Some(term) => {
                 effects.push(Effect::Dropped { request_id: proposal.request_id });
             }
-            Input::ProposeAsLeader(proposal) => self.propose(proposal, effects),
+            Input::ProposeAsLeader(_, proposal) => self.propose(proposal, effects),
             Input::ProposeConfChange { request_id, change } => {
                 if self.core.propose_conf_change(&change).is_err() {
                     effects.push(Effect::Dropped { request_id });
@@ -394,6 +394,12 @@ impl Replica {
     #[must_use]
     pub fn status(&self) -> Status {
         self.status
+    }
+
+    /// Returns the current term, if this member leads. Unlike [`Replica::status`], it includes the inputs since the last flush.
+    #[must_use]
+    pub fn leader_term(&self) -> Option<Term> {
+        self.core.is_leader().then(|| self.core.term())
     }
 
     /// Returns the current conf state.

@@ -190,14 +190,18 @@ fn raft_log_in_memory_is_compacted_at_size_limit() {
 fn proposal_as_leader_is_not_forwarded_by_follower() {
     let mut replica = start();
     let mut effects = Vec::new();
-    replica.handle(Input::ProposeAsLeader(proposal(5)), &mut effects);
+    replica.handle(Input::ProposeAsLeader(replica.status().term, proposal(5)), &mut effects);
     assert!(matches!(effects[..], [Effect::Dropped { request_id: 5 }]), "{effects:?}");
     let (mut applied, mut reads) = (Vec::new(), Vec::new());
     settle(&mut replica, &mut applied, &mut reads);
     replica.handle(Input::Campaign, &mut effects);
     settle(&mut replica, &mut applied, &mut reads);
     effects.clear();
-    replica.handle(Input::ProposeAsLeader(proposal(6)), &mut effects);
+    let term = replica.status().term;
+    replica.handle(Input::ProposeAsLeader(Term(term.0 - 1), proposal(5)), &mut effects);
+    assert!(matches!(effects[..], [Effect::Dropped { request_id: 5 }]), "of an earlier term");
+    effects.clear();
+    replica.handle(Input::ProposeAsLeader(term, proposal(6)), &mut effects);
     assert!(effects.is_empty(), "{effects:?}");
     settle(&mut replica, &mut applied, &mut reads);
     let request = applied.last().and_then(|committed| committed.request.as_ref());

@@ -344,6 +344,7 @@ impl Solo {
                     Effect::Applied(output) => self.jobs.extend(output.jobs),
                     Effect::Send(_)
                     | Effect::ReadReady { .. }
+                    | Effect::Authority(_)
                     | Effect::Dropped { .. }
                     | Effect::Log(_)
                     | Effect::Apply(_)

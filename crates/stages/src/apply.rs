@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use machine::{Effect, Machine};
 use prost::Message as _;
-use raft::LogIndex;
+use raft::{LogIndex, Term};
 use replica::Input;
 
 use crate::Environment;
@@ -58,8 +58,8 @@ pub enum Order<W> {
     Apply(replica::Apply),
     /// Put this state in the place of the present one.
     Install(raft::Snapshot),
-    /// This member became the leader, or stopped being the leader.
-    Leadership(bool),
+    /// This member became the leader of this term, or stopped being the leader.
+    Leadership(Option<Term>),
     /// A request, which overtakes entries and installations that wait for the end of a job. So does the loss of leadership.
     Request(Request<W>),
     /// Finish the present job, make the last commit, and end.
@@ -154,9 +154,8 @@ pub struct ApplyStage<W> {
     /// Number of orders at the front that are known to wait for the end of a job.
     waiting_orders: usize,
     is_stopping: bool,
-    is_leader: bool,
-    /// The term in which this member, as its leader, counts the time of leases.
-    lease_term: Option<u64>,
+    /// The term in which this member leads.
+    leader_term: Option<Term>,
     /// When the oldest operation that waits for a commit was made.
     pending_since: Option<Duration>,
     /// Work that waits for the next commit.
@@ -201,8 +200,7 @@ impl<W> ApplyStage<W> {
             orders: VecDeque::new(),
             waiting_orders: 0,
             is_stopping: false,
-            is_leader: false,
-            lease_term: None,
+            leader_term: None,
             pending_since: None,
             after_commit: Vec::new(),
             receivers: Vec::new(),
@@ -228,9 +226,9 @@ impl<W> ApplyStage<W> {
 
     /// Adds an order, to be carried out by [`ApplyStage::step`].
     pub fn push(&mut self, order: Order<W>) {
-        if matches!(order, Order::Leadership(false)) {
+        if matches!(order, Order::Leadership(None)) {
             // This order may overtake the beginning of the leadership that it ends.
-            self.orders.retain(|order| !matches!(order, Order::Leadership(true)));
+            self.orders.retain(|order| !matches!(order, Order::Leadership(Some(_))));
             self.waiting_orders = 0;
         }
         self.orders.push_back(order);
@@ -249,7 +247,7 @@ impl<W> ApplyStage<W> {
         match order {
             Order::Apply(batch) => self.apply(batch, env, output)?,
             Order::Install(snapshot) => self.install(&snapshot, env, output)?,
-            Order::Leadership(is_leader) => self.set_leadership(is_leader, env),
+            Order::Leadership(term) => self.set_leadership(term, env),
             Order::Request(request) => self.take_request(request, env),
             Order::Stop => self.is_stopping = true,
         }
@@ -270,7 +268,7 @@ impl<W> ApplyStage<W> {
         }
         // The end of the job is a request too. And a former leader must stop counting the time of leases at once.
         let overtakes =
-            |order: &Order<W>| matches!(order, Order::Request(_) | Order::Leadership(false));
+            |order: &Order<W>| matches!(order, Order::Request(_) | Order::Leadership(None));
         let waiting =
             self.orders.range(self.waiting_orders..).take_while(|order| !overtakes(order));
         self.waiting_orders += waiting.count();
@@ -372,20 +370,22 @@ impl<W> ApplyStage<W> {
     ///
     /// There may be more in the same term: raft puts an empty entry in the place of a membership change that it refuses. These must not
     /// extend leases, since a lease that has run out may be on its way to be revoked. Differs from etcd, which extends them.
+    ///
+    /// Nor does the empty entry of an earlier term count: revocations of that term may follow it.
     fn count_leases(&mut self, term: u64, env: &impl Environment) {
-        if self.is_leader && self.lease_term != Some(term) {
-            self.lease_term = Some(term);
-            lock(&self.machine.lessor()).promote(self.policy.lease_extension, env.now());
+        let lessor = self.machine.lessor();
+        let mut lessor = lock(&lessor);
+        if self.leader_term == Some(Term(term)) && !lessor.is_primary() {
+            lessor.promote(term, self.policy.lease_extension, env.now());
         }
     }
 
-    fn set_leadership(&mut self, is_leader: bool, env: &mut impl Environment) {
-        self.is_leader = is_leader;
-        if !is_leader {
-            self.lease_term = None;
+    fn set_leadership(&mut self, term: Option<Term>, env: &mut impl Environment) {
+        self.leader_term = term;
+        if term.is_none() {
             lock(&self.machine.lessor()).demote();
         }
-        env.leadership_changed(is_leader);
+        env.leadership_changed(term.is_some());
     }
 
     /// Returns the state machine.

@@ -23,9 +23,8 @@ pub trait Environment {
 
     // Raft.
 
-    /// The clock advanced by at least one heartbeat interval. `had_paused`: by so much that another
-    /// member may have become leader.
-    fn ticked(&mut self, _had_paused: bool) {}
+    /// The clock advanced by at least one heartbeat interval.
+    fn ticked(&mut self) {}
 
     /// The leader's heartbeat is later than planned by more than an interval, so followers may doubt the leader.
     fn heartbeat_late(&mut self, _by: Duration) {}

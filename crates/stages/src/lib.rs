@@ -23,7 +23,7 @@
 //! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
 //! when watchers get their events, [`defrag`] divides a defragmentation into steps, and [`stall`] decides when a disk counts as stalled.
 //!
-//! [`backup`] decides when a member takes full backups and archives its applied entries.
+//! [`authority`] decides when a leader may renew and expire leases. [`backup`] decides when a member takes full backups and archives its applied entries.
 //!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
 //! clock, starts a thread or waits for anything but files.
@@ -38,6 +38,7 @@
 
 mod admission;
 pub mod apply;
+pub mod authority;
 pub mod backup;
 pub mod commit;
 pub mod defrag;
@@ -52,9 +53,9 @@ pub mod watch;
 
 pub use admission::{LARGE_BYTES, proposal_bytes};
 pub use apply::ApplyStage;
+pub use authority::Authority;
 pub use commit::Committer;
 pub use environment::{CompactionDone, Environment, LogWrite};
 pub use log::LogWriter;
 pub use node::NodeLoop;
 pub use read_index::ReadIndex;
-pub use ticks::TICKS_UNTIL_DOUBT;

@@ -40,12 +40,12 @@ use proto::walpb;
 use raft::{Append, LogIndex, Message, Role, StepError};
 use replica::{Replica, Status};
 
-use crate::Environment;
 use crate::admission::{Admission, LARGE_BYTES, proposal_bytes};
 use crate::apply::{self, ApplyStage, Order, Output};
 use crate::log::{LogWork, LogWriter};
 use crate::stall::{Handover, Stage};
 use crate::ticks::Ticker;
+use crate::{Authority, Environment};
 
 /// Election timeouts for which forwarded proposals wait for a leader. After that, their clients are about to give up.
 const LEADER_WAIT_TIMEOUTS: u32 = 5;
@@ -94,6 +94,8 @@ pub enum Effect<W> {
     },
     /// The status of raft has changed.
     Status(Status),
+    /// This replaces the leader's earlier authority over leases.
+    Authority(Authority),
     /// For the log writer, once it does not run inline.
     Log(LogWork),
     /// For the apply stage, once it does not run inline.
@@ -137,6 +139,7 @@ pub struct NodeLoop<W> {
     stages: Stages<W>,
     status: Status,
     ticker: Ticker,
+    election: Duration,
     election_ticks: u32,
     /// Ticks since raft last took proposals.
     leaderless_ticks: u32,
@@ -177,6 +180,7 @@ impl<W> NodeLoop<W> {
             stages: Stages::Inline(Box::new((log, apply))),
             status: Status::default(),
             ticker: Ticker::new(heartbeat, now),
+            election,
             election_ticks,
             leaderless_ticks: 0,
             handover: Handover::new(election_ticks),
@@ -260,6 +264,7 @@ impl<W> NodeLoop<W> {
             for effect in wanted.drain(..) {
                 self.carry_out(effect, env)?;
             }
+            wanted.append(&mut self.wanted);
             self.wanted = wanted;
             self.confirm_writes();
             return Ok(true);
@@ -311,12 +316,13 @@ impl<W> NodeLoop<W> {
         let now = env.now();
         self.replica.set_time(now);
         let Some(ticks) = self.ticker.take(now) else { return };
-        // Before anything that waits is served: a leader that was held up may lead no more.
-        env.ticked(self.ticker.had_paused(ticks.late));
+        env.ticked();
         let has_followers = self.status.role == Role::Leader && !self.runs_inline();
         if has_followers && self.ticker.is_too_late(ticks.late) {
             env.heartbeat_late(ticks.late);
         }
+        // First, so that the heartbeats of this tick carry the request.
+        self.renew_authority(now);
         for _ in 0..ticks.count {
             self.replica.handle(replica::Input::Tick, &mut self.wanted);
         }
@@ -333,6 +339,33 @@ impl<W> NodeLoop<W> {
         }
         if let Some(stalled) = self.handover.tick(ticks.count) {
             self.yield_leadership(stalled, env);
+        }
+    }
+
+    /// Asks a quorum to confirm that this member still leads.
+    fn renew_authority(&mut self, now: Duration) {
+        if let Some(term) = self.replica.leader_term().filter(|_| !self.status.reads_locally) {
+            let context = Authority::of_heartbeat(term, now, self.election).to_context();
+            self.replica.handle(replica::Input::ReadIndex { context }, &mut self.wanted);
+        }
+    }
+
+    fn change_status(&mut self, status: Status, now: impl Fn() -> Duration) {
+        let before = mem::replace(&mut self.status, status);
+        self.effects.push(Effect::Status(status));
+        let leader_term = |status: Status| (status.role == Role::Leader).then_some(status.term);
+        let (led, leads) = (leader_term(before), leader_term(status));
+        if led != leads && led.is_some() {
+            self.order(Order::Leadership(None));
+        }
+        if led != leads && leads.is_some() {
+            self.order(Order::Leadership(leads));
+            self.renew_authority(now());
+        }
+        if before.reads_locally != status.reads_locally {
+            // The only member has no successor, even if its disk holds up the node loop.
+            let until = if status.reads_locally { Duration::MAX } else { Duration::ZERO };
+            self.effects.push(Effect::Authority(Authority { term: status.term, until }));
         }
     }
 
@@ -414,20 +447,16 @@ impl<W> NodeLoop<W> {
                 self.start_threads();
             }
             replica::Effect::ReadReady { index, context } => {
-                self.effects.push(Effect::ReadReady { index, context });
+                match Authority::from_context(&context) {
+                    None => self.effects.push(Effect::ReadReady { index, context }),
+                    Some(_) if self.status.reads_locally => {}
+                    Some(authority) => self.effects.push(Effect::Authority(authority)),
+                }
             }
             replica::Effect::Dropped { request_id } => {
                 self.effects.push(Effect::Dropped { request_id });
             }
-            replica::Effect::Status(status) => {
-                let was_leader = self.status.role == Role::Leader;
-                let is_leader = status.role == Role::Leader;
-                self.status = status;
-                self.effects.push(Effect::Status(status));
-                if was_leader != is_leader {
-                    self.order(Order::Leadership(is_leader));
-                }
-            }
+            replica::Effect::Status(status) => self.change_status(status, || env.now()),
             replica::Effect::Send(messages) => self.effects.push(Effect::Send(messages)),
             replica::Effect::SendSnapshot(message) => {
                 self.order(Order::Request(apply::Request::SendSnapshot(message)));

@@ -1,13 +1,15 @@
 //! Linearizable reads: groups them into rounds, with one ReadIndex request to raft for each round.
 //!
-//! One round serves every read that waits for it (Raft thesis, section 6.4). Reads that come while a round is under way wait
-//! for the next, since its index may be older than they are. When the round's index is known, its reads go on as soon as
-//! that index is applied.
+//! A read needs the index of a round that began after the read arrived (Raft thesis, section 6.4). Any such round will do. So a
+//! response serves the reads of its own round and of all earlier ones, and a read whose round is lost, or whose leader is replaced,
+//! just waits for a later round.
+//!
+//! Reads that arrive during a round share the next one. That begins when the earlier rounds have ended, or [`PIPELINE_INTERVAL`] after
+//! the last one began. So a nearby leader gets one request at a time, and over a long link a read takes one round trip, not two.
 //!
 //! A member that is its cluster's only one needs no round: see [`replica::Status::reads_locally`].
 
-use std::mem;
-use std::ops::RangeInclusive;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,29 +18,28 @@ use replica::Input;
 /// etcd asks again after this time, since a request or its answer may be lost.
 pub const RETRY: Duration = Duration::from_millis(500);
 
+/// Longest time for which a read waits for the round before its own. A round within a data centre is shorter, so there all reads
+/// that arrive during a round still share the next one.
+pub const PIPELINE_INTERVAL: Duration = Duration::from_millis(5);
+
 /// Reads below which it is not worth looking for those that were given up.
 const WAITERS_UNCHECKED: usize = 8;
 
 /// The rounds of a member. `W` is a caller who waits to read.
 #[derive(Debug)]
 pub struct ReadIndex<W> {
-    /// Counts the requests to raft. Each has a different context, because the answer to an older one proves less.
-    last_context: u64,
-    round: Option<Round<W>>,
-    /// Reads that wait for the next round.
-    waiting: Vec<W>,
+    /// The context of the last request to raft. Contexts count the rounds.
+    asked: u64,
+    asked_at: Duration,
+    /// The context of the newest round that has ended.
+    confirmed: u64,
+    has_leader: bool,
+    /// The reads in order of arrival, each with the first round that can serve it.
+    waiters: VecDeque<(u64, W)>,
+    /// When a timeout was last reported.
+    reported_at: Option<Duration>,
     /// The number of reads from which on those that were given up are removed, see [`ReadIndex::join`].
     check_at: usize,
-}
-
-#[derive(Debug)]
-struct Round<W> {
-    /// The contexts of this round's requests to raft. An answer to any of them ends the round.
-    contexts: RangeInclusive<u64>,
-    asked_at: Duration,
-    /// When it was last reported that no answer comes.
-    reported_at: Option<Duration>,
-    waiters: Vec<W>,
 }
 
 /// The end of a round.
@@ -46,7 +47,7 @@ struct Round<W> {
 pub struct Ended<W> {
     /// The reads that waited for it.
     pub waiters: Vec<W>,
-    /// The request to raft for the next round, if there are more reads.
+    /// The request to raft for the next round, if one is due.
     pub next: Option<Input>,
 }
 
@@ -55,9 +56,12 @@ impl<W> ReadIndex<W> {
     #[must_use]
     pub fn new(first_context: u64) -> Self {
         Self {
-            last_context: first_context,
-            round: None,
-            waiting: Vec::new(),
+            asked: first_context,
+            asked_at: Duration::ZERO,
+            confirmed: first_context,
+            has_leader: false,
+            waiters: VecDeque::new(),
+            reported_at: None,
             check_at: WAITERS_UNCHECKED,
         }
     }
@@ -73,86 +77,68 @@ impl<W> ReadIndex<W> {
         now: Duration,
         was_given_up: impl Fn(&W) -> bool,
     ) -> Option<Input> {
-        self.waiting.push(waiter);
-        if self.waiters() >= self.check_at {
-            self.waiting.retain(|waiter| !was_given_up(waiter));
-            if let Some(round) = &mut self.round {
-                round.waiters.retain(|waiter| !was_given_up(waiter));
-            }
-            self.check_at = (2 * self.waiters()).max(WAITERS_UNCHECKED);
+        self.waiters.push_back((self.asked + 1, waiter));
+        if self.waiters.len() >= self.check_at {
+            self.waiters.retain(|(_, waiter)| !was_given_up(waiter));
+            self.check_at = (2 * self.waiters.len()).max(WAITERS_UNCHECKED);
         }
-        if self.round.is_none() { self.begin_round(now) } else { None }
+        self.ask_if_due(now)
     }
 
-    /// Returns how many reads wait.
-    #[must_use]
-    pub fn waiters(&self) -> usize {
-        self.waiting.len() + self.round.as_ref().map_or(0, |round| round.waiters.len())
-    }
-
-    fn begin_round(&mut self, now: Duration) -> Option<Input> {
-        if self.waiting.is_empty() {
-            return None;
-        }
-        self.round = Some(Round {
-            // Empty: `ask` adds the first one.
-            contexts: self.last_context + 1..=self.last_context,
-            asked_at: now,
-            reported_at: None,
-            waiters: mem::take(&mut self.waiting),
-        });
-        self.ask(now)
-    }
-
-    fn ask(&mut self, now: Duration) -> Option<Input> {
-        let round = self.round.as_mut()?;
-        self.last_context += 1;
-        round.contexts = *round.contexts.start()..=self.last_context;
-        round.asked_at = now;
-        let context = Bytes::copy_from_slice(&self.last_context.to_be_bytes());
-        Some(Input::ReadIndex { context })
-    }
-
-    /// Returns when to call [`ReadIndex::ask_again`].
+    /// Returns when to call [`ReadIndex::ask_if_due`].
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
-        self.round.as_ref().map(|round| round.asked_at + RETRY)
+        let (round, _) = self.waiters.back()?;
+        Some(match *round > self.asked {
+            true if self.confirmed == self.asked => Duration::ZERO,
+            true if self.has_leader => self.asked_at + PIPELINE_INTERVAL,
+            true | false => self.asked_at + RETRY,
+        })
     }
 
-    /// Returns another request to raft, and the number of the previous one, if no answer has come for [`RETRY`].
-    pub fn ask_again(&mut self, now: Duration) -> Option<(Input, u64)> {
-        if self.deadline()? > now {
-            return None;
-        }
-        let before = self.last_context;
-        self.ask(now).map(|input| (input, before))
+    /// Returns the request for the next round, if it is due.
+    #[must_use]
+    pub fn ask_if_due(&mut self, now: Duration) -> Option<Input> {
+        (self.deadline()? <= now).then(|| self.ask(now))
+    }
+
+    fn ask(&mut self, now: Duration) -> Input {
+        (self.asked, self.asked_at) = (self.asked + 1, now);
+        Input::ReadIndex { context: Bytes::copy_from_slice(&self.asked.to_be_bytes()) }
+    }
+
+    /// Returns the context of the last request, if that has had no response for [`RETRY`].
+    #[must_use]
+    pub fn overdue(&self, now: Duration) -> Option<u64> {
+        (self.confirmed < self.asked && now >= self.asked_at + RETRY).then_some(self.asked)
     }
 
     /// A read was given up after `timeout`. Returns whether that is to be reported: once for all that waited as long, since
-    /// they are one request to the leader.
+    /// they have one cause.
     pub fn give_up(&mut self, timeout: Duration, now: Duration) -> bool {
-        let Some(round) = &mut self.round else { return false };
-        let is_new = round.reported_at.is_none_or(|at| now.saturating_sub(at) >= timeout);
+        let is_new = self.reported_at.is_none_or(|at| now.saturating_sub(at) >= timeout);
         if is_new {
-            round.reported_at = Some(now);
+            self.reported_at = Some(now);
         }
         is_new
     }
 
-    /// Handles an answer of raft. Returns `None` if it belongs to an earlier round.
+    /// Handles a response of raft. Returns `None` if its round has ended already, or is from before a restart.
     pub fn confirm(&mut self, context: u64, now: Duration) -> Option<Ended<W>> {
-        self.round.as_ref().filter(|round| round.contexts.contains(&context))?;
-        self.end_round(now)
+        if context <= self.confirmed || context > self.asked {
+            return None;
+        }
+        self.confirmed = context;
+        let served = self.waiters.partition_point(|(round, _)| *round <= context);
+        let waiters = self.waiters.drain(..served).map(|(_, waiter)| waiter).collect();
+        Some(Ended { waiters, next: self.ask_if_due(now) })
     }
 
-    /// Ends the current round: after a change of leader, its answer will not come.
-    pub fn leader_changed(&mut self, now: Duration) -> Option<Ended<W>> {
-        self.end_round(now)
-    }
-
-    fn end_round(&mut self, now: Duration) -> Option<Ended<W>> {
-        let waiters = self.round.take()?.waiters;
-        Some(Ended { waiters, next: self.begin_round(now) })
+    /// Handles a change of leader. The old one will not respond, so this returns a request to the new one, if reads wait.
+    #[must_use]
+    pub fn leader_changed(&mut self, has_leader: bool, now: Duration) -> Option<Input> {
+        self.has_leader = has_leader;
+        (has_leader && !self.waiters.is_empty()).then(|| self.ask(now))
     }
 }
 
@@ -168,6 +154,12 @@ mod tests {
 
     const NOW: Duration = Duration::ZERO;
 
+    fn with_leader<W>() -> ReadIndex<W> {
+        let mut reads = ReadIndex::new(0);
+        assert!(reads.leader_changed(true, NOW).is_none());
+        reads
+    }
+
     fn context(input: Option<Input>) -> u64 {
         let Some(Input::ReadIndex { context }) = input else { panic!("unexpected {input:?}") };
         context_number(&context).unwrap()
@@ -175,10 +167,11 @@ mod tests {
 
     #[test]
     fn read_index_rounds_serve_the_reads_that_came_before_them() {
-        let mut reads = ReadIndex::new(0);
+        let mut reads = with_leader();
         let first = context(reads.join('a', NOW, |_| false));
         assert!(reads.join('b', NOW, |_| false).is_none(), "a round is under way");
         assert!(reads.join('c', NOW, |_| false).is_none());
+        assert!(reads.confirm(first + 1, NOW).is_none(), "a response from before a restart");
         let ended = reads.confirm(first, NOW).unwrap();
         assert_eq!(ended.waiters, ['a']);
         let second = context(ended.next);
@@ -189,21 +182,35 @@ mod tests {
     }
 
     #[test]
+    fn read_does_not_wait_for_the_slow_round_before_it() {
+        let mut reads = with_leader();
+        let _lost = context(reads.join('a', NOW, |_| false));
+        assert!(reads.join('b', NOW, |_| false).is_none());
+        assert_eq!(reads.deadline(), Some(PIPELINE_INTERVAL));
+        let second = context(reads.ask_if_due(PIPELINE_INTERVAL));
+        let third = context(reads.join('c', 2 * PIPELINE_INTERVAL, |_| false));
+        assert_eq!(reads.confirm(second, RETRY / 2).unwrap().waiters, ['a', 'b']);
+        assert_eq!(reads.confirm(third, RETRY / 2).unwrap().waiters, ['c']);
+    }
+
+    #[test]
     fn read_index_is_asked_for_again_and_any_answer_counts() {
-        let mut reads = ReadIndex::new(0);
+        let mut reads = with_leader();
         let first = context(reads.join('a', NOW, |_| false));
-        assert!(reads.ask_again(RETRY / 2).is_none());
-        let (again, before) = reads.ask_again(RETRY).unwrap();
-        assert_eq!((before, context(Some(again))), (first, first + 1));
+        assert!(reads.ask_if_due(RETRY / 2).is_none());
+        assert_eq!(reads.overdue(RETRY), Some(first));
+        assert_eq!(context(reads.ask_if_due(RETRY)), first + 1);
         assert_eq!(reads.confirm(first, RETRY).unwrap().waiters, ['a']);
     }
 
     #[test]
-    fn read_index_round_ends_when_the_leader_changes() {
-        let mut reads = ReadIndex::new(0);
-        assert!(reads.leader_changed(NOW).is_none());
+    fn read_is_served_by_the_next_leader() {
+        let mut reads = with_leader();
         assert!(reads.join('a', NOW, |_| false).is_some());
-        assert_eq!(reads.leader_changed(NOW).unwrap().waiters, ['a']);
+        assert!(reads.leader_changed(false, NOW).is_none());
+        assert!(reads.join('b', RETRY / 2, |_| false).is_none(), "there is no leader to ask");
+        let round = context(reads.leader_changed(true, RETRY / 2));
+        assert_eq!(reads.confirm(round, RETRY / 2).unwrap().waiters, ['a', 'b']);
     }
 
     #[test]
@@ -212,7 +219,7 @@ mod tests {
         for number in 0..1000 {
             let _ = reads.join(number, NOW, |number| number % 100 != 0);
         }
-        assert!(reads.waiters() <= 30, "{} waiters for 10 reads", reads.waiters());
+        assert!(reads.waiters.len() <= 30, "{} waiters for 10 reads", reads.waiters.len());
     }
 
     #[test]

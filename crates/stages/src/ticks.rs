@@ -6,9 +6,6 @@ use std::time::Duration;
 /// that leadership is in doubt, too few to count a pause as many timeouts.
 const TICKS_AT_ONCE_MAX: u32 = 10;
 
-/// A leader that was held up for more ticks than this proves that it still leads before it answers alone: etcd's number.
-pub const TICKS_UNTIL_DOUBT: u32 = 3;
-
 /// Says when the next tick is due.
 #[derive(Debug)]
 pub(crate) struct Ticker {
@@ -48,11 +45,6 @@ impl Ticker {
         Some(Ticks { count, late })
     }
 
-    /// Whether a leader that is so late may have a successor.
-    pub(crate) fn had_paused(&self, late: Duration) -> bool {
-        self.interval + late > TICKS_UNTIL_DOUBT * self.interval
-    }
-
     /// Whether followers may doubt a leader whose heartbeat is so late.
     pub(crate) fn is_too_late(&self, late: Duration) -> bool {
         late > self.interval
@@ -81,7 +73,7 @@ mod tests {
         let mut ticker = Ticker::new(ms(100), ms(0));
         let ticks = ticker.take(ms(60_000)).unwrap();
         assert_eq!(ticks.count, TICKS_AT_ONCE_MAX);
-        assert!(ticker.had_paused(ticks.late) && ticker.is_too_late(ticks.late));
+        assert!(ticker.is_too_late(ticks.late));
         assert_eq!(ticker.next(), ms(60_100));
     }
 }

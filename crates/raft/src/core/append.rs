@@ -58,7 +58,8 @@ impl<S: Storage> Core<S> {
         if self.role != Role::Leader {
             return;
         }
-        if unsent.heartbeat {
+        // The heartbeats of a tick may have counted the reads already.
+        if unsent.heartbeat && self.reads.needs_heartbeat_round() {
             // Only voters can confirm a read.
             let context = self.reads.heartbeat_context();
             self.for_each_follower(|core, id| {

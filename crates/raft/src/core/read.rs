@@ -7,6 +7,7 @@ use crate::{
     config::{CompatMode, ReadMode},
     error::StepError,
     message::{Body, Message},
+    quorum::VoteResult,
     read_only::{ReadRequest, WAITING_READS_MAX},
     storage::Storage,
     trace::trace,
@@ -67,7 +68,7 @@ impl<S: Storage> Core<S> {
         let needs_quorum = self.reads.mode == ReadMode::Safe && !self.is_sole_voter();
         for request in requests {
             self.note_reader(request.from);
-            if !needs_quorum {
+            if !needs_quorum || self.is_quorum_with(request.from) {
                 self.answer_read(request, index);
             } else if !self.reads.is_full() {
                 self.reads.add(index, request);
@@ -83,8 +84,15 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Schedules a round of heartbeats to confirm waiting reads, unless one is under way. Reads that arrive
-    /// meanwhile share the next round.
+    /// Returns whether the leader and this follower form a quorum. See [`crate::read_only`].
+    fn is_quorum_with(&self, follower: NodeId) -> bool {
+        let agrees = |id| (id == self.config.id || id == follower).then_some(true);
+        self.config.compat == CompatMode::Hardened
+            && follower != NodeId::NONE
+            && self.tracker.config.voters.vote_result(agrees) == VoteResult::Won
+    }
+
+    /// Schedules a round of heartbeats to confirm new reads. All reads until the next ready share it.
     fn schedule_read_heartbeat(&mut self) {
         if self.config.compat == CompatMode::Hardened && self.reads.needs_heartbeat_round() {
             self.unsent.heartbeat = true;
@@ -118,7 +126,6 @@ impl<S: Storage> Core<S> {
         for (request, index) in self.reads.advance(&self.tracker.config.voters) {
             self.answer_read(request, index);
         }
-        self.schedule_read_heartbeat();
     }
 
     fn answer_read(&mut self, request: ReadRequest, index: LogIndex) {

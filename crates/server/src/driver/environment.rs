@@ -187,8 +187,8 @@ impl Environment for MemberEnvironment {
         self.ids.next()
     }
 
-    fn ticked(&mut self, had_paused: bool) {
-        self.raft_status.ticked(had_paused);
+    fn ticked(&mut self) {
+        self.raft_status.ticked();
     }
 
     fn heartbeat_late(&mut self, by: Duration) {

@@ -161,6 +161,7 @@ impl NodeDriver {
                 self.waiters.finish_dropped(request_id, Outcome::Dropped);
             }
             Effect::Status(status) => self.share_status(&status),
+            Effect::Authority(authority) => self.env.raft_status.set_authority(authority),
             Effect::Log(work) => {
                 match work {
                     LogWork::Commit(_) => due.by(Stage::Log, Instant::now() + PAUSE),
@@ -190,9 +191,8 @@ impl NodeDriver {
         self.env.raft_status.update(status);
         if leader_before != status.leader {
             log_leader(self.env.apply_log.member_id, leader_before, status);
+            self.reads.leader_changed(status.leader != raft::NodeId::NONE);
             if status.leader != raft::NodeId::NONE {
-                // Not when the leader is lost: a round that began then would fail too, with all reads that had waited for it.
-                self.reads.leader_changed();
                 self.env.metrics.consensus.leader_changes.count();
             }
         }

@@ -21,6 +21,7 @@ use tonic::body::Body;
 use tonic::{Status, Streaming};
 
 use super::call::Call;
+use super::pipelined::Pipelined;
 use super::stall_guard::StallGuard;
 use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
@@ -45,13 +46,14 @@ pub(super) async fn lease_revoke(
 
 pub(super) fn lease_keep_alive(call: &Call, requests: Streaming<LeaseKeepAliveRequest>) -> Body {
     let (server, credentials) = (Arc::clone(call.server()), call.lasting_credentials());
-    let responses = requests.then(move |request| {
+    let renewals = requests.map(move |request| {
         let (server, credentials) = (Arc::clone(&server), credentials.clone());
         async move {
             let id = LeaseId(request.map_err(grpc_go_errors::translate)?.id);
             keep_alive(&server, &credentials, id).await
         }
     });
+    let responses = Pipelined::new(renewals, Arc::clone(&call.server().leases.pipelined));
     let responses = UntilErrorOrStall {
         responses: Some(Box::pin(responses)),
         guard: StallGuard::start(call.server()),
@@ -200,7 +202,11 @@ mod tests {
             let request = unconnected::by(&user, LeaseTimeToLiveRequest { id: 7, keys: true });
             let attach = async {
                 leases.lessor().attach(LeaseId(7), key.as_bytes()).unwrap();
-                leases.lessor().promote(std::time::Duration::ZERO, leases.now());
+                leases.lessor().promote(
+                    server.raft.status.term().0,
+                    std::time::Duration::ZERO,
+                    leases.now(),
+                );
             };
             let (found, ()) = tokio::join!(biased; client.lease_time_to_live(request), attach);
             let found = found.map(|found| found.get_ref().keys.len()).map_err(|error| error.code());

@@ -25,6 +25,7 @@ mod maintenance;
 mod messages;
 mod methods;
 mod operations;
+mod pipelined;
 mod range_stream;
 mod receive;
 mod response;

@@ -31,7 +31,6 @@ pub(crate) fn of(refusal: &Refusal) -> Status {
         Refusal::Timeout(ProposalTimeout::Unexplained) | Refusal::Read(ReadError::Timeout) => {
             Error::Timeout.into()
         }
-        Refusal::Read(ReadError::LeaderChanged) => Error::LeaderChanged.into(),
         Refusal::TransferTimeout => Error::TimeoutLeaderTransfer.into(),
         Refusal::Stopped | Refusal::Read(ReadError::Stopped) => Error::Stopped.into(),
     }

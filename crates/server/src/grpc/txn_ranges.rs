@@ -21,8 +21,7 @@ use tonic::Status;
 use super::large_reads::LargeReads;
 use super::status;
 use crate::access::{Credentials, Identity};
-use crate::pipeline::reads::ReadError;
-use crate::state::{Refusal, Server};
+use crate::state::Server;
 
 /// Returns the error with which apply would refuse `txn`, if etcd members might execute it nevertheless. Otherwise returns the
 /// caller's identity, if it was established and is still current.
@@ -70,12 +69,7 @@ async fn check_at_read_index(
     txn: &TxnRequest,
     names_revision: bool,
 ) -> Result<(), Status> {
-    let mut confirmed = server.raft.linearizable().await;
-    if confirmed == Err(Refusal::Read(ReadError::LeaderChanged)) {
-        // Clients retry a read after this error, but not a write.
-        confirmed = server.raft.linearizable().await;
-    }
-    confirmed.map_err(|refusal| status::of(&refusal))?;
+    server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
     if server.access.is_enabled() {
         let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
         let leased = |id, from: &[u8]| server.leases.first_key_from(id, from);

@@ -344,22 +344,23 @@ mod tests {
         let (lines, _told) = Lines::gather();
         assert_eq!(reason(server, "").await, "RAFT NO LEADER");
         assert_eq!(lines.with(&["WARN", "serving /health false; no leader"]), 1);
-        // Lose the leader while the read waits for it. The member itself may report that there is no leader first; then try
+        // Let the read time out. The member itself may report that there is no leader first; then try
         // again.
         loop {
             server
                 .raft
                 .status
                 .update(&replica::Status { leader: raft::NodeId(7), ..replica::Status::default() });
-            let lose = async { server.pipeline.reads.leader_changed() };
-            let (reason, ()) = tokio::join!(biased; reason(server, ""), lose);
+            tokio::time::pause();
+            let reason = reason(server, "").await;
+            tokio::time::resume();
             if reason != "RAFT NO LEADER" {
-                assert_eq!(reason, "RANGE ERROR:etcdserver: leader changed");
+                assert_eq!(reason, "RANGE ERROR:etcdserver: request timed out");
                 break;
             }
         }
         let told =
-            ["WARN", "serving /health false; Range fails", "error=etcdserver: leader changed"];
+            ["WARN", "serving /health false; Range fails", "error=etcdserver: request timed out"];
         assert_eq!(lines.with(&told), 1);
         member.stop().await;
     }

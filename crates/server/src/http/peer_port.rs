@@ -29,9 +29,9 @@ use super::{error, method_not_allowed, not_found};
 use crate::config::{Config, Url};
 use crate::grpc;
 use crate::observe::audit::Class;
+use crate::ops::facts;
 use crate::ops::leases::{self, LeaseError, LeaseLookup};
 use crate::ops::maintenance::{self, MaintenanceError};
-use crate::ops::{self, facts};
 use crate::state::{Server, jobs, quarantine};
 
 /// Largest accepted request body. All requests here are small.
@@ -258,11 +258,13 @@ async fn time_to_live(State(server): State<Arc<Server>>, request: Request) -> Re
     };
     let Some(request) = requests::time_to_live_request(body) else { return unreadable() };
     // A committed entry may grant or revoke the lease. On a slow disk, the leader applies it up to two syncs later.
-    if ops::wait_for_apply(&server).await.is_err() {
-        return error(
-            StatusCode::REQUEST_TIMEOUT,
-            "waiting for node to catch up its applied index has timed out",
-        );
+    match leases::catch_up(&server, lease::LeaseId(request.id)).await {
+        Ok(true) => {}
+        Ok(false) => return error(StatusCode::INTERNAL_SERVER_ERROR, NOT_PRIMARY),
+        Err(_) => {
+            let text = "waiting for node to catch up its applied index has timed out";
+            return error(StatusCode::REQUEST_TIMEOUT, text);
+        }
     }
     match leases::time_to_live_as_leader(&server, request) {
         LeaseLookup::Found(response) => {

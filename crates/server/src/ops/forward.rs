@@ -51,14 +51,22 @@ pub(super) async fn renew(
     id: LeaseId,
 ) -> Result<ForwardedLease<i64>, ForwardError> {
     let deadline = Instant::now() + server.config.request_timeout();
-    // A batch holds up the renewals after it, so it gets little time.
-    if let Some(url) = leader_urls(server).first()
-        && let Some(ttl) = server.peers.renewals.renew(url, id.0, server.config.heartbeat).await
-    {
+    if let Some(ttl) = renew_in_batch(server, id).await {
         return Ok(ForwardedLease::Found(ttl));
     }
     let body = LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
-    forward_lease_request(server, "/leases", body, answers::renewed, deadline).await
+    Box::pin(forward_lease_request(server, "/leases", body, answers::renewed, deadline)).await
+}
+
+/// Returns `None` if the lease needs a request of its own: the batch failed, did not renew the lease, or the leader changed meanwhile.
+async fn renew_in_batch(server: &Server, id: LeaseId) -> Option<i64> {
+    let mut leadership = server.raft.status.leadership();
+    let (urls, renewals) = (leader_urls(server), server.peers.transport()?.renewals());
+    tokio::select! {
+        biased;
+        ttl = renewals.renew(urls.first()?, id.0, server.config.election) => ttl,
+        Ok(()) = leadership.changed() => None,
+    }
 }
 
 /// Asks the leader for the TTL of a lease.
@@ -85,6 +93,8 @@ async fn forward_lease_request<T>(
     deadline: Instant,
 ) -> Result<ForwardedLease<T>, ForwardError> {
     let question = Question::post(path, body).protobuf();
+    let permit = tokio::time::timeout_at(deadline, server.leases.forwarded.acquire()).await;
+    let _permit = permit.map_err(|_| ForwardError::Timeout)?;
     let mut leadership = server.raft.status.leadership();
     'leaders: loop {
         leadership.mark_unchanged();

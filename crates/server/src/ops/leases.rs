@@ -2,7 +2,9 @@
 //!
 //! Grants and revocations go through the raft log. Only the leader counts the time of leases, so other members forward renewals
 //! and TTL requests to it. A renewal changes the leader's lessor, and adds an entry to the log only if the lease has a checkpoint to
-//! clear. `tasks::lease_expiry` revokes the leases that have expired.
+//! clear. `tasks::lease_expiry` revokes the leases that have expired. [`stages::authority`] explains why a renewed lease never ends early.
+
+use std::time::Duration;
 
 use lease::{LeaseId, RenewError, Renewal};
 use machine::RequestError;
@@ -11,8 +13,7 @@ use proto::etcdserverpb::{
     LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseGrantResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use stages::TICKS_UNTIL_DOUBT;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::forward::{self, ForwardError, ForwardedLease};
 use super::{ApplyTimeout, wait_for_apply};
@@ -36,7 +37,7 @@ pub(crate) enum LeaseError {
     /// No member counted the time of leases within the request timeout.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// This member was paused, and could not confirm that it still leads.
+    /// No quorum confirmed that this member still leads.
     #[error("not a primary lessor")]
     LeadershipUnconfirmed,
     #[error("the state machine returned a response of the wrong type")]
@@ -85,11 +86,15 @@ pub(crate) async fn revoke(
     Ok(LeaseRevokeResponse { header: Some(server.header(answer.revision)) })
 }
 
-/// Revokes a lease that has expired on this leader's clock. Raft drops the proposal if this member no longer leads: the lease may
-/// have been renewed on the new leader.
-pub(crate) async fn revoke_expired(server: &Server, id: LeaseId) -> Result<(), Refusal> {
+/// Revokes a lease that has expired on the clock of the leader of `term`. Raft drops the proposal if that leadership has ended: the
+/// lease may have been renewed since.
+pub(crate) async fn revoke_expired(
+    server: &Server,
+    term: raft::Term,
+    id: LeaseId,
+) -> Result<(), Refusal> {
     let op = Op::LeaseRevoke(LeaseRevokeRequest { id: id.0 });
-    let answer = server.raft.propose(Proposal::of_leader(op)).await;
+    let answer = server.raft.propose(Proposal::of_leader(term, op)).await;
     let verdict = match &answer {
         Ok(_) => Verdict::Ok,
         Err(Refusal::Request(_) | Refusal::Dropped) => Verdict::Failed,
@@ -115,9 +120,28 @@ pub(crate) fn list(server: &Server) -> Vec<LeaseId> {
 
 /// Renews a lease on this member or through the leader. Returns its TTL in seconds, or `None` if the lease does not exist.
 ///
+/// Fails before the request timeout if the lease is short, so that a client of a member that is cut off can still renew it elsewhere.
+pub(crate) async fn renew(server: &Server, id: LeaseId) -> Result<Option<i64>, LeaseError> {
+    tokio::select! {
+        biased;
+        renewed = renew_through_leader(server, id) => renewed,
+        () = renewal_timeout(server, id) => Err(LeaseError::Timeout),
+    }
+}
+
+/// Waits for a third of the lease's TTL, and at least until an election would be over. Clients renew after a third of the TTL, so that
+/// leaves them the last third. Never returns if this member does not know the lease.
+async fn renewal_timeout(server: &Server, id: LeaseId) {
+    let election = server.config.election * 5 / 2;
+    sleep(election).await;
+    let times = server.leases.lessor().time_to_live(id, server.leases.now());
+    let Ok(times) = times else { return std::future::pending().await };
+    sleep((Duration::from_secs(times.granted.unsigned_abs()) / 3).saturating_sub(election)).await;
+}
+
 /// A new leader counts the time of leases only after it has applied an entry of its own term, and leadership may change
 /// at any moment. In both cases the renewal is repeated until the request times out.
-pub(crate) async fn renew(server: &Server, id: LeaseId) -> Result<Option<i64>, LeaseError> {
+async fn renew_through_leader(server: &Server, id: LeaseId) -> Result<Option<i64>, LeaseError> {
     let deadline = Instant::now() + server.config.request_timeout();
     loop {
         if server.raft.status.is_leader() {
@@ -145,18 +169,22 @@ pub(crate) async fn renew_as_leader(
     server: &Server,
     id: LeaseId,
 ) -> Result<LeaseLookup<i64>, LeaseError> {
-    renew_by(server, id, Instant::now() + server.config.heartbeat).await
+    renew_by(server, id, server.leases.now(), Instant::now() + server.config.heartbeat).await
 }
 
-/// Renews a batch of leases in this member's lessor, within the heartbeat interval for which its sender waits. Returns their TTLs, and 0
-/// for those that fail or would take longer.
+/// Renews a batch of leases in this member's lessor, within half of the election timeout for which its sender waits. Returns their TTLs,
+/// and 0 for those that fail or would take longer.
 pub(crate) async fn renew_batch_as_leader(server: &Server, ids: Vec<i64>) -> Vec<i64> {
+    let arrived = server.leases.now();
     let apply_deadline = Instant::now() + server.config.heartbeat / 4;
-    let deadline = apply_deadline + server.config.heartbeat / 4;
+    let deadline = Instant::now() + server.config.election / 2;
     let mut ttls = Vec::with_capacity(ids.len());
     for id in ids {
+        let renewal = renew_by(server, LeaseId(id), arrived, apply_deadline);
+        // An unknown lease takes a quorum's round trip, which the other renewals must not wait for.
+        let is_known = server.leases.lessor().contains(LeaseId(id));
         ttls.push(
-            match timeout_at(deadline, renew_by(server, LeaseId(id), apply_deadline)).await {
+            match timeout_at(if is_known { deadline } else { apply_deadline }, renewal).await {
                 Ok(Ok(LeaseLookup::Found(ttl))) => ttl,
                 Ok(Ok(LeaseLookup::NotFound | LeaseLookup::NotPrimary) | Err(_)) | Err(_) => 0,
             },
@@ -165,18 +193,19 @@ pub(crate) async fn renew_batch_as_leader(server: &Server, ids: Vec<i64>) -> Vec
     ttls
 }
 
-/// The renewal of a known lease waits for committed entries until `apply_deadline` at most.
+/// Handles a keep-alive that `arrived` at this time of the leases' clock. The renewal of a known lease waits for committed entries until `apply_deadline` at most.
 async fn renew_by(
     server: &Server,
     id: LeaseId,
+    arrived: Duration,
     apply_deadline: Instant,
 ) -> Result<LeaseLookup<i64>, LeaseError> {
     let leases = &server.leases;
-    if !ensure_leadership(server).await? {
+    if !server.raft.status.is_leader() {
         return Ok(LeaseLookup::NotPrimary);
     }
     if !leases.lessor().contains(id) {
-        if !catch_up(server).await? {
+        if !Box::pin(catch_up(server, id)).await? {
             return Ok(LeaseLookup::NotPrimary);
         }
     } else if !server.local.version.has_fast_lease_keep_alive() && Instant::now() < apply_deadline {
@@ -188,7 +217,12 @@ async fn renew_by(
     loop {
         let renewed = leases.lessor().renew(id, leases.now());
         let waited = match renewed {
-            Ok(Renewal::Renewed { ttl }) => {
+            Ok(Renewal::Renewed { ttl, term }) => {
+                if !server.raft.status.authority().covers(term, arrived)
+                    && !Box::pin(wait_for_authority(server, term, arrived)).await?
+                {
+                    return Ok(LeaseLookup::NotPrimary);
+                }
                 server.metrics.leases.renewed.count();
                 tracing::debug!(lease_id = %id, ttl, "renewed a lease");
                 return Ok(LeaseLookup::Found(ttl));
@@ -196,12 +230,12 @@ async fn renew_by(
             Err(RenewError::NotFound { .. }) => return Ok(LeaseLookup::NotFound),
             Err(RenewError::NotPrimary) => return Ok(LeaseLookup::NotPrimary),
             Ok(Renewal::ClearCheckpoint) => {
-                while_leading(server, clear_checkpoint(server, id)).await
+                Box::pin(while_leading(server, clear_checkpoint(server, id))).await
             }
             // The lease is being revoked. Wait for the result, unless the leader changes: the next one may never have heard of the
             // revocation.
             Err(RenewError::Expired { .. }) => {
-                while_leading(server, wait_until_revoked(server, id)).await
+                Box::pin(while_leading(server, wait_until_revoked(server, id))).await
             }
         };
         let Some(waited) = waited else { return Ok(LeaseLookup::NotPrimary) };
@@ -222,7 +256,7 @@ pub(crate) async fn time_to_live(
                 ForwardedLease::NotFound => return Ok(None),
                 ForwardedLease::BecameLeader => {}
             }
-        } else if catch_up(server).await? {
+        } else if catch_up(server, LeaseId(request.id)).await? {
             match time_to_live_as_leader(server, request) {
                 LeaseLookup::Found(response) => return Ok(Some(response)),
                 LeaseLookup::NotFound => return Ok(None),
@@ -237,7 +271,7 @@ pub(crate) async fn time_to_live(
     }
 }
 
-/// Looks up a lease in this member's lessor, and never forwards. Call [`wait_for_apply`] first: a committed entry may grant or
+/// Looks up a lease in this member's lessor, and never forwards. Call [`catch_up`] first: a committed entry may grant or
 /// revoke the lease.
 pub(crate) fn time_to_live_as_leader(
     server: &Server,
@@ -262,28 +296,18 @@ pub(crate) fn time_to_live_as_leader(
     LeaseLookup::Found(LeaseTimeToLiveResponse { header: None, id: id.0, ttl, granted_ttl, keys })
 }
 
-/// After a pause of this process, confirms with a read index that this member still leads. Meanwhile another member may have
-/// become leader, and have revoked leases. Returns false if this member no longer leads.
-///
-/// Upstream: `ensureLeadership` in `server/etcdserver/server.go` (3.6.14). Differs: etcd forgets a pause at the next tick,
-/// which may come before it reads the messages of the new leader.
-async fn ensure_leadership(server: &Server) -> Result<bool, LeaseError> {
-    let status = &server.raft.status;
-    let Some(pauses) = status.doubts_leadership(TICKS_UNTIL_DOUBT * server.config.heartbeat) else {
-        return Ok(true);
-    };
-    let Some(proof) = while_leading(server, server.raft.linearizable()).await else {
-        return Ok(false);
-    };
-    if !status.is_leader() {
-        return Ok(false);
-    }
-    if let Err(error) = proof {
+/// Waits until a quorum has confirmed the leadership of `term` recently enough for a keep-alive. Returns false if that has ended.
+async fn wait_for_authority(
+    server: &Server,
+    term: u64,
+    arrived: Duration,
+) -> Result<bool, LeaseError> {
+    let confirmed = while_leading(server, server.raft.status.wait_authority(term, arrived));
+    let confirmed = timeout(server.config.request_timeout(), confirmed).await.map_err(|error| {
         tracing::warn!(error = %error, "failed to check current member's leadership");
-        return Err(LeaseError::LeadershipUnconfirmed);
-    }
-    status.leadership_proved(pauses);
-    Ok(true)
+        LeaseError::LeadershipUnconfirmed
+    })?;
+    Ok(confirmed == Some(true))
 }
 
 /// Runs `work` while this member leads. Returns `None` as soon as it does not, without starting `work` if it did not lead before.
@@ -302,12 +326,21 @@ async fn while_leading<T>(server: &Server, work: impl Future<Output = T>) -> Opt
 /// stops leading first.
 ///
 /// Differs from etcd, which waits for one second. Here the followers may commit an entry two syncs before the leader has written it.
-async fn catch_up(server: &Server) -> Result<bool, ApplyTimeout> {
-    Ok(while_leading(server, wait_for_apply(server)).await.transpose()?.is_some())
+pub(crate) async fn catch_up(server: &Server, id: LeaseId) -> Result<bool, LeaseError> {
+    let caught_up = async {
+        wait_for_apply(server).await?;
+        // A successor that this member has not heard of may have granted the lease.
+        if !server.leases.lessor().contains(id) {
+            server.raft.linearizable().await?;
+        }
+        Ok::<(), LeaseError>(())
+    };
+    Ok(while_leading(server, caught_up).await.transpose()?.is_some())
 }
 
 /// Clears the checkpoint of a renewed lease, so that the next leader also gives it its full time.
 async fn clear_checkpoint(server: &Server, id: LeaseId) -> Result<(), LeaseError> {
+    drop(server.leases.checkpointing.lock().await);
     let checkpoints = vec![LeaseCheckpoint { id: id.0, remaining_ttl: 0 }];
     let clear = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
     match server.raft.propose(clear.into()).await {

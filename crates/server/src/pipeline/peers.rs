@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use machine::{Membership, PeerChange};
-use peer::renewals::Renewals;
 use peer::{Delivery, Dialler, Host, MemberRow, PeerClient, Transport};
 use raft::{Message, NodeId};
 use replica::Input;
@@ -24,7 +23,6 @@ pub(crate) struct Peers {
     node: Sender<Work>,
     transport: OnceLock<Arc<Transport>>,
     client: Arc<PeerClient>,
-    pub(crate) renewals: Arc<Renewals>,
     /// Set when this member no longer belongs to the cluster.
     removed: watch::Sender<bool>,
     pub(crate) address_wait: AddressWait,
@@ -38,7 +36,6 @@ impl Peers {
             member_id,
             node,
             transport: OnceLock::new(),
-            renewals: Renewals::new(Arc::clone(&client)),
             client,
             removed: watch::channel(false).0,
             address_wait: AddressWait::new(Instant::now()),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use raft::{LogIndex, NodeId, Role, Term};
 use replica::Status;
+use stages::Authority;
 use stages::stall::Stage;
 use tokio::sync::watch;
 
@@ -25,10 +26,6 @@ pub(crate) struct RaftStatus {
     epoch: Instant,
     /// Time of the node loop's last tick.
     ticked_ms: AtomicU64,
-    /// Number of pauses of the node loop that were long enough for another member to become leader.
-    pauses: AtomicU64,
-    /// Number of these pauses before the last proof of leadership.
-    pauses_before_proof: AtomicU64,
     /// Time when this member was last elected; zero if never.
     elected_ns: AtomicU64,
     /// Number of leader changes. Wakes the tasks that wait for one.
@@ -37,11 +34,12 @@ pub(crate) struct RaftStatus {
     progress: watch::Sender<u64>,
     /// The stage that is stalled, as [`crate::tasks::stall`] found.
     stalled: watch::Sender<Option<Stage>>,
+    /// The leader's authority over leases.
+    authority: watch::Sender<Authority>,
 }
 
 /// Memory orderings: most values are independent of all other memory, so relaxed accesses suffice. `applied` and
-/// `reads_locally` use acquire and release, because their readers must also see the applied state. Ticks and pauses are
-/// sequentially consistent, because a reader that sees a tick must also see the pause before it.
+/// `reads_locally` use acquire and release, because their readers must also see the applied state.
 impl RaftStatus {
     pub(crate) fn new(applied: u64) -> Self {
         Self {
@@ -54,12 +52,11 @@ impl RaftStatus {
             is_learner: AtomicBool::new(false),
             epoch: Instant::now(),
             ticked_ms: AtomicU64::new(0),
-            pauses: AtomicU64::new(0),
-            pauses_before_proof: AtomicU64::new(0),
             elected_ns: AtomicU64::new(0),
             leadership: watch::channel(0).0,
             progress: watch::channel(applied).0,
             stalled: watch::channel(None).0,
+            authority: watch::Sender::default(),
         }
     }
 
@@ -80,33 +77,29 @@ impl RaftStatus {
         }
     }
 
-    /// Records a tick of the node loop. `had_paused`: before it, the loop was held up for so long that another member may
-    /// have become leader.
-    pub(crate) fn ticked(&self, had_paused: bool) {
-        if had_paused {
-            self.pauses.fetch_add(1, Ordering::SeqCst);
-        }
-        self.ticked_ms.store(self.elapsed_ms(), Ordering::SeqCst);
+    /// Records a tick of the node loop.
+    pub(crate) fn ticked(&self) {
+        self.ticked_ms.store(self.elapsed_ms(), Ordering::Relaxed);
     }
 
-    /// Checks whether this member may have lost its leadership without noticing: the node loop has not ticked for `limit`,
-    /// or it has paused since the last proof of leadership. If so, returns the number of pauses. Pass it to
-    /// [`RaftStatus::leadership_proved`] after the next proof.
-    pub(crate) fn doubts_leadership(&self, limit: Duration) -> Option<u64> {
-        let pauses = self.pauses.load(Ordering::SeqCst);
-        let since_ms = self.elapsed_ms().saturating_sub(self.ticked_ms.load(Ordering::SeqCst));
-        let is_late = u128::from(since_ms) > limit.as_millis();
-        (is_late || self.pauses_before_proof.load(Ordering::SeqCst) < pauses).then_some(pauses)
+    pub(crate) fn set_authority(&self, authority: Authority) {
+        self.authority.send_replace(authority);
     }
 
-    /// Records a proof of leadership. `pauses` is the result of [`RaftStatus::doubts_leadership`] before the proof.
-    pub(crate) fn leadership_proved(&self, pauses: u64) {
-        self.pauses_before_proof.fetch_max(pauses, Ordering::SeqCst);
+    pub(crate) fn authority(&self) -> Authority {
+        *self.authority.borrow()
+    }
+
+    /// Waits until this member's authority in `term` covers `time`. Returns false if it gets that of a later term instead.
+    pub(crate) async fn wait_authority(&self, term: u64, time: Duration) -> bool {
+        let mut changes = self.authority.subscribe();
+        let decided = changes.wait_for(|found| found.covers(term, time) || found.term.0 > term);
+        decided.await.is_ok_and(|found| found.term.0 == term)
     }
 
     /// Whether the node loop has not ticked for longer than `limit`.
     pub(crate) fn is_silent_for(&self, limit: Duration) -> bool {
-        let ticked_ms = self.ticked_ms.load(Ordering::SeqCst);
+        let ticked_ms = self.ticked_ms.load(Ordering::Relaxed);
         Duration::from_millis(self.elapsed_ms().saturating_sub(ticked_ms)) > limit
     }
 
@@ -191,26 +184,5 @@ impl RaftStatus {
         }
         // Fails only if the sender is dropped, but `self` owns it.
         let _ = progress.wait_for(|applied| *applied >= index.0).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn leadership_is_in_doubt_after_a_pause_until_it_is_proved() {
-        const LONG: Duration = Duration::from_secs(3600);
-        let raft_status = RaftStatus::new(0);
-        raft_status.ticked(false);
-        assert_eq!(raft_status.doubts_leadership(LONG), None);
-        raft_status.ticked(true);
-        let pauses = raft_status.doubts_leadership(LONG).unwrap();
-        // A second pause during the proof, which the proof does not cover.
-        raft_status.ticked(true);
-        raft_status.leadership_proved(pauses);
-        let pauses = raft_status.doubts_leadership(LONG).unwrap();
-        raft_status.leadership_proved(pauses);
-        assert_eq!(raft_status.doubts_leadership(LONG), None);
     }
 }

@@ -21,9 +21,6 @@ use crate::pipeline::waking;
 /// Why a read cannot be confirmed. The client may try again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
-    /// The leader has changed, so an answer of the old one would not count.
-    #[error("leader changed")]
-    LeaderChanged,
     /// No answer in time.
     #[error("timed out")]
     Timeout,
@@ -32,7 +29,7 @@ pub(crate) enum ReadError {
     Stopped,
 }
 
-type Waiter = oneshot::Sender<Result<LogIndex, ReadError>>;
+type Waiter = oneshot::Sender<LogIndex>;
 
 /// The linearizable reads in progress.
 #[derive(Debug)]
@@ -83,35 +80,36 @@ impl Reads {
     /// Adds a read, and waits for the index of its round.
     async fn round(&self) -> Result<LogIndex, ReadError> {
         let (sender, mut receiver) = oneshot::channel();
-        {
-            // Send the request under the lock, so that requests reach raft in the order of their contexts.
-            let mut rounds = self.lock();
-            self.ask(rounds.join(sender, self.epoch.elapsed(), oneshot::Sender::is_closed));
-        }
+        let mut wait = self.ask(|rounds, now| rounds.join(sender, now, oneshot::Sender::is_closed));
         loop {
-            match tokio::time::timeout(read_index::RETRY, &mut receiver).await {
-                Ok(answer) => return answer.unwrap_or(Err(ReadError::Stopped)),
-                Err(_) => self.ask_again(),
+            if let Ok(index) = tokio::time::timeout(wait, &mut receiver).await {
+                return index.map_err(|_| ReadError::Stopped);
             }
+            wait = self.ask(|rounds, now| {
+                if let Some(sent_request_id) = rounds.overdue(now) {
+                    tracing::warn!(
+                        sent_request_id,
+                        retry_timeout = ?read_index::RETRY,
+                        "waiting for ReadIndex response took too long, retrying"
+                    );
+                }
+                rounds.ask_if_due(now)
+            });
         }
     }
 
-    fn ask(&self, request: Option<Input>) {
-        if let Some(request) = request {
+    /// Sends the request that `change` returns. Returns the time until the next one may be due.
+    fn ask(
+        &self,
+        change: impl FnOnce(&mut ReadIndex<Waiter>, Duration) -> Option<Input>,
+    ) -> Duration {
+        // Send the request under the lock, so that requests reach raft in the order of their contexts.
+        let mut rounds = self.lock();
+        let now = self.epoch.elapsed();
+        if let Some(request) = change(&mut rounds, now) {
             self.node.send_all([request.into()]);
         }
-    }
-
-    fn ask_again(&self) {
-        let mut rounds = self.lock();
-        if let Some((request, before)) = rounds.ask_again(self.epoch.elapsed()) {
-            tracing::warn!(
-                sent_request_id = before,
-                retry_timeout = ?read_index::RETRY,
-                "waiting for ReadIndex response took too long, retrying"
-            );
-            self.ask(Some(request));
-        }
+        rounds.deadline().map_or(read_index::RETRY, |deadline| deadline.saturating_sub(now))
     }
 
     fn give_up(&self, timeout: Duration) {
@@ -126,40 +124,30 @@ impl Reads {
     /// Handles raft's answer to a ReadIndex request.
     pub(crate) fn confirm(&self, context: &[u8], index: LogIndex) {
         let Some(context) = read_index::context_number(context) else { return };
-        let has_ended = self.end_round(Ok(index), |rounds, now| rounds.confirm(context, now));
-        if !has_ended {
+        let mut served = None;
+        self.ask(|rounds, now| {
+            let Ended { waiters, next } = rounds.confirm(context, now)?;
+            served = Some(waiters);
+            next
+        });
+        let Some(waiters) = served else {
             tracing::warn!(
                 received_request_id = context,
                 "ignored out-of-date read index response; local node read indexes queueing up and waiting to be in sync with leader"
             );
-        }
-    }
-
-    /// Ends the current round without an index: after a change of leader, its answer will not come.
-    pub(crate) fn leader_changed(&self) {
-        // Returns false if no round was in progress.
-        let _ = self.end_round(Err(ReadError::LeaderChanged), ReadIndex::leader_changed);
-    }
-
-    /// Ends the current round and answers its reads. Returns false if `end` finds no round to end.
-    fn end_round(
-        &self,
-        answer: Result<LogIndex, ReadError>,
-        end: impl FnOnce(&mut ReadIndex<Waiter>, Duration) -> Option<Ended<Waiter>>,
-    ) -> bool {
-        let mut rounds = self.lock();
-        let Some(Ended { waiters, next }) = end(&mut rounds, self.epoch.elapsed()) else {
-            return false;
+            return;
         };
-        self.ask(next);
-        drop(rounds);
         waking::wake(waiters.len(), &self.runtime, move || {
             for waiter in waiters {
                 // A caller that has gone needs no answer.
-                let _ = waiter.send(answer);
+                let _ = waiter.send(index);
             }
         });
-        true
+    }
+
+    /// Repeats the request of the waiting reads if there is a new leader.
+    pub(crate) fn leader_changed(&self, has_leader: bool) {
+        self.ask(|rounds, now| rounds.leader_changed(has_leader, now));
     }
 }
 
@@ -212,16 +200,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn read_index_fails_when_the_leader_changes() {
+    async fn read_index_is_requested_again_from_a_new_leader() {
         let (sender, inbox) = mailbox(10);
         let reads = Reads::new(sender, 0);
         let drive = async {
             tokio::task::yield_now().await;
             assert_eq!(asked(&inbox).len(), 1);
-            reads.leader_changed();
+            reads.leader_changed(true);
+            reads.confirm(&asked(&inbox)[0], LogIndex(5));
         };
         let (answer, ()) = tokio::join!(biased; reads.round(), drive);
-        assert_eq!(answer, Err(ReadError::LeaderChanged));
+        assert_eq!(answer, Ok(LogIndex(5)));
     }
 
     #[tokio::test]

@@ -1,9 +1,16 @@
 //! The leases of this member, and the clock that they count by.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use lease::{LeaseId, Lessor};
+use tokio::sync::Semaphore;
+
+/// Keep-alives that all streams together may have in progress beyond their first. Each takes about a kilobyte.
+const PIPELINED_MAX: usize = 4096;
+
+/// Requests about single leases that may be in flight to the leader. Each takes a connection.
+const FORWARDED_MAX: usize = 64;
 
 /// The lessor, which the apply stage changes too, and its clock.
 #[derive(Debug)]
@@ -11,11 +18,23 @@ pub(crate) struct Leases {
     lessor: machine::SharedLessor,
     /// Start of the time that leases count.
     epoch: Instant,
+    /// See [`PIPELINED_MAX`].
+    pub(crate) pipelined: Arc<Semaphore>,
+    /// See [`FORWARDED_MAX`].
+    pub(crate) forwarded: Semaphore,
+    /// Held from the decision on checkpoints until they are proposed. A renewal that clears one waits for it, so that its entry comes later.
+    pub(crate) checkpointing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Leases {
     pub(crate) fn new(lessor: machine::SharedLessor, epoch: Instant) -> Self {
-        Self { lessor, epoch }
+        Self {
+            lessor,
+            epoch,
+            pipelined: Arc::new(Semaphore::new(PIPELINED_MAX)),
+            forwarded: Semaphore::new(FORWARDED_MAX),
+            checkpointing: Arc::default(),
+        }
     }
 
     /// Returns the time, as leases count it.

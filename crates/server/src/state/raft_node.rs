@@ -46,8 +46,8 @@ enum Proposer<'a> {
     Client(&'a Credentials),
     /// The member itself.
     Member,
-    /// The member as leader: the request is dropped if the member no longer leads when it reaches raft.
-    Leader,
+    /// The member as the leader of this term: the request is dropped if that leadership has ended when it reaches raft.
+    Leader(raft::Term),
 }
 
 impl<'a> Proposal<'a> {
@@ -56,9 +56,9 @@ impl<'a> Proposal<'a> {
         Self { op, proposer: Proposer::Client(credentials), identity: None }
     }
 
-    /// A request that only a leader may make, such as the revocation of a lease that ran out on its clock.
-    pub(crate) fn of_leader(op: Op) -> Self {
-        Self { op, proposer: Proposer::Leader, identity: None }
+    /// A request that only the leader of `term` may make, such as the revocation of a lease that ran out on its clock.
+    pub(crate) fn of_leader(term: raft::Term, op: Op) -> Self {
+        Self { op, proposer: Proposer::Leader(term), identity: None }
     }
 
     /// Uses the result of an earlier [`Access::identify`], if there is one. Verifying a signed token is slow.
@@ -69,7 +69,7 @@ impl<'a> Proposal<'a> {
     fn span(&self) -> Option<&'a otlp::Parent> {
         match self.proposer {
             Proposer::Client(credentials) => credentials.span.as_ref(),
-            Proposer::Member | Proposer::Leader => None,
+            Proposer::Member | Proposer::Leader(_) => None,
         }
     }
 }
@@ -111,9 +111,7 @@ impl RaftNode {
         match confirmed {
             Ok(()) => {}
             Err(ReadError::Timeout) => self.metrics.consensus.slow_reads.count(),
-            Err(ReadError::LeaderChanged | ReadError::Stopped) => {
-                self.metrics.consensus.failed_reads.count();
-            }
+            Err(ReadError::Stopped) => self.metrics.consensus.failed_reads.count(),
         }
         Ok(confirmed?)
     }
@@ -130,7 +128,7 @@ impl RaftNode {
                 Proposer::Client(_) if proposal.identity.is_some() => proposal.identity.take(),
                 Proposer::Client(credentials) => self.access.identify(credentials).await?,
                 Proposer::Member => None,
-                Proposer::Leader => self.access.own_identity(),
+                Proposer::Leader(_) => self.access.own_identity(),
             };
             let Some(durations) = &self.metrics.requests else {
                 return self.pass_through_log(identity, proposal).await;
@@ -199,7 +197,10 @@ impl RaftNode {
         proposal: Proposal<'_>,
     ) -> Result<Answer, Refusal> {
         let span = proposal.span();
-        let is_for_leader = matches!(proposal.proposer, Proposer::Leader);
+        let leader_term = match proposal.proposer {
+            Proposer::Leader(term) => Some(term),
+            Proposer::Client(_) | Proposer::Member => None,
+        };
         let op = proposal.op;
         let _permit = self.hold_back(&op, self.config.request_timeout()).await?;
         let request_id = self.pipeline.ids.next();
@@ -218,10 +219,9 @@ impl RaftNode {
             let mut waiting = self.pipeline.waiters.register(request_id, data.clone());
             let (data, request) = (data.clone(), Arc::clone(&request));
             let proposal = replica::Proposal { request_id, data, request };
-            let input = if is_for_leader {
-                Input::ProposeAsLeader(proposal)
-            } else {
-                Input::Propose(proposal)
+            let input = match leader_term {
+                Some(term) => Input::ProposeAsLeader(term, proposal),
+                None => Input::Propose(proposal),
             };
             if let Err(refusal) = self.send(input, waiting.is_alone) {
                 failure_guard.settle();
@@ -232,7 +232,7 @@ impl RaftNode {
                     failure_guard.settle();
                     return Ok(outcome?);
                 }
-                Ok(Some(Outcome::Dropped)) if is_for_leader => break Refusal::Dropped,
+                Ok(Some(Outcome::Dropped)) if leader_term.is_some() => break Refusal::Dropped,
                 Ok(Some(Outcome::Dropped)) => {}
                 Ok(None) => {
                     failure_guard.settle();
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn read_fails_when_a_new_leader_is_known_and_not_when_the_old_one_is_lost() {
+    async fn read_waits_through_a_change_of_leader() {
         let dir = tempfile::tempdir().unwrap();
         let config =
             Config { election: Duration::from_secs(3600), ..unconnected::config(dir.path()) };
@@ -537,7 +537,7 @@ mod tests {
         assert_eq!(server.raft.status.leader(), raft::NodeId::NONE);
         assert!(tokio::time::timeout(wait, &mut read).await.is_err());
         receive(11, heartbeat()).await;
-        assert_eq!(read.await, Err(Refusal::Read(ReadError::LeaderChanged)));
+        assert!(tokio::time::timeout(wait, &mut read).await.is_err());
     }
 
     /// The caller of a membership change decides how long to wait.

@@ -1,4 +1,4 @@
-//! Revokes expired leases and checkpoints the others, whenever this member leads.
+//! Revokes expired leases and checkpoints the others, whenever this member leads. [`stages::authority`] has the rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use lease::LeaseId;
 use machine::RequestError;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
+use raft::Term;
 use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
 
@@ -31,25 +32,37 @@ pub(crate) async fn run(server: Arc<Server>) {
         if !server.raft.status.is_leader() || server.quarantine.is_active() {
             continue;
         }
-        if server.config.lease_checkpoint_interval.is_some() {
+        let authority = server.raft.status.authority();
+        let checkpointing = Arc::clone(&server.leases.checkpointing).lock_owned().await;
+        let due = authority.due_leases(&mut server.leases.lessor(), server.leases.now());
+        if due.checkpoints.is_empty() {
+            drop(checkpointing);
+        } else {
             // In a separate task, because revocations must not wait for it.
-            tokio::spawn(checkpoint(Arc::clone(&server)));
+            let server = Arc::clone(&server);
+            tokio::spawn(async move {
+                checkpoint(&server, authority.term, &due.checkpoints).await;
+                drop(checkpointing);
+            });
         }
-        let expired = server.leases.lessor().expired(server.leases.now(), lease::EXPIRED_PER_ROUND);
-        for id in expired {
+        for id in due.expired {
             let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
             let server = Arc::clone(&server);
             tokio::spawn(async move {
-                revoke(&server, id).await;
+                revoke(&server, authority.term, id).await;
                 drop(permit);
             });
         }
     }
 }
 
-async fn revoke(server: &Server, id: LeaseId) {
+async fn revoke(server: &Server, term: Term, id: LeaseId) {
+    // While this revocation waited for its turn, a client may have revoked the lease and granted another with the same ID.
+    if !server.leases.lessor().is_expired(id, server.leases.now()) {
+        return;
+    }
     tracing::debug!(lease_id = %id, "revoking an expired lease");
-    match ops::leases::revoke_expired(server, id).await {
+    match ops::leases::revoke_expired(server, term, id).await {
         Ok(()) => server.metrics.leases.expired.count(),
         Err(
             Refusal::Request(RequestError::LeaseNotFound) | Refusal::Dropped | Refusal::Stopped,
@@ -61,19 +74,14 @@ async fn revoke(server: &Server, id: LeaseId) {
 
 /// Proposes checkpoints of the remaining time of long leases, so that the next leader does not give them their full time
 /// again.
-async fn checkpoint(server: Arc<Server>) {
-    loop {
-        let now = server.leases.now();
-        let due = server.leases.lessor().due_checkpoints(now, CHECKPOINTS_PER_ENTRY);
-        if due.is_empty() {
-            return;
-        }
-        let checkpoints = due
-            .into_iter()
-            .map(|(id, remaining_ttl)| LeaseCheckpoint { id: id.0, remaining_ttl })
+async fn checkpoint(server: &Server, term: Term, due: &[(LeaseId, i64)]) {
+    for leases in due.chunks(CHECKPOINTS_PER_ENTRY) {
+        let checkpoints = leases
+            .iter()
+            .map(|&(id, remaining_ttl)| LeaseCheckpoint { id: id.0, remaining_ttl })
             .collect();
         let op = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-        if let Err(error) = server.raft.propose(Proposal::of_leader(op)).await {
+        if let Err(error) = server.raft.propose(Proposal::of_leader(term, op)).await {
             // These leases get their next checkpoint after a renewal, or from the next leader.
             tracing::warn!(error = %error, "failed to checkpoint leases");
             return;

@@ -37,7 +37,8 @@ async fn expire(server: &Server) {
             if server.raft.status.is_leader() {
                 let time = i64::try_from(now().as_nanos()).unwrap_or(i64::MAX);
                 let request = Request { method: "SYNC".to_owned(), time, ..Request::default() };
-                let proposal = Proposal::of_leader(Op::V2(Box::new(request)));
+                let proposal =
+                    Proposal::of_leader(server.raft.status.term(), Op::V2(Box::new(request)));
                 if let Err(error) = server.raft.propose(proposal).await {
                     tracing::debug!(error = %error, "failed to propose the time for v2 keys; trying again");
                 }

@@ -1,18 +1,16 @@
-//! Clients, and how a member serves their writes and lease renewals. A client has one operation in progress at a time, and
+//! Clients, and how a member serves their requests. A client has one operation in progress at a time, and
 //! may never learn its outcome.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lease::{LeaseId, RenewError, Renewal};
 use prost::Message as _;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseCheckpoint,
-    LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
-    RequestHeader, RequestOp, TxnRequest, request_op,
+    CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest, request_op,
 };
 use raft::{NodeId, Role};
 use replica::{Input, Proposal};
@@ -25,7 +23,6 @@ use super::reads::PendingRead;
 use super::world::World;
 use crate::model::Told;
 use crate::rng::Stream;
-use crate::solo::lock;
 
 /// Maximum time that a client waits for an answer.
 const CLIENT_TIMEOUT_US: u64 = 2_000_000;
@@ -306,6 +303,7 @@ impl Live {
 
     /// Handles a client's request.
     pub(super) fn serve(&mut self, client: usize, number: u64, op: Op, env: &mut Env) -> Step {
+        let arrived_us = env.now_us();
         match op {
             Op::Write(request) => {
                 if self.status.leader == NodeId::NONE {
@@ -322,7 +320,7 @@ impl Live {
                 self.propose(name, request, env);
             }
             Op::Linearizable(request, floor) => {
-                let pending = PendingRead { client, number, request, floor };
+                let pending = PendingRead { client, number, request, floor, arrived_us };
                 self.read_linearizable(pending, env)?;
             }
             Op::Serializable(request, seen) => {
@@ -330,9 +328,9 @@ impl Live {
                 let request = RangeRequest { serializable: true, ..request };
                 // After a restart, a member may be behind what the client saw.
                 let floor = seen.map_or(0, |(life, seen)| if life == self.life { seen } else { 0 });
-                self.read_now(PendingRead { client, number, request, floor }, env)?;
+                self.read_now(PendingRead { client, number, request, floor, arrived_us }, env)?;
             }
-            Op::Renew(id, is_forwarded) => self.renew(client, number, id, is_forwarded, env),
+            Op::Renew(id, is_forwarded) => self.renew(client, number, id, is_forwarded, env)?,
         }
         Ok(())
     }
@@ -344,78 +342,5 @@ impl Live {
         }
         env.trace(self.id(), "propose", [name, 0, 0]);
         self.push_raft_input(Input::Propose(proposal), env);
-    }
-
-    /// Renews a lease, or forwards the request to the leader.
-    fn renew(&mut self, client: usize, number: u64, id: i64, is_forwarded: bool, env: &mut Env) {
-        if self.status.role != Role::Leader {
-            let leader = env.routes.get(&self.status.leader.0).copied();
-            let answer = match leader {
-                Some(at) if !is_forwarded => {
-                    let (now, from) = (env.now_us(), self.id());
-                    if let Some(arrives_us) = env.net.fate(now, from, at).arrives_us {
-                        let op = Box::new(Op::Renew(id, true));
-                        env.queue.at(arrives_us, Event::Arrive { client, number, at, op });
-                    }
-                    return;
-                }
-                _ => Answer::Unavailable,
-            };
-            return self.answer(client, number, answer, env);
-        }
-        let now = self.local(env);
-        let renewed = lock(&self.machine().lessor()).renew(LeaseId(id), now);
-        let answer = match renewed {
-            Ok(Renewal::Renewed { .. }) => {
-                env.mark(Mark::LeaseRenewed);
-                if env.witness.has_authority(self.status.term.0) {
-                    let now = env.now_us();
-                    env.witness.renewed(id, now);
-                }
-                Answer::Renewed
-            }
-            Ok(Renewal::ClearCheckpoint) => {
-                // The client tries again.
-                self.propose_checkpoint(LeaseId(id), 0, env);
-                Answer::Unavailable
-            }
-            Err(RenewError::NotPrimary) => Answer::Unavailable,
-            Err(RenewError::NotFound { .. } | RenewError::Expired { .. }) => Answer::Refused,
-        };
-        env.trace(self.id(), "renew", [id.unsigned_abs(), 0, 0]);
-        self.answer(client, number, answer, env);
-    }
-
-    /// Proposes a checkpoint with the remaining TTL of a lease, for the next leader.
-    fn propose_checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, env: &mut Env) {
-        let checkpoints = vec![LeaseCheckpoint { id: id.0, remaining_ttl }];
-        let request = Request::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-        let name = env.name();
-        self.push_raft_input(Input::ProposeAsLeader(proposal(name, request)), env);
-    }
-
-    /// Revokes expired leases and proposes checkpoints for the others, as the server does while the member leads.
-    pub(super) fn expire(&mut self, env: &mut Env) {
-        if self.status.role != Role::Leader && env.plant != PlantedBug::DeposedLeaderRevokes {
-            return;
-        }
-        let now = self.local(env);
-        let due = lock(&self.machine().lessor()).due_checkpoints(now, lease::EXPIRED_PER_ROUND);
-        for (id, rest) in due {
-            env.mark(Mark::LeaseCheckpointed);
-            self.propose_checkpoint(id, rest, env);
-        }
-        let expired = lock(&self.machine().lessor()).expired(now, lease::EXPIRED_PER_ROUND);
-        for LeaseId(id) in expired {
-            let name = env.name();
-            env.witness.expires(name, id);
-            env.trace(self.id(), "expired", [id.unsigned_abs(), name, 0]);
-            let proposal = proposal(name, Request::LeaseRevoke(LeaseRevokeRequest { id }));
-            let input = match env.plant {
-                PlantedBug::DeposedLeaderRevokes => Input::Propose(proposal),
-                _ => Input::ProposeAsLeader(proposal),
-            };
-            self.push_raft_input(input, env);
-        }
     }
 }

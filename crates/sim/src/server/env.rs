@@ -21,6 +21,9 @@ use crate::violation::Violation;
 /// Share of the seeds that give a degraded run.
 const DEGRADED_PERCENT: u64 = 20;
 
+/// Share of the other seeds that give a run with latency between sites.
+const SITES_PERCENT: u64 = 5;
+
 /// A period in which a member runs, from a start to the next stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Life {
@@ -150,6 +153,7 @@ pub(super) struct Env {
     pub(super) schedule: Stream,
     pub(super) transfers: Stream,
     pub(super) flags: Stream,
+    pub(super) leases: Stream,
     /// Numbers of the members, by their ids in the cluster.
     pub(super) routes: BTreeMap<u64, u64>,
     /// Snapshots that are about to arrive a second time, by the number of their transfer.
@@ -172,6 +176,9 @@ impl Env {
         if plant == PlantedBug::ReceivedGoesEarly {
             swarm = swarm.with_databases_sent_twice();
         }
+        if matches!(plant, PlantedBug::AuthorityNeverEnds | PlantedBug::RevokeOutlivesTerm) {
+            swarm = swarm.with_contested_leases(plant == PlantedBug::RevokeOutlivesTerm);
+        }
         if only_pauses_leaders {
             swarm = swarm.with_paused_leaders();
         }
@@ -181,6 +188,10 @@ impl Env {
             || (may_degrade && Stream::new(seed, "degraded").percent(DEGRADED_PERCENT))
         {
             swarm = swarm.with_degradation(seed);
+        } else if plant == PlantedBug::ReadsNotPipelined
+            || (may_degrade && Stream::new(seed, "sites").percent(SITES_PERCENT))
+        {
+            swarm = swarm.with_sites(seed);
         }
         Self {
             queue: Queue::default(),
@@ -195,6 +206,7 @@ impl Env {
             schedule: Stream::new(seed, "schedule"),
             transfers: Stream::new(seed, "fates of transfers"),
             flags: Stream::new(seed, "flags"),
+            leases: Stream::new(seed, "leases"),
             routes: BTreeMap::new(),
             second_copies: BTreeMap::new(),
             next_name: 0,

@@ -26,6 +26,8 @@ marks! {
     LeaseExpired: "a lease expired",
     LeaseRevoked: "a client revoked a lease",
     LeaseRenewed: "a lease was renewed",
+    RenewalUnconfirmed: "a keep-alive failed because no quorum confirmed its leader",
+    ServedAcrossSites: "a read or a keep-alive was served with latency between sites",
     LeaseCheckpointed: "the rest of a lease was noted",
     LeaseKeysDeleted: "a lease took keys with it",
     WatchEvents: "a watcher got events",

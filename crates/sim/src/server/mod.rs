@@ -20,11 +20,12 @@
 //! | `world`, `env` | the event loop; time, future events and other shared state |
 //! | `faults`, `operator`, `recovery` | faults, membership changes, and the recovery at the end |
 //! | `degraded` | runs in which one condition lasts, and the checks of progress meanwhile |
+//! | `sites` | runs with latency between sites, and the check of round trips |
 //! | `node` | a member: its disk, and its state while it runs |
 //! | `threads`, `surroundings` | the threads that run the stages, and the observer that checks them |
 //! | `reads`, `watching` | reads and watches of clients |
 //! | `transfer` | databases on their way between members |
-//! | `client` | clients and their requests; leases |
+//! | `client`, `leases` | clients and their requests; keep-alives and expiry |
 //! | `witness` | the committed entries with their expected results from the [`Model`](crate::Model), and the checks |
 //! | `plant` | planted bugs that the checks must find |
 //! | `marks` | situations that a large number of runs must reach |
@@ -42,12 +43,14 @@ mod client;
 mod degraded;
 mod env;
 mod faults;
+mod leases;
 mod marks;
 mod node;
 mod operator;
 mod plant;
 mod reads;
 mod recovery;
+mod sites;
 mod surroundings;
 mod swarm;
 mod threads;

@@ -16,11 +16,12 @@ use stages::log::{LogFiles, LogWork};
 use stages::node::Input;
 use stages::stall::{Stage, StallDetector};
 use stages::watch::{WatchStage, Work};
-use stages::{ApplyStage, Committer, LogWriter, NodeLoop, ReadIndex};
+use stages::{ApplyStage, Authority, Committer, LogWriter, NodeLoop, ReadIndex};
 use vfs::Dir;
 use vfs::sim::{DirOrder, Model as DiskModel, Seeded, SimDisk};
 
 use super::env::{Actor, Env, Event, Life, Step, Stop};
+use super::leases::PendingRenewal;
 use super::marks::Mark;
 use super::plant::PlantedBug;
 use super::reads::PendingRead;
@@ -122,6 +123,10 @@ pub(super) struct Live {
     pub(super) reads: ReadIndex<PendingRead>,
     /// Confirmed reads that wait until an entry is applied, with the index of that entry.
     pub(super) confirmed: Vec<(u64, PendingRead)>,
+    pub(super) authority: Authority,
+    pub(super) renewals: Vec<PendingRenewal>,
+    /// Expired leases whose revocations are not proposed yet, with the term of that decision.
+    pub(super) revocations: Vec<(raft::Term, lease::LeaseId)>,
     /// Clients and numbers of their operations, by the id of the request whose outcome they wait for.
     pub(super) waiters: BTreeMap<u64, (usize, u64)>,
     /// Databases to be sent to other members.
@@ -262,6 +267,9 @@ impl Node {
             watch_in: VecDeque::new(),
             reads: ReadIndex::new(env.name() << 32),
             confirmed: Vec::new(),
+            authority: Authority::default(),
+            renewals: Vec::new(),
+            revocations: Vec::new(),
             waiters: BTreeMap::new(),
             outgoing: Vec::new(),
             stale: None,

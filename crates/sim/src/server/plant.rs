@@ -47,6 +47,12 @@ pub enum PlantedBug {
     StallNotReported,
     /// A stage counts as stalled as long as work waits for it, even if it makes progress.
     QueueingCountsAsStall,
+    /// A leader acknowledges keep-alives however long ago a quorum last confirmed it.
+    AuthorityNeverEnds,
+    /// A member that leads again proposes the revocations that it decided on in an earlier term.
+    RevokeOutlivesTerm,
+    /// A read waits for the end of the round before its own.
+    ReadsNotPipelined,
 }
 
 impl PlantedBug {
@@ -69,5 +75,8 @@ impl PlantedBug {
         Self::AckOnPropose,
         Self::StallNotReported,
         Self::QueueingCountsAsStall,
+        Self::AuthorityNeverEnds,
+        Self::RevokeOutlivesTerm,
+        Self::ReadsNotPipelined,
     ];
 }

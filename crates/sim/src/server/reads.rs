@@ -22,6 +22,7 @@ pub(super) struct PendingRead {
     /// The result must not be older than this. For a linearizable read, it is the newest revision that any client knew when
     /// the read began; for a serializable one, the newest that this client has read in this life of the member.
     pub(super) floor: i64,
+    pub(super) arrived_us: u64,
 }
 
 impl Live {
@@ -45,7 +46,7 @@ impl Live {
     }
 
     pub(super) fn ask_reads_again(&mut self, env: &mut Env) {
-        let request = self.reads.ask_again(self.local(env)).map(|(request, _)| request);
+        let request = self.reads.ask_if_due(self.local(env));
         self.ask_round(request, env);
     }
 
@@ -58,18 +59,17 @@ impl Live {
             return Ok(());
         };
         self.ask_round(next, env);
+        for waiter in &waiters {
+            env.check_round_trips(self.id(), "read", waiter.arrived_us)?;
+        }
         self.confirmed.extend(waiters.into_iter().map(|waiter| (index.0, waiter)));
         self.release_reads(env)
     }
 
-    /// Refuses the reads of the current round: after a change of leader, its answer will not come.
-    pub(super) fn void_reads(&mut self, env: &mut Env) {
-        let now = self.local(env);
-        let Some(Ended { waiters, next }) = self.reads.leader_changed(now) else { return };
-        self.ask_round(next, env);
-        for PendingRead { client, number, .. } in waiters {
-            self.answer(client, number, Answer::Unavailable, env);
-        }
+    pub(super) fn tell_reads_of_leader(&mut self, has_leader: bool, env: &mut Env) {
+        let has_leader = has_leader && env.plant != PlantedBug::ReadsNotPipelined;
+        let request = self.reads.leader_changed(has_leader, self.local(env));
+        self.ask_round(request, env);
     }
 
     /// Answers the confirmed reads whose index is applied.
@@ -90,7 +90,7 @@ impl Live {
 
     /// Answers a read from the applied state, after comparing the result with the model.
     pub(super) fn read_now(&mut self, pending: PendingRead, env: &mut Env) -> Step {
-        let PendingRead { client, number, request, floor } = pending;
+        let PendingRead { client, number, request, floor, .. } = pending;
         let answer = match self.reader.range(&request) {
             Ok(range) => {
                 let response = range.into_response()?;

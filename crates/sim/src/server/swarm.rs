@@ -126,6 +126,8 @@ pub(super) struct Swarm {
     pub(super) backlog_bytes: u64,
     /// The condition, if this is a degraded run.
     pub(super) degraded: Option<Condition>,
+    /// Whether this is a run of [`super::sites`].
+    pub(super) has_sites: bool,
 }
 
 const SECOND_US: u64 = 1_000_000;
@@ -214,6 +216,7 @@ impl Swarm {
             )),
             backlog_bytes: if has_little_memory { 4_000 } else { u64::MAX },
             degraded: None,
+            has_sites: false,
         }
     }
 
@@ -279,6 +282,39 @@ impl Swarm {
             downtime_us: 2 * SECOND_US,
             weights: Fault::ALL.iter().map(weight).collect(),
             mix: [4, 0, 0, 1, 0, 0, 0, 2, 40, 0],
+            ..self
+        }
+    }
+
+    /// Returns parameters with which many leases are renewed or expire while leadership changes: by transfers, which bring the same
+    /// leader back quickly, or else by pauses.
+    pub(super) fn with_contested_leases(self, by_transfers: bool) -> Self {
+        let paused = self.with_paused_leaders();
+        if !by_transfers {
+            return paused;
+        }
+        let weight = |fault: &Fault| u64::from(*fault == Fault::Transfer);
+        Self { fault_us: 200_000, weights: Fault::ALL.iter().map(weight).collect(), ..paused }
+    }
+
+    /// Returns parameters with which three members are 25 to 100 ms apart, and only that delays reads and keep-alives.
+    pub(super) fn with_sites(self, seed: u64) -> Self {
+        let delay_us = Stream::new(seed, "distance").between((25_000, 100_000));
+        Self {
+            founders: 3,
+            chaos_us: 15 * SECOND_US,
+            pre_vote: true,
+            election_ticks: 10,
+            drift_ppm: 0,
+            delay_us: (delay_us, delay_us),
+            loss_ppm: 0,
+            is_ordered: true,
+            node_us: (0, 1_000),
+            watch_us: (0, 1_000),
+            changes_flags: false,
+            mix: [10, 0, 0, 30, 0, 0, 1, 2, 20, 0],
+            weights: vec![0; Fault::ALL.len()],
+            has_sites: true,
             ..self
         }
     }

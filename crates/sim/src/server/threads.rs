@@ -91,6 +91,7 @@ impl Live {
                 }
             }
             Effect::Status(status) => self.status_is(status, env)?,
+            Effect::Authority(authority) => self.set_authority(authority, env)?,
             Effect::Log(work) => self.give_to_log(work, env),
             Effect::Apply(order) => self.give_to_apply(order, env)?,
             Effect::StartThreads(stages) => {
@@ -139,7 +140,7 @@ impl Live {
             {
                 return Err(Stop::Power);
             }
-            Order::Leadership(false) if env.plant == PlantedBug::DeposedLeaderRevokes => {
+            Order::Leadership(None) if env.plant == PlantedBug::DeposedLeaderRevokes => {
                 return Ok(());
             }
             Order::Apply(batch) if env.plant == PlantedBug::DivergentApply && self.id() == 1 => {
@@ -413,11 +414,10 @@ impl Live {
         if before.leader != status.leader {
             if status.leader == NodeId::NONE {
                 env.trace(self.id(), "leaderless", [status.term.0, 0, 0]);
-            } else {
-                self.void_reads(env);
             }
+            self.tell_reads_of_leader(status.leader != NodeId::NONE, env);
         }
-        Ok(())
+        self.acknowledge_renewals(env)
     }
 }
 

@@ -47,7 +47,6 @@ pub(super) struct Witness {
     dropped: BTreeSet<u64>,
     leaders: BTreeMap<u64, u64>,
     votes: BTreeMap<(u64, u64), u64>,
-    newest_leader_term: u64,
     /// The newest revision that any client knows.
     floor: i64,
     leases: Leases,
@@ -72,7 +71,6 @@ impl Witness {
             dropped: BTreeSet::new(),
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
-            newest_leader_term: 0,
             floor: 1,
             leases: Leases::new(drift_ppm, election_ticks),
             seen: Vec::new(),
@@ -235,16 +233,10 @@ impl Witness {
 
     pub(super) fn leads(&mut self, node: u64, term: u64) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(node);
-        self.newest_leader_term = self.newest_leader_term.max(term);
         if leader != node {
             return broken("election safety", format!("n{leader} and n{node} lead term {term}"));
         }
         Ok(())
-    }
-
-    /// Returns whether no other member has become leader in a later term.
-    pub(super) fn has_authority(&self, term: u64) -> bool {
-        term == self.newest_leader_term
     }
 
     /// Checks that a message of a member promises nothing that is not on its disk.
@@ -281,8 +273,15 @@ impl Witness {
 
     // -- Leases.
 
-    pub(super) fn renewed(&mut self, lease: i64, now_us: u64) {
-        self.leases.renewed(lease, now_us);
+    /// Records that a member acknowledges a keep-alive.
+    pub(super) fn renewed(
+        &mut self,
+        node: u64,
+        lease: i64,
+        arrived_us: u64,
+        now_us: u64,
+    ) -> Result<(), Violation> {
+        self.leases.renewed(node, lease, arrived_us, now_us)
     }
 
     pub(super) fn expires(&mut self, name: u64, lease: i64) {

@@ -156,9 +156,11 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
         PlantedBug::WatchOverInstall | PlantedBug::WatchResumesLate => {
             &["watch: every event, once and in order", "watch: honest progress"]
         }
-        PlantedBug::DeposedLeaderRevokes | PlantedBug::ApplyClockLate => {
-            &["leases last their time"]
-        }
+        PlantedBug::ReadsNotPipelined => &["distant members take one round trip"],
+        PlantedBug::DeposedLeaderRevokes
+        | PlantedBug::ApplyClockLate
+        | PlantedBug::AuthorityNeverEnds
+        | PlantedBug::RevokeOutlivesTerm => &["leases last their time"],
         PlantedBug::AppliedTwice => {
             &["the index stands for the data", "equal leases", "equal hashes"]
         }

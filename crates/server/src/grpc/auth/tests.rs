@@ -80,7 +80,11 @@ async fn leader_revokes_a_lease_with_keys_after_a_restart_with_authentication() 
     let revoke = || Op::LeaseRevoke(LeaseRevokeRequest { id: 7 });
     let anonymous = Credentials::default();
     server.raft.propose(Proposal::of_client(&anonymous, revoke())).await.unwrap_err();
-    let revoked = server.raft.propose(Proposal::of_leader(revoke())).await.unwrap();
+    let revoked = server
+        .raft
+        .propose(Proposal::of_leader(server.raft.status.term(), revoke()))
+        .await
+        .unwrap();
     assert_eq!(revoked.revision, 3, "the key is deleted");
     member.stop().await;
 }

@@ -14,8 +14,13 @@ async fn lease_keep_alive_waits_until_a_new_leader_counts_time() {
         .unwrap();
     // The state between the election and the first entry of the new term.
     server.leases.lessor().demote();
-    let first_entry =
-        async { server.leases.lessor().promote(std::time::Duration::ZERO, server.leases.now()) };
+    let first_entry = async {
+        server.leases.lessor().promote(
+            server.raft.status.term().0,
+            Duration::ZERO,
+            server.leases.now(),
+        )
+    };
     let (renewed, ()) = tokio::join!(biased; renew(server, LeaseId(ID)), first_entry);
     assert_eq!(renewed, Ok(Some(100)));
     member.stop().await;
@@ -24,7 +29,7 @@ async fn lease_keep_alive_waits_until_a_new_leader_counts_time() {
 /// Starts a member that has no leader, and pretends that it leads.
 async fn start_as_leader(dir: &std::path::Path) -> crate::member::Member {
     // So long that the member holds no elections, and that no wait ends by its timeout.
-    let election = std::time::Duration::from_secs(3600);
+    let election = Duration::from_secs(3600);
     let config = crate::config::Config { election, ..unconnected::config(dir) };
     let (member, _) = unconnected::start_without_leader(config);
     let server = unconnected::server(&member);
@@ -48,14 +53,9 @@ async fn lease_renewal_stops_waiting_when_leadership_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let member = start_as_leader(dir.path()).await;
     let server = unconnected::server(&member);
-    // First it waits for apply, then for a proof of leadership.
-    for had_paused in [false, true] {
-        set_role(server, raft::Role::Leader);
-        server.raft.status.ticked(had_paused);
-        let depose = async { set_role(server, raft::Role::Follower) };
-        let (renewed, ()) = tokio::join!(biased; renew_as_leader(server, LeaseId(7)), depose);
-        assert_eq!(renewed.unwrap(), LeaseLookup::NotPrimary);
-    }
+    let depose = async { set_role(server, raft::Role::Follower) };
+    let (renewed, ()) = tokio::join!(biased; renew_as_leader(server, LeaseId(7)), depose);
+    assert_eq!(renewed.unwrap(), LeaseLookup::NotPrimary);
     member.stop().await;
 }
 
@@ -106,9 +106,66 @@ async fn lease_time_to_live_waits_until_a_new_leader_has_applied_the_grant() {
     let request = LeaseTimeToLiveRequest { id: 7, keys: false };
     let catch_up = async {
         server.raft.propose(grant_proposal(7)).await.unwrap();
-        server.leases.lessor().promote(std::time::Duration::ZERO, server.leases.now());
+        server.leases.lessor().promote(
+            server.raft.status.term().0,
+            Duration::ZERO,
+            server.leases.now(),
+        );
     };
     let (found, ()) = tokio::join!(biased; time_to_live(server, request), catch_up);
     assert_eq!(found.unwrap().unwrap().granted_ttl, 100);
+    member.stop().await;
+}
+
+/// Starts a single member with lease 7.
+async fn start_with_lease(config: crate::config::Config, ttl: i64) -> crate::member::Member {
+    let (member, _) = unconnected::start(config).await;
+    let grant = Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl });
+    unconnected::server(&member).raft.propose(grant.into()).await.unwrap();
+    // After this the node loop has no new authority to report.
+    unconnected::server(&member).raft.followers().await.unwrap();
+    member
+}
+
+#[tokio::test]
+async fn keep_alive_is_acknowledged_only_under_a_confirmed_leadership_of_its_term() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = start_with_lease(unconnected::config(dir.path()), 100).await;
+    let server = unconnected::server(&member);
+    let status = &server.raft.status;
+    let term = status.term();
+    for (confirmed, expected) in
+        [(term, LeaseLookup::Found(100)), (term.next(), LeaseLookup::NotPrimary)]
+    {
+        status.set_authority(stages::Authority { term, until: Duration::ZERO });
+        let mut renewal = std::pin::pin!(renew_as_leader(server, LeaseId(7)));
+        assert!(timeout(Duration::from_millis(20), &mut renewal).await.is_err());
+        status.set_authority(stages::Authority { term: confirmed, until: Duration::MAX });
+        assert_eq!(renewal.await, Ok(expected));
+    }
+    member.stop().await;
+}
+
+#[tokio::test]
+async fn keep_alive_fails_in_time_for_the_client_to_try_another_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let (heartbeat, election) = (Duration::from_millis(10), Duration::from_millis(100));
+    let config = crate::config::Config { heartbeat, election, ..unconnected::config(dir.path()) };
+    let member = start_with_lease(config, 3).await;
+    let server = unconnected::server(&member);
+    set_role(server, raft::Role::Follower);
+    // At the request timeout, the error would be that of the forwarding.
+    assert_eq!(renew(server, LeaseId(7)).await, Err(LeaseError::Timeout));
+    member.stop().await;
+}
+
+#[tokio::test]
+async fn revocation_that_was_decided_in_an_earlier_term_is_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = start_with_lease(unconnected::config(dir.path()), 100).await;
+    let server = unconnected::server(&member);
+    let earlier = raft::Term(server.raft.status.term().0 - 1);
+    assert_eq!(revoke_expired(server, earlier, LeaseId(7)).await, Err(Refusal::Dropped));
+    assert_eq!(list(server), [LeaseId(7)]);
     member.stop().await;
 }

@@ -1,6 +1,6 @@
 //! The leases after each entry, and the earliest time at which each lease may expire.
 //!
-//! A lease lasts for its TTL from its grant, and from each renewal by a leader that had no successor yet. How long that is
+//! A lease lasts for its TTL from its grant, and from the arrival of each keep-alive that any member has acknowledged. How long that is
 //! in virtual time depends on the fastest possible clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +28,8 @@ pub(super) struct Leases {
     changes: Vec<(u64, i64, bool)>,
     /// Ids of the revocations that members proposed because a lease had expired.
     expiries: BTreeSet<u64>,
+    /// When leases were revoked for that reason, and their shortest TTLs in virtual time.
+    expired: BTreeMap<i64, (u64, u64)>,
 }
 
 impl Leases {
@@ -39,6 +41,7 @@ impl Leases {
             live: BTreeMap::new(),
             changes: Vec::new(),
             expiries: BTreeSet::new(),
+            expired: BTreeMap::new(),
         }
     }
 
@@ -59,9 +62,24 @@ impl Leases {
         self.changes.push((index, id, true));
     }
 
-    pub(super) fn renewed(&mut self, id: i64, now_us: u64) {
+    pub(super) fn renewed(
+        &mut self,
+        node: u64,
+        id: i64,
+        arrived_us: u64,
+        now_us: u64,
+    ) -> Result<(), Violation> {
         if let Some(lease) = self.live.get_mut(&id) {
-            lease.counted_from_us = lease.counted_from_us.max(now_us);
+            lease.counted_from_us = lease.counted_from_us.max(arrived_us);
+        }
+        match self.expired.get(&id) {
+            Some(&(expired_us, lasts_us)) if expired_us + 1 < arrived_us + lasts_us => {
+                let detail = format!(
+                    "n{node} renews lease {id} at {now_us} us, which expired at {expired_us} us"
+                );
+                broken("leases last their time", detail)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -91,6 +109,7 @@ impl Leases {
             );
             return broken("leases last their time", detail);
         }
+        self.expired.insert(id, (now_us, lasts_us));
         Ok(true)
     }
 
