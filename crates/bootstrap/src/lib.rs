@@ -11,7 +11,7 @@
 //!
 //! After a restart, most entries of a long log are in the database already. They are checked, but only those that change the cluster
 //! are kept, and applied again by the state machine: it starts from a raft snapshot, whose members may be older. Raft starts after
-//! these entries, as if there were a raft snapshot, and has the last ones in memory for followers that lag behind.
+//! these entries, as if there were a raft snapshot, and has the last ones in memory. Followers that lag behind get the others from the WAL.
 //!
 //! The caller passes in directories, versions and seeds, so the server and the simulator open a member with the same code.
 //! This crate does not log: [`Origin`] has the details for the caller's log.
@@ -64,7 +64,7 @@ use machine::{Committed, Machine, Version};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
 use proto::{raftpb, walpb};
-use raft::{LogIndex, NodeId, Peer, SharedTrace, Term};
+use raft::{EntryId, LogIndex, NodeId, Peer, SharedTrace, Term};
 use replica::{Replica, Setup};
 use vfs::Dir;
 use wal::{AppliedEntries, Batch, Wal};
@@ -296,13 +296,30 @@ fn restart(
     options: &Options,
     mut database: Option<Database>,
 ) -> Result<Prepared, Error> {
+    let needs_no_file = database.as_ref().is_some_and(|(writer, _)| {
+        let stored = version::read_versions(writer, &raftpb::Snapshot::default(), &[]);
+        let version = stored.and_then(|stored| {
+            version::choose(stored, options.asked_version, options.machine.version)
+        });
+        // `assemble` reports the error.
+        version.is_ok_and(Version::starts_without_snap_files)
+    });
     // Only the whole log tells which snapshots are valid. Without snapshots, it is read once, below.
-    let valid = match wal::snap::names(&dirs.snap)?.is_empty() {
+    let valid = match wal::snap::names(&dirs.snap)?.is_empty() && !needs_no_file {
         true => Vec::new(),
         false => wal::valid_snapshots(&dirs.wal_parent, &dirs.wal_name)?,
     };
     let newest = wal::snap::find_newest(&dirs.snap, &valid)?;
-    let snapshot = newest.loaded.map(|loaded| loaded.snapshot).unwrap_or_default();
+    let mut snapshot = newest.loaded.map(|loaded| loaded.snapshot).unwrap_or_default();
+    if needs_no_file
+        && let Some(walpb::Snapshot { index, term, conf_state: Some(conf_state) }) =
+            valid.into_iter().max_by_key(|record| record.index)
+        && index > snapshot.metadata.index
+    {
+        // Without a document, the state machine reads the members from the database.
+        let metadata = raftpb::SnapshotMetadata { conf_state, index, term };
+        snapshot = raftpb::Snapshot { data: None, metadata };
+    }
     let index = snapshot.metadata.index;
     let database_missing = || Error::DatabaseMissing { path: dirs.snap.path().to_owned() };
     // A copy from an old `etcdctl backup` has a raft snapshot, but no database. Its entries are checked below.
@@ -449,7 +466,11 @@ fn restart(
         raft_snapshot.metadata.index = LogIndex(last.index);
         raft_snapshot.metadata.term = Term(last.term);
     }
+    let id = |term, index| EntryId { term: Term(term), index: LogIndex(index) };
+    let of_terms = replayed.chunk_by(|a, b| a.term == b.term).filter_map(<[_]>::last);
+    let evicted = of_terms.map(|last| id(last.term, last.index));
     let setup = Setup {
+        evicted: [id(snapshot.metadata.term, index)].into_iter().chain(evicted).collect(),
         applied: raft_snapshot.metadata.index,
         snapshot: raft_snapshot,
         hard_state,
@@ -552,6 +573,7 @@ fn setup(options: &Options, member_id: u64) -> Setup {
         entries: Vec::new(),
         applied: LogIndex::ZERO,
         bootstrap: Vec::new(),
+        evicted: Vec::new(),
         omits_bootstrap_ids: options
             .asked_version
             .unwrap_or(options.machine.version)

@@ -172,6 +172,7 @@ pub(crate) fn carry_out(member: &mut Member, effect: Effect, effects: &mut Vec<E
         }
         Effect::Send(_) | Effect::ConfState(Ok(_)) | Effect::Status(_) => {}
         effect @ (Effect::SendSnapshot(_)
+        | Effect::Fetch(_)
         | Effect::Install(_)
         | Effect::ConfState(Err(_))
         | Effect::ReadReady { .. }

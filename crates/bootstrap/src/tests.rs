@@ -206,6 +206,12 @@ fn answer_to_follower(member: &mut Member, index: u64) -> Body {
                     messages
                 } else if let Effect::SendSnapshot(message) = effect {
                     vec![message]
+                } else if let Effect::Fetch(fetch) = effect {
+                    let range = (fetch.first.0, fetch.last.index.0);
+                    let read = member.wal.entry_reader().read(range, fetch.last.term.0, 1).unwrap();
+                    let entries = read.into_iter().map(raft::codec::entry_from_proto);
+                    inputs.push_back(Input::Fetched(fetch, entries.map(Result::unwrap).collect()));
+                    continue;
                 } else {
                     carry_out(member, effect, &mut effects);
                     continue;
@@ -261,7 +267,7 @@ fn restart_keeps_only_log_entries_that_followers_may_need() {
     let open = || open(dirs(&disk), &options).unwrap();
     let mut member = open();
     let replayed = member.machine.applied();
-    assert!((42..70).contains(&replayed), "{replayed}");
+    assert!((42..78).contains(&replayed), "{replayed}");
     assert_eq!(member.snapshot_index, 0, "the next raft snapshot is due as before");
     assert_eq!(member.machine.conf_state().learners, [77]);
     assert_eq!(member.replica.conf_state().learners, [NodeId(77)]);
@@ -274,8 +280,10 @@ fn restart_keeps_only_log_entries_that_followers_may_need() {
     assert_eq!(entries[0].data, large(replayed + 1).data.unwrap());
     assert_eq!(member.machine.applied(), 79, "raft hands out the committed entries after them");
     drop(member);
-    let answer = answer_to_follower(&mut open(), replayed - 1);
-    assert!(matches!(answer, Body::Snapshot(_)), "{answer:?}");
+    let Body::Append { entries, .. } = answer_to_follower(&mut open(), 9) else {
+        panic!("the WAL has the older entries")
+    };
+    assert_eq!(entries[0].data, large(10).data.unwrap());
 }
 
 #[test]

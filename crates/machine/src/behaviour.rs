@@ -63,6 +63,8 @@ behaviours! {
     has_v3_cluster_requests: 5..,
     /// The ConfChanges that add the members of a new cluster are encoded without their ID of zero.
     omits_bootstrap_ids: 7..,
+    /// A member starts from the newest snapshot record in the WAL and the members in its database, even if there is no `.snap` file.
+    starts_without_snap_files: 7..,
     /// `--snapshot-count` defaults to 10,000 instead of 100,000.
     has_low_snapshot_count: 6..,
 

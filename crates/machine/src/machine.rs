@@ -254,6 +254,12 @@ impl Machine {
         self.options.version
     }
 
+    /// Returns the id of this member.
+    #[must_use]
+    pub fn member_id(&self) -> u64 {
+        self.options.member_id
+    }
+
     /// Returns the index of the last entry applied.
     #[must_use]
     pub fn applied(&self) -> u64 {

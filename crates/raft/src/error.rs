@@ -56,6 +56,12 @@ pub enum StorageError {
     /// The index lies before the first entry that is kept.
     #[error("requested index is unavailable due to compaction")]
     Compacted,
+    /// The entry belongs to the log, but only the driver can read it. See [`crate::Fetch`].
+    #[error("requested entry is not in memory")]
+    Evicted {
+        /// The last entry of the same term that is not in memory.
+        last: crate::EntryId,
+    },
     /// The index lies beyond the last entry.
     #[error("requested entry at index is unavailable")]
     Unavailable,

@@ -150,7 +150,7 @@ pub use error::{
 };
 pub use message::{Body, Message, MessageKind, Rejection, VoteRequest};
 pub use progress::{Progress, ProgressState};
-pub use ready::{Append, Appended, Applied, Apply, Ready, SelfAck, Stable};
+pub use ready::{Append, Appended, Applied, Apply, Fetch, Ready, SelfAck, Stable};
 pub use rng::{Rng, SplitMix64};
 pub use storage::{MemoryStorage, Storage};
 pub use trace::{Level, SharedTrace, Silent, Trace};

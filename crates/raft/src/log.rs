@@ -146,7 +146,9 @@ impl<S: Storage> RaftLog<S> {
             let cut = high.min(offset);
             match self.storage.entries(low, cut, max_bytes, &mut entries) {
                 Ok(()) => {}
-                Err(StorageError::Compacted) => return Err(StorageError::Compacted),
+                Err(error @ (StorageError::Compacted | StorageError::Evicted { .. })) => {
+                    return Err(error);
+                }
                 Err(error) => panic!("entries[{low}:{cut}) not available from storage: {error}"),
             }
             if entries.len() < cut.since(low) || high <= offset {

@@ -63,6 +63,8 @@ pub struct Progress {
     pub append_paused: bool,
     /// A heartbeat response has caused an append in this heartbeat interval.
     pub(crate) was_probed: bool,
+    /// The first of the evicted entries that the driver is reading for the follower.
+    pub(crate) fetching: Option<LogIndex>,
     /// Thrifty replication: when the follower must get the entries and the commit index that the leader has deferred.
     pub(crate) deferred_until: Option<Duration>,
     /// Thrifty replication: the first entry after the follower's last read index request. The follower is not deferred until that entry
@@ -90,6 +92,7 @@ impl Progress {
             recent_active: false,
             append_paused: false,
             was_probed: false,
+            fetching: None,
             deferred_until: None,
             after_last_read: LogIndex::ZERO,
             proposed: LogIndex::ZERO,
@@ -105,6 +108,12 @@ impl Progress {
             ProgressState::Probe | ProgressState::Replicate => self.append_paused,
             ProgressState::Snapshot => true,
         }
+    }
+
+    /// Returns whether an append may have entries. While the window is full, only an empty append may be sent, as a probe: if all appends
+    /// in flight were lost, the response to the probe is what empties the window.
+    pub(crate) fn has_room(&self) -> bool {
+        self.state != ProgressState::Replicate || !self.inflights.is_full()
     }
 
     /// Returns the entry after which replication to the follower continues. As long as the leader keeps the entries

@@ -1,7 +1,9 @@
 //! The work that the core hands to its driver: messages, writes, and entries to apply.
 
 use crate::message::Message;
-use crate::types::{Entry, EntryId, HardState, LogIndex, ReadState, Snapshot, SoftState, Term};
+use crate::types::{
+    Entry, EntryId, HardState, LogIndex, NodeId, ReadState, Snapshot, SoftState, Term,
+};
 
 /// Work for the driver, taken with [`Core::ready`](crate::Core::ready).
 ///
@@ -23,6 +25,8 @@ pub struct Ready {
     pub append: Option<Append>,
     /// Committed entries for the state machine.
     pub apply: Option<Apply>,
+    /// Entries to read from the disk.
+    pub fetches: Vec<Fetch>,
 }
 
 impl Ready {
@@ -33,7 +37,23 @@ impl Ready {
             && self.messages.is_empty()
             && self.append.is_none()
             && self.apply.is_none()
+            && self.fetches.is_empty()
     }
+}
+
+/// A request to read [evicted](crate::MemoryStorage::evict) entries that a follower lacks.
+///
+/// The entries are committed, and all have one term. Return it with [`Core::fetched`](crate::Core::fetched), also after a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fetch {
+    /// The follower.
+    pub to: NodeId,
+    /// The first entry to read.
+    pub first: LogIndex,
+    /// The last entry that may be read.
+    pub last: EntryId,
+    /// The size after which no further entry should be read.
+    pub max_bytes: u64,
 }
 
 /// A write to the log.

@@ -1,7 +1,14 @@
 //! The stable log as the core sees it.
 //!
-//! The core only reads. Its driver writes, after the disk did, and before it confirms the write to the core. Like etcd,
-//! production keeps the recent log in memory ([`MemoryStorage`]) and reads the disk only at start.
+//! The core only reads. Its driver writes, after the disk did, and before it confirms the write to the core. Production keeps the
+//! recent entries in memory ([`MemoryStorage`]), and only the terms of older ones. The driver reads those from the disk when a
+//! follower needs them.
+//!
+//! ```text
+//!    compacted   │   evicted: only the terms   │   in memory
+//!  ──────────────┼─────────────────────────────┼──────────────────► log
+//!          first_index                  first_in_memory
+//! ```
 
 use std::collections::VecDeque;
 
@@ -25,7 +32,8 @@ pub trait Storage {
     /// stay within `max_bytes`.
     ///
     /// # Errors
-    /// [`StorageError::Compacted`] if `low` is compacted, [`StorageError::Unavailable`] if the range ends beyond the last entry.
+    /// [`StorageError::Compacted`] if `low` is compacted, [`StorageError::Evicted`] if it is applied and not in memory,
+    /// [`StorageError::Unavailable`] if the range ends beyond the last entry.
     fn entries(
         &self,
         low: LogIndex,
@@ -40,7 +48,7 @@ pub trait Storage {
     /// [`StorageError::Compacted`] before that place, [`StorageError::Unavailable`] beyond the last entry.
     fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
 
-    /// Returns the first index that [`Storage::entries`] can give.
+    /// Returns the first index that is not compacted.
     fn first_index(&self) -> LogIndex;
 
     /// Returns the index of the last entry.
@@ -59,7 +67,11 @@ pub trait Storage {
 pub struct MemoryStorage {
     hard_state: HardState,
     snapshot: Snapshot,
-    /// The place before the first of `entries`.
+    /// The last compacted entry.
+    compacted: EntryId,
+    /// The last entry of each term among the evicted entries, which follow `compacted`.
+    evicted: VecDeque<EntryId>,
+    /// The place before the first of `entries`: the last evicted entry, or else `compacted`.
     before: EntryId,
     /// Consecutive entries after `before`.
     entries: VecDeque<Entry>,
@@ -79,6 +91,8 @@ impl MemoryStorage {
         Self {
             hard_state: HardState::default(),
             snapshot: Snapshot::default(),
+            compacted: EntryId::ZERO,
+            evicted: VecDeque::new(),
             before: EntryId::ZERO,
             entries: VecDeque::new(),
             size_bytes: 0,
@@ -95,8 +109,13 @@ impl MemoryStorage {
         self.size_bytes
     }
 
-    /// Returns the last entry to compact so that the remaining ones take at most `bytes`, but never an entry after
-    /// `up_to`. Takes time only for the entries to compact.
+    /// Returns the first entry that is in memory, or would be.
+    pub fn first_in_memory(&self) -> LogIndex {
+        self.before.index.next()
+    }
+
+    /// Returns the last entry to evict so that the remaining ones take at most `bytes`, but never an entry after
+    /// `up_to`. Takes time only for the entries to evict.
     pub fn excess(&self, bytes: u64, up_to: LogIndex) -> LogIndex {
         let mut kept = self.size_bytes;
         let too_many = self.entries.iter().take_while(|entry| {
@@ -127,7 +146,8 @@ impl MemoryStorage {
         if index != LogIndex::ZERO && index >= snapshot.metadata.index {
             return Err(StorageError::SnapshotOutOfDate);
         }
-        self.before = snapshot.metadata.id();
+        (self.compacted, self.before) = (snapshot.metadata.id(), snapshot.metadata.id());
+        self.evicted.clear();
         self.entries.clear();
         self.size_bytes = 0;
         self.snapshot = snapshot;
@@ -158,17 +178,44 @@ impl MemoryStorage {
         Ok(&self.snapshot)
     }
 
-    /// Removes all entries up to and including `index`.
+    /// Extends the log backwards by evicted entries, after a snapshot was applied at start. `ids` has the place before the first of them,
+    /// and then at least the last entry of each term, in order. It must end with the snapshot's last entry.
+    pub fn restore_evicted(&mut self, ids: impl IntoIterator<Item = EntryId>) {
+        let mut ids = ids.into_iter();
+        let Some(compacted) = ids.next() else { return };
+        self.compacted = compacted;
+        ids.for_each(|id| note_evicted(&mut self.evicted, id));
+        let last = self.evicted.back().unwrap_or(&self.compacted);
+        assert_eq!(*last, self.before, "evicted entries must continue to those in memory");
+    }
+
+    /// Removes all entries up to and including `index` from the log.
     ///
     /// # Errors
     /// [`StorageError::Compacted`] if they are removed already, [`StorageError::Unavailable`] beyond the log.
     pub fn compact(&mut self, index: LogIndex) -> Result<(), StorageError> {
-        if index <= self.before.index {
+        if index <= self.compacted.index {
             return Err(StorageError::Compacted);
         }
+        self.evict(index)?;
+        self.compacted = EntryId { term: self.term(index)?, index };
+        self.evicted.retain(|last| last.index > index);
+        Ok(())
+    }
+
+    /// Removes all entries up to and including `index` from memory, but not from the log. They must be applied.
+    ///
+    /// # Errors
+    /// [`StorageError::Unavailable`] beyond the log.
+    pub fn evict(&mut self, index: LogIndex) -> Result<(), StorageError> {
+        if index <= self.before.index {
+            return Ok(());
+        }
         let term = self.term(index)?;
-        let forgotten = self.entries.drain(..index.since(self.before.index));
-        self.size_bytes -= forgotten.map(|entry| entry_bytes(&entry)).sum::<u64>();
+        for entry in self.entries.drain(..index.since(self.before.index)) {
+            self.size_bytes -= entry_bytes(&entry);
+            note_evicted(&mut self.evicted, entry.id());
+        }
         // Compactions are rare and remove many entries, so release the memory that a burst has left.
         if self.entries.capacity() > 4 * self.entries.len().max(1024) {
             self.entries.shrink_to(2 * self.entries.len());
@@ -177,7 +224,13 @@ impl MemoryStorage {
         Ok(())
     }
 
-    /// Appends entries, replacing those that they overlap. Entries that are compacted already are skipped.
+    /// Returns the last evicted entry with the same term as the one at `index`, if that is evicted.
+    fn last_evicted_of_term(&self, index: LogIndex) -> Option<EntryId> {
+        let place = self.evicted.partition_point(|last| last.index < index);
+        self.evicted.get(place).copied().filter(|_| index > self.compacted.index)
+    }
+
+    /// Appends entries, replacing those that they overlap. Entries that are compacted or evicted already are skipped.
     ///
     /// # Panics
     /// Panics if there is a gap between the log and the entries: the driver lost a write.
@@ -199,6 +252,11 @@ impl MemoryStorage {
             self.entries.push_back(entry);
         }
     }
+}
+
+fn note_evicted(evicted: &mut VecDeque<EntryId>, id: EntryId) {
+    evicted.pop_back_if(|last| last.term == id.term);
+    evicted.push_back(id);
 }
 
 /// Memory that an entry takes besides its data, in bytes: the entry itself (56), the header that all copies of its
@@ -223,7 +281,10 @@ impl Storage for MemoryStorage {
         into: &mut Vec<Entry>,
     ) -> Result<(), StorageError> {
         if low <= self.before.index {
-            return Err(StorageError::Compacted);
+            let evicted = self.last_evicted_of_term(low);
+            return Err(
+                evicted.map_or(StorageError::Compacted, |last| StorageError::Evicted { last })
+            );
         }
         if high > self.last_index().next() {
             return Err(StorageError::Unavailable);
@@ -236,18 +297,19 @@ impl Storage for MemoryStorage {
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        if index < self.before.index {
-            return Err(StorageError::Compacted);
+        if index == self.compacted.index {
+            return Ok(self.compacted.term);
         }
-        if index == self.before.index {
-            return Ok(self.before.term);
+        if index <= self.before.index {
+            let last = self.last_evicted_of_term(index);
+            return last.map(|last| last.term).ok_or(StorageError::Compacted);
         }
         let place = index.since(self.before.index) - 1;
         self.entries.get(place).map(|entry| entry.term).ok_or(StorageError::Unavailable)
     }
 
     fn first_index(&self) -> LogIndex {
-        self.before.index.next()
+        self.compacted.index.next()
     }
 
     fn last_index(&self) -> LogIndex {

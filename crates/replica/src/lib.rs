@@ -20,7 +20,7 @@
 //!   once (Raft thesis, section 10.2.1);
 //! - a request that this member proposed reaches the state machine without being decoded again, but only if the committed entry
 //!   has the index and term under which it was proposed;
-//! - a leader keeps the entries that its followers still need, as far as memory allows (`retention`);
+//! - a leader keeps the entries that its followers still need, in memory or in the WAL (`retention`);
 //! - the log in memory stays within [`Limits`] while the WAL or the state machine hangs, if the caller asks [`Replica::is_full`];
 //! - [`Status::reads_locally`] is set only while a read of the applied state is linearizable without contacting other members.
 
@@ -36,7 +36,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::InternalRaftRequest;
 use raft::{
     Append, Applied, Body, ConfChange, ConfChangeError, ConfChangeV2, ConfState, Config,
-    ConfigError, Core, Entry, EntryId, HardState, Level, LogIndex, MemoryStorage, Message, NodeId,
+    ConfigError, Core, Entry, EntryId, Fetch, HardState, LogIndex, MemoryStorage, Message, NodeId,
     Peer, Ready, Role, SharedTrace, Snapshot, SplitMix64, StepError, Storage as _, Term,
 };
 
@@ -52,6 +52,8 @@ pub struct Setup {
     pub snapshot: Snapshot,
     /// Term, vote and commit index of the log.
     pub hard_state: HardState,
+    /// The entries up to the snapshot that can be read from the WAL, as [`MemoryStorage::restore_evicted`] takes them.
+    pub evicted: Vec<EntryId>,
     /// The log's entries after the snapshot.
     pub entries: Vec<Entry>,
     /// Entries up to this one are not handed out to the state machine again: it has applied them.
@@ -66,7 +68,7 @@ pub struct Setup {
     pub pre_vote: bool,
     /// Seed for the random part of the election timeout. Must be different for each member.
     pub seed: u64,
-    /// Receives the log lines of the raft core and of the replica.
+    /// Receives the log lines of the raft core.
     pub trace: SharedTrace,
 }
 
@@ -145,6 +147,8 @@ pub enum Input {
     Quarantine,
     /// A message to that member was lost.
     Unreachable(NodeId),
+    /// The entries of an [`Effect::Fetch`], or none if they cannot be read. Comes once for each.
+    Fetched(Fetch, Vec<Entry>),
     /// The message for an [`Effect::SendSnapshot`] is complete. Report it before [`Input::SnapshotSent`]; otherwise this member
     /// keeps more entries for the receiver than necessary.
     SnapshotMade {
@@ -170,6 +174,8 @@ pub enum Effect {
     /// Send the database to a member that needs compacted entries. The caller first replaces the snapshot in the message by the
     /// metadata and the membership document of the state that it sends. Report the end with [`Input::SnapshotSent`].
     SendSnapshot(Message),
+    /// Read entries from the WAL, and return them with [`Input::Fetched`].
+    Fetch(Fetch),
     /// Replace the content of the state machine by that of a received snapshot, before applying later entries. The log already
     /// has a durable record of the snapshot.
     Install(Snapshot),
@@ -257,7 +263,6 @@ pub struct Replica {
     limits: Limits,
     /// Memory of the writes that were handed out and are not durable yet.
     unwritten_bytes: u64,
-    trace: SharedTrace,
     /// Commit index when this member began to lead as the only member. `None` while there are others, or while it does not lead.
     sole_member_since: Option<LogIndex>,
 }
@@ -275,13 +280,14 @@ impl Replica {
                 .apply_snapshot(setup.snapshot)
                 .map_err(|_| ConfigError::Bootstrap("snapshot is out of date"))?;
         }
+        storage.restore_evicted(setup.evicted);
         storage.set_hard_state(setup.hard_state);
         storage.append(setup.entries);
         let mut config = Config::new(setup.id, Box::new(SplitMix64::new(setup.seed)));
         config.election_ticks = setup.election_ticks;
         config.pre_vote = setup.pre_vote;
         config.applied = setup.applied;
-        config.trace = Arc::clone(&setup.trace);
+        config.trace = setup.trace;
         let limits = Limits::DEFAULT;
         config.max_applying_bytes = limits.applying_bytes;
         config.max_inflight_bytes = limits.inflight_bytes();
@@ -299,7 +305,6 @@ impl Replica {
             retention: Retention::new(setup.election_ticks),
             limits,
             unwritten_bytes: 0,
-            trace: setup.trace,
             sole_member_since: None,
         })
     }
@@ -372,6 +377,7 @@ impl Replica {
             Input::DiskStalled(is_stalled) => self.core.set_disk_stalled(is_stalled),
             Input::Quarantine => self.core.quarantine(),
             Input::Unreachable(id) => self.core.report_unreachable(id),
+            Input::Fetched(fetch, entries) => self.fetched(fetch, entries),
             Input::SnapshotMade { to, index } => self.core.snapshot_made(to, index),
             Input::SnapshotSent { to, is_taken } => self.snapshot_sent(to, is_taken),
         }
@@ -470,6 +476,12 @@ impl Replica {
         self.core.progress().filter(is_fit).map(|(id, _)| id).collect()
     }
 
+    /// Returns the entry after which the WAL should keep all entries, because a follower lacks them.
+    #[must_use]
+    pub fn needed_after(&self) -> Option<LogIndex> {
+        self.retention.needed_after(&self.core)
+    }
+
     /// Returns whether this member leads, and that one has not acknowledged all its entries.
     #[must_use]
     pub fn lacks_entries(&self, member: NodeId) -> bool {
@@ -547,7 +559,7 @@ impl Replica {
 
     fn snapshot_sent(&mut self, to: NodeId, is_taken: bool) {
         if is_taken {
-            self.retention.database_taken(to);
+            self.retention.catches_up(to);
         }
         if let Some(others) = self.transfers.remove(&to).and_then(|count| count.checked_sub(1))
             && others > 0
@@ -560,35 +572,37 @@ impl Replica {
         self.core.report_snapshot(to, is_taken);
     }
 
-    /// Removes the entries that [`Retention`] does not keep from memory.
+    fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
+        if entries.is_empty() {
+            // Fails if the entry was compacted meanwhile, which has the same effect.
+            let _ = self.core.storage_mut().compact(fetch.first);
+        } else {
+            self.retention.catches_up(fetch.to);
+        }
+        self.core.fetched(fetch, entries);
+    }
+
+    /// Removes the entries that [`Retention`] does not keep.
     fn compact_log(&mut self) {
-        let Some(LogCompaction { last, abandoned, limit_bytes }) =
+        let Some(LogCompaction { compact, evict }) =
             self.retention.due_compaction(&self.core, &self.limits)
         else {
             return;
         };
-        if self.trace.enabled(Level::Warn) {
-            for follower in abandoned {
-                let text = format_args!(
-                    "{} compacted log up to {last}, because it took more than {} bytes of memory; \
-                     {follower} lacks entries before that and will need a snapshot",
-                    self.core.id(),
-                    limit_bytes
-                );
-                self.trace.line(Level::Warn, text);
-            }
-        }
         let (applied, conf_state) = (self.core.applied_index(), self.core.conf_state());
         let storage = self.core.storage_mut();
-        if storage.snapshot_index() < last {
+        if storage.snapshot_index() < evict {
             // The log needs a snapshot that covers the removed entries. Its data is added when it is sent.
             let _ = storage.create_snapshot(applied, Some(conf_state), Bytes::new());
         }
-        let _ = storage.compact(last);
+        // One of the two may have nothing to remove.
+        let _ = storage.evict(evict);
+        let _ = storage.compact(compact);
     }
 
     fn carry_out(&mut self, ready: Ready, effects: &mut Vec<Effect>) {
-        let Ready { soft_state: _, read_states, messages, append, apply } = ready;
+        let Ready { soft_state: _, read_states, messages, append, apply, fetches } = ready;
+        effects.extend(fetches.into_iter().map(Effect::Fetch));
         for message in &messages {
             if matches!(message.body, Body::Snapshot(_)) {
                 // The snapshot is made later, from the state at that time. It includes at least the entries applied now.

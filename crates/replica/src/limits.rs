@@ -28,13 +28,12 @@ pub struct Limits {
     pub applying_bytes: u64,
     /// Applied entries that no follower lacks. etcd compacts only after a raft snapshot, so large values fill its memory.
     pub spare_bytes: u64,
-    /// All entries, including those that followers lack. Must be larger than `spare_bytes`.
+    /// All entries, including those that followers lack; older ones are read from the WAL. Must be larger than `spare_bytes`.
     pub needed_bytes: u64,
 }
 
 impl Limits {
-    /// The limits of a member with plenty of memory. If the transfer of a database takes a minute, its receiver can still catch up
-    /// while clients write 4 MiB per second.
+    /// The limits of a member with plenty of memory.
     pub const DEFAULT: Self = Self {
         proposed_bytes: 64 * MIB,
         applying_bytes: 24 * MIB,
@@ -47,13 +46,6 @@ impl Limits {
     #[must_use]
     pub const fn restart_bytes(&self) -> u64 {
         self.spare_bytes / 4 * 3
-    }
-
-    /// All entries, while a follower gets the database. This is more than `needed_bytes`: if the leader drops the entries that are written
-    /// during the transfer, the follower needs another database, and never catches up.
-    #[must_use]
-    pub fn snapshot_bytes(&self) -> u64 {
-        self.needed_bytes.saturating_mul(4).min(Self::DEFAULT.needed_bytes).max(self.needed_bytes)
     }
 
     /// Proposals that may wait at a leader. Other members may have higher limits, and members of etcd have none.

@@ -1,4 +1,4 @@
-//! Decides which log entries stay in memory, and for which followers.
+//! Decides which entries stay in the raft log, for which followers, and which of them stay in memory.
 //!
 //! If a follower needs an entry that the leader has compacted, the leader sends it the whole database. That takes seconds or
 //! minutes, while clients continue to write. The leader must therefore keep the entries after the state that it sends.
@@ -13,17 +13,20 @@
 //!
 //! The leader keeps the entries that a follower lacks
 //! - while it sends the database to the follower;
-//! - for [`RESTART_TIMEOUTS`] after the follower has received it, so that the follower has time to restart;
+//! - for [`RESTART_TIMEOUTS`] after the follower has received it, so that the follower has time to restart, and after it was sent
+//!   entries from the WAL, because a link that is saturated delays its responses;
 //! - and as long as it hears from the follower, whatever made the follower fall behind.
 //!
 //! If several followers lack entries, the one that is furthest behind decides. A transfer that fails ends the first case: the
 //! follower needs another database, and the entries after that one. Nothing is kept for a follower that was removed or whose next
 //! entry is already compacted, and nothing for any follower when leadership ends.
 //!
+//! Memory is only a cache. Entries beyond its limits are evicted, and read from the WAL for a follower that needs them. The WAL keeps
+//! them as far as its disk allows ([`Retention::needed_after`]).
+//!
 //! Invariants
-//! - entries that are not applied are never compacted;
-//! - applied entries take at most [`Limits::needed_bytes`], even if followers lack more. While a follower gets the database or
-//!   restarts with it, they may take [`Limits::snapshot_bytes`].
+//! - entries that are not applied are never compacted or evicted;
+//! - applied entries take at most [`Limits::needed_bytes`] of memory, even if followers lack more.
 //!
 //! Upstream: `snapshot` in server/etcdserver/server.go (3.6), which compacts nothing while it sends a database, and for 30 s
 //! after that. Differs: considers which entries each follower lacks, and limits the memory.
@@ -47,18 +50,15 @@ pub(crate) struct Retention {
     compactable: LogIndex,
     /// Tick until which entries are kept for each follower, even if it is silent.
     kept_until: BTreeMap<NodeId, u64>,
-    /// Tick until which a follower may still be restarting with a database.
-    restarting_until: u64,
 }
 
-/// Log entries to remove from memory.
+/// Log entries to remove.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LogCompaction {
-    /// The last of them.
-    pub(crate) last: LogIndex,
-    /// Followers that lack some of them and will need the database, because `limit_bytes` was exceeded.
-    pub(crate) abandoned: Vec<NodeId>,
-    pub(crate) limit_bytes: u64,
+    /// The last entry to remove from the log.
+    pub(crate) compact: LogIndex,
+    /// The last entry to remove from memory. Not before `compact`.
+    pub(crate) evict: LogIndex,
 }
 
 impl Retention {
@@ -68,7 +68,6 @@ impl Retention {
             election_ticks: u64::from(election_ticks),
             compactable: LogIndex::ZERO,
             kept_until: BTreeMap::new(),
-            restarting_until: 0,
         }
     }
 
@@ -85,10 +84,9 @@ impl Retention {
         }
     }
 
-    /// Records that a follower has received the database.
-    pub(crate) fn database_taken(&mut self, by: NodeId) {
-        self.keep_for(by, RESTART_TIMEOUTS * self.election_ticks);
-        self.restarting_until = self.now + RESTART_TIMEOUTS * self.election_ticks;
+    /// Records that a follower has received the database, or is sent entries from the WAL.
+    pub(crate) fn catches_up(&mut self, follower: NodeId) {
+        self.keep_for(follower, RESTART_TIMEOUTS * self.election_ticks);
     }
 
     /// Records that a raft snapshot allows compaction up to `last`.
@@ -114,29 +112,37 @@ impl Retention {
             return None;
         }
         let applied = core.applied_index();
-        let lacking: Vec<(NodeId, LogIndex)> = core
-            .progress()
-            .filter(|&(id, progress)| id != core.id() && self.keeps_entries_for(id, progress))
-            .map(|(id, progress)| (id, progress.replicates_after()))
-            .filter(|&(_, held)| held.next() >= storage.first_index())
-            .collect();
-        let not_lacked = lacking.iter().map(|&(_, held)| held).fold(applied, LogIndex::min);
-        let mut last = self.compactable.min(not_lacked);
+        let not_lacked = |first| self.lacked_after(core, first).fold(applied, LogIndex::min);
+        let compact = self.compactable.min(not_lacked(storage.first_index()));
+        let mut evict = compact;
         // Remove a quarter at once, so that the log is not searched again with every new entry.
         if size_bytes > spare_bytes {
-            last = last.max(storage.excess(limits.restart_bytes(), not_lacked));
+            let not_lacked = not_lacked(storage.first_in_memory());
+            evict = evict.max(storage.excess(limits.restart_bytes(), not_lacked));
         }
-        let is_restoring = self.restarting_until > self.now
-            || core.progress().any(|(_, progress)| progress.state == ProgressState::Snapshot);
-        let needed_bytes = if is_restoring { limits.snapshot_bytes() } else { limits.needed_bytes };
-        if size_bytes > needed_bytes && storage.excess(needed_bytes, applied) > last {
-            last = storage.excess(needed_bytes / 4 * 3, applied);
+        if size_bytes > limits.needed_bytes && storage.excess(limits.needed_bytes, applied) > evict
+        {
+            evict = storage.excess(limits.needed_bytes / 4 * 3, applied);
         }
-        if last < storage.first_index() {
-            return None;
-        }
-        let abandoned = lacking.iter().filter(|&&(_, held)| held < last).map(|&(id, _)| id);
-        Some(LogCompaction { last, abandoned: abandoned.collect(), limit_bytes: needed_bytes })
+        (compact >= storage.first_index() || evict >= storage.first_in_memory())
+            .then_some(LogCompaction { compact, evict })
+    }
+
+    /// Returns the entry after which the follower that is furthest behind needs the log, if entries are kept for any.
+    pub(crate) fn needed_after(&self, core: &Core<MemoryStorage>) -> Option<LogIndex> {
+        self.lacked_after(core, core.storage().first_index()).min()
+    }
+
+    /// Returns the last entry of each follower that entries are kept for, and that needs none before `first`.
+    fn lacked_after(
+        &self,
+        core: &Core<MemoryStorage>,
+        first: LogIndex,
+    ) -> impl Iterator<Item = LogIndex> {
+        core.progress()
+            .filter(move |&(id, progress)| id != core.id() && self.keeps_entries_for(id, progress))
+            .map(|(_, progress)| progress.replicates_after())
+            .filter(move |held| held.next() >= first)
     }
 
     /// Whether entries are kept for a follower: it has responded within an election timeout, or is getting the database.

@@ -12,6 +12,7 @@ fn start() -> Replica {
         entries: Vec::new(),
         applied: LogIndex::ZERO,
         bootstrap: vec![Peer { id: NodeId(1), context: Bytes::from_static(b"{}") }],
+        evicted: Vec::new(),
         omits_bootstrap_ids: false,
         election_ticks: 10,
         pre_vote: true,
@@ -56,6 +57,7 @@ fn settle(replica: &mut Replica, applied: &mut Vec<Committed>, reads: &mut Vec<L
                 Effect::Status(_) => {}
                 Effect::Send(_)
                 | Effect::SendSnapshot(_)
+                | Effect::Fetch(_)
                 | Effect::Install(_)
                 | Effect::Dropped { .. }
                 | Effect::Rejected(_) => {

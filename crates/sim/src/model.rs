@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::request_op;
@@ -19,6 +20,8 @@ pub struct Model {
     history: BTreeMap<Vec<u8>, Vec<(i64, i64)>>,
     /// Leases with their attached keys.
     leases: BTreeMap<i64, BTreeSet<Vec<u8>>>,
+    /// The members that have a NOSPACE alarm.
+    alarms: BTreeSet<u64>,
     revision: i64,
     compacted: i64,
 }
@@ -90,6 +93,12 @@ impl Model {
         &self.leases
     }
 
+    /// Returns the members that have a NOSPACE alarm.
+    #[must_use]
+    pub fn alarms(&self) -> &BTreeSet<u64> {
+        &self.alarms
+    }
+
     /// Returns the pairs of a range at a revision, ordered by key. An empty `end` selects a single key, and a zero byte all keys
     /// from `key` on.
     #[must_use]
@@ -133,6 +142,20 @@ impl Model {
     pub fn apply(&mut self, request: &Request) -> Told {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the workload makes these only")]
         match request {
+            // Each transaction of the workloads has a put.
+            Request::Put(_) | Request::Txn(_) | Request::LeaseGrant(_)
+                if !self.alarms.is_empty() =>
+            {
+                self.refuse()
+            }
+            Request::Alarm(request) => {
+                if request.action() == AlarmAction::Activate {
+                    self.alarms.insert(request.member_id);
+                } else {
+                    self.alarms.remove(&request.member_id);
+                }
+                self.answer(0)
+            }
             Request::Put(request) => self.change(|change| change.put(request)),
             Request::DeleteRange(request) => self.change(|change| change.delete(request)),
             Request::Txn(request) => self.change(|change| change.txn(request)),

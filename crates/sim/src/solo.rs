@@ -36,6 +36,10 @@ pub struct Settings {
     pub page_size: u32,
     /// Applied entries between two raft snapshots.
     pub snapshot_count: u64,
+    /// Their size.
+    pub snapshot_bytes: u64,
+    /// The emulated version.
+    pub version: Version,
     /// Entries that stay in memory behind a snapshot.
     pub catchup_entries: u64,
     /// Snapshot files and segments that are kept.
@@ -52,6 +56,8 @@ impl Default for Settings {
             segment_bytes: 4096,
             page_size: 1024,
             snapshot_count: 8,
+            snapshot_bytes: u64::MAX,
+            version: Version::v3(5, 30),
             catchup_entries: 3,
             files_kept: 2,
             compaction_batch: 8,
@@ -123,7 +129,7 @@ impl Environment for Surroundings {
         self.last_request
     }
 
-    fn segment_began(&mut self) {
+    fn segment_wanted(&mut self) {
         self.has_new_segment = true;
     }
 
@@ -182,7 +188,7 @@ fn options(settings: &Settings) -> bootstrap::Options {
             initial_map_bytes: 0,
             sync: true,
         },
-        machine: machine::Options::new(0, Version::v3(5, 30)),
+        machine: machine::Options::new(0, settings.version),
         asked_version: None,
         force_new_cluster: false,
         catchup_bytes: settings.segment_bytes,
@@ -211,7 +217,11 @@ impl Solo {
         let dirs = Dirs { snap, wal_parent: Arc::clone(dir), wal_name: "wal".to_owned() };
         let member = bootstrap::open(dirs, &options(settings))?;
         let dirs = member.dirs;
+        let volumes =
+            stages::Volumes::new(Arc::clone(&dirs.snap), &member.wal, member.backend.clone());
         let files = LogFiles {
+            held_bytes: 0,
+            volumes: volumes.clone(),
             parent: dirs.wal_parent,
             name: dirs.wal_name,
             segments_max: settings.files_kept,
@@ -226,13 +236,19 @@ impl Solo {
             commit_bytes: u64::MAX,
             backlog_bytes: u64::MAX,
             snapshot_count: settings.snapshot_count,
+            snapshot_bytes: settings.snapshot_bytes,
             compaction_batch: settings.compaction_batch,
             compaction_pause: Duration::ZERO,
             lease_extension: Duration::from_secs(1),
             request_timeout: Duration::from_secs(5),
         };
-        let mut apply =
-            ApplyStage::new(member.machine, policy, member.snapshot_index, member.compaction);
+        let mut apply = ApplyStage::new(
+            member.machine,
+            policy,
+            volumes,
+            (member.snapshot_index, member.wal.unreleased_bytes()),
+            member.compaction,
+        );
         apply.set_defrag_policy(DEFRAG_POLICY);
         let preallocator = member.wal.preallocator();
         Ok(Self {
@@ -345,6 +361,7 @@ impl Solo {
                     Effect::Send(_)
                     | Effect::ReadReady { .. }
                     | Effect::Authority(_)
+                    | Effect::Fetch(_)
                     | Effect::Dropped { .. }
                     | Effect::Log(_)
                     | Effect::Apply(_)

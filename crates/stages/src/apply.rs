@@ -11,8 +11,9 @@
 //! then gather in the raft log, whose own limits stop the leader's appends and the clients' proposals.
 //!
 //! A request that takes the database over its quota is answered when the NOSPACE alarm stands, as in etcd (`over_quota`).
-//! The stage proposes the alarm itself.
+//! The stage proposes the alarm itself, also when a volume is nearly full (`disk_space`).
 
+mod disk_space;
 mod due;
 mod install;
 mod over_quota;
@@ -27,9 +28,10 @@ use prost::Message as _;
 use raft::{LogIndex, Term};
 use replica::Input;
 
-use crate::Environment;
 use crate::commit::{AfterCommit, Job};
 use crate::defrag::{DefragPolicy, Scheduler, Stepped};
+use crate::{Environment, Volumes};
+use disk_space::DiskSpace;
 use over_quota::OverQuota;
 
 /// Requests of callers and of other stages. `W` is the caller who waits for an answer.
@@ -79,6 +81,8 @@ pub struct Policy {
     pub backlog_bytes: u64,
     /// Number of applied entries between two raft snapshots.
     pub snapshot_count: u64,
+    /// Their size in the WAL. Whichever is reached first causes the snapshot.
+    pub snapshot_bytes: u64,
     /// Number of rows that one step of a compaction visits.
     pub compaction_batch: usize,
     /// Pause between two steps.
@@ -181,21 +185,24 @@ pub struct ApplyStage<W> {
     /// Whether the storage version may still differ from the cluster version.
     is_migration_due: bool,
     over_quota: Option<OverQuota>,
+    disk_space: DiskSpace,
 }
 
 impl<W> ApplyStage<W> {
     /// Makes the stage of a member that starts with the raft snapshot of this index, and with the compaction that a crash
-    /// interrupted, if there was one.
+    /// interrupted, if there was one. `wal_bytes` is [`wal::Wal::unreleased_bytes`].
     #[must_use]
     pub fn new(
         mut machine: Machine,
         policy: Policy,
-        last_snapshot: u64,
+        volumes: Volumes,
+        (last_snapshot, wal_bytes): (u64, u64),
         compaction: Option<mvcc::Compaction>,
     ) -> Self {
         Self {
             backend: machine.writer().reader(),
             machine,
+            disk_space: DiskSpace::new(volumes, wal_bytes, policy.snapshot_bytes),
             policy,
             orders: VecDeque::new(),
             waiting_orders: 0,
@@ -311,6 +318,7 @@ impl<W> ApplyStage<W> {
         for committed in entries {
             last = committed.entry.index;
             let data = committed.entry.data.clone();
+            self.disk_space.count_entry(data.len());
             let entry = to_machine(committed)?;
             env.entry_begins(&entry, &self.machine);
             let meter = |request_id, bytes| env.may_respond(request_id, bytes);
@@ -352,14 +360,20 @@ impl<W> ApplyStage<W> {
             });
             let answer = outcome.map(|outcome| Answer { request_id, data, outcome });
             match alarm {
-                Some(alarm) => self.raise_alarm(alarm, answer, env, output),
+                Some(alarm) => {
+                    env.over_quota();
+                    self.raise_alarm(alarm, answer, env, output);
+                }
                 None => output.answers.extend(answer),
             }
         }
         env.batch_applied(&self.machine);
         self.release_over_quota(output);
         output.inputs.push(Input::Applied(done));
-        if last.0.saturating_sub(self.last_snapshot) > self.policy.snapshot_count {
+        self.check_space_if_due(env, output);
+        if last.0.saturating_sub(self.last_snapshot) > self.policy.snapshot_count
+            || self.disk_space.wants_snapshot()
+        {
             self.is_snapshot_wanted = true;
         }
         Ok(())

@@ -49,8 +49,11 @@ pub trait Environment {
     /// These writes to the log are durable.
     fn log_written(&mut self, _appends: &[Append], _write: &LogWrite) {}
 
-    /// The log began a new segment: the next one should be made ready ([`wal::Preallocator`]).
-    fn segment_began(&mut self) {}
+    /// The next segment should be made ready ([`wal::Preallocator`]).
+    fn segment_wanted(&mut self) {}
+
+    /// Entries for a follower cannot be read from the WAL, so it will get the database.
+    fn fetch_failed(&mut self, _fetch: &raft::Fetch, _error: &dyn std::error::Error) {}
 
     /// The file of a raft snapshot is durable.
     fn snapshot_file_saved(&mut self, _encoding: Duration, _writing: Duration) {}
@@ -98,6 +101,12 @@ pub trait Environment {
 
     /// A request took the database over its quota.
     fn over_quota(&mut self) {}
+
+    /// A volume is nearly full, so the member raises the NOSPACE alarm.
+    fn volume_full(&mut self, _space: &crate::Space) {}
+
+    /// Commits of the database wait for free space from now on, or have stopped waiting.
+    fn commits_wait_for_space(&mut self, _is_waiting: bool) {}
 
     /// The NOSPACE alarm was not active within the request timeout.
     fn alarm_not_raised(&mut self) {}

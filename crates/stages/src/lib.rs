@@ -23,6 +23,7 @@
 //! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
 //! when watchers get their events, [`defrag`] divides a defragmentation into steps, and [`stall`] decides when a disk counts as stalled.
 //!
+//! [`WalReader`] reads old entries for followers, and [`space`] has the budget of disk space.
 //! [`authority`] decides when a leader may renew and expire leases. [`backup`] decides when a member takes full backups and archives its applied entries.
 //!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
@@ -47,8 +48,10 @@ pub mod log;
 pub mod node;
 pub mod read_index;
 mod snapshot_file;
+pub mod space;
 pub mod stall;
 mod ticks;
+mod wal_reader;
 pub mod watch;
 
 pub use admission::{LARGE_BYTES, proposal_bytes};
@@ -59,3 +62,5 @@ pub use environment::{CompactionDone, Environment, LogWrite};
 pub use log::LogWriter;
 pub use node::NodeLoop;
 pub use read_index::ReadIndex;
+pub use space::{Space, Volumes};
+pub use wal_reader::WalReader;

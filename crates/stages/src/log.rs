@@ -1,21 +1,23 @@
 //! The log writer: makes all waiting writes to the log durable, with one write and one fdatasync.
 //!
 //! Raft snapshots are recorded here too: a snapshot file counts only when the log has a record of it. Then the log
-//! releases the segments that the snapshot covers. Unneeded files are removed some time later, as in etcd, because backups
-//! are made by copying the directory.
+//! releases the segments that the snapshot covers, and `purge` decides when they are removed.
 //!
 //! Databases that came with the leader's snapshots stay until the state machine has installed them: the log may be at a later
 //! snapshot already ([`crate::commit`] removes them).
+
+mod purge;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use proto::{raftpb, walpb};
-use raft::{Append, HardState, Message};
+use raft::{Append, HardState, LogIndex, Message};
 use vfs::Dir;
 use wal::{Batch, Wal};
 
-use crate::{Environment, LogWrite, snapshot_file};
+use crate::{Environment, LogWrite, Volumes, snapshot_file};
+use purge::Purger;
 
 /// Work for the log writer.
 #[derive(Debug)]
@@ -30,6 +32,8 @@ pub enum LogWork {
     Commit(HardState),
     /// The file of a raft snapshot is complete: record the snapshot.
     RecordSnapshot(walpb::Snapshot),
+    /// Keep the entries after this one although a snapshot covers them, because a follower lacks them. Replaces the last such order.
+    Hold(Option<LogIndex>),
 }
 
 /// Where the files are, and how many stay.
@@ -39,8 +43,12 @@ pub struct LogFiles {
     pub parent: Arc<dyn Dir>,
     /// The name of the log's directory.
     pub name: String,
-    /// Segments that stay although a snapshot covers them.
+    /// Segments that stay although a snapshot covers them; 0 for all.
     pub segments_max: usize,
+    /// Size of the segments that may stay for a follower, in addition to twice the size of the database.
+    pub held_bytes: u64,
+    /// Measures the free space.
+    pub volumes: Volumes,
     /// The directory of the raft snapshots.
     pub snap_dir: Arc<dyn Dir>,
     /// Raft snapshots that stay.
@@ -53,15 +61,11 @@ pub struct LogFiles {
 #[derive(Debug)]
 pub struct LogWriter {
     wal: Wal,
-    files: LogFiles,
+    purger: Purger,
     /// Writes to be made durable.
     writes: Vec<Append>,
     /// The last snapshot to be recorded. It covers what an earlier one does.
     snapshot: Option<walpb::Snapshot>,
-    /// When files were last searched for some to remove; at first, when the member started.
-    purged_at: Duration,
-    /// The index of the last snapshot, if files that it covers may still be there.
-    purge_to: Option<u64>,
     /// Kept between calls for its memory.
     records: Vec<raftpb::Entry>,
 }
@@ -72,11 +76,9 @@ impl LogWriter {
     pub fn new(wal: Wal, files: LogFiles, now: Duration) -> Self {
         Self {
             wal,
-            files,
+            purger: Purger::new(files, now),
             writes: Vec::new(),
             snapshot: None,
-            purged_at: now,
-            purge_to: None,
             records: Vec::new(),
         }
     }
@@ -91,6 +93,7 @@ impl LogWriter {
             }
             // This snapshot only covers entries that are already written, so it may wait for the writes that gathered with it.
             LogWork::RecordSnapshot(snapshot) => self.snapshot = Some(snapshot),
+            LogWork::Hold(after) => self.purger.hold(after),
         }
     }
 
@@ -122,7 +125,7 @@ impl LogWriter {
                 // Write the earlier appends first, so that they stay before the snapshot.
                 self.wal.commit()?;
                 let snapshot = raft::codec::snapshot_to_proto(snapshot);
-                replace_log(&mut self.wal, &self.files.snap_dir, &snapshot, env)?;
+                replace_log(&mut self.wal, &self.purger.files.snap_dir, &snapshot, env)?;
                 let index = snapshot.metadata.index;
                 received = Some(index);
                 // The record of a snapshot counts only with a commit index that covers it. It has to be durable before entries
@@ -163,7 +166,7 @@ impl LogWriter {
         };
         env.log_written(&self.writes, &write);
         if written.cut {
-            env.segment_began();
+            self.purger.segment_began();
         }
         persisted.append(&mut self.writes);
         Ok(())
@@ -180,42 +183,19 @@ impl LogWriter {
             self.wal.save_snapshot(&snapshot)?;
             self.release_to(snapshot.index);
         }
-        self.purge(env)
+        self.purger.run(&self.wal, env)
     }
 
     /// Returns whether [`LogWriter::record_snapshot`] has anything to do.
     #[must_use]
     pub fn has_snapshot_work(&self, env: &impl Environment) -> bool {
-        self.snapshot.is_some() || self.due_purge(env).is_some()
-    }
-
-    /// Returns the index of the last snapshot, if it is time to remove the files that it covers.
-    fn due_purge(&self, env: &impl Environment) -> Option<u64> {
-        self.purge_to
-            .filter(|_| env.now().saturating_sub(self.purged_at) >= self.files.purge_interval)
+        self.snapshot.is_some() || self.purger.is_due(env.now())
     }
 
     /// Releases the segments that a snapshot covers, so that they can be removed.
     fn release_to(&mut self, index: u64) {
         self.wal.release_to(index);
-        self.purge_to = Some(index);
-    }
-
-    /// Removes files that are no longer needed, if it is time.
-    fn purge(&mut self, env: &mut impl Environment) -> Result<(), wal::Error> {
-        let Some(index) = self.due_purge(env) else { return Ok(()) };
-        let files = &self.files;
-        self.purged_at = env.now();
-        self.purge_to = None;
-        let segments = wal::purge(&files.parent, &files.name, files.segments_max)?;
-        let snapshots = wal::snap::purge(&files.snap_dir, files.snapshots_max, index)?;
-        for name in segments.iter().map(|segment| &segment.name).chain(&snapshots) {
-            env.purged(name);
-        }
-        if !segments.is_empty() {
-            env.segments_purged(segments);
-        }
-        Ok(())
+        self.purger.snapshot_recorded(index);
     }
 
     /// Whether records wait for the next write, because only the commit index has changed.

@@ -98,6 +98,8 @@ pub enum Effect<W> {
     Authority(Authority),
     /// For the log writer, once it does not run inline.
     Log(LogWork),
+    /// For the [WAL reader](crate::WalReader).
+    Fetch(raft::Fetch),
     /// For the apply stage, once it does not run inline.
     Apply(Order<W>),
     /// Give the log writer and the apply stage threads of their own. They hold work already.
@@ -157,6 +159,10 @@ pub struct NodeLoop<W> {
     wanted: Vec<replica::Effect>,
     /// Effects for the caller.
     effects: Vec<Effect<W>>,
+    /// The last raft snapshot that the log writer was told to record.
+    recorded_snapshot: LogIndex,
+    /// The last [`LogWork::Hold`].
+    held_after: Option<LogIndex>,
     /// Writes that the log writer has not given back yet.
     writes_under_way: usize,
     /// Writes that are complete, for the replica. Empty between steps.
@@ -192,6 +198,8 @@ impl<W> NodeLoop<W> {
             has_ended: false,
             wanted: Vec::new(),
             effects: Vec::new(),
+            recorded_snapshot: LogIndex::ZERO,
+            held_after: None,
             writes_under_way: 0,
             persisted: Vec::new(),
         }
@@ -232,7 +240,11 @@ impl<W> NodeLoop<W> {
                     .handle(replica::Input::DiskStalled(stalled.is_some()), &mut self.wanted);
             }
             Input::Apply(request) => self.order(Order::Request(request)),
-            Input::SnapshotSaved(record) => self.log(LogWork::RecordSnapshot(record)),
+            Input::SnapshotSaved(record) => {
+                self.recorded_snapshot = LogIndex(record.index);
+                self.hold_segments();
+                self.log(LogWork::RecordSnapshot(record));
+            }
             Input::ApplyEnded => self.has_ended = true,
             Input::Stop => self.order(Order::Stop),
         }
@@ -326,6 +338,7 @@ impl<W> NodeLoop<W> {
         for _ in 0..ticks.count {
             self.replica.handle(replica::Input::Tick, &mut self.wanted);
         }
+        self.hold_segments();
         self.leaderless_ticks = if self.replica.takes_proposals() {
             0
         } else {
@@ -339,6 +352,14 @@ impl<W> NodeLoop<W> {
         }
         if let Some(stalled) = self.handover.tick(ticks.count) {
             self.yield_leadership(stalled, env);
+        }
+    }
+
+    /// Tells the log writer which entries followers need, of those that it may purge.
+    fn hold_segments(&mut self) {
+        let held = self.replica.needed_after().filter(|after| *after < self.recorded_snapshot);
+        if mem::replace(&mut self.held_after, held) != held {
+            self.log(LogWork::Hold(held));
         }
     }
 
@@ -457,6 +478,7 @@ impl<W> NodeLoop<W> {
                 self.effects.push(Effect::Dropped { request_id });
             }
             replica::Effect::Status(status) => self.change_status(status, || env.now()),
+            replica::Effect::Fetch(fetch) => self.effects.push(Effect::Fetch(fetch)),
             replica::Effect::Send(messages) => self.effects.push(Effect::Send(messages)),
             replica::Effect::SendSnapshot(message) => {
                 self.order(Order::Request(apply::Request::SendSnapshot(message)));

@@ -11,7 +11,7 @@
 //! that the caller has applied). [`snap::find_newest`] and [`Wal::read_locked`] do the same without changing a file, for a caller
 //! that may still refuse to start. Running: [`Wal::append`] for each batch,
 //! [`Preallocator::run`] on another thread whenever a segment was cut, and after a snapshot [`Wal::save_snapshot`],
-//! [`Wal::release_to`] and, now and then, [`purge`].
+//! [`Wal::release_to`] and, now and then, [`purge`]. [`EntryReader`] reads old entries for followers.
 //!
 //! Invariants
 //! - when [`Wal::append`] or [`Wal::save_snapshot`] returns, its records are durable. The exception is a hard state
@@ -25,6 +25,7 @@
 //!
 //! Upstream: server/storage/wal and server/etcdserver/api/snap (3.5.30).
 
+mod entry_reader;
 mod error;
 mod frame;
 #[doc(hidden)]
@@ -39,6 +40,7 @@ mod segment;
 pub mod snap;
 mod zero_fill;
 
+pub use entry_reader::EntryReader;
 pub use error::Error;
 pub use log::{
     Appended, AppliedEntries, Batch, Options, Recovered, Repair, Unrepaired, Wal, exists,

@@ -12,10 +12,10 @@ use vfs::{Dir, OpenMode};
 pub use self::repair::Unrepaired;
 use crate::frame::Encoder;
 use crate::prealloc::{Preallocator, Reserved};
-use crate::recover::{self, Content, LogReader, Stripping};
+use crate::recover::{self, Content, LogReader};
 use crate::segment::{self, Segment, SegmentName};
 use crate::zero_fill::ZeroFill;
-use crate::{Error, SEGMENT_BYTES, Scrubber};
+use crate::{EntryReader, Error, SEGMENT_BYTES, Scrubber};
 
 /// Staged bytes are written at this size even if no sync is needed. etcd's write buffer has the same size.
 const STAGED_BYTES_MAX: usize = 128 << 10;
@@ -56,7 +56,7 @@ pub struct Appended {
 pub struct AppliedEntries {
     /// Index of the last of them.
     pub last: u64,
-    /// The entries in this many bytes at the end of the log, or somewhat more, stay complete.
+    /// The entries at the end of the log stay complete as far as they fit into this much memory.
     pub tail_bytes: u64,
     /// Returns whether the data of an entry is needed in any case.
     pub needs_data: fn(&raftpb::Entry) -> bool,
@@ -236,12 +236,8 @@ impl Wal {
         let names = recover::select(&dir, &segment::list(&dir)?, start.index)?;
         let mut segments: VecDeque<Segment> =
             recover::open_segments(&dir, &names, OpenMode::ReadWrite)?.into();
-        let stripping = match applied {
-            Some(applied) => Some(Stripping::new(applied, segments.make_contiguous())?),
-            None => None,
-        };
         let mut reader = LogReader::new(segments.iter().cloned().collect());
-        let content = Content::read(&mut reader, start, stripping)?;
+        let content = Content::read(&mut reader, start, applied.copied())?;
         let chain = reader.chain;
         let (offset, torn) = reader.end();
         let Some(current) = segments.pop_back() else {
@@ -385,6 +381,23 @@ impl Wal {
     #[must_use]
     pub fn preallocator(&self) -> Preallocator {
         self.preallocator.clone()
+    }
+
+    /// Returns a reader of entries, for another thread.
+    #[must_use]
+    pub fn entry_reader(&self) -> EntryReader {
+        EntryReader::new(self.dir.clone())
+    }
+
+    /// Returns the index that each segment in the directory begins with, oldest first.
+    pub fn segment_indexes(&self) -> Result<Vec<u64>, Error> {
+        Ok(segment::list(&self.dir)?.iter().map(|name| name.index).collect())
+    }
+
+    /// Returns the approximate size of the full segments that [`Wal::release_to`] has not released.
+    #[must_use]
+    pub fn unreleased_bytes(&self) -> u64 {
+        self.older.len() as u64 * self.options.segment_bytes
     }
 
     /// Returns a handle for another thread to verify the log with. Call it right after the log was opened.

@@ -2,9 +2,13 @@
 //!
 //! Reserving 64 MB takes milliseconds. It is done while the current segment fills, so that appends need not wait for it.
 //!
+//! A reservation never takes the last space of a volume, which the database may need. A log that must begin a segment then gets
+//! a file without reserved space, which grows with each append.
+//!
 //! Upstream: server/storage/wal/file_pipeline.go (3.5.30). Differs: the caller provides the thread, and a file left by
 //! an earlier process is emptied first, since its content could otherwise follow the first records of the new segment.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use vfs::{Dir, File, Lock, OpenMode};
@@ -27,6 +31,8 @@ pub struct Preallocator {
     /// Guards the reserved file. It is held while one is being created, so that an append that needs the file
     /// waits. No other lock is taken while it is held.
     slot: Arc<Mutex<Slot>>,
+    /// Whether the next segment is reserved, or being reserved. Relaxed, because it is only used for an estimate.
+    has_next: Arc<AtomicBool>,
 }
 
 #[derive(Debug, Default)]
@@ -46,28 +52,55 @@ pub(crate) struct Reserved {
 
 impl Preallocator {
     pub(crate) fn new(dir: Arc<dyn Dir>, segment_bytes: u64) -> Preallocator {
-        Preallocator { dir, segment_bytes, slot: Arc::default() }
+        Preallocator { dir, segment_bytes, slot: Arc::default(), has_next: Arc::default() }
     }
 
     /// Reserves the next segment if that has not been done yet. Call it on a separate thread: once after the log was
     /// opened, and whenever [`crate::Appended::cut`] is set. An append that needs the segment before it is ready waits.
     ///
-    /// After an error (a full disk, say) the log stays usable: the next cut tries again, and only fails if that is
-    /// impossible too.
+    /// After an error (a full disk, say) the log stays usable: the next cut tries again.
     pub fn run(&self) -> Result<(), Error> {
         let mut slot = self.lock();
         if slot.ready.is_none() && !slot.is_closed {
-            slot.ready = Some(self.reserve(&mut slot)?);
+            self.has_next.store(true, Ordering::Relaxed);
+            let reserved = self.reserve(&mut slot, true);
+            self.has_next.store(reserved.is_ok(), Ordering::Relaxed);
+            slot.ready = Some(reserved?);
         }
         Ok(())
+    }
+
+    /// Returns the length at which a segment is cut.
+    #[must_use]
+    pub fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    /// Returns whether space is reserved for the next segment. Does not wait.
+    #[must_use]
+    pub fn has_next(&self) -> bool {
+        self.has_next.load(Ordering::Relaxed)
+    }
+
+    /// Returns the log's directory.
+    #[must_use]
+    pub fn dir(&self) -> &Arc<dyn Dir> {
+        &self.dir
+    }
+
+    /// Returns the free space that a reservation needs.
+    #[must_use]
+    pub fn needed_bytes(&self) -> u64 {
+        self.segment_bytes / 4 * 5
     }
 
     /// Returns the reserved file, and creates it now if there is none.
     pub(crate) fn take(&self) -> Result<Reserved, Error> {
         let mut slot = self.lock();
+        self.has_next.store(false, Ordering::Relaxed);
         match slot.ready.take() {
             Some(reserved) => Ok(reserved),
-            None => self.reserve(&mut slot),
+            None => self.reserve(&mut slot, false),
         }
     }
 
@@ -102,7 +135,8 @@ impl Preallocator {
         }
     }
 
-    fn reserve(&self, slot: &mut Slot) -> Result<Reserved, Error> {
+    /// Creates the next file. If the volume has no room for it, that is an error only if it `needs_space`.
+    fn reserve(&self, slot: &mut Slot, needs_space: bool) -> Result<Reserved, Error> {
         let name = file_name(slot.count);
         let file = self
             .dir
@@ -114,10 +148,22 @@ impl Preallocator {
         {
             return Err(Error::Locked { file: self.path(&name) });
         }
-        if let Err(error) = file.allocate(self.segment_bytes) {
-            // An incomplete reservation is useless, and takes space that a compaction may need.
-            let _ = self.dir.remove(&name);
-            return Err(Error::io(self.path(&name), "reserve the next segment")(error));
+        // If the free space is unknown, the attempt tells.
+        let free_bytes = self.dir.free_bytes().unwrap_or(None);
+        let reserved = match free_bytes.is_none_or(|free| free >= self.needed_bytes()) {
+            true => file.allocate(self.segment_bytes),
+            false => Err(std::io::ErrorKind::StorageFull.into()),
+        };
+        // An incomplete reservation is useless, and takes space that a compaction may need.
+        match reserved {
+            Ok(()) => {}
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull && !needs_space => {
+                file.set_len(0).map_err(Error::io(self.path(&name), "empty the next segment"))?;
+            }
+            Err(error) => {
+                let _ = self.dir.remove(&name);
+                return Err(Error::io(self.path(&name), "reserve the next segment")(error));
+            }
         }
         slot.count += 1;
         Ok(Reserved { name, file })

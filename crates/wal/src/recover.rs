@@ -79,29 +79,9 @@ impl LogReader {
     }
 }
 
-/// Which entries lose their data as soon as they are committed.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Stripping {
-    /// Index of the last of them.
-    last: u64,
-    needs_data: fn(&raftpb::Entry) -> bool,
-}
-
-impl Stripping {
-    pub(crate) fn new(applied: &AppliedEntries, segments: &[Segment]) -> Result<Stripping, Error> {
-        let mut last = 0;
-        let mut tail_bytes = 0;
-        // Most of the last segment may be reserved space.
-        for segment in segments.iter().rev().skip(1) {
-            tail_bytes +=
-                segment.file.len_bytes().map_err(Error::io(&segment.path, "read length"))?;
-            if tail_bytes >= applied.tail_bytes {
-                last = segment.name.index.saturating_sub(1);
-                break;
-            }
-        }
-        Ok(Stripping { last: last.min(applied.last), needs_data: applied.needs_data })
-    }
+/// Returns the approximate memory of an entry.
+fn entry_bytes(entry: &raftpb::Entry) -> u64 {
+    (size_of::<raftpb::Entry>() + entry.data.as_ref().map_or(0, Bytes::len)) as u64
 }
 
 /// The content of the records after a start snapshot.
@@ -112,7 +92,9 @@ pub(crate) struct Content {
     pub(crate) entries: Vec<raftpb::Entry>,
     /// Number of entries, the first ones, that have lost their data, unless it is needed.
     pub(crate) stripped: usize,
-    stripping: Option<Stripping>,
+    /// Memory of the other entries.
+    complete_bytes: u64,
+    applied: Option<AppliedEntries>,
     pub(crate) snapshot_found: bool,
     /// Whether the start snapshot came from the leader: the log did not contain the snapshot's last entry before.
     pub(crate) snapshot_from_leader: bool,
@@ -126,9 +108,9 @@ impl Content {
     pub(crate) fn read(
         reader: &mut LogReader,
         start: &walpb::Snapshot,
-        stripping: Option<Stripping>,
+        applied: Option<AppliedEntries>,
     ) -> Result<Content, Error> {
-        let mut content = Content { last_index: start.index, stripping, ..Content::default() };
+        let mut content = Content { last_index: start.index, applied, ..Content::default() };
         while let Some((record, segment)) = reader.next()? {
             content.take(&record, segment, start)?;
         }
@@ -224,11 +206,14 @@ impl Content {
         }
         // An entry of a new leader replaces the old one with this index, and all later ones.
         self.truncate(place);
+        self.complete_bytes += entry_bytes(&entry);
         self.entries.push(entry);
         Ok(())
     }
 
     fn truncate(&mut self, len: usize) {
+        let removed = self.entries.get(len.max(self.stripped)..).unwrap_or_default();
+        self.complete_bytes -= removed.iter().map(entry_bytes).sum::<u64>();
         self.entries.truncate(len);
         self.stripped = self.stripped.min(len);
     }
@@ -236,9 +221,12 @@ impl Content {
     /// Releases the data of entries that the caller does not need. Waits until they are committed: before, another entry may
     /// take their place, so even an entry with the index of an applied one may be needed.
     fn strip(&mut self) {
-        let Some(Stripping { last, needs_data }) = self.stripping else { return };
+        let Some(AppliedEntries { last, tail_bytes, needs_data }) = self.applied else { return };
         let last = last.min(self.hard_state.commit);
-        while let Some(entry) = self.entries.get_mut(self.stripped).filter(|e| e.index <= last) {
+        while self.complete_bytes > tail_bytes
+            && let Some(entry) = self.entries.get_mut(self.stripped).filter(|e| e.index <= last)
+        {
+            self.complete_bytes -= entry_bytes(entry);
             // A copy does not keep its chunk of the file in memory.
             let is_needed = needs_data(entry);
             entry.data = entry.data.take().filter(|_| is_needed).map(|data| copy(&data));
@@ -333,17 +321,22 @@ pub(crate) fn open_segments(
     names: &[SegmentName],
     mode: OpenMode,
 ) -> Result<Vec<Segment>, Error> {
-    let open = |&name: &SegmentName| {
-        let path = dir.path().join(name.to_string()).display().to_string();
-        let file = dir.open(&name.to_string(), mode).map_err(Error::io(&path, "open segment"))?;
-        if mode != OpenMode::Read
-            && !file.try_lock(vfs::Lock::Record).map_err(Error::io(&path, "lock segment"))?
-        {
-            return Err(Error::Locked { file: path });
-        }
-        Ok(Segment { name, file, path })
-    };
-    names.iter().map(open).collect()
+    names.iter().map(|&name| open_segment(dir, name, mode)).collect()
+}
+
+pub(crate) fn open_segment(
+    dir: &Arc<dyn Dir>,
+    name: SegmentName,
+    mode: OpenMode,
+) -> Result<Segment, Error> {
+    let path = dir.path().join(name.to_string()).display().to_string();
+    let file = dir.open(&name.to_string(), mode).map_err(Error::io(&path, "open segment"))?;
+    if mode != OpenMode::Read
+        && !file.try_lock(vfs::Lock::Record).map_err(Error::io(&path, "lock segment"))?
+    {
+        return Err(Error::Locked { file: path });
+    }
+    Ok(Segment { name, file, path })
 }
 
 /// Opens all segments for reading.

@@ -127,6 +127,12 @@ impl SegmentReader {
         })
     }
 
+    /// Returns a reader of durable records that begins at the frame at `offset`.
+    pub(crate) fn from_offset(file: Arc<dyn File>, offset: u64) -> std::io::Result<SegmentReader> {
+        let reader = SegmentReader::new(file, false)?;
+        Ok(SegmentReader { offset: offset.min(reader.len_bytes), ..reader })
+    }
+
     /// Returns a reader of the first `limit` bytes that bypasses the page cache.
     pub(crate) fn for_scrubbing(file: Arc<dyn File>, limit: u64) -> std::io::Result<SegmentReader> {
         let reader = SegmentReader::new(file, limit != u64::MAX)?;

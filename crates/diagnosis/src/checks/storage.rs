@@ -143,7 +143,7 @@ fn alarms(cluster: &Cluster, out: &mut Diagnosis) {
         let (effect, advice) = match kind.as_str() {
             "NOSPACE" => (
                 "the cluster refuses puts",
-                "Compact and defragment, or raise --quota-backend-bytes. Then",
+                "Compact and defragment, or raise --quota-backend-bytes. If the member logs \"the volume is nearly full\", free disk space instead of raising the quota. Then",
             ),
             _ => (
                 "the cluster refuses requests",

@@ -106,12 +106,13 @@ impl<S: Storage> Core<S> {
         let Ok(term) = self.log.term(index) else {
             return self.send_snapshot(to);
         };
-        // While the window is full, only an empty append may be sent, as a probe: if all appends in flight were
-        // lost, the response to the probe is what empties the window.
-        let may_carry = progress.state != ProgressState::Replicate || !progress.inflights.is_full();
-        let entries = if may_carry {
+        let entries = if progress.has_room() {
             match self.log.entries_from(progress.next, self.config.max_message_bytes) {
                 Ok(entries) => entries,
+                Err(StorageError::Evicted { last }) => {
+                    self.fetch(to, last);
+                    return false;
+                }
                 Err(_) => return if_empty == IfEmpty::Send && self.send_snapshot(to),
             }
         } else {
@@ -120,6 +121,13 @@ impl<S: Storage> Core<S> {
         if entries.is_empty() && if_empty == IfEmpty::Skip {
             return false;
         }
+        self.queue_append(to, EntryId { term, index }, entries);
+        true
+    }
+
+    /// Sends the entries after `prev`, which must be the next ones for this follower.
+    pub(super) fn queue_append(&mut self, to: NodeId, prev: EntryId, entries: Vec<Entry>) {
+        let Some(progress) = self.tracker.progress.get_mut(&to) else { return };
         let commit = self.log.committed;
         progress.deferred_until = None;
         if let Some(last) = entries.last() {
@@ -127,8 +135,7 @@ impl<S: Storage> Core<S> {
         }
         progress.sent_entries(entries.len(), payload_size(&entries));
         progress.sent_commit(commit);
-        self.send(to, Body::Append { prev: EntryId { term, index }, entries, commit });
-        true
+        self.send(to, Body::Append { prev, entries, commit });
     }
 
     pub(super) fn handle_accepted(

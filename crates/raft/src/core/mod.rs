@@ -12,6 +12,7 @@
 //! | `propose` | appending or forwarding proposals |
 //! | `append` | replicating the log, heartbeats, committing |
 //! | `thrifty` | deferring appends to followers outside the quorum |
+//! | `fetch` | replicating entries that are only on the disk |
 //! | `snapshot` | snapshots for followers that are too far behind |
 //! | `read` | linearizable reads |
 //! | `membership` | configuration changes, bootstrap |
@@ -27,7 +28,7 @@ use crate::{
     log::RaftLog,
     message::{Body, Message, MessageKind},
     read_only::{ReadOnly, ReadRequest},
-    ready::SelfAck,
+    ready::{Fetch, SelfAck},
     storage::Storage,
     trace::trace,
     tracker::Tracker,
@@ -37,6 +38,7 @@ use crate::{
 mod append;
 mod check;
 mod election;
+mod fetch;
 mod inspect;
 mod membership;
 mod outbox;
@@ -77,6 +79,8 @@ pub struct Core<S> {
     after_append: Vec<Message>,
     /// Messages to this member itself that wait for the same.
     self_acks: Vec<SelfAck>,
+    /// Reads of evicted entries, for the driver.
+    fetches: Vec<Fetch>,
 
     /// Ticks since the last message from the leader; on the leader, since the last check of the quorum.
     election_elapsed: u32,
@@ -136,6 +140,7 @@ impl<S: Storage> Core<S> {
             thrifty: thrifty::Thrifty::default(),
             after_append: Vec::new(),
             self_acks: Vec::new(),
+            fetches: Vec::new(),
             election_elapsed: 0,
             heartbeat_elapsed: 0,
             election_timeout: config.election_ticks,

@@ -48,6 +48,7 @@ impl<S: Storage> Core<S> {
             || self.log.unstable.next_entries().len() > 0
             || self.log.has_next_committed(self.applies_unstable())
             || !self.read_states.is_empty()
+            || !self.fetches.is_empty()
     }
 
     /// Takes all work that is outstanding. The driver must carry it out; nothing is handed out twice.
@@ -69,6 +70,7 @@ impl<S: Storage> Core<S> {
             messages: std::mem::take(&mut self.messages),
             append: None,
             apply,
+            fetches: std::mem::take(&mut self.fetches),
         };
         if self.config.async_storage_writes {
             ready.append = append;

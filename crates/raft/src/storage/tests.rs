@@ -114,3 +114,28 @@ fn storage_size_bytes_counts_memory_of_entries() {
     assert_eq!(storage.size_bytes(), 2 * ENTRY_BYTES + 45);
     assert_eq!(storage.excess(0, LogIndex(3)), LogIndex(3));
 }
+
+#[test]
+fn evicted_entries_keep_their_terms_until_they_are_compacted() {
+    let id = |term, index| EntryId { term: Term(term), index: LogIndex(index) };
+    let mut storage = MemoryStorage::new();
+    let terms = [1, 1, 2, 2, 2, 4];
+    storage.append((1..).zip(terms).map(|(index, term)| Entry {
+        term: Term(term),
+        index: LogIndex(index),
+        ..Entry::default()
+    }));
+    let read = |storage: &MemoryStorage, low| {
+        storage.entries(LogIndex(low), LogIndex(7), u64::MAX, &mut Vec::new())
+    };
+    storage.evict(LogIndex(4)).unwrap();
+    assert_eq!((storage.first_index(), storage.first_in_memory()), (LogIndex(1), LogIndex(5)));
+    assert!((1..=6).map(|index| storage.term(LogIndex(index)).unwrap().0).eq(terms));
+    assert_eq!(read(&storage, 1), Err(StorageError::Evicted { last: id(1, 2) }));
+    assert_eq!(read(&storage, 3), Err(StorageError::Evicted { last: id(2, 4) }));
+    assert_eq!(read(&storage, 5), Ok(()));
+    storage.compact(LogIndex(2)).unwrap();
+    assert_eq!(read(&storage, 2), Err(StorageError::Compacted));
+    assert_eq!(storage.term(LogIndex(1)), Err(StorageError::Compacted));
+    assert_eq!([2, 3].map(|index| storage.term(LogIndex(index))), [Ok(Term(1)), Ok(Term(2))]);
+}

@@ -1,14 +1,13 @@
 //! Tests with followers that fall behind, while the leader continues to write and to compact its log after each raft snapshot.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::etcdserverpb::InternalRaftRequest;
 use raft::{
-    Append, Body, ConfChange, ConfChangeKind, HardState, Level, LogIndex, Message, NO_LIMIT,
-    NodeId, Peer, Role, SharedTrace, Snapshot, SnapshotMetadata, Storage as _, Trace, codec,
+    Append, Body, ConfChange, ConfChangeKind, Entry, HardState, LogIndex, Message, NO_LIMIT,
+    NodeId, Peer, Role, Snapshot, SnapshotMetadata, Storage as _, codec,
 };
 
 use super::RESTART_TIMEOUTS;
@@ -21,20 +20,6 @@ const CATCH_UP: u64 = 5;
 
 const LEADER: u64 = 1;
 
-/// Collects warnings.
-#[derive(Default)]
-struct Warnings(Mutex<Vec<String>>);
-
-impl Trace for Warnings {
-    fn enabled(&self, level: Level) -> bool {
-        level >= Level::Warn
-    }
-
-    fn line(&self, _: Level, text: fmt::Arguments<'_>) {
-        self.0.lock().unwrap().push(text.to_string());
-    }
-}
-
 /// Members whose state machines apply entries at once, in a network without delay.
 struct Group {
     members: BTreeMap<u64, Replica>,
@@ -46,7 +31,8 @@ struct Group {
     requested_snapshots: Vec<Message>,
     /// Number of appends and bytes of entries that each member was sent.
     appended: BTreeMap<u64, (usize, usize)>,
-    warnings: Arc<Warnings>,
+    /// The leader's WAL.
+    wal: BTreeMap<LogIndex, Entry>,
 }
 
 impl Group {
@@ -58,7 +44,7 @@ impl Group {
             stalled: BTreeMap::new(),
             requested_snapshots: Vec::new(),
             appended: BTreeMap::new(),
-            warnings: Arc::default(),
+            wal: BTreeMap::new(),
         };
         for id in 1..=3 {
             let peer = |id| Peer { id: NodeId(id), context: Bytes::new() };
@@ -78,11 +64,12 @@ impl Group {
             entries: Vec::new(),
             applied: LogIndex::ZERO,
             bootstrap: Vec::new(),
+            evicted: Vec::new(),
             omits_bootstrap_ids: false,
             election_ticks: ELECTION_TICKS,
             pre_vote: true,
             seed: id,
-            trace: Arc::clone(&self.warnings) as SharedTrace,
+            trace: Arc::new(raft::Silent),
         }
     }
 
@@ -146,6 +133,7 @@ impl Group {
                 },
                 Effect::Apply(apply) => {
                     for committed in &apply.entries {
+                        self.wal.insert(committed.entry.index, committed.entry.clone());
                         if let Some(change) = codec::conf_change_of(&committed.entry).unwrap() {
                             let index = committed.entry.index;
                             member.handle(Input::ConfChangeApplied { index, change }, &mut more);
@@ -159,6 +147,10 @@ impl Group {
                     }
                 }
                 Effect::SendSnapshot(message) => self.requested_snapshots.push(message),
+                Effect::Fetch(fetch) => {
+                    let entries = self.wal.get(&fetch.first).cloned().into_iter().collect();
+                    member.handle(Input::Fetched(fetch, entries), &mut more);
+                }
                 Effect::Rejected(error) => panic!("{id} refuses a message: {error}"),
                 Effect::ConfState(state) => drop(state.unwrap()),
                 Effect::Install(_)
@@ -476,48 +468,55 @@ fn follower_that_is_silent_keeps_no_entries() {
     group.assert_compacted();
 }
 
-#[test]
-fn entries_after_a_snapshot_in_transfer_may_exceed_the_usual_limit() {
-    let mut group = Group::new();
+/// Starts a transfer to member 3, and writes far more than the leader's memory holds. Returns the database.
+fn write_during_transfer(group: &mut Group) -> Message {
     let limits =
         crate::Limits { spare_bytes: 100_000, needed_bytes: 400_000, ..crate::Limits::DEFAULT };
     group.members.get_mut(&LEADER).unwrap().set_limits(limits);
     group.fall_behind(3);
     let database = group.complete_snapshot(3);
-    for _ in 0..12 {
+    let index = group.leader().core.applied_index();
+    for _ in 0..50 {
         group.put(Bytes::from(vec![1; 100_000]));
+        group.take_snapshot();
+        assert!(group.leader().log_bytes() <= limits.needed_bytes);
+        assert_eq!(group.leader().needed_after(), Some(index));
     }
+    database
+}
+
+#[test]
+fn entries_that_were_written_during_a_transfer_come_from_the_wal_once_each() {
+    let mut group = Group::new();
+    let database = write_during_transfer(&mut group);
+    group.appended.clear();
+    group.deliver_snapshot(database);
+    group.assert_caught_up(3);
+    assert!(group.appended[&3].1 < 51 * 100_000, "{:?}", group.appended);
+    group.write(1);
+    group.assert_compacted();
+}
+
+#[test]
+fn follower_gets_another_snapshot_if_the_wal_lacks_its_entries() {
+    let mut group = Group::new();
+    let database = write_during_transfer(&mut group);
+    group.wal.clear();
+    group.deliver_snapshot(database);
+    let database = group.complete_snapshot(3);
     group.deliver_snapshot(database);
     group.assert_caught_up(3);
 }
 
 #[test]
-fn follower_that_lags_keeps_entries_up_to_memory_limit() {
+fn follower_that_was_briefly_away_needs_no_snapshot_however_little_memory_there_is() {
     let mut group = Group::new();
-    group.fall_behind(3);
-    let database = group.complete_snapshot(3);
-    let (large, mut size_max) = (Bytes::from(vec![1; 4 << 20]), 0);
-    while group.warnings.0.lock().unwrap().is_empty() {
-        group.put(large.clone());
-        group.take_snapshot();
-        let size = group.leader().core.storage().size_bytes();
-        assert!(size <= crate::Limits::DEFAULT.needed_bytes, "{size} bytes");
-        size_max = size.max(size_max);
-    }
-    assert!(
-        size_max > crate::Limits::DEFAULT.needed_bytes / 10 * 9,
-        "given up at {size_max} bytes already"
-    );
-    let warnings = std::mem::take(&mut *group.warnings.0.lock().unwrap());
-    assert!(warnings[0].contains("; 3 lacks entries"), "{warnings:?}");
-    // The follower needs another database, so the entries after this one are of no use.
-    group.write(1);
-    group.assert_compacted();
-    // The follower catches up with the next database, if the entries after it fit into memory.
-    group.deliver_snapshot(database);
-    let database = group.complete_snapshot(3);
-    group.write(4 * CATCH_UP);
-    group.deliver_snapshot(database);
+    let limits = crate::Limits { spare_bytes: 0, needed_bytes: 1_000, ..crate::Limits::DEFAULT };
+    group.members.get_mut(&LEADER).unwrap().set_limits(limits);
+    group.disconnected.insert(3);
+    group.tick(3 * u64::from(ELECTION_TICKS));
+    (0..20).for_each(|_| group.put(Bytes::from(vec![1; 10_000])));
+    group.disconnected.remove(&3);
     group.assert_caught_up(3);
 }
 
@@ -527,7 +526,7 @@ fn follower_with_a_stalled_wal_gets_one_empty_probe_per_tick_and_no_snapshot() {
     group.stalled.insert(3, VecDeque::new());
     group.take_input(LEADER, Input::Unreachable(NodeId(3)));
     group.put(Bytes::from(vec![0; 1000]));
-    // With no room for entries, the leader compacts those that the follower lacks.
+    // With no room for entries, the leader evicts those that the follower lacks.
     let limits = crate::Limits { spare_bytes: 0, needed_bytes: 1, ..crate::Limits::DEFAULT };
     group.members.get_mut(&LEADER).unwrap().limits = limits;
     group.appended.clear();

@@ -161,6 +161,7 @@ impl Cluster {
             entries,
             applied: LogIndex::ZERO,
             bootstrap: if is_new { (1..=self.voters).map(peer).collect() } else { Vec::new() },
+            evicted: Vec::new(),
             omits_bootstrap_ids: false,
             election_ticks: 10,
             pre_vote: self.pre_vote,

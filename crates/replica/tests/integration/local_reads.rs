@@ -24,6 +24,7 @@ impl Member {
             entries: Vec::new(),
             applied: LogIndex::ZERO,
             bootstrap: vec![Peer { id: NodeId(1), context: Bytes::new() }],
+            evicted: Vec::new(),
             omits_bootstrap_ids: false,
             election_ticks: 10,
             pre_vote: true,

@@ -234,8 +234,17 @@ impl Environment for MemberEnvironment {
         warn_slow_sync(write.writing);
     }
 
-    fn segment_began(&mut self) {
+    fn segment_wanted(&mut self) {
         self.wal_space.send_all([wal_space::Job::Preallocate]);
+    }
+
+    fn fetch_failed(&mut self, fetch: &raft::Fetch, error: &dyn std::error::Error) {
+        tracing::warn!(
+            remote_peer_id = %fetch.to,
+            index = fetch.first.0,
+            error = %error,
+            "failed to read entries for a follower from the WAL; it will get a snapshot"
+        );
     }
 
     fn segments_purged(&mut self, segments: Vec<wal::PurgedSegment>) {
@@ -315,6 +324,25 @@ impl Environment for MemberEnvironment {
 
     fn over_quota(&mut self) {
         log_format::over_quota(&self.runtime.get());
+    }
+
+    fn volume_full(&mut self, space: &stages::Space) {
+        tracing::warn!(
+            database_volume_free = gotext::format_bytes(space.db_free_bytes),
+            wal_volume_free = gotext::format_bytes(space.wal_free_bytes),
+            reserve = gotext::format_bytes(space.reserve_bytes()),
+            current_db_size = gotext::format_bytes(space.db_bytes),
+            "the volume is nearly full; raising the NOSPACE alarm. Free disk space, or delete keys and compact; then run `etcdctl alarm disarm`"
+        );
+    }
+
+    fn commits_wait_for_space(&mut self, is_waiting: bool) {
+        if is_waiting {
+            let path = self.db_path();
+            tracing::error!(path = %path.display(), "no space to commit the database; waiting until disk space is freed");
+        } else {
+            tracing::info!("there is space to commit the database again");
+        }
     }
 
     fn alarm_not_raised(&mut self) {

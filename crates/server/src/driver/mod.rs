@@ -11,7 +11,8 @@
 //! The crate `stages` contains the logic of each stage. The modules [`node_loop`], [`log_writer`], [`apply`], [`committer`]
 //! and [`watching`] run it: they wait for work, pass it to their stage, and deliver the results. [`environment`] gives the
 //! stages the time, and writes log lines and metrics about them. [`activity`] shows whether their threads make progress.
-//! [`wal_space`] allocates and frees WAL segments, so that the log writer does not wait for that.
+//! [`wal_space`] allocates and frees WAL segments, so that the log writer does not wait for that. [`wal_reader`] reads old
+//! entries for followers.
 //!
 //! Node loop, log writer and apply stage share one thread until the member learns of another member
 //! ([`stages::node`] explains why). From then on, three [`workers`] share them. Messages to and from other members go through
@@ -32,6 +33,7 @@ pub(crate) mod log_writer;
 pub(crate) mod node_loop;
 pub(crate) mod response_memory;
 mod schedule;
+pub(crate) mod wal_reader;
 pub(crate) mod wal_space;
 pub(crate) mod watching;
 mod workers;

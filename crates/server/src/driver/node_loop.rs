@@ -53,6 +53,7 @@ pub(crate) struct NodeDriver {
     /// Sender for the inbox, for the other stages.
     pub(crate) sender: Sender<Work>,
     pub(crate) failures: Failures,
+    pub(crate) wal_reader: Sender<raft::Fetch>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) waiters: Arc<Waiters<Outcome>>,
     /// Recipients of the apply stage's output. They move with the stage when it stops running inline.
@@ -162,10 +163,13 @@ impl NodeDriver {
             }
             Effect::Status(status) => self.share_status(&status),
             Effect::Authority(authority) => self.env.raft_status.set_authority(authority),
+            Effect::Fetch(fetch) => self.wal_reader.send_all([fetch]),
             Effect::Log(work) => {
                 match work {
                     LogWork::Commit(_) => due.by(Stage::Log, Instant::now() + PAUSE),
-                    LogWork::Write(_) | LogWork::RecordSnapshot(_) => due.now(Stage::Log),
+                    LogWork::Write(_) | LogWork::RecordSnapshot(_) | LogWork::Hold(_) => {
+                        due.now(Stage::Log)
+                    }
                 }
                 if let Some((log, _)) = &self.stages {
                     log.send_all([work]);

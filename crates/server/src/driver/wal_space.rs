@@ -14,7 +14,7 @@ use crate::pipeline::mailbox::{Receiver, Wait};
 /// Work for the thread.
 #[derive(Debug)]
 pub(crate) enum Job {
-    /// A new segment has begun.
+    /// The next segment is wanted.
     Preallocate,
     /// These segments were purged.
     Free(Vec<PurgedSegment>),

@@ -8,7 +8,7 @@ use peer::{Dialler, Identity, MemberRow, Options, Transport};
 use stages::apply::Policy;
 use stages::backup::Tap;
 use stages::log::LogFiles;
-use stages::{ApplyStage, Committer, LogWriter, NodeLoop};
+use stages::{ApplyStage, Committer, LogWriter, NodeLoop, Volumes, WalReader};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -24,7 +24,7 @@ use crate::driver::environment::{CallbackState, MemberEnvironment};
 use crate::driver::node_loop::{INBOX_CAPACITY, NodeDriver};
 use crate::driver::response_memory::ResponseMemory;
 use crate::driver::watching::Watching;
-use crate::driver::{Failure, Failures, committer, wal_space};
+use crate::driver::{Failure, Failures, committer, wal_reader, wal_space};
 use crate::observe::apply_log::ApplyLog;
 use crate::observe::audit::Audit;
 use crate::observe::history::History;
@@ -58,6 +58,10 @@ use crate::tasks::{auto_defrag, auto_promote, history, leader_priority, scrub};
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
 const PURGE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// WAL that may stay for a follower beyond twice the size of the database: a minute of writes at 16 MiB a second, for the time
+/// that the follower takes to install a snapshot or to restart.
+const WAL_HELD_BYTES: u64 = 1 << 30;
 
 impl Member {
     /// Starts the threads and tasks of a member. It does not serve clients yet.
@@ -99,6 +103,8 @@ impl Member {
         let (commit_sender, commit_inbox) = mailbox(usize::MAX);
         let (watch_sender, watch_inbox) = mailbox(usize::MAX);
         let (wal_space_sender, wal_space_inbox) = mailbox(usize::MAX);
+        let (wal_reader_sender, wal_reader_inbox) = mailbox(usize::MAX);
+        let volumes = Volumes::new(Arc::clone(&dirs.snap), &wal, backend.clone());
 
         // An interrupted compaction reports its end itself.
         let finished_compaction =
@@ -154,6 +160,7 @@ impl Member {
             storage: Storage {
                 store: machine.reader(),
                 backend: backend.clone(),
+                volumes: volumes.clone(),
                 v2: v2.clone(),
                 compacted: compacted.clone(),
                 defragmentations: watch::channel(0).0,
@@ -191,7 +198,7 @@ impl Member {
 
         let (failures, failed) = Failures::channel(node_sender.clone());
         let preallocator = wal.preallocator();
-        wal_space_sender.send_all([wal_space::Job::Preallocate]);
+        let (reader, wal_bytes) = (WalReader::new(&wal), wal.unreleased_bytes());
         let feed = backup::feed(config, &limits);
         let env = MemberEnvironment {
             epoch,
@@ -219,6 +226,8 @@ impl Member {
             parent: dirs.wal_parent,
             name: dirs.wal_name,
             segments_max: config.max_wals,
+            held_bytes: WAL_HELD_BYTES,
+            volumes: volumes.clone(),
             snap_dir: Arc::clone(&dirs.snap),
             snapshots_max: config.max_snapshots,
             purge_interval: PURGE_INTERVAL,
@@ -268,20 +277,25 @@ impl Member {
             // Writes are held back first. Those that are under way by then still fit, so that reads and leases go on.
             backlog_bytes: limits.uncommitted_bytes + 2 * limits.proposed_bytes as u64,
             snapshot_count: config.snapshot_count(version),
+            snapshot_bytes: snapshot_bytes(config.max_wals, &limits),
             compaction_batch: config.compaction_batch_limit,
             compaction_pause: config.compaction_sleep,
             lease_extension: config.election,
             request_timeout: config.request_timeout(),
         };
+        let mut log_limits = log_limits(&limits);
+        // The proposals before a NOSPACE alarm in the raft log are still applied, so they must fit into the reserve.
+        log_limits.proposed_bytes =
+            log_limits.proposed_bytes.min(volumes.space().reserve_bytes() / 2);
         let now = epoch.elapsed();
         let mut node = NodeLoop::new(
             replica,
             LogWriter::new(wal, log_files, now),
-            ApplyStage::new(machine, policy, snapshot_index, compaction),
+            ApplyStage::new(machine, policy, volumes, (snapshot_index, wal_bytes), compaction),
             (config.heartbeat, config.election),
             now,
         );
-        node.set_limits(log_limits(&limits));
+        node.set_limits(log_limits);
         node.set_batch_interval(config.replication_batch_interval);
         let stage_error = |source| StartError::System { what: "start a thread", source };
         let own_stages = if has_no_peers { None } else { node.take_stages() };
@@ -290,6 +304,7 @@ impl Member {
             inbox: node_inbox,
             sender: node_sender.clone(),
             failures: failures.clone(),
+            wal_reader: wal_reader_sender,
             reads,
             waiters: Arc::clone(&waiters),
             recipients: Some(Recipients {
@@ -311,7 +326,14 @@ impl Member {
         let snap_dir = Arc::clone(&dirs.snap);
         let committer = Committer::new(backend.clone(), dirs.snap, config.snapshot_catchup_entries);
         let hub = Arc::clone(&watching);
+        let (reader_node, reader_env) = (node_sender.clone(), env.clone());
         let stages = vec![
+            failures
+                .spawn("wal-reader", move || -> Result<(), Failure> {
+                    wal_reader::run(reader, &wal_reader_inbox, &reader_node, reader_env);
+                    Ok(())
+                })
+                .map_err(stage_error)?,
             failures
                 .spawn("wal-space", move || -> Result<(), Failure> {
                     wal_space::run(&preallocator, &wal_space_inbox);
@@ -375,6 +397,13 @@ pub(super) fn log_limits(limits: &memory::Limits) -> replica::Limits {
         spare_bytes: limits.log_spare_bytes,
         needed_bytes: limits.log_needed_bytes,
     }
+}
+
+/// Returns the size of the entries between two raft snapshots. They and the two segments at their ends fit into `--max-wals`, and a
+/// start may have to hold them all in memory.
+fn snapshot_bytes(max_wals: usize, limits: &memory::Limits) -> u64 {
+    let segments = if max_wals == 0 { 3 } else { max_wals.saturating_sub(2).clamp(1, 3) };
+    (segments as u64 * wal::SEGMENT_BYTES).min(limits.total_bytes / 4)
 }
 
 /// Whether this member founded its cluster alone, and knows no other member yet. If the log contains a change that adds one,

@@ -54,6 +54,8 @@ pub(crate) struct LocalMember {
 pub(crate) struct Storage {
     pub(crate) store: mvcc::Reader,
     pub(crate) backend: backend::Reader,
+    /// Measures the free disk space.
+    pub(crate) volumes: stages::Volumes,
     /// The v2 store; `None` from 3.6 on.
     pub(crate) v2: Option<Arc<V2State>>,
     /// Revision of the last compaction that has removed all its rows.

@@ -120,20 +120,21 @@ fn sample(server: &Server) -> Sample {
     }
 }
 
-/// Clears the NOSPACE alarm of this member. Only a member itself knows its size and its quota.
+/// Clears the NOSPACE alarm of this member. Only a member itself knows its size, its quota and its free disk space.
 async fn disarm_if_there_is_room(server: &Server) {
     let member_id = server.local.member_id;
     let active = server.cluster.get().alarms.list(AlarmType::Nospace.into());
     let size_bytes = server.storage.backend.size_when_committed();
     if !active.iter().any(|alarm| alarm.member_id == member_id)
         || !policy::has_room(size_bytes, server.runtime.get().quota_bytes())
+        || !server.storage.volumes.space().has_room_again()
     {
         return;
     }
     match alarms::clear(server, member_id, AlarmType::Nospace).await {
         Ok(()) => tracing::info!(
             current_db_size = format_bytes(size_bytes),
-            "cleared this member's NOSPACE alarm: the database is below 90% of the quota"
+            "cleared this member's NOSPACE alarm: the database is below 90% of the quota, and its volume has room"
         ),
         Err(error) => {
             tracing::warn!(error = %error, "failed to clear this member's NOSPACE alarm; retrying");

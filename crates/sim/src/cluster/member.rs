@@ -84,6 +84,7 @@ impl Member {
             hard_state: start.hard_state,
             entries: start.entries,
             bootstrap: start.founders.iter().map(peer).collect(),
+            evicted: Vec::new(),
             omits_bootstrap_ids: false,
             election_ticks: start.election_ticks,
             pre_vote: start.pre_vote,
@@ -162,6 +163,7 @@ impl Member {
         effects.extend(self.effects.drain(..).map(|effect| {
             match effect {
                 Effect::Send(messages) => NodeEffect::Send(messages),
+                Effect::Fetch(_) => unreachable!("at this level, all entries fit into memory"),
                 Effect::SendSnapshot(message) => NodeEffect::SendSnapshot(message),
                 Effect::Install(snapshot) => NodeEffect::Install(snapshot),
                 Effect::Persist(append) => NodeEffect::Persist(append),

@@ -251,8 +251,9 @@ impl World {
         if id == degraded.victim {
             let (swarm, log_bytes) = (&self.env.swarm, live.node.replica().log_bytes());
             let limits = swarm.log_limits;
-            let log_max = SLACK_BYTES
-                + if node.is_leader() { limits.snapshot_bytes() } else { limits.needed_bytes };
+            // A leader also holds proposals that are not applied.
+            let proposed_max = if node.is_leader() { limits.needed_bytes } else { 0 };
+            let log_max = SLACK_BYTES + limits.needed_bytes + proposed_max;
             require(log_bytes <= log_max, "queues are bounded", log_bytes)?;
             let backlog = live.seen.uncommitted;
             require(backlog <= swarm.backlog_bytes + SLACK_BYTES, "queues are bounded", backlog)?;

@@ -21,8 +21,9 @@ use crate::violation::Violation;
 /// Share of the seeds that give a degraded run.
 const DEGRADED_PERCENT: u64 = 20;
 
-/// Share of the other seeds that give a run with latency between sites.
+/// Share of the other seeds that give a run with latency between sites, and of those with small volumes.
 const SITES_PERCENT: u64 = 5;
+const SMALL_VOLUMES_PERCENT: u64 = 5;
 
 /// A period in which a member runs, from a start to the next stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +40,7 @@ pub(super) enum Actor {
     Apply,
     Committer,
     Watch,
+    WalReader,
     /// Repeats requests for linearizable reads that were not answered.
     Reads,
     /// Revokes expired leases.
@@ -48,7 +50,7 @@ pub(super) enum Actor {
 }
 
 impl Actor {
-    pub(super) const COUNT: usize = 8;
+    pub(super) const COUNT: usize = 9;
 }
 
 /// A future event. An event of a [`Life`] is ignored after that life has ended.
@@ -83,6 +85,8 @@ pub(super) enum Event {
     Fault,
     Heal(u64),
     Operate,
+    FreeDisk(u64),
+    Disarm,
     CheckProgress,
     CheckRecovery,
 }
@@ -192,6 +196,13 @@ impl Env {
             || (may_degrade && Stream::new(seed, "sites").percent(SITES_PERCENT))
         {
             swarm = swarm.with_sites(seed);
+        } else if plant == PlantedBug::FreeSpaceUnknown
+            || (may_degrade && Stream::new(seed, "volumes").percent(SMALL_VOLUMES_PERCENT))
+        {
+            swarm = swarm.with_small_volumes(seed);
+        }
+        if plant == PlantedBug::SegmentsNotHeld {
+            swarm = swarm.with_slow_transfers();
         }
         Self {
             queue: Queue::default(),

@@ -51,13 +51,7 @@ impl World {
                     node.disk.inject(DiskFault::once(kind, skip));
                 }
             }
-            Fault::FillDisk => {
-                let room = self.env.disk.below(20_000);
-                if let Some(node) = live.and_then(|id| self.nodes.get_mut(&id)) {
-                    node.has_bad_disk = true;
-                    node.disk.set_capacity(Some(node.disk.used_bytes() + room));
-                }
-            }
+            Fault::FillDisk => self.fill_disk(live),
             Fault::SlowDisk => self.slow(live),
             Fault::Pause => self.pause(live),
             Fault::PauseLeader => self.pause(leader),
@@ -95,7 +89,7 @@ impl World {
         self.restart_later(id, 1);
     }
 
-    fn defragment(&mut self, id: Option<u64>) {
+    pub(super) fn defragment(&mut self, id: Option<u64>) {
         if let Some(live) = id.and_then(|id| self.nodes.get_mut(&id)?.live.as_mut()) {
             live.push_input(Input::Apply(Request::Defragment(())), &mut self.env);
         }

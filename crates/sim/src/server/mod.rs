@@ -21,6 +21,7 @@
 //! | `faults`, `operator`, `recovery` | faults, membership changes, and the recovery at the end |
 //! | `degraded` | runs in which one condition lasts, and the checks of progress meanwhile |
 //! | `sites` | runs with latency between sites, and the check of round trips |
+//! | `volumes` | volumes that fill up, and the operator who clears the alarms |
 //! | `node` | a member: its disk, and its state while it runs |
 //! | `threads`, `surroundings` | the threads that run the stages, and the observer that checks them |
 //! | `reads`, `watching` | reads and watches of clients |
@@ -55,6 +56,7 @@ mod surroundings;
 mod swarm;
 mod threads;
 mod transfer;
+mod volumes;
 mod watching;
 mod witness;
 mod world;

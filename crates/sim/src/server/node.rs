@@ -16,7 +16,9 @@ use stages::log::{LogFiles, LogWork};
 use stages::node::Input;
 use stages::stall::{Stage, StallDetector};
 use stages::watch::{WatchStage, Work};
-use stages::{ApplyStage, Authority, Committer, LogWriter, NodeLoop, ReadIndex};
+use stages::{
+    ApplyStage, Authority, Committer, LogWriter, NodeLoop, ReadIndex, Volumes, WalReader,
+};
 use vfs::Dir;
 use vfs::sim::{DirOrder, Model as DiskModel, Seeded, SimDisk};
 
@@ -90,6 +92,7 @@ pub(super) struct Live {
     /// The apply stage, once it has a thread.
     pub(super) apply: Option<ApplyStage<()>>,
     pub(super) committer: Committer,
+    pub(super) wal_reader: WalReader,
     pub(super) watch: WatchStage,
     pub(super) preallocator: wal::Preallocator,
     pub(super) reader: mvcc::Reader,
@@ -119,6 +122,7 @@ pub(super) struct Live {
     pub(super) log_in: VecDeque<LogWork>,
     pub(super) apply_in: VecDeque<Order<()>>,
     pub(super) committer_in: VecDeque<Job<()>>,
+    pub(super) fetches: VecDeque<raft::Fetch>,
     pub(super) watch_in: VecDeque<Work>,
     pub(super) reads: ReadIndex<PendingRead>,
     /// Confirmed reads that wait until an entry is applied, with the index of that entry.
@@ -168,7 +172,7 @@ impl Node {
         if self.state != State::Down {
             return Ok(());
         }
-        self.disk.set_capacity(None);
+        self.disk.set_capacity(env.swarm.volume_bytes);
         let root = self.disk.dir();
         let snap = root.create_subdir("snap")?;
         root.sync()?;
@@ -203,7 +207,16 @@ impl Node {
         let founded_alone = matches!(&self.beginning, Beginning::Found(options) if options.members.len() == 1)
             && machine.membership().members().len() <= 1;
         let preallocator = member.wal.preallocator();
+        let (wal_reader, wal_bytes) = (WalReader::new(&member.wal), member.wal.unreleased_bytes());
+        let measured = match env.plant {
+            PlantedBug::FreeSpaceUnknown => SimDisk::new().dir(),
+            _ => Arc::clone(&dirs.snap),
+        };
+        let volumes = Volumes::new(measured, &member.wal, member.backend.clone());
         let files = LogFiles {
+            // Simulated transfers are often slower than the writes.
+            held_bytes: WITHOUT_LIMIT,
+            volumes: volumes.clone(),
             parent: dirs.wal_parent,
             name: dirs.wal_name,
             segments_max: env.swarm.files_kept,
@@ -218,12 +231,19 @@ impl Node {
             commit_bytes: WITHOUT_LIMIT,
             backlog_bytes: env.swarm.backlog_bytes,
             snapshot_count: flags.snapshot_count,
+            snapshot_bytes: 3 * env.swarm.segment_bytes,
             compaction_batch: env.swarm.compaction_batch,
             compaction_pause: COMPACTION_PAUSE,
             lease_extension: election,
             request_timeout: 5 * election,
         };
-        let mut apply = ApplyStage::new(machine, policy, snapshot_index, member.compaction);
+        let mut apply = ApplyStage::new(
+            machine,
+            policy,
+            volumes,
+            (snapshot_index, wal_bytes),
+            member.compaction,
+        );
         apply.set_defrag_policy(DEFRAG_POLICY);
         let mut live = Live {
             life,
@@ -241,6 +261,7 @@ impl Node {
                 Arc::clone(&dirs.snap),
                 flags.catch_up,
             ),
+            wal_reader,
             watch: watching::stage(&reader, env),
             preallocator,
             reader,
@@ -264,6 +285,7 @@ impl Node {
             log_in: VecDeque::new(),
             apply_in: VecDeque::new(),
             committer_in: VecDeque::new(),
+            fetches: VecDeque::new(),
             watch_in: VecDeque::new(),
             reads: ReadIndex::new(env.name() << 32),
             confirmed: Vec::new(),
@@ -402,7 +424,7 @@ impl Live {
         let swarm = &env.swarm;
         let range = match actor {
             Actor::Node => swarm.node_us,
-            Actor::Log => swarm.write_us,
+            Actor::Log | Actor::WalReader => swarm.write_us,
             Actor::Apply => swarm.apply_us,
             Actor::Committer => swarm.commit_us,
             Actor::Watch | Actor::Reads | Actor::Expiry | Actor::Stall => swarm.watch_us,
@@ -430,7 +452,7 @@ impl Live {
                 self.log_batch = Some(self.log_in.len());
                 let syncs = |work: &LogWork| match work {
                     LogWork::Write(append) => append.must_sync,
-                    LogWork::Commit(_) => false,
+                    LogWork::Commit(_) | LogWork::Hold(_) => false,
                     LogWork::RecordSnapshot(_) => true,
                 };
                 if self.log_in.iter().any(syncs) { sync_us } else { 0 }

@@ -53,6 +53,10 @@ pub enum PlantedBug {
     RevokeOutlivesTerm,
     /// A read waits for the end of the round before its own.
     ReadsNotPipelined,
+    /// The free space of the database's volume is not measured.
+    FreeSpaceUnknown,
+    /// The log writer is not told which WAL segments a follower needs.
+    SegmentsNotHeld,
 }
 
 impl PlantedBug {
@@ -78,5 +82,7 @@ impl PlantedBug {
         Self::AuthorityNeverEnds,
         Self::RevokeOutlivesTerm,
         Self::ReadsNotPipelined,
+        Self::FreeSpaceUnknown,
+        Self::SegmentsNotHeld,
     ];
 }

@@ -78,6 +78,7 @@ impl World {
         swarm.watch_us = (0, 1_000);
         swarm.flags.commit_interval_us = swarm.flags.commit_interval_us.min(1_000_000);
         swarm.poll_us = 20_000;
+        swarm.volume_bytes = None;
         let now = env.now_us();
         for node in self.nodes.values_mut() {
             node.disk.clear_faults();
@@ -145,6 +146,9 @@ impl World {
             if live.is_defragmenting() {
                 return format!("n{id} defragments");
             }
+        }
+        if !self.env.witness.model().alarms().is_empty() {
+            return "there is an alarm".to_owned();
         }
         let leases = self.env.witness.live_leases();
         if !leases.is_empty() {

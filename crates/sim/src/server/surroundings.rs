@@ -149,8 +149,23 @@ impl Environment for Surroundings<'_> {
         self.trace("durable", numbers);
     }
 
-    fn segment_began(&mut self) {
+    fn segment_wanted(&mut self) {
         self.seen.has_new_segment = true;
+    }
+
+    fn fetch_failed(&mut self, fetch: &raft::Fetch, _error: &dyn std::error::Error) {
+        self.env.mark(Mark::EntriesPurged);
+        self.trace("not in wal", [fetch.first.0, 0, 0]);
+    }
+
+    fn volume_full(&mut self, space: &stages::Space) {
+        self.env.mark(Mark::VolumeFull);
+        self.trace("volume full", [space.db_free_bytes, space.reserve_bytes(), space.db_bytes]);
+    }
+
+    fn commits_wait_for_space(&mut self, is_waiting: bool) {
+        self.env.mark(Mark::CommitWaitedForSpace);
+        self.trace("commit waits", [u64::from(is_waiting), 0, 0]);
     }
 
     fn batch_begins(&mut self, entries: &[replica::Committed]) {

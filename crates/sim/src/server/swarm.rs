@@ -128,12 +128,18 @@ pub(super) struct Swarm {
     pub(super) degraded: Option<Condition>,
     /// Whether this is a run of [`super::sites`].
     pub(super) has_sites: bool,
+    /// The size of each volume, if it is small. See [`super::volumes`].
+    pub(super) volume_bytes: Option<u64>,
 }
 
 const SECOND_US: u64 = 1_000_000;
 
 /// Relative frequencies of the operations, before a run changes them.
 const MIX: [u64; 10] = [30, 6, 12, 12, 8, 4, 1, 3, 10, 1];
+
+/// Limits with which followers that lag get most entries from the WAL.
+const SHORT_LOG: replica::Limits =
+    replica::Limits { spare_bytes: 2_000, needed_bytes: 40_000, ..replica::Limits::DEFAULT };
 
 impl Swarm {
     /// Draws the parameters. Those that were added later have their own streams of random numbers, so that older seeds still
@@ -143,11 +149,11 @@ impl Swarm {
         let transfers = &mut Stream::new(seed, "transfers");
         let changes_flags = Stream::new(seed, "changes of flags").percent(20);
         let has_little_memory = Stream::new(seed, "memory").percent(25);
-        let little = replica::Limits {
-            proposed_bytes: 1_000,
-            applying_bytes: 1_000,
-            ..replica::Limits::DEFAULT
+        let plenty = match Stream::new(seed, "log in memory").percent(40) {
+            true => SHORT_LOG,
+            false => replica::Limits::DEFAULT,
         };
+        let little = replica::Limits { proposed_bytes: 1_000, applying_bytes: 1_000, ..plenty };
         let pick = |rng: &mut Stream, from: &[u64]| rng.pick(from).unwrap_or(0);
         let size = |number: u64| usize::try_from(number).unwrap_or(1);
         let founders = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 5]);
@@ -209,7 +215,7 @@ impl Swarm {
             fault_us: pick(rng, &[500_000, 1_500_000, 4_000_000]),
             downtime_us: pick(rng, &[50_000, 300_000, 1_500_000]),
             weights,
-            log_limits: if has_little_memory { little } else { replica::Limits::DEFAULT },
+            log_limits: if has_little_memory { little } else { plenty },
             batch_interval: Duration::from_millis(pick(
                 &mut Stream::new(seed, "thrifty replication"),
                 &[0, 3, 30, 100],
@@ -217,6 +223,7 @@ impl Swarm {
             backlog_bytes: if has_little_memory { 4_000 } else { u64::MAX },
             degraded: None,
             has_sites: false,
+            volume_bytes: None,
         }
     }
 
@@ -315,6 +322,46 @@ impl Swarm {
             mix: [10, 0, 0, 30, 0, 0, 1, 2, 20, 0],
             weights: vec![0; Fault::ALL.len()],
             has_sites: true,
+            ..self
+        }
+    }
+
+    /// Returns parameters with which the clients fill the volumes. Only the operator compacts, and snapshots come only by size.
+    pub(super) fn with_small_volumes(self, seed: u64) -> Self {
+        let segment_bytes = 65_536;
+        Self {
+            founders: self.founders.min(3),
+            chaos_us: 20 * SECOND_US,
+            delay_us: (200, 3_000),
+            loss_ppm: 0,
+            node_us: (0, 1_000),
+            write_us: (300, 3_000),
+            apply_us: (0, 1_000),
+            commit_us: (100, 20_000),
+            flags: Flags { commit_interval_us: 100_000, snapshot_count: 1_000_000, ..self.flags },
+            changes_flags: false,
+            segment_bytes,
+            page_size: 1_024,
+            compaction_batch: 100,
+            think_us: 10_000,
+            mix: [30, 2, 5, 2, 1, 0, 0, 1, 2, 0],
+            weights: vec![0; Fault::ALL.len()],
+            volume_bytes: Some(Stream::new(seed, "volume").between((8, 14)) * segment_bytes),
+            ..self
+        }
+    }
+
+    /// Returns parameters with which members are isolated, and then need the database and many entries from the WAL.
+    pub(super) fn with_slow_transfers(self) -> Self {
+        let weight = |fault: &Fault| u64::from(*fault == Fault::Isolate);
+        Self {
+            founders: 3,
+            fault_us: 8 * SECOND_US,
+            downtime_us: 2 * SECOND_US,
+            transfer_us: SECOND_US,
+            weights: Fault::ALL.iter().map(weight).collect(),
+            segment_bytes: 4_096,
+            log_limits: SHORT_LOG,
             ..self
         }
     }

@@ -92,6 +92,10 @@ impl Live {
             }
             Effect::Status(status) => self.status_is(status, env)?,
             Effect::Authority(authority) => self.set_authority(authority, env)?,
+            Effect::Fetch(fetch) => {
+                self.fetches.push_back(fetch);
+                self.wake(Actor::WalReader, env);
+            }
             Effect::Log(work) => self.give_to_log(work, env),
             Effect::Apply(order) => self.give_to_apply(order, env)?,
             Effect::StartThreads(stages) => {
@@ -126,6 +130,7 @@ impl Live {
                 self.push_raft_input(replica::Input::Persisted(append), env);
                 LogWork::Write(copy)
             }
+            LogWork::Hold(_) if env.plant == PlantedBug::SegmentsNotHeld => return,
             work => work,
         };
         self.log_in.push_back(work);
@@ -197,6 +202,20 @@ impl Live {
             self.wake(Actor::Log, env);
         }
         self.make_segment_ready()
+    }
+
+    /// Lets the WAL reader read the entries that raft has asked for.
+    pub(super) fn run_wal_reader(&mut self, env: &mut Env) -> Step {
+        while let Some(fetch) = self.fetches.pop_front() {
+            let mut around = Surroundings::new(self.life, self.local(env), &mut self.seen, env);
+            let input = self.wal_reader.run(fetch, &mut around);
+            around.end()?;
+            if matches!(&input, replica::Input::Fetched(_, entries) if !entries.is_empty()) {
+                env.mark(Mark::EntriesFromWal);
+            }
+            self.push_raft_input(input, env);
+        }
+        Ok(())
     }
 
     /// Samples the stages, as the server's task does once per heartbeat interval.
@@ -351,7 +370,9 @@ impl Live {
             match effect {
                 commit::Effect::Node(input) => self.push_input(input, env),
                 commit::Effect::Answer((), Ok(())) => {}
-                commit::Effect::Answer((), Err(why)) if self.has_bad_disk => {
+                commit::Effect::Answer((), Err(why))
+                    if self.has_bad_disk || why.contains("not enough disk space") =>
+                {
                     env.mark(Mark::DefragmentationFailed);
                     env.trace(self.id(), "no defrag", [why.len() as u64, 0, 0]);
                 }

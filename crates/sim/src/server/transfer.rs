@@ -113,6 +113,9 @@ impl World {
                 && taken.count >= TAKEN_MAX
                 // A leader that stood still finds old answers when it goes on.
                 && self.nodes.get(&from).is_some_and(|node| node.paused_until_us < taken.at_us)
+                // A leader that is short of space gives up the segments.
+                && self.nodes.get(&from).is_some_and(|node| !node.has_bad_disk)
+                && self.env.swarm.volume_bytes.is_none()
             {
                 let now = self.env.now_us();
                 let detail = format!("n{} gets another one at {now} us: {taken:?}", to.node);

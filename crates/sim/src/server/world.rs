@@ -15,6 +15,7 @@ use super::marks::Mark;
 use super::node::{Live, Node, State, Stopping};
 use super::operator::Operator;
 use super::transfer::{Taken, Transfer};
+use super::volumes::DISARM_US;
 use super::watching::Watcher;
 use crate::violation::{Violation, broken};
 
@@ -78,6 +79,7 @@ impl World {
         }
         env.after(1_500_000, Event::Fault);
         env.after(1_500_000, Event::Operate);
+        env.after(DISARM_US, Event::Disarm);
         env.after(ONSET_US, Event::CheckProgress);
         env.after(env.swarm.chaos_us, Event::CheckRecovery);
         Self {
@@ -152,6 +154,8 @@ impl World {
                 }
             }
             Event::Operate => self.operate(),
+            Event::FreeDisk(id) => self.free_disk(id),
+            Event::Disarm => return self.disarm(),
             Event::CheckProgress => return self.check_progress(),
             Event::CheckRecovery => return self.check_recovery(),
         }
@@ -204,6 +208,7 @@ impl World {
             Actor::Apply => live.run_apply(env),
             Actor::Committer => live.run_committer(env),
             Actor::Watch => live.run_watch(env),
+            Actor::WalReader => live.run_wal_reader(env),
             Actor::Reads => {
                 live.ask_reads_again(env);
                 Ok(())

@@ -6,5 +6,6 @@ mod behind;
 mod cluster;
 mod crash;
 mod defrag;
+mod disk_space;
 mod requests;
 mod server;

@@ -156,6 +156,8 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
         PlantedBug::WatchOverInstall | PlantedBug::WatchResumesLate => {
             &["watch: every event, once and in order", "watch: honest progress"]
         }
+        PlantedBug::FreeSpaceUnknown => &["no stage fails"],
+        PlantedBug::SegmentsNotHeld => &["a member that took a database catches up"],
         PlantedBug::ReadsNotPipelined => &["distant members take one round trip"],
         PlantedBug::DeposedLeaderRevokes
         | PlantedBug::ApplyClockLate

@@ -42,6 +42,7 @@ impl<W> ApplyStage<W> {
         // A commit that is due while a job runs waits for the job's end, which is an order.
         let has_job = self.has_job();
         let commit = self.pending_since.map(|since| since + self.policy.commit_interval);
+        let commit = self.disk_space.retry_at().or(commit);
         let timeout = self.policy.request_timeout;
         let alarm = self.over_quota.as_ref().map(|over_quota| over_quota.deadline(timeout));
         let defrag = self.defrag.deadline(self.jobs_checked).filter(|_| !has_job);
@@ -134,7 +135,7 @@ impl<W> ApplyStage<W> {
             || !self.receivers.is_empty();
         if let Some(step) = self.defrag.take_step(self.machine.writer(), is_due || is_wanted, now) {
             output.jobs.push(Job::Defragment(Box::new(step)));
-        } else if is_due || is_wanted {
+        } else if (is_due || is_wanted) && self.has_space_for_commit(env, output) {
             output.jobs.extend(self.commit(env)?);
         }
         Ok(())
@@ -158,6 +159,7 @@ impl<W> ApplyStage<W> {
         {
             env.snapshot_begins(state.metadata.index, self.last_snapshot);
             self.last_snapshot = state.metadata.index;
+            self.disk_space.snapshot_taken();
             then.push(AfterCommit::SaveSnapshot(state.clone()));
         }
         then.append(&mut self.after_commit);

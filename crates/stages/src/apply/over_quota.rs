@@ -46,7 +46,6 @@ impl<W> ApplyStage<W> {
         env: &mut impl Environment,
         output: &mut Output<W>,
     ) {
-        env.over_quota();
         let over_quota = self.over_quota.get_or_insert_with(|| {
             let now = env.now();
             output.inputs.push(propose(alarm, env.next_request_id()));

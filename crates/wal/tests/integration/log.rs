@@ -52,10 +52,11 @@ fn wal_keeps_data_of_applied_entries_only_near_its_end() {
     };
     assert_eq!(opened(10, 0), 10);
     assert_eq!(opened(40, u64::MAX), 0);
-    // Each segment has six or seven entries.
-    let nearly_all = opened(40, 1);
-    assert!((26..34).contains(&nearly_all), "{nearly_all}");
-    assert!(opened(40, 3 * SMALL.segment_bytes) < nearly_all - 10);
+    // The limit holds however large the segments are.
+    for tail_bytes in [1, 500, 2_000] {
+        let complete = 40 - opened(40, tail_bytes) as u64;
+        assert!(complete <= 1 + tail_bytes / 100 && complete >= tail_bytes / 400, "{complete}");
+    }
 }
 
 #[test]
@@ -313,6 +314,18 @@ fn wal_on_a_full_disk_loses_nothing_and_opens_again() {
     disk.set_capacity(Some(0));
     let (_log, recovered) = Wal::open(&disk.dir(), "wal", &start, &options).unwrap();
     assert_eq!(recovered.entries.len(), 7);
+}
+
+#[test]
+fn wal_begins_a_segment_without_room_to_reserve_it() {
+    let disk = SimDisk::new();
+    let mut log = create(&disk);
+    disk.set_capacity(Some(disk.used_bytes() + SMALL.segment_bytes * 9 / 10));
+    append(&mut log, 1..=9);
+    assert_eq!(segments(&disk.dir()).len(), 2);
+    drop(log);
+    disk.crash(&mut LoseAll);
+    assert_eq!(open(&disk).unwrap().1.entries.len(), 9);
 }
 
 #[test]

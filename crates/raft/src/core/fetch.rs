@@ -1,0 +1,40 @@
+//! Replication of entries that are [evicted](crate::MemoryStorage::evict) from memory.
+//!
+//! The leader asks its driver to read them, one append at a time for each follower, and goes on with other work. The follower may have
+//! moved by the time that they arrive. Then they are dropped, and the leader asks for those that it lacks now.
+
+use super::Core;
+use crate::{
+    ready::Fetch,
+    storage::Storage,
+    types::{Entry, EntryId, NodeId, Role},
+};
+
+impl<S: Storage> Core<S> {
+    /// Asks for a follower's next entries, up to `last`, unless the driver is reading them already.
+    pub(super) fn fetch(&mut self, to: NodeId, last: EntryId) {
+        let Some(progress) = self.tracker.progress.get_mut(&to) else { return };
+        let first = progress.next;
+        if progress.fetching.replace(first) != Some(first) {
+            self.fetches.push(Fetch { to, first, last, max_bytes: self.config.max_message_bytes });
+        }
+    }
+
+    /// Takes the result of a [`Fetch`]: consecutive entries from its first one on. If that cannot be read, the driver must compact it, and
+    /// pass no entries. The follower then gets a snapshot.
+    pub fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
+        let Fetch { to, first, .. } = fetch;
+        let Some(progress) = self.tracker.progress.get_mut(&to) else { return };
+        if self.role != Role::Leader || progress.fetching.take_if(|at| *at == first).is_none() {
+            return;
+        }
+        let is_wanted = progress.next == first && !progress.is_paused() && progress.has_room();
+        if is_wanted
+            && !entries.is_empty()
+            && let Ok(term) = self.log.term(first.prev())
+        {
+            self.queue_append(to, EntryId { term, index: first.prev() }, entries);
+        }
+        self.send_entries(to);
+    }
+}

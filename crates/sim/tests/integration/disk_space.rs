@@ -1,0 +1,136 @@
+//! The files of a single member: the size of its WAL, a volume that fills up, and a start without `.snap` files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use machine::Version;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::internal_raft_request::Request;
+use proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, PutRequest};
+use sim::{Settings, Solo};
+use vfs::sim::SimDisk;
+
+const SEGMENT_BYTES: u64 = 64_000;
+
+/// Returns settings with which only the size of the entries causes raft snapshots.
+fn settings() -> Settings {
+    Settings {
+        segment_bytes: SEGMENT_BYTES,
+        snapshot_count: u64::MAX,
+        snapshot_bytes: 3 * SEGMENT_BYTES,
+        files_kept: 5,
+        compaction_batch: 1000,
+        ..Settings::default()
+    }
+}
+
+fn start(disk: &SimDisk, settings: &Settings) -> Solo {
+    let mut member = Solo::open(&disk.dir(), settings).unwrap();
+    member.lead().unwrap();
+    member
+}
+
+/// Applies a request, and commits if there is room. Returns whether it succeeded.
+fn run(member: &mut Solo, request: Request) -> bool {
+    member.take_answered();
+    member.propose(request);
+    member.settle().unwrap();
+    let outcome = member.take_answered().into_iter().find_map(|answered| answered.outcome);
+    for _ in 0..6 {
+        member.step_committer().unwrap();
+        member.settle().unwrap();
+    }
+    outcome.unwrap().is_ok()
+}
+
+fn put(member: &mut Solo) -> bool {
+    let put = PutRequest { key: "k".into(), value: vec![1; 2_000].into(), ..PutRequest::default() };
+    run(member, Request::Put(put))
+}
+
+fn compact(member: &mut Solo) {
+    let revision = member.machine().revision();
+    assert!(run(member, Request::Compaction(CompactionRequest { revision, physical: false })));
+}
+
+fn disarm(member: &mut Solo) {
+    let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
+    let member_id = member.machine().member_id();
+    assert!(run(member, Request::Alarm(AlarmRequest { action, member_id, alarm })));
+}
+
+fn files(disk: &SimDisk, dir: &str, suffix: &str) -> (Arc<dyn vfs::Dir>, Vec<String>) {
+    let dir = disk.dir().subdir(dir).unwrap();
+    let names = dir.list().unwrap().into_iter().map(|entry| entry.name);
+    (dir, names.filter(|name| name.ends_with(suffix)).collect())
+}
+
+#[test]
+fn wal_stays_near_its_segment_limit_however_few_entries_fill_it() {
+    let disk = SimDisk::new();
+    let mut member = start(&disk, &settings());
+    for count in 1..=600 {
+        assert!(put(&mut member));
+        assert!(files(&disk, "wal", ".wal").1.len() <= 6);
+        if count % 20 == 0 {
+            compact(&mut member);
+        }
+        // A restart does not begin the count again.
+        if count % 70 == 0 {
+            drop(member);
+            member = start(&disk, &settings());
+        }
+    }
+}
+
+#[test]
+fn member_refuses_puts_before_its_volume_is_full_and_recovers_by_compaction() {
+    let disk = SimDisk::new();
+    disk.set_capacity(Some(12 * SEGMENT_BYTES));
+    let mut member = start(&disk, &settings());
+    let stored = (0..1000).take_while(|_| put(&mut member)).count();
+    assert!((100..400).contains(&stored), "{stored}");
+    // Refused puts pass through the WAL too.
+    assert!((0..200).all(|_| !put(&mut member)));
+    drop(member);
+    let mut member = start(&disk, &settings());
+    assert!(!put(&mut member));
+    compact(&mut member);
+    member.defragment().unwrap();
+    disarm(&mut member);
+    assert!((0..50).all(|_| put(&mut member)));
+}
+
+#[test]
+fn member_outlives_a_volume_that_another_process_has_filled() {
+    let disk = SimDisk::new();
+    let mut member = start(&disk, &settings());
+    assert!(put(&mut member));
+    disk.set_capacity(Some(disk.used_bytes()));
+    put(&mut member);
+    assert!(!put(&mut member));
+    assert!(member.machine().writer().pending_ops() > 0, "the commit waits");
+    disk.set_capacity(None);
+    member.pass_time(Duration::from_secs(1));
+    disarm(&mut member);
+    assert!(put(&mut member));
+    assert_eq!(member.machine().writer().pending_ops(), 0);
+}
+
+#[test]
+fn member_of_3_7_starts_without_snap_files_after_its_first_segment_was_purged() {
+    for (version, starts) in [(Version::v3(7, 5), true), (Version::v3(6, 14), false)] {
+        let (disk, settings) = (SimDisk::new(), Settings { version, ..settings() });
+        let mut member = start(&disk, &settings);
+        assert!((0..300).all(|_| put(&mut member)));
+        drop(member);
+        let (dir, names) = files(&disk, "snap", ".snap");
+        names.iter().for_each(|name| dir.remove(name).unwrap());
+        assert_eq!(Solo::open(&disk.dir(), &settings).is_ok(), starts, "{version}");
+        if starts {
+            let mut member = start(&disk, &settings);
+            assert!(put(&mut member));
+            assert_eq!(member.machine().revision(), 302);
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The budget of disk space: how the WAL and the database share their volumes, and when writes must stop.
+//!
+//! The member's own needs come first. As free space shrinks, these things happen in this order:
+//!
+//! | Free space is less than | Then | Decided by |
+//! | --- | --- | --- |
+//! | the reserve and three WAL segments | raft snapshots come sooner, and all segments that they cover may be purged | [`Space::wal_excess`] |
+//! | the reserve | the member raises the NOSPACE alarm. Deletions, compactions and restarts use the reserve | [`Space::is_full`] |
+//! | the next commit of the database | that commit waits, and the member goes on from memory and the WAL | [`Space::fits_commit`] |
+//!
+//! The log writer and the apply stage each have a [`Volumes`], and take a [`Space`] from it when they decide. Free space that cannot be
+//! measured counts as unlimited. All sizes are multiples of a WAL segment, so the simulator runs the same rules on small disks.
+//!
+//! Upstream: none. etcd exits when a volume is full.
+
+use std::sync::Arc;
+
+use vfs::Dir;
+use wal::{Preallocator, Wal};
+
+/// Segments of free space beyond the reserve, below which the WAL shrinks: one for the next cut, and two for the database's growth
+/// until then.
+const MARGIN_SEGMENTS: u64 = 3;
+
+/// Handles that measure the volumes of a member.
+#[derive(Debug, Clone)]
+pub struct Volumes {
+    db_dir: Arc<dyn Dir>,
+    wal: Preallocator,
+    backend: backend::Reader,
+}
+
+impl Volumes {
+    /// `db_dir` is the directory of `backend`.
+    #[must_use]
+    pub fn new(db_dir: Arc<dyn Dir>, wal: &Wal, backend: backend::Reader) -> Self {
+        Self { db_dir, wal: wal.preallocator(), backend }
+    }
+
+    /// Returns the size of a WAL segment.
+    #[must_use]
+    pub fn segment_bytes(&self) -> u64 {
+        self.wal.segment_bytes()
+    }
+
+    /// Measures. Takes two system calls.
+    #[must_use]
+    pub fn space(&self) -> Space {
+        let free_bytes = |dir: &Arc<dyn Dir>| {
+            let measured = dir.free_bytes().inspect_err(|error| {
+                tracing::debug!(path = %dir.path().display(), %error, "failed to measure free space");
+            });
+            measured.ok().flatten().unwrap_or(u64::MAX)
+        };
+        let db_bytes = self.backend.size().total_bytes;
+        Space {
+            segment_bytes: self.segment_bytes(),
+            db_free_bytes: free_bytes(&self.db_dir),
+            wal_free_bytes: free_bytes(self.wal.dir()),
+            has_next_segment: self.wal.has_next(),
+            db_bytes,
+            reusable_bytes: db_bytes.saturating_sub(self.backend.size().in_use_bytes),
+        }
+    }
+}
+
+/// The volumes at one moment. The WAL and the database usually share one.
+#[derive(Debug, Clone, Copy)]
+pub struct Space {
+    segment_bytes: u64,
+    /// Free space of the database's volume.
+    pub db_free_bytes: u64,
+    /// Free space of the WAL's volume.
+    pub wal_free_bytes: u64,
+    has_next_segment: bool,
+    /// Size of the database.
+    pub db_bytes: u64,
+    /// Its free pages.
+    reusable_bytes: u64,
+}
+
+impl Space {
+    /// Returns the space that clients cannot fill: a quarter of what the database could have, but between a quarter of a segment and four
+    /// segments. That is room for the writes in progress, and to defragment a database that deletions have made small.
+    #[must_use]
+    pub fn reserve_bytes(&self) -> u64 {
+        let usable_bytes = self.db_free_bytes.saturating_add(self.db_bytes);
+        (usable_bytes / 4).clamp(self.segment_bytes / 4, 4 * self.segment_bytes)
+    }
+
+    /// Returns whether writes must stop, with `uncommitted_bytes` still on their way to the database.
+    ///
+    /// Free pages count, so that deleting and compacting is enough to go on. But they may be too scattered for large values, so a quarter
+    /// of the reserve must be outside the file.
+    #[must_use]
+    pub fn is_full(&self, uncommitted_bytes: u64) -> bool {
+        let reserve_bytes = self.reserve_bytes();
+        let reusable_bytes = self.reusable_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
+        self.db_free_bytes.saturating_add(reusable_bytes) < reserve_bytes + uncommitted_bytes
+            || (!self.has_next_segment && self.wal_free_bytes < self.segment_bytes / 4)
+    }
+
+    /// Returns whether there is so much room that an alarm would not come back at once.
+    #[must_use]
+    pub fn has_room_again(&self) -> bool {
+        !self.is_full(self.reserve_bytes() / 4)
+    }
+
+    /// Returns whether a commit of this size, and a raft snapshot after it, will probably find room.
+    pub(crate) fn fits_commit(&self, bytes: u64) -> bool {
+        self.db_free_bytes >= self.segment_bytes / 256
+            && self.db_free_bytes.saturating_add(self.reusable_bytes)
+                >= bytes + self.segment_bytes / 16
+    }
+
+    /// Returns the number of segments that the WAL should give up, whoever needs them.
+    pub(crate) fn wal_excess(&self) -> usize {
+        let wanted_bytes = self.reserve_bytes() + MARGIN_SEGMENTS * self.segment_bytes;
+        let missing_bytes = wanted_bytes.saturating_sub(self.wal_free_bytes);
+        usize::try_from(missing_bytes.div_ceil(self.segment_bytes)).unwrap_or(usize::MAX)
+    }
+
+    /// Returns whether the next segment fits beside the reserve.
+    pub(crate) fn fits_segment(&self) -> bool {
+        self.wal_free_bytes >= self.reserve_bytes() + self.segment_bytes
+    }
+
+    /// Returns the size of the entries after which a raft snapshot is due, if `usual_bytes` is that with enough space.
+    pub(crate) fn snapshot_bytes(&self, usual_bytes: u64) -> u64 {
+        if self.wal_excess() > 0 { usual_bytes.min(self.segment_bytes / 4) } else { usual_bytes }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1_000_000;
+
+    fn space(free_mb: u64, db_mb: u64, reusable_mb: u64) -> Space {
+        Space {
+            segment_bytes: wal::SEGMENT_BYTES,
+            db_free_bytes: free_mb * MB,
+            wal_free_bytes: free_mb * MB,
+            has_next_segment: true,
+            db_bytes: db_mb * MB,
+            reusable_bytes: reusable_mb * MB,
+        }
+    }
+
+    #[test]
+    fn wal_shrinks_before_writes_stop_and_writes_stop_before_commits_wait() {
+        let state = |free_mb| {
+            let space = space(free_mb, 2_000, 0);
+            (space.wal_excess(), space.is_full(0), space.fits_commit(0))
+        };
+        assert_eq!(state(448), (0, false, true));
+        assert_eq!(state(256), (3, false, true));
+        assert_eq!(state(255), (4, true, true));
+        assert_eq!(state(3), (7, true, false));
+    }
+
+    #[test]
+    fn small_database_fits_on_a_small_volume() {
+        assert!(!space(20, 1, 0).is_full(MB));
+        assert!(space(15, 1, 0).is_full(0));
+    }
+
+    #[test]
+    fn free_pages_make_room_without_a_defragmentation() {
+        assert!(space(200, 2_000, 0).is_full(0));
+        assert!(!space(200, 2_000, 1_000).is_full(500 * MB));
+        assert!(space(60, 2_000, 1_000).is_full(0));
+    }
+
+    #[test]
+    fn wal_on_its_own_volume_is_full_only_without_a_next_segment() {
+        let space = Space { wal_free_bytes: 0, ..space(10_000, 1, 0) };
+        assert!(!space.is_full(0));
+        assert!(Space { has_next_segment: false, ..space }.is_full(0));
+    }
+}

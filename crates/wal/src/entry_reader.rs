@@ -1,0 +1,149 @@
+//! Reads committed entries from a log that is in use, for a follower that lacks them.
+//!
+//! The log also has entries that a later leader replaced. The caller knows the term of each committed entry, and raft never has two
+//! entries with the same index and term. So the reader skips all records but those with the next index and that term.
+//!
+//! A reader remembers where it stopped, so that it reads a long range only once. It takes no lock, and keeps no file open.
+
+use std::sync::Arc;
+
+use proto::raftpb;
+use vfs::{Dir, OpenMode};
+
+use crate::Error;
+use crate::frame::kind;
+use crate::recover::{self, decode};
+use crate::segment::{self, Damage, Segment, SegmentName, SegmentReader};
+
+/// See the [module's documentation](self) and [`crate::Wal::entry_reader`].
+#[derive(Debug, Clone)]
+pub struct EntryReader {
+    dir: Arc<dyn Dir>,
+    /// The index after the last entry that was read, and the position after its record.
+    last: Option<(u64, Position)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Position {
+    segment: SegmentName,
+    offset: u64,
+    /// The checksum of the records before.
+    chain: u32,
+}
+
+impl EntryReader {
+    pub(crate) fn new(dir: Arc<dyn Dir>) -> Self {
+        Self { dir, last: None }
+    }
+
+    /// Returns the entries of `term` from `first` to `last`, or fewer once they have `max_bytes`. They must be committed and durable.
+    ///
+    /// # Errors
+    /// Their segment was purged, is damaged, or cannot be read. The log stays usable for writing.
+    pub fn read(
+        &mut self,
+        (first, last): (u64, u64),
+        term: u64,
+        max_bytes: u64,
+    ) -> Result<Vec<raftpb::Entry>, Error> {
+        let mut position = match self.last.take() {
+            Some((next, position)) if next == first => position,
+            Some(_) | None => {
+                let names = recover::select(&self.dir, &segment::list(&self.dir)?, first)?;
+                let segment = *names.first().ok_or_else(|| self.not_found(first))?;
+                Position { segment, offset: 0, chain: 0 }
+            }
+        };
+        let (mut entries, mut next, mut bytes) = (Vec::new(), first, 0);
+        loop {
+            let (segment, mut reader) = self.open(position)?;
+            while let Some(record) = reader
+                .next(&mut position.chain)
+                .map_err(|damage| error_of(damage, &segment, reader.offset()))?
+            {
+                if record.kind != kind::ENTRY {
+                    continue;
+                }
+                let entry: raftpb::Entry = decode(&record, &segment, "raftpb.Entry")?;
+                if (entry.index, entry.term) != (next, term) {
+                    continue;
+                }
+                entries.push(entry);
+                (next, bytes) = (next + 1, bytes + record.data.len() as u64);
+                if next > last || bytes >= max_bytes {
+                    self.last = Some((next, Position { offset: reader.offset(), ..position }));
+                    return Ok(entries);
+                }
+            }
+            let names = segment::list(&self.dir)?;
+            let following = names.into_iter().find(|name| name.seq > segment.name.seq);
+            position.segment = following.ok_or_else(|| self.not_found(next))?;
+            position.offset = 0;
+        }
+    }
+
+    fn open(&self, position: Position) -> Result<(Segment, SegmentReader), Error> {
+        let segment = recover::open_segment(&self.dir, position.segment, OpenMode::Read)?;
+        let reader = SegmentReader::from_offset(Arc::clone(&segment.file), position.offset)
+            .map_err(Error::io(&segment.path, "read length"))?;
+        Ok((segment, reader))
+    }
+
+    fn not_found(&self, index: u64) -> Error {
+        let dir = self.dir.path().display().to_string();
+        Error::NotFound { dir, what: format!("no segment has entry {index}") }
+    }
+}
+
+fn error_of(damage: Damage, segment: &Segment, offset: u64) -> Error {
+    match damage {
+        Damage::Torn(what) | Damage::Corrupt(what) => {
+            Error::Corrupt { file: segment.path.clone(), offset, what }
+        }
+        Damage::Io(source) => Error::io(&segment.path, "read record")(source),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use vfs::sim::SimDisk;
+
+    use super::*;
+    use crate::{Batch, Options, Wal};
+
+    fn append(wal: &mut Wal, term: u64, indexes: std::ops::RangeInclusive<u64>) {
+        for index in indexes {
+            let entry = raftpb::Entry { term, index, data: Some(vec![7; 50].into()), r#type: 0 };
+            wal.append(&Batch { entries: &[entry], hard_state: None }).unwrap();
+        }
+    }
+
+    fn read(reader: &mut EntryReader, range: (u64, u64), term: u64, max_bytes: u64) -> Vec<u64> {
+        let entries = reader.read(range, term, max_bytes).unwrap();
+        assert!(entries.iter().all(|entry| entry.term == term));
+        entries.iter().map(|entry| entry.index).collect()
+    }
+
+    #[test]
+    fn committed_entries_are_read_across_segments_without_the_replaced_ones() {
+        let dir = SimDisk::new().dir();
+        let options = Options { segment_bytes: 300 };
+        let mut wal = Wal::create(&dir, "wal", Bytes::from_static(b"\x08\x01"), &options).unwrap();
+        append(&mut wal, 1, 1..=12);
+        append(&mut wal, 2, 3..=9);
+        let mut reader = wal.entry_reader();
+        assert_eq!(read(&mut reader, (1, 2), 1, u64::MAX), [1, 2]);
+        assert_eq!(read(&mut reader, (3, 9), 2, 100), [3, 4]);
+        assert_eq!(read(&mut reader, (5, 9), 2, u64::MAX), [5, 6, 7, 8, 9]);
+        append(&mut wal, 2, 10..=20);
+        assert_eq!(read(&mut reader, (10, 20), 2, 1), [10], "written since the last read");
+        for first in 3..=20 {
+            assert!(read(&mut reader, (first, 20), 2, u64::MAX).into_iter().eq(first..=20));
+        }
+        assert!(matches!(reader.read((20, 21), 2, u64::MAX), Err(Error::NotFound { .. })));
+        wal.release_to(20);
+        crate::purge(&dir, "wal", 2).unwrap();
+        assert!(matches!(reader.read((3, 9), 2, u64::MAX), Err(Error::NotFound { .. })));
+    }
+}
