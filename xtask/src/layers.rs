@@ -247,6 +247,7 @@ const LAYERS: &[Layer] = &[
             "archive",
             "bootstrap",
             "stages",
+            "http2",
             "replica",
             "machine",
             "mvcc",

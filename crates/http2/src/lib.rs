@@ -31,6 +31,7 @@ mod connection;
 mod frame;
 pub mod fuzz;
 mod hpack;
+pub mod lending;
 mod request;
 mod stream;
 

@@ -7,25 +7,16 @@ use std::sync::Arc;
 use stages::apply::{Answer, ApplyStage, Order, Output};
 use stages::commit::Job;
 use stages::node::Input;
+use stages::schedule::{self, Due, Stage, Unreported};
 use tokio::runtime::Handle;
 
 use super::environment::MemberEnvironment;
-use super::schedule::Stage;
 use super::watching::Watching;
-use super::workers::Due;
 use crate::pipeline::Work;
 use crate::pipeline::mailbox::{Receiver, Sender};
 use crate::pipeline::proposals::Outcome;
 use crate::pipeline::proposals::Waiters;
 use crate::pipeline::{Waiter, waking};
-
-/// The node loop is woken for the report of applied entries only after this many bytes, far below those that make raft wait for it.
-/// Otherwise it finds the report at its next turn.
-const UNREPORTED_BYTES_MAX: u64 = 64 << 10;
-
-/// The worker writes responses and watch events itself if a step has at most this many answers and revisions. A larger step means that the
-/// member is busy: apply has no time for sockets then, and the executor is probably awake.
-const DIRECT_MAX: usize = 2;
 
 /// The apply stage, with everything that its turns need.
 pub(crate) struct ApplyDriver {
@@ -36,7 +27,7 @@ pub(crate) struct ApplyDriver {
     pub(crate) env: MemberEnvironment,
     /// Empty between turns.
     pub(crate) batch: VecDeque<Order<Waiter>>,
-    pub(crate) unreported_bytes: u64,
+    pub(crate) unreported: Unreported,
 }
 
 impl ApplyDriver {
@@ -60,31 +51,23 @@ impl ApplyDriver {
             return Ok(true);
         }
         if let Some(deadline) = self.stage.deadline() {
-            due.by(Stage::Apply, self.env.instant(deadline));
+            due.by(Stage::Apply, deadline);
         }
         Ok(false)
     }
 
     fn deliver(&mut self, mut output: Output<Waiter>) {
-        report(mem::take(&mut output.inputs), &self.node, &mut self.unreported_bytes);
+        report(mem::take(&mut output.inputs), &self.node, &mut self.unreported);
         self.recipients.deliver_from_worker(output);
     }
 }
 
 /// Gives raft the stage's inputs.
-fn report(inputs: Vec<replica::Input>, node: &Sender<Work>, unreported_bytes: &mut u64) {
-    match inputs.as_slice() {
-        [] => {}
-        [replica::Input::Applied(done)]
-            if *unreported_bytes + done.encoded_bytes <= UNREPORTED_BYTES_MAX =>
-        {
-            *unreported_bytes += done.encoded_bytes;
-            node.send_quietly(inputs.into_iter().map(Work::from));
-        }
-        _ => {
-            *unreported_bytes = 0;
-            node.send_all(inputs.into_iter().map(Work::from));
-        }
+fn report(inputs: Vec<replica::Input>, node: &Sender<Work>, unreported: &mut Unreported) {
+    if unreported.must_wake(&inputs) {
+        node.send_all(inputs.into_iter().map(Work::from));
+    } else if !inputs.is_empty() {
+        node.send_quietly(inputs.into_iter().map(Work::from));
     }
 }
 
@@ -110,8 +93,9 @@ impl Recipients {
     /// Delivers the output from a worker, after [`report`]. The worker writes a few responses itself. For many, it is faster to let the
     /// executor wake the waiting tasks; on a single member it is not.
     fn deliver_from_worker(&self, output: Output<Waiter>) {
+        let is_direct = schedule::responds_directly(&output);
         let Output { inputs: _, answers, events, reloaded, jobs, replaced } = output;
-        if answers.len() <= DIRECT_MAX && events.len() <= DIRECT_MAX {
+        if is_direct {
             let _entered = self.executor.enter();
             serving::connection::respond_directly(|| {
                 answer(&self.waiters, answers);

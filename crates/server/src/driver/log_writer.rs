@@ -2,22 +2,16 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use raft::Append;
 use replica::Input;
-use stages::LogWriter;
 use stages::log::{LogWork, take_responses};
+use stages::schedule::{Due, Stage};
+use stages::{Environment as _, LogWriter};
 
 use super::environment::MemberEnvironment;
-use super::schedule::Stage;
-use super::workers::Due;
 use crate::pipeline::Work;
 use crate::pipeline::mailbox::{Receiver, Sender};
-
-/// Time without a write after which the last commit index is written, although nothing waits for it. Under load, the next write takes it
-/// along before.
-pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 
 /// The log writer, with everything that its turns need.
 pub(crate) struct LogDriver {
@@ -62,7 +56,7 @@ impl LogDriver {
             due.now(Stage::Node);
         }
         if self.log.has_staged() {
-            due.by(Stage::Log, Instant::now() + PAUSE);
+            due.staged(self.env.now());
         }
         Ok(())
     }

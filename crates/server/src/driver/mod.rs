@@ -32,7 +32,6 @@ pub(crate) mod environment;
 pub(crate) mod log_writer;
 pub(crate) mod node_loop;
 pub(crate) mod response_memory;
-mod schedule;
 pub(crate) mod wal_reader;
 pub(crate) mod wal_space;
 pub(crate) mod watching;

@@ -9,21 +9,19 @@ use std::collections::VecDeque;
 use std::mem;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use peer::Poller;
 use replica::Status;
 use stages::apply::Order;
 use stages::log::LogWork;
 use stages::node::{Effect, Failure};
-use stages::{ApplyStage, LogWriter, NodeLoop};
+use stages::schedule::{Due, Stage, Unreported};
+use stages::{ApplyStage, Environment as _, LogWriter, NodeLoop};
 use tokio::runtime::Runtime;
 
 use super::apply::{ApplyDriver, Recipients};
 use super::environment::MemberEnvironment;
-use super::log_writer::{LogDriver, PAUSE};
-use super::schedule::Stage;
-use super::workers::Due;
+use super::log_writer::LogDriver;
 use super::{Failures, workers};
 use crate::pipeline::mailbox::{Receiver, Runner, Sender, mailbox};
 use crate::pipeline::proposals::Outcome;
@@ -118,7 +116,7 @@ impl NodeDriver {
         if is_data_left || !self.inbox.park(runner, self.node.awaits_log()) {
             due.now(Stage::Node);
         }
-        due.by(Stage::Node, self.env.instant(self.node.deadline()));
+        due.by(Stage::Node, self.node.deadline());
         Ok(false)
     }
 
@@ -165,12 +163,7 @@ impl NodeDriver {
             Effect::Authority(authority) => self.env.raft_status.set_authority(authority),
             Effect::Fetch(fetch) => self.wal_reader.send_all([fetch]),
             Effect::Log(work) => {
-                match work {
-                    LogWork::Commit(_) => due.by(Stage::Log, Instant::now() + PAUSE),
-                    LogWork::Write(_) | LogWork::RecordSnapshot(_) | LogWork::Hold(_) => {
-                        due.now(Stage::Log)
-                    }
-                }
+                due.log_work(&work, || self.env.now());
                 if let Some((log, _)) = &self.stages {
                     log.send_all([work]);
                 }
@@ -211,7 +204,15 @@ impl NodeDriver {
             LogDriver { log, inbox, node, env, batch: VecDeque::new(), persisted: Vec::new() };
         let (apply_sender, inbox) = mailbox(usize::MAX);
         let (node, env, batch) = (self.sender.clone(), self.env.clone(), VecDeque::new());
-        let apply = ApplyDriver { stage, inbox, node, recipients, env, batch, unreported_bytes: 0 };
+        let apply = ApplyDriver {
+            stage,
+            inbox,
+            node,
+            recipients,
+            env,
+            batch,
+            unreported: Unreported::default(),
+        };
         self.stages = Some((log_sender, apply_sender));
         self.detached = Some((log, apply));
     }

@@ -2,7 +2,7 @@
 //!
 //! Waking a thread costs about as much as applying a put. So a stage has no thread of its own: the worker whose turn has made work for
 //! another stage runs that stage next, while a second worker waits for messages. This is the Leader/Followers pattern;
-//! [`super::schedule`] has its rules.
+//! [`stages::schedule`] has its rules.
 //!
 //! For the same reason, the rpc thread that has a member's only proposal runs that turn of the node loop itself ([`Runner::run`]). On a
 //! follower, it thus forwards the proposal without waking anybody. The node loop never waits for a disk, so neither does that thread.
@@ -18,6 +18,7 @@ use std::thread;
 use std::time::Instant;
 
 use peer::Poller;
+use stages::schedule::{Action, Due, Schedule, Stage, Wake};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
@@ -25,27 +26,7 @@ use super::Failures;
 use super::apply::ApplyDriver;
 use super::log_writer::LogDriver;
 use super::node_loop::NodeDriver;
-use super::schedule::{Action, Schedule, Stage, Wake};
 use crate::pipeline::mailbox::Runner;
-
-/// The work that a turn leaves for the stages.
-#[derive(Debug, Default)]
-pub(crate) struct Due {
-    now: [bool; 3],
-    deadlines: [Option<Instant>; 3],
-    is_alarm: bool,
-}
-
-impl Due {
-    pub(crate) fn now(&mut self, stage: Stage) {
-        self.now[stage as usize] = true;
-    }
-
-    /// The stage must run by `deadline`. A turn of the stage clears its deadline.
-    pub(crate) fn by(&mut self, stage: Stage, deadline: Instant) {
-        self.deadlines[stage as usize] = Some(deadline);
-    }
-}
 
 /// The schedule, and the two places where workers wait.
 #[derive(Debug)]
@@ -53,6 +34,8 @@ struct Scheduler {
     schedule: Mutex<Schedule>,
     sleeping: Condvar,
     poller: Arc<Poller>,
+    /// Start of the time that the stages count.
+    epoch: Instant,
 }
 
 impl Scheduler {
@@ -82,25 +65,15 @@ impl Scheduler {
     /// Locks the schedule, and adds the work that a turn has left.
     fn lock_with(&self, due: &Due) -> MutexGuard<'_, Schedule> {
         let mut schedule = lock(&self.schedule);
-        for stage in Stage::ALL {
-            if due.now[stage as usize] {
-                schedule.set_due(stage);
-            }
-            if let Some(deadline) = due.deadlines[stage as usize] {
-                schedule.set_deadline(stage, deadline);
-            }
-        }
-        if due.is_alarm {
-            schedule.expire(Instant::now());
-        }
+        schedule.add(due, || self.epoch.elapsed());
         schedule
     }
 
     /// Runs under the schedule's lock, so that a later time cannot overwrite an earlier one.
     fn set_alarm(&self, schedule: &mut Schedule) -> io::Result<()> {
-        let now = Instant::now();
+        let now = self.epoch.elapsed();
         let Some(alarm) = schedule.next_alarm(now) else { return Ok(()) };
-        self.poller.set_alarm(alarm.saturating_duration_since(now))
+        self.poller.set_alarm(alarm.saturating_sub(now))
     }
 
     fn wake_worker(&self, wake: Wake) {
@@ -140,6 +113,7 @@ pub(crate) fn run(
             schedule: Mutex::new(Schedule::new()),
             sleeping: Condvar::new(),
             poller: Arc::clone(&node.poller),
+            epoch: node.env.epoch,
         },
         runner: workers.clone(),
         failures: node.failures.clone(),
@@ -188,8 +162,7 @@ impl Workers {
                 }
                 Action::Poll | Action::Peek => {
                     let polled = self.scheduler.poller.wait(action == Action::Poll)?;
-                    due.now[Stage::Node as usize] = polled.is_readable;
-                    due.is_alarm = polled.is_alarm;
+                    due = Due::polled(polled.is_readable, polled.is_alarm);
                 }
                 Action::Sleep | Action::Exit => return Ok(()),
             }

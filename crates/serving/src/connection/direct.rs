@@ -4,8 +4,7 @@
 //! the response. Within [`respond_directly`], the thread borrows the connection instead, polls the calls that it has woken, and writes to
 //! the socket without blocking. It never reads, so it starts no request.
 //!
-//! The task owns the connection, and lends it only between its polls. Neither side blocks. If the task is running, the borrower just wakes
-//! it. If the task is polled while the connection is borrowed, the borrower wakes it afterwards.
+//! The task owns the connection, and lends it only between its polls. [`http2::lending`] has the rules.
 //!
 //! The task handles all other cases: a full socket, an error, a panic, a connection that is closing, and calls that
 //! [may not be polled directly](super::RequestHandler::may_respond_directly).
@@ -18,6 +17,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
+
+use http2::lending::Place;
 
 /// Maximum number of connections that one [`respond_directly`] serves. It wakes the tasks of the others.
 const CONNECTIONS_MAX: usize = 4;
@@ -90,48 +91,34 @@ pub(super) trait Lender: Send + Sync {
     fn respond(&self, task: &Waker) -> bool;
 }
 
-/// Where the connection is. The lock is held only to change that.
-enum Place<C> {
-    Idle(Box<C>),
-    /// The task or a borrower has it.
-    Taken {
-        /// The task was polled while a borrower had it.
-        is_missed: bool,
-    },
-    /// A call has panicked while a borrower polled it. The task panics in its place.
-    Panicked(Box<dyn Any + Send>),
-    /// The task was dropped.
-    Ended,
-}
+/// The lock is held only to change the state.
+struct Shared<C>(Mutex<State<C>>);
 
-struct Shared<C>(Mutex<Place<C>>);
+struct State<C> {
+    place: Place<Box<C>>,
+    /// A call has panicked while a borrower polled it. The task panics in its place.
+    panic: Option<Box<dyn Any + Send>>,
+}
 
 impl<C> Shared<C> {
     /// Ignores poisoning, because no code panics while it holds the lock.
-    fn lock(&self) -> MutexGuard<'_, Place<C>> {
+    fn lock(&self) -> MutexGuard<'_, State<C>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn take(&self, is_task: bool) -> Option<Box<C>> {
-        let mut place = self.lock();
-        match mem::replace(&mut *place, Place::Taken { is_missed: false }) {
-            Place::Idle(connection) => return Some(connection),
-            Place::Taken { is_missed } => *place = Place::Taken { is_missed: is_missed || is_task },
-            Place::Panicked(panic) if is_task => {
-                drop(place);
-                resume_unwind(panic)
-            }
-            ended @ (Place::Panicked(_) | Place::Ended) => *place = ended,
+        let mut state = self.lock();
+        if let Some(panic) = state.panic.take_if(|_| is_task) {
+            drop(state);
+            resume_unwind(panic)
         }
-        None
+        state.place.take(is_task)
     }
 
     /// Returns true if the task has missed a poll. Drops the connection if the task has ended.
     fn put_back(&self, connection: Box<C>) -> bool {
-        let mut place = self.lock();
-        let Place::Taken { is_missed } = *place else { return false };
-        *place = Place::Idle(connection);
-        is_missed
+        let put_back = self.lock().place.put_back(connection);
+        put_back.unwrap_or(false)
     }
 }
 
@@ -143,7 +130,7 @@ impl<C: Respond> Lender for Shared<C> {
         {
             Ok(is_done) => !self.put_back(connection) && is_done,
             Err(panic) => {
-                *self.lock() = Place::Panicked(panic);
+                self.lock().panic = Some(panic);
                 false
             }
         }
@@ -157,7 +144,8 @@ impl<C: Respond> Lending<C> {
     /// `connect` gets the handle for [`wake`].
     pub(super) fn new(connect: impl FnOnce(Weak<dyn Lender>) -> C) -> Self {
         Self(Arc::new_cyclic(|shared: &Weak<Shared<C>>| {
-            Shared(Mutex::new(Place::Idle(Box::new(connect(shared.clone())))))
+            let place = Place::Idle(Box::new(connect(shared.clone())));
+            Shared(Mutex::new(State { place, panic: None }))
         }))
     }
 }
@@ -177,7 +165,7 @@ impl<C: Respond> Future for Lending<C> {
 
 impl<C> Drop for Lending<C> {
     fn drop(&mut self) {
-        let place = mem::replace(&mut *self.0.lock(), Place::Ended);
+        let place = mem::replace(&mut self.0.lock().place, Place::Ended);
         // Outside the lock: calls may wake others when they are dropped.
         drop(place);
     }

@@ -292,15 +292,6 @@ impl Client {
 }
 
 impl Live {
-    /// Sends an answer, which may get lost.
-    pub(super) fn answer(&mut self, client: usize, number: u64, answer: Answer, env: &mut Env) {
-        if !env.is_calm && env.workload.percent(1) {
-            return;
-        }
-        let delay = env.workload.around(1_000);
-        env.after(delay, Event::Answer { client, number, answer: Box::new(answer) });
-    }
-
     /// Handles a client's request.
     pub(super) fn serve(&mut self, client: usize, number: u64, op: Op, env: &mut Env) -> Step {
         let arrived_us = env.now_us();
@@ -341,6 +332,9 @@ impl Live {
             degraded.proposed(proposal.data.len());
         }
         env.trace(self.id(), "propose", [name, 0, 0]);
-        self.push_raft_input(Input::Propose(proposal), env);
+        match self.waiters.len() {
+            1 => self.push_as_guest(Input::Propose(proposal), env),
+            _ => self.push_raft_input(Input::Propose(proposal), env),
+        }
     }
 }

@@ -9,7 +9,7 @@ use super::client::{Answer, Op};
 use super::degraded::Degraded;
 use super::marks::{Mark, Marks};
 use super::plant::PlantedBug;
-use super::swarm::Swarm;
+use super::swarm::{Fault, Swarm};
 use super::transfer::SecondCopy;
 use super::witness::Witness;
 use crate::net::Net;
@@ -21,9 +21,8 @@ use crate::violation::Violation;
 /// Share of the seeds that give a degraded run.
 const DEGRADED_PERCENT: u64 = 20;
 
-/// Share of the other seeds that give a run with latency between sites, and of those with small volumes.
-const SITES_PERCENT: u64 = 5;
-const SMALL_VOLUMES_PERCENT: u64 = 5;
+/// Share of the other seeds for each special kind of run: latency between sites, small volumes, and contested leases.
+const SPECIAL_PERCENT: u64 = 5;
 
 /// A period in which a member runs, from a start to the next stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +40,16 @@ pub(super) enum Actor {
     Committer,
     Watch,
     WalReader,
+    /// A worker that returns from the poller.
+    Poller,
+    /// The workers that return from their sleep.
+    Sleepers,
+    /// The poller's alarm, or the deadline of a node loop that has the only thread.
+    Alarm,
+    /// The task of the clients' connection.
+    Connection,
+    /// A worker that gives that connection back.
+    Borrower,
     /// Repeats requests for linearizable reads that were not answered.
     Reads,
     /// Revokes expired leases.
@@ -50,7 +59,7 @@ pub(super) enum Actor {
 }
 
 impl Actor {
-    pub(super) const COUNT: usize = 9;
+    pub(super) const COUNT: usize = 14;
 }
 
 /// A future event. An event of a [`Life`] is ignored after that life has ended.
@@ -180,26 +189,24 @@ impl Env {
         if plant == PlantedBug::ReceivedGoesEarly {
             swarm = swarm.with_databases_sent_twice();
         }
-        if matches!(plant, PlantedBug::AuthorityNeverEnds | PlantedBug::RevokeOutlivesTerm) {
-            swarm = swarm.with_contested_leases(plant == PlantedBug::RevokeOutlivesTerm);
-        }
         if only_pauses_leaders {
             swarm = swarm.with_paused_leaders();
         }
         let may_degrade = plant == PlantedBug::None && !only_pauses_leaders;
+        let is_drawn = |kind| may_degrade && Stream::new(seed, kind).percent(SPECIAL_PERCENT);
         if only_degrades
             || matches!(plant, PlantedBug::StallNotReported | PlantedBug::QueueingCountsAsStall)
             || (may_degrade && Stream::new(seed, "degraded").percent(DEGRADED_PERCENT))
         {
             swarm = swarm.with_degradation(seed);
-        } else if plant == PlantedBug::ReadsNotPipelined
-            || (may_degrade && Stream::new(seed, "sites").percent(SITES_PERCENT))
-        {
+        } else if plant == PlantedBug::ReadsNotPipelined || is_drawn("sites") {
             swarm = swarm.with_sites(seed);
-        } else if plant == PlantedBug::FreeSpaceUnknown
-            || (may_degrade && Stream::new(seed, "volumes").percent(SMALL_VOLUMES_PERCENT))
-        {
+        } else if plant == PlantedBug::FreeSpaceUnknown || is_drawn("volumes") {
             swarm = swarm.with_small_volumes(seed);
+        } else if plant == PlantedBug::RevokeOutlivesTerm || is_drawn("leases and transfers") {
+            swarm = swarm.with_contested_leases(Fault::Transfer);
+        } else if plant == PlantedBug::AuthorityNeverEnds || is_drawn("leases and pauses") {
+            swarm = swarm.with_contested_leases(Fault::PauseLeader);
         }
         if plant == PlantedBug::SegmentsNotHeld {
             swarm = swarm.with_slow_transfers();

@@ -17,9 +17,6 @@ use super::node::Live;
 use super::plant::PlantedBug;
 use crate::solo::lock;
 
-/// Chance that the revocations of a round are still waiting at the next one. In the server, only some are in progress at a time.
-const REVOCATIONS_WAIT_PERCENT: u64 = 60;
-
 /// A keep-alive that the lessor has accepted, and that is not acknowledged yet.
 #[derive(Debug)]
 pub(super) struct PendingRenewal {
@@ -125,10 +122,7 @@ impl Live {
             }
             self.revocations.extend(due.expired.into_iter().map(|id| (term, id)));
         }
-        // They also wait while there is no leader.
-        if !self.status.leader.is_member()
-            || (!env.is_calm && env.leases.percent(REVOCATIONS_WAIT_PERCENT))
-        {
+        if !env.is_calm && env.leases.percent(env.swarm.revocations_wait_percent) {
             return;
         }
         for (term, LeaseId(id)) in mem::take(&mut self.revocations) {

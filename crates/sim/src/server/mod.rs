@@ -23,7 +23,8 @@
 //! | `sites` | runs with latency between sites, and the check of round trips |
 //! | `volumes` | volumes that fill up, and the operator who clears the alarms |
 //! | `node` | a member: its disk, and its state while it runs |
-//! | `threads`, `surroundings` | the threads that run the stages, and the observer that checks them |
+//! | `workers`, `connection` | the threads that share the stages, and the responses that they write directly |
+//! | `threads`, `surroundings` | the turns of the stages, and the observer that checks them |
 //! | `reads`, `watching` | reads and watches of clients |
 //! | `transfer` | databases on their way between members |
 //! | `client`, `leases` | clients and their requests; keep-alives and expiry |
@@ -41,6 +42,7 @@
 )]
 
 mod client;
+mod connection;
 mod degraded;
 mod env;
 mod faults;
@@ -59,6 +61,7 @@ mod transfer;
 mod volumes;
 mod watching;
 mod witness;
+mod workers;
 mod world;
 
 use std::fmt;

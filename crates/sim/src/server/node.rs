@@ -14,6 +14,7 @@ use stages::apply::{Order, Policy};
 use stages::commit::Job;
 use stages::log::{LogFiles, LogWork};
 use stages::node::Input;
+use stages::schedule::{Due, Unreported};
 use stages::stall::{Stage, StallDetector};
 use stages::watch::{WatchStage, Work};
 use stages::{
@@ -22,6 +23,7 @@ use stages::{
 use vfs::Dir;
 use vfs::sim::{DirOrder, Model as DiskModel, Seeded, SimDisk};
 
+use super::connection::Connection;
 use super::env::{Actor, Env, Event, Life, Step, Stop};
 use super::leases::PendingRenewal;
 use super::marks::Mark;
@@ -31,6 +33,7 @@ use super::surroundings::{Durable, Seen};
 use super::swarm::Flags;
 use super::watching;
 use super::witness::HEARTBEAT;
+use super::workers::Workers;
 use crate::solo::{DEFRAG_POLICY, lock};
 
 /// The etcd version that members emulate in runs where flags change.
@@ -91,6 +94,12 @@ pub(super) struct Live {
     pub(super) log: Option<LogWriter>,
     /// The apply stage, once it has a thread.
     pub(super) apply: Option<ApplyStage<()>>,
+    /// The workers, once the stages do not run inline.
+    pub(super) workers: Option<Workers>,
+    /// The work that the current turn leaves.
+    pub(super) due: Due,
+    pub(super) unreported: Unreported,
+    pub(super) connection: Connection,
     pub(super) committer: Committer,
     pub(super) wal_reader: WalReader,
     pub(super) watch: WatchStage,
@@ -256,6 +265,10 @@ impl Node {
             ),
             log: None,
             apply: None,
+            workers: None,
+            due: Due::default(),
+            unreported: Unreported::default(),
+            connection: Connection::new(),
             committer: Committer::new(
                 member.backend.clone(),
                 Arc::clone(&dirs.snap),
@@ -424,6 +437,11 @@ impl Live {
         let swarm = &env.swarm;
         let range = match actor {
             Actor::Node => swarm.node_us,
+            Actor::Poller
+            | Actor::Sleepers
+            | Actor::Alarm
+            | Actor::Connection
+            | Actor::Borrower => (0, swarm.node_us.1 / 4),
             Actor::Log | Actor::WalReader => swarm.write_us,
             Actor::Apply => swarm.apply_us,
             Actor::Committer => swarm.commit_us,

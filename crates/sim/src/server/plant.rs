@@ -57,6 +57,10 @@ pub enum PlantedBug {
     FreeSpaceUnknown,
     /// The log writer is not told which WAL segments a follower needs.
     SegmentsNotHeld,
+    /// A guest of the node loop wakes no worker for the work that it leaves.
+    GuestWakesNobody,
+    /// A worker that has borrowed a connection does not wake the task that was polled meanwhile.
+    MissedPollIgnored,
 }
 
 impl PlantedBug {
@@ -84,5 +88,7 @@ impl PlantedBug {
         Self::ReadsNotPipelined,
         Self::FreeSpaceUnknown,
         Self::SegmentsNotHeld,
+        Self::GuestWakesNobody,
+        Self::MissedPollIgnored,
     ];
 }

@@ -11,7 +11,7 @@ use crate::violation::broken;
 const SETTLED_US: u64 = 6_000_000;
 
 /// Allowed beyond the round trip: the interval between two rounds, and the delays of the threads.
-const SLACK_US: u64 = 12_000;
+const SLACK_US: u64 = 20_000;
 
 impl Env {
     /// Checks how long a read or a keep-alive has waited at a member.

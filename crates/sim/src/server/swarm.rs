@@ -126,6 +126,8 @@ pub(super) struct Swarm {
     pub(super) backlog_bytes: u64,
     /// The condition, if this is a degraded run.
     pub(super) degraded: Option<Condition>,
+    /// Chance that the revocations of a round are still waiting at the next one. In the server, only some are in progress at a time.
+    pub(super) revocations_wait_percent: u64,
     /// Whether this is a run of [`super::sites`].
     pub(super) has_sites: bool,
     /// The size of each volume, if it is small. See [`super::volumes`].
@@ -222,6 +224,7 @@ impl Swarm {
             )),
             backlog_bytes: if has_little_memory { 4_000 } else { u64::MAX },
             degraded: None,
+            revocations_wait_percent: 30,
             has_sites: false,
             volume_bytes: None,
         }
@@ -293,15 +296,22 @@ impl Swarm {
         }
     }
 
-    /// Returns parameters with which many leases are renewed or expire while leadership changes: by transfers, which bring the same
-    /// leader back quickly, or else by pauses.
-    pub(super) fn with_contested_leases(self, by_transfers: bool) -> Self {
-        let paused = self.with_paused_leaders();
-        if !by_transfers {
-            return paused;
+    /// Returns parameters with which clients renew leases at about the time when they expire, revocations wait for seconds, and the
+    /// only fault is `fault`, which changes the leader.
+    pub(super) fn with_contested_leases(self, fault: Fault) -> Self {
+        Self {
+            founders: 3,
+            chaos_us: 120 * SECOND_US,
+            fault_us: 2 * SECOND_US,
+            downtime_us: 2 * SECOND_US,
+            weights: Fault::ALL.iter().map(|other| u64::from(*other == fault)).collect(),
+            think_us: 500_000,
+            roam_percent: 30,
+            mix: [1, 0, 0, 0, 0, 0, 0, 4, 40, 0],
+            revocations_wait_percent: 90,
+            poll_us: 400_000,
+            ..self
         }
-        let weight = |fault: &Fault| u64::from(*fault == Fault::Transfer);
-        Self { fault_us: 200_000, weights: Fault::ALL.iter().map(weight).collect(), ..paused }
     }
 
     /// Returns parameters with which three members are 25 to 100 ms apart, and only that delays reads and keep-alives.

@@ -1,5 +1,5 @@
-//! The simulated threads of a member. Each runs its stage of [`stages`] at times that depend on the seed,
-//! and delivers the results.
+//! The turns of a member's stages. Each runs its stage of [`stages`] at a time that depends on the seed and on the
+//! [workers](super::workers), and delivers the results.
 //!
 //! As in the server, a member that founded its cluster alone starts with one thread, and gets more when it
 //! learns of another member.
@@ -22,6 +22,7 @@ use stages::apply::{Order, Output};
 use stages::commit::{AfterCommit, Job};
 use stages::log::{LogWork, take_responses};
 use stages::node::{Effect, Input};
+use stages::schedule::{self, Stage};
 use stages::stall::Sample;
 use stages::watch::Work;
 use stages::{ApplyStage, commit};
@@ -36,16 +37,6 @@ use super::witness::{HEARTBEAT, of_outcome};
 use crate::violation::broken;
 
 impl Live {
-    /// Sends an input to the node loop.
-    pub(super) fn push_input(&mut self, input: Input<()>, env: &mut Env) {
-        self.node_in.push_back(input);
-        self.wake(Actor::Node, env);
-    }
-
-    pub(super) fn push_raft_input(&mut self, input: replica::Input, env: &mut Env) {
-        self.push_input(Input::Replica(input), env);
-    }
-
     /// Runs a turn of the node loop. `is_armed`: the power fails during its first write to the disk.
     pub(super) fn run_node(&mut self, is_armed: bool, env: &mut Env) -> Step {
         let now = self.local(env);
@@ -72,10 +63,8 @@ impl Live {
                 self.carry_out(effect, env)?;
             }
         }
-        self.make_segment_ready()?;
-        let deadline = self.node.deadline();
-        self.wake_at(Actor::Node, deadline, env);
-        Ok(())
+        self.make_segment_ready();
+        self.end_turn(Stage::Node, env)
     }
 
     fn carry_out(&mut self, effect: Effect<()>, env: &mut Env) -> Step {
@@ -102,9 +91,6 @@ impl Live {
                 env.mark(Mark::ThreadsStarted);
                 let (log, apply) = *stages;
                 (self.log, self.apply) = (Some(log), Some(apply));
-                // They already have work.
-                self.wake(Actor::Log, env);
-                self.wake(Actor::Apply, env);
             }
             Effect::Applied(output) => self.deliver(output, env)?,
         }
@@ -133,8 +119,9 @@ impl Live {
             LogWork::Hold(_) if env.plant == PlantedBug::SegmentsNotHeld => return,
             work => work,
         };
+        let now = self.local(env);
+        self.due.log_work(&work, || now);
         self.log_in.push_back(work);
-        self.wake(Actor::Log, env);
     }
 
     fn give_to_apply(&mut self, mut order: Order<()>, env: &mut Env) -> Step {
@@ -158,7 +145,7 @@ impl Live {
             _ => {}
         }
         self.apply_in.push_back(order);
-        self.wake(Actor::Apply, env);
+        self.due.now(Stage::Apply);
         Ok(())
     }
 
@@ -170,14 +157,16 @@ impl Live {
         for work in self.log_in.drain(..batch) {
             log.push(work);
         }
+        if log.pending_writes() == 0 {
+            log.write_staged()?;
+        }
         let mut persisted = Vec::new();
         let mut around = Surroundings::new(self.life, now, &mut self.seen, env);
         log.write(false, &mut around, &mut persisted)?;
         log.record_snapshot(&mut around)?;
         around.end()?;
-        // In the server, this depends on the time until the next write.
-        if now.subsec_micros().is_multiple_of(2) {
-            log.write_staged()?;
+        if log.has_staged() {
+            self.due.staged(now);
         }
         if is_armed && self.seen.durable_writes > writes {
             // Stop before the responses are sent.
@@ -192,16 +181,14 @@ impl Live {
             }
             if env.plant != PlantedBug::AckBeforeFsync {
                 self.node_in.push_back(Input::Replica(replica::Input::Persisted(append)));
-                if self.node.awaits_log() {
-                    self.wake(Actor::Node, env);
+                if self.node_awaits_log() {
+                    self.due.now(Stage::Node);
                 }
             }
         }
         self.send(responses, env)?;
-        if !self.log_in.is_empty() {
-            self.wake(Actor::Log, env);
-        }
-        self.make_segment_ready()
+        self.make_segment_ready();
+        self.end_turn(Stage::Log, env)
     }
 
     /// Lets the WAL reader read the entries that raft has asked for.
@@ -242,11 +229,11 @@ impl Live {
         self.wake_at(Actor::Stall, self.local(env) + HEARTBEAT, env);
     }
 
-    fn make_segment_ready(&mut self) -> Step {
+    fn make_segment_ready(&mut self) {
         if mem::take(&mut self.seen.has_new_segment) {
-            self.preallocator.run()?;
+            // As in the server, the WAL reserves the segment itself after a failure.
+            let _ = self.preallocator.run();
         }
-        Ok(())
     }
 
     /// Lets the apply stage handle everything in its mailbox, and then the work that is due.
@@ -276,21 +263,25 @@ impl Live {
             env.mark(Mark::ApplyPaused);
         }
         if let Some(deadline) = self.apply.as_mut().and_then(ApplyStage::deadline) {
-            self.wake_at(Actor::Apply, deadline + late, env);
+            self.due.by(Stage::Apply, deadline + late);
         }
-        Ok(())
+        self.end_turn(Stage::Apply, env)
     }
 
     /// Delivers the output of the apply stage.
     fn deliver(&mut self, output: Output<()>, env: &mut Env) -> Step {
+        let is_direct = self.workers.is_some() && schedule::responds_directly(&output);
         let Output { inputs, answers, events, reloaded, jobs, replaced } = output;
-        for input in inputs {
-            self.push_raft_input(input, env);
+        if self.unreported.must_wake(&inputs) {
+            inputs.into_iter().for_each(|input| self.push_raft_input(input, env));
+        } else {
+            self.node_in.extend(inputs.into_iter().map(Input::Replica));
         }
         self.release_reads(env)?;
-        for answer in answers {
-            self.answer_write(answer.request_id, &answer.outcome, env)?;
-        }
+        let answer = |live: &mut Self, env: &mut Env| {
+            answers.iter().try_for_each(|it| live.answer_write(it.request_id, &it.outcome, env))
+        };
+        if is_direct { self.respond_directly(env, answer) } else { answer(self, env) }?;
         if !events.is_empty() && self.watch.streams() > 0 {
             self.watch_in.extend(events.into_iter().map(Work::Events));
             self.wake(Actor::Watch, env);

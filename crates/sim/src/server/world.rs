@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bootstrap::{Beginning, FoundingOptions};
 use machine::bootstrap::Founding;
 use raft::Message;
-use replica::Input;
 
 use super::Options;
 use super::client::Client;
@@ -209,6 +208,17 @@ impl World {
             Actor::Committer => live.run_committer(env),
             Actor::Watch => live.run_watch(env),
             Actor::WalReader => live.run_wal_reader(env),
+            Actor::Poller => live.run_poller(env),
+            Actor::Sleepers => live.run_sleepers(env),
+            Actor::Alarm => {
+                live.run_alarm(env);
+                Ok(())
+            }
+            Actor::Connection => {
+                live.run_connection(env);
+                Ok(())
+            }
+            Actor::Borrower => live.run_borrower(env),
             Actor::Reads => {
                 live.ask_reads_again(env);
                 Ok(())
@@ -305,7 +315,7 @@ impl World {
         };
         // The transport refuses messages from removed members.
         if !live.machine().membership().is_removed(sender) {
-            live.push_raft_input(Input::Received(message), &mut self.env);
+            live.push_message(message, &mut self.env);
         }
     }
 

@@ -158,13 +158,16 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
         }
         PlantedBug::FreeSpaceUnknown => &["no stage fails"],
         PlantedBug::SegmentsNotHeld => &["a member that took a database catches up"],
+        PlantedBug::GuestWakesNobody => &["due stages run"],
+        PlantedBug::MissedPollIgnored => &["every response is written"],
         PlantedBug::ReadsNotPipelined => &["distant members take one round trip"],
         PlantedBug::DeposedLeaderRevokes
         | PlantedBug::ApplyClockLate
         | PlantedBug::AuthorityNeverEnds
         | PlantedBug::RevokeOutlivesTerm => &["leases last their time"],
         PlantedBug::AppliedTwice => {
-            &["the index stands for the data", "equal leases", "equal hashes"]
+            // The member refuses to start if its database was at the raft snapshot.
+            &["the index stands for the data", "equal leases", "equal hashes", "no stage fails"]
         }
         PlantedBug::CompactionTakesLive => {
             &["everything can be read", "no stage fails", "equal hashes", "reads equal the model"]

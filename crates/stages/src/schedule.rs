@@ -1,4 +1,5 @@
-//! Decides which worker thread runs which stage, and when a thread must be woken. It has no threads or clock of its own.
+//! Decides which worker thread runs which stage, and when a thread must be woken. It has no threads or clock of its own, so the
+//! server and the simulator both run it.
 //!
 //! A worker asks for its [`Action`] each time it has finished one. The rules:
 //!
@@ -14,26 +15,46 @@
 //! one worker tends to stay with the node loop and wakes the others.
 
 use std::mem;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::apply::Output;
+use crate::log::LogWork;
 
 /// The alarm is never postponed to a deadline that is further away than this. The next request would only bring it forward again.
 const NEAR: Duration = Duration::from_millis(10);
 
+/// Time without a write after which the last commit index is written, although nothing waits for it. Under load, the next write takes it
+/// along before.
+const STAGED_PAUSE: Duration = Duration::from_millis(5);
+
+/// The node loop is woken for the report of applied entries only after this many bytes, far below those that make raft wait for it.
+/// Otherwise it finds the report at its next turn.
+pub const UNREPORTED_BYTES_MAX: u64 = 64 << 10;
+
+/// A worker writes responses and watch events itself if a step has at most this many answers and revisions. A larger step means that the
+/// member is busy: apply has no time for sockets then, and the executor is probably awake.
+const DIRECT_MAX: usize = 2;
+
 /// The stages that workers run, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
+pub enum Stage {
+    /// The node loop.
     Node,
+    /// The log writer.
     Log,
+    /// The apply stage.
     Apply,
 }
 
 impl Stage {
-    pub(crate) const ALL: [Self; 3] = [Self::Node, Self::Log, Self::Apply];
+    /// All stages. There is a worker for each.
+    pub const ALL: [Self; 3] = [Self::Node, Self::Log, Self::Apply];
 }
 
 /// The next step of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Action {
+pub enum Action {
+    /// Run a turn of this stage.
     Run(Stage),
     /// Wait in the poller.
     Poll,
@@ -41,21 +62,96 @@ pub(crate) enum Action {
     Peek,
     /// Wait until another thread wakes this one.
     Sleep,
+    /// End the thread.
     Exit,
 }
 
 /// The kind of worker that the caller must wake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub(crate) enum Wake {
+pub enum Wake {
+    /// No worker.
     Nobody,
+    /// A worker that polls, now or next.
     Poller,
+    /// A worker that sleeps.
     Sleeper,
+}
+
+/// The work that a turn or a wait leaves for the stages.
+#[derive(Debug, Default)]
+pub struct Due {
+    now: [bool; 3],
+    deadlines: [Option<Duration>; 3],
+    is_alarm: bool,
+}
+
+impl Due {
+    /// Returns the work of a worker that has polled: whether a stream has messages, and whether the alarm has gone off.
+    #[must_use]
+    pub fn polled(is_readable: bool, is_alarm: bool) -> Self {
+        Self { now: [is_readable, false, false], is_alarm, ..Self::default() }
+    }
+
+    /// The stage must run.
+    pub fn now(&mut self, stage: Stage) {
+        self.now[stage as usize] = true;
+    }
+
+    /// The stage must run by `deadline`. A turn of the stage clears its deadline.
+    pub fn by(&mut self, stage: Stage, deadline: Duration) {
+        self.deadlines[stage as usize] = Some(deadline);
+    }
+
+    /// The log writer is given this work.
+    pub fn log_work(&mut self, work: &LogWork, now: impl FnOnce() -> Duration) {
+        match work {
+            LogWork::Commit(_) => self.staged(now()),
+            LogWork::Write(_) | LogWork::RecordSnapshot(_) | LogWork::Hold(_) => {
+                self.now(Stage::Log)
+            }
+        }
+    }
+
+    /// The log writer has a commit index that nothing waits for.
+    pub fn staged(&mut self, now: Duration) {
+        self.by(Stage::Log, now + STAGED_PAUSE);
+    }
+}
+
+/// The applied entries that the node loop was not woken for.
+#[derive(Debug, Default)]
+pub struct Unreported {
+    bytes: u64,
+}
+
+impl Unreported {
+    /// Returns whether these inputs from the apply stage must wake the node loop.
+    pub fn must_wake(&mut self, inputs: &[replica::Input]) -> bool {
+        let must_wake = match inputs {
+            [] => return false,
+            [replica::Input::Applied(done)] => {
+                self.bytes += done.encoded_bytes;
+                self.bytes > UNREPORTED_BYTES_MAX
+            }
+            _ => true,
+        };
+        if must_wake {
+            self.bytes = 0;
+        }
+        must_wake
+    }
+}
+
+/// Returns whether the worker that has applied a step writes its responses and watch events itself.
+#[must_use]
+pub fn responds_directly<W>(output: &Output<W>) -> bool {
+    output.answers.len() <= DIRECT_MAX && output.events.len() <= DIRECT_MAX
 }
 
 /// See the [module's documentation](self).
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Schedule {
+pub struct Schedule {
     stages: [StageState; 3],
     /// Workers whose action is `Poll` or `Peek`. All begin as if they had polled.
     pollers: usize,
@@ -63,7 +159,7 @@ pub(crate) struct Schedule {
     /// A worker was woken and none has returned from a wait since. That worker wakes the next if needed.
     is_waking: bool,
     /// When the poller's alarm goes off.
-    alarm: Option<Instant>,
+    alarm: Option<Duration>,
     is_stopped: bool,
 }
 
@@ -72,23 +168,38 @@ struct StageState {
     is_due: bool,
     is_running: bool,
     /// When the stage becomes due by itself.
-    deadline: Option<Instant>,
+    deadline: Option<Duration>,
 }
 
 impl Schedule {
     /// Returns a schedule in which all stages are due. The first call of each worker reports [`Action::Peek`] as finished.
-    pub(crate) fn new() -> Self {
+    #[must_use]
+    pub fn new() -> Self {
         let stage = StageState { is_due: true, ..StageState::default() };
         Self { stages: [stage; 3], pollers: Stage::ALL.len(), ..Self::default() }
     }
 
-    /// Notes that a stage has work. For a worker that calls [`Schedule::next`] afterwards.
-    pub(crate) fn set_due(&mut self, stage: Stage) {
+    /// Adds the work that a turn or a wait has left. For a thread that calls [`Schedule::next`] or [`Schedule::end_guest_turn`] afterwards.
+    pub fn add(&mut self, due: &Due, now: impl FnOnce() -> Duration) {
+        for stage in Stage::ALL {
+            if due.now[stage as usize] {
+                self.set_due(stage);
+            }
+            if let Some(deadline) = due.deadlines[stage as usize] {
+                self.set_deadline(stage, deadline);
+            }
+        }
+        if due.is_alarm {
+            self.expire(now());
+        }
+    }
+
+    fn set_due(&mut self, stage: Stage) {
         self.stages[stage as usize].is_due = true;
     }
 
     /// Notes that the node loop has work. For any thread.
-    pub(crate) fn wake_node(&mut self) -> Wake {
+    pub fn wake_node(&mut self) -> Wake {
         self.set_due(Stage::Node);
         if self.is_node_running() || self.is_waking {
             return Wake::Nobody;
@@ -98,7 +209,7 @@ impl Schedule {
     }
 
     /// Lets a guest run a turn of the node loop, if the loop is idle and no worker is on its way to it.
-    pub(crate) fn begin_guest_turn(&mut self) -> bool {
+    pub fn begin_guest_turn(&mut self) -> bool {
         let is_idle = !self.is_node_running() && !self.is_waking && !self.is_stopped;
         if is_idle {
             self.begin(Stage::Node);
@@ -107,7 +218,7 @@ impl Schedule {
     }
 
     /// Ends the turn of a guest. Returns whom it must wake.
-    pub(crate) fn end_guest_turn(&mut self) -> Wake {
+    pub fn end_guest_turn(&mut self) -> Wake {
         self.stages[Stage::Node as usize].is_running = false;
         // Workers may have stopped polling, because the node loop was running.
         if self.pollers > 0 && self.first_runnable().is_none() {
@@ -117,13 +228,13 @@ impl Schedule {
     }
 
     /// Makes a stage due at `deadline`, unless it runs before.
-    pub(crate) fn set_deadline(&mut self, stage: Stage, deadline: Instant) {
+    fn set_deadline(&mut self, stage: Stage, deadline: Duration) {
         let current = &mut self.stages[stage as usize].deadline;
         *current = Some(current.map_or(deadline, |current| current.min(deadline)));
     }
 
     /// Handles the poller's alarm.
-    pub(crate) fn expire(&mut self, now: Instant) {
+    fn expire(&mut self, now: Duration) {
         self.alarm = None;
         for stage in &mut self.stages {
             stage.is_due |= stage.deadline.take_if(|deadline| *deadline <= now).is_some();
@@ -134,22 +245,22 @@ impl Schedule {
     ///
     /// Most deadlines move with each request, so an alarm that is too early usually stays. It follows a [near](NEAR) deadline once it
     /// would go off in the first half of the wait: setting it costs less than a wake-up for nothing.
-    pub(crate) fn next_alarm(&mut self, now: Instant) -> Option<Instant> {
+    pub fn next_alarm(&mut self, now: Duration) -> Option<Duration> {
         let first = self.stages.iter().filter_map(|stage| stage.deadline).min()?;
-        let wait = first.saturating_duration_since(now);
-        let must_move = |alarm: Instant| {
+        let wait = first.saturating_sub(now);
+        let must_move = |alarm: Duration| {
             first < alarm || (wait <= NEAR && (now..now + wait / 2).contains(&alarm))
         };
         self.alarm.is_none_or(must_move).then(|| *self.alarm.insert(first))
     }
 
     /// Ends the workers. The caller wakes all sleepers; pollers wake one another.
-    pub(crate) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         self.is_stopped = true;
     }
 
     /// Returns the next action of a worker that has finished one, and whom it must wake first.
-    pub(crate) fn next(&mut self, finished: Action) -> (Action, Wake) {
+    pub fn next(&mut self, finished: Action) -> (Action, Wake) {
         match finished {
             Action::Run(stage) => self.stages[stage as usize].is_running = false,
             Action::Poll | Action::Peek => {
@@ -349,7 +460,7 @@ mod tests {
 
     #[test]
     fn alarm_is_set_for_the_first_deadline() {
-        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        let (mut schedule, now) = (Schedule::default(), Duration::from_secs(100));
         let [early, late] = [1, 2].map(|seconds| now + Duration::from_secs(seconds));
         schedule.set_deadline(Stage::Node, late);
         assert_eq!(schedule.next_alarm(now), Some(late));
@@ -363,7 +474,7 @@ mod tests {
 
     #[test]
     fn alarm_never_goes_off_while_steady_writes_postpone_a_deadline() {
-        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        let (mut schedule, start) = (Schedule::default(), Duration::from_secs(100));
         schedule.set_deadline(Stage::Node, start + Duration::from_secs(1));
         let mut settings = 0;
         for now in (0..100).map(|millis| start + Duration::from_millis(millis)) {
