@@ -22,7 +22,7 @@ use http::{Request, Response, StatusCode};
 use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use memory::Budget;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
@@ -33,7 +33,7 @@ pub use body::Http1Body;
 use socket::{Ahead, Socket};
 pub(super) use target::escape_of;
 
-/// Time for the head of a request, and until it begins.
+/// Time for the rest of a request's head after its method. hyper's own limit is off, because it would also close idle connections.
 pub(super) const HEAD_LIMIT: Duration = Duration::from_secs(30);
 /// Time that a call may stay silent after the end of the input.
 const HALF_CLOSED_LIMIT: Duration = Duration::from_secs(2);
@@ -83,8 +83,7 @@ where
     });
     let mut connection = pin!(
         http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_LIMIT)
+            .header_read_timeout(None)
             .half_close(true)
             .serve_connection(TokioIo::new(socket), service)
             .with_upgrades()

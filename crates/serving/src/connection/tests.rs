@@ -165,13 +165,29 @@ async fn http1_is_served_on_the_same_port() {
 #[tokio::test(start_paused = true)]
 async fn http1_request_must_arrive_in_time() {
     let _watchdog = testenv::watchdog();
-    for begin in ["GET / HTTP/1.1\r\nhost: a\r\n", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"] {
+    for begin in ["GET / HTTP/1.1\r\nhost: a\r\n", "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET /"] {
         let Served { mut client, stopping: _stopping, .. } = serve(OPTIONS);
         client.write_all(begin.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
         let ended = client.read_to_end(&mut answer);
         tokio::time::timeout(http1::HEAD_LIMIT * 2, ended).await.unwrap().unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn http1_idle_connection_stays_open() {
+    let _watchdog = testenv::watchdog();
+    let Served { mut client, stopping: _stopping, .. } = serve(OPTIONS);
+    for last_header in ["", "connection: close\r\n"] {
+        client.write_all(b"PUT / HTTP/1.1\r\nhost: a\r\n").await.unwrap();
+        tokio::time::sleep(http1::HEAD_LIMIT / 2).await;
+        let rest = format!("content-length: 2\r\n{last_header}\r\nhi");
+        client.write_all(rest.as_bytes()).await.unwrap();
+        tokio::time::sleep(http1::HEAD_LIMIT * 1000).await;
+    }
+    let mut responses = String::new();
+    client.read_to_string(&mut responses).await.unwrap();
+    assert_eq!(responses.matches("HTTP/1.1 200 OK").count(), 2, "{responses}");
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! The socket of an HTTP/1.1 connection. hyper reads and writes it, and later perhaps a WebSocket. The connection's task reads ahead.
 //!
-//! A write fails when the client has taken nothing for [`STALL_LIMIT`] while memory is short.
+//! A write fails when the client has taken nothing for [`STALL_LIMIT`] while memory is short. A read fails when the head of a request
+//! has begun and is not complete within [`HEAD_LIMIT`].
 
 use std::future::Future as _;
 use std::io::{self, IoSlice};
@@ -14,6 +15,7 @@ use memory::{Budget, Reservation};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::HEAD_LIMIT;
 use super::target::Escaper;
 use crate::connection::{CHECK_INTERVAL, STALL_LIMIT, warn_stalled};
 
@@ -41,6 +43,8 @@ struct Shared<S> {
     /// Bytes that were read from the socket, and not yet by hyper.
     ahead: BytesMut,
     escaper: Escaper,
+    /// Starts when a read first waits for the rest of a head.
+    head_timer: Option<Pin<Box<Sleep>>>,
     /// Whether reading ahead has found the end of the input.
     has_ended: bool,
     /// The last read or write; `None` while a write waits.
@@ -58,7 +62,9 @@ pub(super) enum Ahead {
 impl<S> Reader<S> {
     /// Reports that hyper has parsed a head. `length` is that of the body, or `None` if it is chunked.
     pub(super) fn begin_body(&self, length: Option<u64>) {
-        self.lock().escaper.begin_body(length);
+        let mut shared = self.lock();
+        shared.escaper.begin_body(length);
+        shared.head_timer = None;
     }
 
     /// Reports that the further input is not HTTP.
@@ -109,7 +115,14 @@ impl<S: Unpin> Socket<S> {
     ) -> (Self, Reader<S>) {
         let last_active = Some(Instant::now());
         let escaper = Escaper::default();
-        let shared = Shared { socket, ahead: begin, escaper, has_ended: false, last_active };
+        let shared = Shared {
+            socket,
+            ahead: begin,
+            escaper,
+            head_timer: None,
+            has_ended: false,
+            last_active,
+        };
         let shared = Arc::new(Mutex::new(shared));
         let reader = Reader(Arc::clone(&shared));
         (Self { shared: Reader(shared), budget: budget.clone(), remote, blocked: None }, reader)
@@ -152,13 +165,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut shared = self.shared.lock();
-        let Shared { socket, ahead, escaper, has_ended, last_active } = &mut *shared;
+        let Shared { socket, ahead, escaper, head_timer, has_ended, last_active } = &mut *shared;
         let start = buffer.filled().len();
         if ahead.is_empty() && !escaper.has_output() {
             if *has_ended {
                 return Poll::Ready(Ok(()));
             }
-            ready!(Pin::new(socket).poll_read(context, buffer))?;
+            let read = Pin::new(socket).poll_read(context, buffer);
+            if read.is_pending() && escaper.is_in_head() {
+                let timer = head_timer.get_or_insert_with(|| Box::pin(sleep(HEAD_LIMIT)));
+                return timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()));
+            }
+            ready!(read)?;
             let end = start + escaper.pass(&buffer.filled()[start..]);
             ahead.extend_from_slice(&buffer.filled()[end..]);
             buffer.set_filled(end);

@@ -64,6 +64,11 @@ impl Escaper {
         self.state = State::Off;
     }
 
+    /// Whether the input so far ends within the head of a request, after its method.
+    pub(super) const fn is_in_head(&self) -> bool {
+        matches!(self.state, State::Target | State::Lines { is_head: true, .. })
+    }
+
     /// Whether [`Escaper::copy`] has bytes to write even without input.
     pub(super) const fn has_output(&self) -> bool {
         !self.escape.is_empty()
