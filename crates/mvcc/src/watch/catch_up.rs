@@ -22,6 +22,9 @@ use crate::{
     row::{NewRow, RowView, key_of},
 };
 
+/// Room for the fields of a response besides its events.
+const HEAD_BYTES: usize = 128;
+
 /// Called with each row. Returns `Break` to stop.
 pub type EachRow<'f> = dyn FnMut(RowKey, &[u8]) -> Result<ControlFlow<()>, StorageError> + 'f;
 
@@ -145,6 +148,35 @@ struct Window {
     to: i64,
 }
 
+/// Adds whole revisions to an empty list: the first at any size, further ones up to `bytes_max`. Returns the first revision that is
+/// left out.
+fn fill(
+    events: &mut Events,
+    encoded: impl Iterator<Item = Result<(Revision, Bytes), StorageError>>,
+    bytes_max: usize,
+    resident_bytes_max: usize,
+) -> Result<Option<i64>, StorageError> {
+    let (mut first, mut total_bytes) = (None, 0);
+    // The events of a further revision wait here until it is complete.
+    let mut pending: Vec<(Revision, Bytes)> = Vec::new();
+    for event in encoded {
+        let (row, bytes) = event?;
+        if pending.last().is_some_and(|(last, _)| last.main != row.main) {
+            pending.drain(..).for_each(|(row, bytes)| events.push(row, bytes, resident_bytes_max));
+        }
+        total_bytes += bytes.len();
+        if *first.get_or_insert(row.main) == row.main {
+            events.push(row, bytes, resident_bytes_max);
+        } else if total_bytes > bytes_max {
+            return Ok(Some(row.main));
+        } else {
+            pending.push((row, bytes));
+        }
+    }
+    pending.into_iter().for_each(|(row, bytes)| events.push(row, bytes, resident_bytes_max));
+    Ok(None)
+}
+
 impl Hub {
     /// Moves lagging watchers forward: reads about `rows` rows of history (more only to complete a revision), queues the
     /// missed events, and ends watchers whose next revision is compacted. Returns whether there is more to do.
@@ -166,8 +198,11 @@ impl Hub {
         self.end_compacted_watchers(compacted);
 
         let bytes_max = self.memory.limit_bytes;
+        let response_bytes_max =
+            self.limits.message_bytes.saturating_mul(2).saturating_sub(HEAD_BYTES);
         let mut previous = PrevKvEvents::new(bytes_max);
-        let mut shared: BTreeMap<(GroupId, EventOptions, usize), Arc<Events>> = BTreeMap::new();
+        let mut shared: BTreeMap<(GroupId, EventOptions, usize), (Arc<Events>, i64)> =
+            BTreeMap::new();
         for (next, slot) in participants {
             if next > window.to {
                 break;
@@ -177,22 +212,23 @@ impl Hub {
             let matched = self.groups.matched(group);
             let first =
                 matched.partition_point(|number| window.past[*number as usize].row.main < next);
-            let events = match shared.get(&(group, options, first)) {
-                Some(events) => Arc::clone(events),
+            let (events, to) = match shared.get(&(group, options, first)) {
+                Some(known) => known.clone(),
                 None => {
                     let watched = Arc::clone(&self.groups.get(group).watched);
                     let mut events = Events::new(watched, options);
-                    for &number in &matched[first..] {
-                        let PastEvent { row, event } = &window.past[number as usize];
-                        if options.wants(event.kind) {
-                            let encoded =
-                                previous.encode(number, event, row.main, options, history)?;
-                            events.push(*row, encoded, bytes_max);
-                        }
-                    }
-                    let events = self.memory.admit(events);
-                    shared.insert((group, options, first), Arc::clone(&events));
-                    events
+                    let wanted = matched[first..]
+                        .iter()
+                        .map(|&number| (number, &window.past[number as usize]))
+                        .filter(|(_, past)| options.wants(past.event.kind));
+                    let encoded = wanted.map(|(number, PastEvent { row, event })| {
+                        Ok((*row, previous.encode(number, event, row.main, options, history)?))
+                    });
+                    let left_out = fill(&mut events, encoded, response_bytes_max, bytes_max)?;
+                    let built =
+                        (self.memory.admit(events), left_out.map_or(window.to, |main| main - 1));
+                    shared.insert((group, options, first), built.clone());
+                    built
                 }
             };
             if !events.is_empty() && !self.deliver_from_history(slot, events) {
@@ -200,10 +236,10 @@ impl Hub {
                 self.move_lagging(slot, next);
                 continue;
             }
-            if window.to == self.current {
-                self.finish_lagging(slot, window.to + 1);
+            if to == self.current {
+                self.finish_lagging(slot, to + 1);
             } else {
-                self.move_lagging(slot, window.to + 1);
+                self.move_lagging(slot, to + 1);
             }
         }
         Ok(self.needs_catch_up())

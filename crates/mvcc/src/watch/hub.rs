@@ -30,7 +30,8 @@ pub struct Limits {
     pub queue_bytes: usize,
     /// Maximum number of distinct revisions in a message from history: 1000, as in etcd.
     pub message_revisions: usize,
-    /// A message from history ends with the revision at which it reaches this size.
+    /// A window of history ends with the revision at which its events reach this size. A response with several revisions stays below
+    /// twice this size, also with previous pairs. By default that is 4 MiB, the limit of most gRPC clients.
     pub message_bytes: usize,
     /// Maximum number of watchers that one call of [`Hub::catch_up`] moves forward; 512 in etcd.
     pub watchers_per_round: usize,

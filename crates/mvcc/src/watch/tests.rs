@@ -396,6 +396,39 @@ fn watch_slow_stream_catches_up_without_delaying_others() {
 }
 
 #[test]
+fn watch_catch_up_combines_revisions_only_below_twice_the_window_size() {
+    let mut test = TestHub::with(Limits { message_bytes: 1000, ..Limits::default() });
+    // A delete has a small row, and a previous pair that is twice as large.
+    let (put, delete) =
+        (format!("+{}", "k".repeat(150)).leak(), format!("-{}", "k".repeat(150)).leak());
+    for _ in 0..20 {
+        test.write(&[put, "+a"]);
+        test.write(&[put, "+a"]);
+        test.write(&["+a", delete]);
+    }
+    let stream = test.stream();
+    let all = WatchCreateRequest {
+        range_end: "\0".into(),
+        start_revision: 2,
+        prev_kv: true,
+        ..Default::default()
+    };
+    test.create(stream, all);
+    test.catch_up();
+    let mut revisions = Vec::new();
+    while let Some(message) = test.hub.poll(stream) {
+        let header = proto::etcdserverpb::ResponseHeader::default();
+        let mut bytes = Vec::new();
+        message.encode(&header, usize::MAX).pop().unwrap().write_to(&mut bytes);
+        let response: proto::etcdserverpb::WatchResponse = prost::Message::decode(&*bytes).unwrap();
+        assert!(bytes.len() < 2000 && response.events.len().is_multiple_of(2), "{}", bytes.len());
+        revisions.extend(response.events.into_iter().map(|event| event.kv.unwrap().mod_revision));
+    }
+    assert_eq!(revisions, (2..62).flat_map(|revision| [revision; 2]).collect::<Vec<_>>());
+    assert_eq!(test.hub.stats().lagging, 0);
+}
+
+#[test]
 fn watch_catch_up_never_splits_a_revision() {
     let limits = Limits { message_revisions: 1, message_bytes: 1, ..Limits::default() };
     let mut test = TestHub::with(limits);

@@ -15,6 +15,39 @@ use super::SLOW_LIMIT;
 /// MiB, plus 512 KiB of overhead.
 const FRAGMENT_BYTES: usize = 2 << 20;
 
+/// Largest events of a response with several revisions: gRPC's default limit of 4 MiB, less room for the other fields.
+const EVENTS_BYTES_MAX: usize = (4 << 20) - 128;
+
+fn revision(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
+}
+
+/// Splits events between revisions, into at least one part. etcd sends up to 1000 revisions in a response, whatever their size.
+pub(super) fn split(mut events: Vec<Event>) -> Vec<Vec<Event>> {
+    let (mut starts, mut start, mut size_bytes) = (Vec::new(), 0, 0);
+    if events.first().map(revision) != events.last().map(revision) {
+        for same in events.chunk_by(|a, b| revision(a) == revision(b)) {
+            // Each event has a tag and a length.
+            let bytes: usize = same.iter().map(|event| event.encoded_len() + 6).sum();
+            if size_bytes > 0 && size_bytes + bytes > EVENTS_BYTES_MAX {
+                starts.push(start);
+                size_bytes = 0;
+            }
+            size_bytes += bytes;
+            start += same.len();
+        }
+    }
+    let mut parts: Vec<_> = starts.into_iter().rev().map(|start| events.split_off(start)).collect();
+    parts.push(events);
+    parts.reverse();
+    parts
+}
+
+/// Ends a stream whose watches the proxy cannot resume. Clients open a new stream after this status.
+pub(super) fn resume_with_new_token() -> Status {
+    Status::unavailable("grpc-proxy: cannot resume the watches with an expired token; resume them")
+}
+
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Watcher {
@@ -121,6 +154,12 @@ impl Watcher {
         }
     }
 
+    /// Ends the client's stream, so that it resumes its watches with a new token.
+    pub(super) fn ask_to_resume(&self) {
+        // Fails if the stream is already ending for another reason.
+        let _ = self.end.try_send(resume_with_new_token());
+    }
+
     /// Handles a progress notification: all events up to the revision in the header have been delivered. Returns
     /// false if the client's stream has ended.
     pub(super) async fn progress(&mut self, header: &ResponseHeader) -> bool {
@@ -140,7 +179,6 @@ impl Watcher {
     /// Sends those events that the client has not seen and that pass its filters. Returns false if the client's
     /// stream has ended.
     pub(super) async fn events(&mut self, header: &ResponseHeader, events: &[Event]) -> bool {
-        let revision = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
         let next_revision = self.next_revision;
         let wanted: Vec<Event> = events
             .iter()
@@ -160,7 +198,8 @@ impl Watcher {
             return !self.queue.is_closed();
         }
         self.header = *header;
-        for (events, is_last) in self.fragments(wanted) {
+        let parts = split(wanted).into_iter().flat_map(|events| self.fragments(events));
+        for (events, is_last) in parts.collect::<Vec<_>>() {
             let response = WatchResponse { events, fragment: !is_last, ..self.empty() };
             if !self.post(response).await {
                 return false;
@@ -305,6 +344,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn watch_response_is_split_between_revisions_below_4_mib() {
+        let (mut watcher, mut responses) = watcher(&WatchCreateRequest::default());
+        let events = [11, 12, 12, 13, 13, 13, 13, 14, 15].map(|mod_revision| {
+            let value = vec![0; 1 << 20].into();
+            Event {
+                kv: Some(KeyValue { mod_revision, value, ..KeyValue::default() }),
+                ..Event::default()
+            }
+        });
+        assert!(watcher.events(&header(15), &events).await);
+        for expected in [&[11, 12, 12][..], &[13; 4], &[14, 15]] {
+            let response = responses.try_recv().unwrap();
+            assert_eq!(response.events.iter().map(revision).collect::<Vec<_>>(), expected);
+            assert!(!response.fragment);
+        }
+    }
+
+    #[tokio::test]
     async fn watch_response_is_fragmented_on_request() {
         for (fragment, expected) in [(false, 1), (true, 3)] {
             let request = WatchCreateRequest { fragment, ..WatchCreateRequest::default() };
@@ -316,7 +373,7 @@ mod tests {
                 }
                 event
             };
-            assert!(watcher.events(&header(13), &[large(11), large(12), large(13)]).await);
+            assert!(watcher.events(&header(13), &[large(11), large(11), large(11)]).await);
             let mut flags = Vec::new();
             while let Ok(response) = responses.try_recv() {
                 flags.push(response.fragment);
