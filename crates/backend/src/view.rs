@@ -286,6 +286,12 @@ impl View {
         Self::new(self.tree.clone(), None, Arc::default())
     }
 
+    /// Returns the size of the write buffers that this view keeps in memory.
+    #[must_use]
+    pub fn buffered_bytes(&self) -> u64 {
+        self.layers().map(|layer| layer.pending.bytes()).sum()
+    }
+
     /// Streams the committed tree as a database file. Buffered writes are not included: commit first.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {

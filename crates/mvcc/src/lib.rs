@@ -50,7 +50,7 @@ pub use compaction::{Compaction, CompactionStep};
 pub use error::{Error, RequestError, StorageError};
 pub use hash::{HashKv, RevisionHash, hash_database};
 pub use key_range::KeyRange;
-pub use range::{EncodedRange, KeyValues, RangeChunks, Retention, SelectedRange};
+pub use range::{EncodedRange, KeyValues, ListedRange, RangeChunks, Retention, SelectedRange};
 pub use reader::Reader;
 pub use restore::{Loaded, REVISION_MAX, Replaced, Restored, check_rows};
 pub use rules::Rules;

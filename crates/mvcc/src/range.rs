@@ -11,9 +11,11 @@
 //! - pairs with equal sort keys stay in key order (etcd does not promise this, and does it for up to 12 keys).
 
 mod chunks;
+mod listed;
 mod retained;
 
 pub use chunks::{RangeChunks, SelectedRange};
+pub use listed::ListedRange;
 pub(crate) use retained::Retained;
 pub use retained::Retention;
 

@@ -6,7 +6,12 @@ use proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 
 use crate::{
     EncodedRange, Error, HashKv, KeyRange, Meter, RequestError, RevisionHash, SelectedRange,
-    StorageError, allowance::Allowance, hash, range::RangePlan, shared::Shared, txn,
+    StorageError,
+    allowance::Allowance,
+    hash,
+    range::{ListedRange, RangePlan},
+    shared::Shared,
+    txn,
 };
 
 /// Handle for reading. Cheap to clone. It never waits for a commit, a compaction or another reader, and waits for the
@@ -95,6 +100,48 @@ impl Reader {
                 SelectedRange::read(self, &source, &plan, range)
             },
         )
+    }
+
+    /// Lists the rows of a range that is sent in pages. Returns `None` if `meter` stops it.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Reader::range`].
+    pub fn list_range(
+        &self,
+        request: &RangeRequest,
+        meter: Meter<'_>,
+    ) -> Result<Option<ListedRange>, Error> {
+        self.list_within(request, || Allowance::metered(meter))
+    }
+
+    /// Like [`Reader::list_range`], but returns `None` if the request would take more than a moment.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Reader::range`].
+    pub fn list_range_if_quick(
+        &self,
+        request: &RangeRequest,
+    ) -> Result<Option<ListedRange>, Error> {
+        self.list_within(request, Allowance::small)
+    }
+
+    fn list_within<'m>(
+        &self,
+        request: &RangeRequest,
+        allowance: impl Fn() -> Allowance<'m>,
+    ) -> Result<Option<ListedRange>, Error> {
+        let plan = self.plan(request)?;
+        let range = KeyRange::new(&request.key, &request.range_end);
+        within(allowance, |allowance| {
+            let source = self.shared.source(request.revision)?.within(allowance);
+            ListedRange::read(self, &source, plan, range)
+        })
+    }
+
+    /// Limits the write buffers that stay in memory for ranges that a compaction has overtaken. Without this call, only the buffers of
+    /// four compactions stay.
+    pub fn set_retained_bytes_max(&self, bytes: u64) {
+        self.shared.retained.set_buffered_bytes_max(bytes);
     }
 
     /// Like [`Reader::range`], but does not count the keys after the limit. So `count` is only correct if `more` is false:

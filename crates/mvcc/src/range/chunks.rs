@@ -16,7 +16,7 @@ use super::retained::{Retention, Slot};
 use super::{EncodedRange, KVS, KeyValues, RangePlan, parse, without_value};
 use crate::row::{nested_len, put_length};
 use crate::shared::{Rows, Source};
-use crate::{Error, KeyRange, Reader, RequestError};
+use crate::{Error, KeyRange, Reader};
 
 /// Size of a chunk: large enough for an efficient write, and small enough that a thousand stalled responses take little memory.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -130,7 +130,7 @@ impl SelectedRange {
 
 /// An encoded `RangeResponse`. The iterator yields its bytes in order.
 ///
-/// A chunk fails with [`RequestError::Compacted`] if a compaction has removed its rows; see [`Retention`].
+/// A chunk fails with [`RequestError::Compacted`](crate::RequestError::Compacted) if a compaction has removed its rows; see [`Retention`].
 #[derive(Debug)]
 pub struct RangeChunks {
     head: Bytes,
@@ -193,16 +193,13 @@ struct RowCursor {
 
 impl RowCursor {
     fn read_chunk(&mut self) -> Result<Bytes, Error> {
-        // In this order: a compaction fills the slot before it removes rows.
-        let (newest, compacted) = self.reader.shared().history();
-        let retained = self.slot.view();
-        let chunk = self.copy_rows(retained.as_deref().unwrap_or(&newest));
-        match chunk {
-            Err(_) if retained.is_none() && compacted > self.at => {
-                Err(RequestError::Compacted { requested: self.at, compacted }.into())
-            }
-            chunk => chunk,
-        }
+        let (slot, reader) = (Arc::clone(&self.slot), self.reader.clone());
+        let mut chunk = Bytes::new();
+        slot.read(&reader, self.at, |view| {
+            chunk = self.copy_rows(view)?;
+            Ok(chunk.len())
+        })?;
+        Ok(chunk)
     }
 
     fn copy_rows(&mut self, view: &View) -> Result<Bytes, Error> {
@@ -236,20 +233,28 @@ impl RowCursor {
 /// Revisions as varints: the difference to the previous main revision (zigzag), and the sub revision. That is two bytes for keys that
 /// were written in order, and about five for others.
 #[derive(Debug, Default)]
-struct RevisionList {
+pub(super) struct RevisionList {
     encoded: Vec<u8>,
     last_main: i64,
 }
 
 /// A place in a [`RevisionList`].
 #[derive(Debug, Clone, Copy, Default)]
-struct Position {
+pub(super) struct Position {
     byte: usize,
     last_main: i64,
 }
 
 impl RevisionList {
-    fn push(&mut self, revision: Revision) {
+    pub(super) fn len_bytes(&self) -> usize {
+        self.encoded.len()
+    }
+
+    pub(super) fn is_end(&self, at: Position) -> bool {
+        at.byte == self.encoded.len()
+    }
+
+    pub(super) fn push(&mut self, revision: Revision) {
         let delta = revision.main.wrapping_sub(self.last_main);
         encode_varint(((delta << 1) ^ (delta >> 63)).cast_unsigned(), &mut self.encoded);
         encode_varint(revision.sub.cast_unsigned(), &mut self.encoded);
@@ -257,7 +262,7 @@ impl RevisionList {
     }
 
     /// Returns the revision at a position, and the next position.
-    fn get(&self, at: Position) -> (Revision, Position) {
+    pub(super) fn get(&self, at: Position) -> (Revision, Position) {
         let mut rest = &self.encoded[at.byte..];
         let mut next = || decode_varint(&mut rest).expect("the rows are as long as they measured");
         let (zigzag, sub) = (next(), next());

@@ -631,6 +631,54 @@ fn range_in_progress_survives_a_compaction_until_its_retention_ends() {
     assert!(matches!(error, mvcc::Error::Request(mvcc::RequestError::Compacted { .. })));
 }
 
+/// Starts a range of three pairs of this size, and then deletes and compacts them. Returns the range and its expected bytes.
+fn overtaken_range(
+    fixture: &mut Fixture,
+    value_bytes: usize,
+    is_committed: bool,
+) -> (mvcc::RangeChunks, Vec<u8>) {
+    for key in ["k1", "k2", "k3"] {
+        let value = vec![b'v'; value_bytes].into();
+        let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
+        fixture.store.put(&mut fixture.writer, &put, &|_| true).expect("accepted");
+    }
+    if is_committed {
+        fixture.commit();
+    }
+    let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
+    let started = (chunks_of(fixture, &all), concat(chunks_of(fixture, &all)).to_vec());
+    delete_and_compact(fixture);
+    started
+}
+
+#[test]
+fn ranges_in_progress_survive_any_number_of_compactions_within_the_memory_limit() {
+    for (is_committed, bytes_max, survivors) in [(true, 0, 20), (false, 1 << 20, 20), (false, 0, 4)]
+    {
+        let mut fixture = Fixture::new();
+        fixture.reader.set_retained_bytes_max(bytes_max);
+        let ranges: Vec<_> =
+            (0..20).map(|_| overtaken_range(&mut fixture, 1000, is_committed)).collect();
+        for (number, (mut chunks, expected)) in ranges.into_iter().enumerate() {
+            if number < survivors {
+                assert!(concat(chunks) == expected);
+            } else {
+                assert!(matches!(chunks.find_map(Result::err), Some(mvcc::Error::Request(_))));
+            }
+        }
+    }
+}
+
+#[test]
+fn range_keeps_its_compacted_rows_while_its_client_reads() {
+    let (mut chunks, _) = overtaken_range(&mut Fixture::new(), 2 << 20, true);
+    let retention = chunks.retention().unwrap();
+    while chunks.remaining() > 0 {
+        assert!(retention.age());
+        chunks.by_ref().take(20).for_each(|chunk| drop(chunk.unwrap()));
+    }
+}
+
 #[test]
 fn range_in_progress_survives_a_snapshot_without_its_rows() {
     let ((mut follower, all), (mut leader, _)) =

@@ -133,7 +133,7 @@ async fn propose(call: &Call, proposal: Proposal<'_>) -> Result<Answer, Status> 
 
 /// Reads the store: directly if the read is short, otherwise as a large read, which reserves memory. `quick` returns `None` for
 /// a read that would take longer.
-async fn read_store<R: Clone + Send + Sync + 'static, Q: Into<T>, T: Send + 'static>(
+pub(super) async fn read_store<R: Clone + Send + Sync + 'static, Q: Into<T>, T: Send + 'static>(
     call: &Call,
     request: &R,
     quick: fn(&mvcc::Reader, &R) -> Result<Option<Q>, mvcc::Error>,

@@ -7,9 +7,12 @@
 //! With a sort target but no sort order, each page is sorted on its own. A result that fits one page equals the response of
 //! `Range`.
 //!
+//! If a compaction overtakes the stream, the remaining pages come from a list of its rows that is made at the start
+//! ([`mvcc::ListedRange`]). Only a stream with another sort target than the key then fails, as every stream does in etcd.
+//!
 //! If the client requires a leader (metadata `hasleader`), the stream ends when the member has had none for some time.
 //!
-//! Upstream: `RangeStream` in `server/etcdserver/v3_server.go` (3.7). There are two differences. After a page that is not
+//! Upstream: `RangeStream` in `server/etcdserver/v3_server.go` (3.7). There are two more differences. After a page that is not
 //! sorted by key, the next page begins after its greatest key; etcd continues after the key that happens to be last. A stream
 //! of keys without values also ends when the leader is lost; etcd checks that only while it reads values.
 
@@ -30,7 +33,7 @@ use tonic::body::Body;
 
 use super::call::Call;
 use super::leader_guard::LeaderGuard;
-use super::{response, status};
+use super::{kv, response, status};
 use crate::access::Identity;
 use crate::observe::traces;
 use crate::state::Server;
@@ -83,7 +86,8 @@ pub(super) async fn start(call: &Call, request: RangeRequest) -> Result<Body, St
         }
     }
     let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
-    let pages = Pages::new(server, identity.as_ref(), request).map_err(status::of_auth)?;
+    let mut pages = Pages::new(server, identity.as_ref(), request).map_err(status::of_auth)?;
+    pages.list(call).await;
     Ok(response::of_raw_stream(Pages { guard, _span: span, ..pages }))
 }
 
@@ -111,12 +115,23 @@ struct Pages {
     /// The store's revision when the first page was read.
     first_seen: Option<i64>,
     is_over: bool,
+    listed: Option<Listed>,
     /// Stands for the last page, until the connection has sent it and asks for the next.
     reservation: Option<memory::Reservation>,
     /// Present if the client requires a leader.
     guard: Option<LeaderGuard>,
     /// Trace span, which ends when the response does.
     _span: Span,
+}
+
+/// The rows of all pages, with what they need until the response ends.
+#[derive(Debug)]
+struct Listed {
+    rows: mvcc::ListedRange,
+    /// Whether a compaction has overtaken the stream, so that its pages come from `rows`.
+    is_used: bool,
+    _reservation: Option<memory::Reservation>,
+    _aging: response::Aging,
 }
 
 impl Pages {
@@ -144,10 +159,35 @@ impl Pages {
             sent: 0,
             first_seen: None,
             is_over: false,
+            listed: None,
             reservation: None,
             guard: None,
             _span: Span::NONE,
         })
+    }
+
+    /// Lists the rows, which fixes the revision. If that fails, the stream goes on without a list: its first page reports the error of
+    /// a request that cannot be read.
+    async fn list(&mut self, call: &Call) {
+        let request = &self.rest;
+        if request.count_only || request.range_end.is_empty() || self.sort_target != SortTarget::Key
+        {
+            return;
+        }
+        let (quick, large) = (mvcc::Reader::list_range_if_quick, mvcc::Reader::list_range);
+        let Ok((rows, mut reservation)) = kv::read_store(call, request, quick, large).await else {
+            return;
+        };
+        if let Some(reservation) = &mut reservation {
+            reservation.shrink_to(rows.held_bytes());
+        }
+        self.first_seen = Some(rows.revision());
+        if self.rest.revision <= 0 {
+            self.rest.revision = rows.revision();
+        }
+        let aging = response::Aging::start(rows.retention());
+        self.listed =
+            Some(Listed { rows, is_used: false, _reservation: reservation, _aging: aging });
     }
 
     /// Reads the next page.
@@ -169,6 +209,12 @@ impl Pages {
             if self.rest.count_only {
                 break store.range(&self.rest)?;
             }
+            if let Some(Listed { rows, is_used: true, .. }) = &mut self.listed {
+                let aim = usize::try_from(server.config.max_request_bytes).unwrap_or(usize::MAX);
+                let aim = aim.min(PAGE_BYTES_MAX);
+                let bytes = if server.memory.responses.can_spare(aim) { aim } else { FREE_BYTES };
+                break rows.page(usize::try_from(self.sent).unwrap_or(usize::MAX), bytes)?;
+            }
             // The number of keys follows the previous page, whose pairs may have been much smaller.
             let pool = &server.memory.responses;
             let meter = |bytes| {
@@ -176,9 +222,13 @@ impl Pages {
                     || bytes <= FREE_BYTES
                     || (bytes <= PAGE_BYTES_MAX && pool.can_spare(bytes))
             };
-            match store.range_page_metered(&self.rest, &meter)? {
-                Some(page) => break page,
-                None => self.page_keys = limit / 2,
+            match (store.range_page_metered(&self.rest, &meter), &mut self.listed) {
+                (Ok(Some(page)), _) => break page,
+                (Ok(None), _) => self.page_keys = limit / 2,
+                (Err(mvcc::Error::Request(mvcc::RequestError::Compacted { .. })), Some(listed)) => {
+                    listed.is_used = true;
+                }
+                (Err(error), _) => return Err(error),
             }
         };
         let first_seen = *self.first_seen.get_or_insert(page.revision);
@@ -200,6 +250,8 @@ impl Pages {
         }
         let count = if self.rest.count_only {
             page.count
+        } else if let Some(listed) = &self.listed {
+            listed.rows.count()
         } else if more {
             // Counted only for the last page, so that the keys beyond the limit are counted once.
             let behind = RangeRequest { count_only: true, ..self.rest.clone() };

@@ -24,7 +24,8 @@ use super::status;
 /// Encoding this much takes about 0.1 ms.
 const SMALL_BYTES: usize = 256 * 1024;
 
-/// A response that a compaction overtakes keeps its rows for one to two of these intervals. The database cannot reuse pages meanwhile.
+/// A response that a compaction overtakes keeps its rows for one to two of these intervals after its client has stopped reading. The
+/// database cannot reuse pages meanwhile.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Returns the reply with a message. `reservation` covers the message and its encoding, if the caller has reserved that.
@@ -108,19 +109,27 @@ fn check_length(bytes: usize) -> Result<(), Status> {
 struct RangeInProgress {
     chunks: mvcc::RangeChunks,
     _reservation: Option<Reservation>,
-    /// A task of its own, because the body of a stalled client is not polled.
-    aging: tokio::task::AbortHandle,
+    _aging: Option<Aging>,
 }
 
 impl RangeInProgress {
     fn new(chunks: mvcc::RangeChunks, reservation: Option<Reservation>) -> Self {
-        let retention = chunks.retention();
+        Self { _aging: chunks.retention().map(Aging::start), chunks, _reservation: reservation }
+    }
+}
+
+/// Ends the retention of a response whose client does not read. A task of its own, because the body of a stalled client is not polled.
+#[derive(Debug)]
+pub(super) struct Aging(tokio::task::AbortHandle);
+
+impl Aging {
+    pub(super) fn start(retention: mvcc::Retention) -> Self {
         let aging = tokio::spawn(async move {
-            while retention.as_ref().is_some_and(mvcc::Retention::age) {
+            while retention.age() {
                 tokio::time::sleep(RETENTION_INTERVAL).await;
             }
         });
-        Self { chunks, _reservation: reservation, aging: aging.abort_handle() }
+        Self(aging.abort_handle())
     }
 }
 
@@ -139,9 +148,9 @@ impl Iterator for RangeInProgress {
     }
 }
 
-impl Drop for RangeInProgress {
+impl Drop for Aging {
     fn drop(&mut self) {
-        self.aging.abort();
+        self.0.abort();
     }
 }
 

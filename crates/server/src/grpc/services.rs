@@ -52,6 +52,7 @@ enum Origin {
 impl Services {
     /// Creates the services for clients.
     pub(crate) fn new(server: &Arc<Server>, watching: &Arc<Watching>) -> Self {
+        server.storage.store.set_retained_bytes_max(server.memory.limits.uncommitted_bytes);
         let methods = METHODS.iter().filter(|method| (method.exists_in)(server.local.version));
         let shared = Shared {
             server: Arc::clone(server),

@@ -211,3 +211,30 @@ async fn range_stream_is_unknown_before_3_7() {
     assert_eq!(refused.message(), "etcdserver: invalid sort option");
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_stream_survives_a_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, mut client) = start(dir.path(), "3.7").await;
+    for (limit, keys_only) in [(0, false), (70, false), (0, true)] {
+        for number in 0..100 {
+            let (key, value) = (format!("k{number:0900}").into(), "v".repeat(900).into());
+            client.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
+        }
+        let request = RangeRequest { limit, keys_only, ..all() };
+        let expected = client.range(request.clone()).await.unwrap().into_inner();
+        let mut pages = client.range_stream(request).await.unwrap().into_inner();
+        let mut whole = pages.message().await.unwrap().unwrap().range_response.unwrap();
+        let delete =
+            DeleteRangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let revision =
+            client.delete_range(delete).await.unwrap().get_ref().header.unwrap().revision;
+        client.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+        while let Some(page) = pages.message().await.unwrap() {
+            let page = page.range_response.unwrap();
+            whole = RangeResponse { kvs: [whole.kvs, page.kvs].concat(), ..page };
+        }
+        assert!(whole == expected, "limit {limit}, keys_only {keys_only}");
+    }
+    member.stop().await;
+}
