@@ -13,7 +13,7 @@
 //! proxy stops reading from a client that does not take its responses.
 //!
 //! The stream of a client with a token gets a stream to the cluster of its own, with that token. A member ends the whole stream when it
-//! refuses one renewal, which must not affect other clients.
+//! refuses one renewal, which must not affect other clients. That stream is opened at once, while the token is valid.
 //!
 //! Upstream: `server/proxy/grpcproxy/lease.go` (3.6.16), which renews leases on its own timer and answers clients with the results.
 
@@ -70,7 +70,7 @@ impl KeepAlive {
     /// Starts the task that sends the requests of clients without a token to the cluster.
     pub(crate) fn start(client: &Client, leader: &Tracker) -> (Self, AbortHandle) {
         let (shared, task) = RenewalTask::new(client.clone());
-        let task = tokio::spawn(task.run()).abort_handle();
+        let task = tokio::spawn(task.run(false)).abort_handle();
         (Self { client: client.clone(), shared, leader: leader.clone() }, task)
     }
 
@@ -85,7 +85,7 @@ impl KeepAlive {
             None => read(requests, queue, self.shared.clone()).await,
             Some(token) => {
                 let (own, task) = RenewalTask::new(self.client.clone().with_token(Some(token)));
-                tokio::join!(read(requests, queue, own), task.run());
+                tokio::join!(read(requests, queue, own), task.run(true));
             }
         }
     }
@@ -162,11 +162,11 @@ impl RenewalTask {
         (inbox, Self { client, requests, waiting: BTreeMap::new() })
     }
 
-    /// Runs until the inbox is dropped and all requests have their responses.
-    async fn run(mut self) {
+    /// Runs until the inbox is dropped and all requests have their responses. A stream is opened when there is a request, or the first
+    /// one at once.
+    async fn run(mut self, mut opens_at_once: bool) {
         loop {
-            // Open a stream only once there is a request.
-            if self.waiting.is_empty() {
+            if !std::mem::take(&mut opens_at_once) && self.waiting.is_empty() {
                 let Some(renewal) = self.requests.recv().await else { return };
                 self.wait(renewal);
             }

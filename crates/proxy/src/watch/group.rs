@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use super::watcher::Watcher;
-use super::{Range, WatchGroups};
+use super::{Range, WatchGroups, is_token_refusal};
 
 /// Messages to a group.
 #[derive(Debug)]
@@ -272,7 +272,12 @@ impl Group {
 
 async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i64) {
     for mut watcher in std::mem::take(&mut broadcast.watchers) {
-        watcher.cancel(reason, compact_revision).await;
+        // The broadcast was resumed with the token of its first watcher, which may have expired long ago.
+        if broadcast.is_confirmed && is_token_refusal(reason) {
+            watcher.ask_to_resume();
+        } else {
+            watcher.cancel(reason, compact_revision).await;
+        }
     }
 }
 

@@ -13,6 +13,8 @@
 //! - A [`watcher`] knows the next revision that its client has to see. It skips events that the client has seen, so
 //!   it can share any watch that is not past that revision.
 //!
+//! A client whose token has expired gets its further watches from [`direct`].
+//!
 //! A watch of the cluster starts at the revision that its first watcher asked for. If that is in the past, only
 //! watchers with the same start revision share it until it has caught up.
 //!
@@ -28,6 +30,7 @@
 //! headers contain the member id, and `watch_id` and `fragment` in create requests work. As upstream, progress
 //! requests are not answered.
 
+mod direct;
 mod group;
 mod session;
 mod watcher;
@@ -41,6 +44,7 @@ use client::Client;
 use memory::Pool;
 use proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use proto::mvccpb::Event;
+use rpc::errors::Error;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -79,6 +83,13 @@ impl Range {
     fn is_valid(&self) -> bool {
         self.end.is_empty() || self.end.as_ref() == b"\0" || self.end > self.key
     }
+}
+
+/// Returns true if an error's text says that a token is no longer valid.
+fn is_token_refusal(text: &str) -> bool {
+    [Error::InvalidAuthToken, Error::AuthOldRevision]
+        .iter()
+        .any(|error| text.ends_with(error.message()))
 }
 
 /// The groups of all watched ranges.

@@ -10,9 +10,10 @@ use rpc::errors::Error;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
+use super::direct::Direct;
 use super::group::Input;
 use super::watcher::Watcher;
-use super::{Range, Service, WatchGroups};
+use super::{Range, Service, WatchGroups, is_token_refusal};
 use crate::kv;
 use crate::leader::Tracker;
 use crate::upstream::{Caller, with_grpc_go_text};
@@ -33,10 +34,18 @@ pub(super) struct Session {
     watch_groups: Arc<WatchGroups>,
     queue: mpsc::Sender<WatchResponse>,
     end: mpsc::Sender<Status>,
-    /// Number and range of each watcher, by watch id. A watcher that the cluster canceled stays here until the
-    /// client cancels it too.
-    watchers: BTreeMap<i64, (u64, Range)>,
+    /// The watchers by watch id. A watcher that the cluster canceled stays here until the client cancels it too.
+    watchers: BTreeMap<i64, Place>,
     next_id: i64,
+    /// Present if the client has a token.
+    direct: Option<Direct>,
+}
+
+/// The owner of a watcher.
+enum Place {
+    /// The group of this range, which knows the watcher by this number.
+    Group(u64, Range),
+    Direct,
 }
 
 /// The client's stream has ended, or the client does not read it.
@@ -49,7 +58,13 @@ impl Session {
         queue: mpsc::Sender<WatchResponse>,
         end: mpsc::Sender<Status>,
     ) -> Self {
+        let groups = &service.watch_groups;
+        let direct = caller.token().map(|token| {
+            let client = groups.client.clone().with_token(Some(token));
+            Direct::open(client, Arc::clone(groups), queue.clone(), end.clone())
+        });
         Self {
+            direct,
             principal: service.users.principal(caller.identity()),
             caller,
             kv: service.kv.clone(),
@@ -82,8 +97,10 @@ impl Session {
             () = queue.closed() => {}
             StreamEnded = self.serve(requests) => {}
         }
-        for (_, (number, range)) in std::mem::take(&mut self.watchers) {
-            self.watch_groups.leave(&range, number, None).await;
+        for place in std::mem::take(&mut self.watchers).into_values() {
+            if let Place::Group(number, range) = place {
+                self.watch_groups.leave(&range, number, None).await;
+            }
         }
     }
 
@@ -121,8 +138,11 @@ impl Session {
         if request.start_revision < 0 {
             return self.refuse(ResponseHeader::default(), Error::Compacted.message()).await;
         }
-        let header = match self.check_permission(&request).await {
-            Ok(header) => header,
+        let (header, is_direct) = match self.check_permission(&request).await {
+            Ok(header) => (header, false),
+            Err(status) if self.direct.is_some() && is_token_refusal(status.message()) => {
+                (ResponseHeader::default(), true)
+            }
             Err(status) => {
                 return self.refuse(ResponseHeader::default(), status.message()).await;
             }
@@ -143,6 +163,15 @@ impl Session {
             }
             wanted => wanted,
         };
+        if let Some(direct) = self.direct.as_ref().filter(|_| is_direct) {
+            if let Err(reason) = direct.create(watch_id, request).await.ok_or(StreamEnded)? {
+                // The proxy's other reasons are no gRPC status either.
+                let text = reason.split_once(" desc = ").map_or(reason.as_str(), |(_, text)| text);
+                return self.refuse(header, text).await;
+            }
+            self.watchers.insert(watch_id, Place::Direct);
+            return Ok(());
+        }
         // A group that is just ending drops the watcher without a response. Then try again with a new group.
         loop {
             let number = LAST_NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -150,7 +179,7 @@ impl Session {
             let ways = (self.queue.clone(), self.end.clone());
             let token = self.caller.token();
             let watcher = Watcher::new((number, watch_id), &request, header, token, ways, created);
-            self.watchers.insert(watch_id, (number, range.clone()));
+            self.watchers.insert(watch_id, Place::Group(number, range.clone()));
             self.watch_groups.send(&range, Input::Joined(Box::new(watcher))).await;
             // By now the response is in the queue.
             if is_created.await.is_ok() {
@@ -176,7 +205,13 @@ impl Session {
     }
 
     async fn cancel(&mut self, watch_id: i64) -> Result<(), StreamEnded> {
-        let Some((number, range)) = self.watchers.remove(&watch_id) else { return Ok(()) };
+        let (number, range) = match (self.watchers.remove(&watch_id), &self.direct) {
+            (Some(Place::Group(number, range)), _) => (number, range),
+            (Some(Place::Direct), Some(direct)) => {
+                return direct.cancel(watch_id).await.ok_or(StreamEnded);
+            }
+            (Some(Place::Direct), None) | (None, _) => return Ok(()),
+        };
         let (reply, header) = oneshot::channel();
         self.watch_groups.leave(&range, number, Some(reply)).await;
         // If the cluster canceled the watcher, the client has been told already.

@@ -174,3 +174,69 @@ async fn health_is_true_with_authentication() {
     let (status, body) = cluster.proxy().await.http("/health").await;
     assert!(status.contains("200"), "{status} {body}");
 }
+
+#[tokio::test]
+async fn streams_outlive_their_token_but_not_their_user() {
+    let folder = tempfile::tempdir().unwrap();
+    let key = folder.path().join("key");
+    std::fs::write(&key, "0123456789abcdef0123456789abcdef").unwrap();
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=3s", key.display());
+    let cluster = Cluster::with(&["--bcrypt-cost=4", "--unsafe-no-fsync", &jwt]);
+    let (member, proxy) = (cluster.client().await, cluster.proxy().await);
+    member.lease_grant(600, 7).await.unwrap();
+    enable_auth(&cluster).await;
+    let root = async || log_in(member.clone(), "root").await;
+    let watch_of = |key: &'static str| WatchCreateRequest { key: key.into(), ..Default::default() };
+
+    let mut streams = Vec::new();
+    for client in [member.clone(), proxy.client().await] {
+        let alice = log_in(client, "alice").await;
+        let mut watches = alice.watch_stream().await.unwrap();
+        let mut renewals = alice.lease_keep_alive_stream().await.unwrap();
+        watches.1.opened().await.unwrap();
+        renewals.1.opened().await.unwrap();
+        streams.push((alice, watches, renewals));
+    }
+    for (alice, (watches, events), (renewals, renewed)) in &mut streams {
+        within("expiry", async {
+            while alice.get("k").await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        })
+        .await;
+        renewals.send(7).await.unwrap();
+        assert_eq!(within("renewal", renewed.message()).await.unwrap().unwrap().ttl, 600);
+
+        let mut next = async || within("response", events.message()).await.unwrap().unwrap();
+        watches.create(watch_of("other")).await.unwrap();
+        assert!(next().await.cancel_reason.ends_with("permission denied"));
+        watches.create(WatchCreateRequest { watch_id: 5, ..watch_of("k") }).await.unwrap();
+        let created = next().await;
+        assert!(created.created && !created.canceled && created.watch_id == 5, "{created:?}");
+        root().await.put("k", "v").await.unwrap();
+        let changed = next().await;
+        assert_eq!((changed.watch_id, seen(&changed.events)), (5, vec![pair("k", "v")]));
+        watches.cancel(5).await.unwrap();
+        assert!(next().await.canceled);
+    }
+
+    // A new user with the same name, password and role is another user.
+    let name = || "alice".to_owned();
+    root().await.user_delete(AuthUserDeleteRequest { name: name() }).await.unwrap();
+    let again =
+        AuthUserAddRequest { name: name(), password: "pw".to_owned(), ..Default::default() };
+    root().await.user_add(again).await.unwrap();
+    root()
+        .await
+        .user_grant_role(AuthUserGrantRoleRequest { user: name(), role: name() })
+        .await
+        .unwrap();
+    for (_, (watches, events), (renewals, renewed)) in &mut streams {
+        watches.create(watch_of("k")).await.unwrap();
+        let refused = within("refusal", events.message()).await.unwrap().unwrap();
+        assert!(refused.cancel_reason.ends_with("invalid auth token"), "{refused:?}");
+        renewals.send(7).await.unwrap();
+        let refused = within("refusal", renewed.message()).await.unwrap_err();
+        assert_eq!(refused.etcd(), Some(Error::InvalidAuthToken));
+    }
+}

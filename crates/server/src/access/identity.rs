@@ -56,11 +56,11 @@ pub(super) struct Given {
     pub(super) verified: Mutex<Option<(Identity, u64)>>,
 }
 
-/// A user whose token was valid when its call arrived. It replaces the token ([`Credentials::replace_token`]), so a call that
-/// waits does not fail when the token expires meanwhile.
+/// A user whose token was valid when its call arrived. It replaces the token ([`Credentials::replace_token`]), so a stream, or a
+/// call that waits, does not fail when the token expires meanwhile.
 pub(crate) struct Authenticated {
     pub(super) user: Arc<str>,
-    /// Hash of the user's password at that time; `None` if the user has no password. A change ends the authentication, as it
+    /// Hash of the user's password at that time; `None` if the user did not exist. A change ends the authentication, as it
     /// ends the user's tokens.
     pub(super) password_hash: Option<Bytes>,
 }
@@ -106,8 +106,8 @@ impl Credentials {
         let given = Given {
             token,
             common_name: None,
+            user: OnceLock::from(Arc::clone(&user.user)),
             authenticated: Some(user),
-            user: OnceLock::new(),
             verified: Mutex::default(),
         };
         self.given = Some(Arc::new(given));

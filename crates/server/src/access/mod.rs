@@ -17,6 +17,9 @@
 //! A watch ends when its user may no longer read its whole range: the user was deleted, or has lost a role or a permission.
 //! A new password does not end it, since it changes no permission. etcd lets all these watches go on. See `grpc::watch`.
 //!
+//! A stream, or a call that waits, keeps the user of its token after the token has expired ([`Authenticated`]). That ends when the user
+//! is deleted or gets a new password.
+//!
 //! While authentication is off, a request costs two atomic loads here. If authentication is turned on between the arrival of
 //! a request and its check, the request carries no credentials and is refused.
 //!
@@ -212,14 +215,20 @@ impl Access {
     }
 
     async fn verify(&self, given: &identity::Given) -> Result<Option<Identity>, auth::Error> {
+        let token =
+            given.token.as_deref().map(|token| token.strip_prefix("Bearer ").unwrap_or(token));
         if let Some(Authenticated { user, password_hash }) = &given.authenticated {
             let rights = self.rights();
             if password_hash_of(&rights, user) != *password_hash {
                 return Err(auth::Error::InvalidAuthToken);
             }
+            // The client's other calls may rely on its keep-alives to keep the token in use.
+            if let Some(token) = token {
+                self.tokens().extend(token);
+            }
             return Ok(Some(Identity { user: Arc::clone(user), revision: rights.revision() }));
         }
-        let Some(token) = &given.token else {
+        let Some(token) = token else {
             let revision = self.rights().revision();
             return Ok(given
                 .common_name
@@ -227,7 +236,6 @@ impl Access {
                 .filter(|_| self.trusts_certificates)
                 .map(|user| Identity { user: Arc::clone(user), revision }));
         };
-        let token = token.strip_prefix("Bearer ").unwrap_or(token);
         let found = self
             .tokens()
             .identify(token, &self.raft_status, self.token_timeout, || self.rights().revision())
@@ -241,7 +249,7 @@ impl Access {
         }
     }
 
-    /// Checks the token of a call that will wait, and returns its user for the requests that the call makes later. Returns `None`
+    /// Checks the token of a stream or a waiting call, and returns its user for the requests that the call makes later. Returns `None`
     /// if the call has no token, or authentication is off.
     pub(crate) async fn authenticate(
         &self,
@@ -284,9 +292,12 @@ impl Access {
     }
 }
 
-/// Returns the hash of a user's password; `None` if the user does not exist, or has no password.
+/// Returns the hash of a user's password, empty if the user has none; `None` if the user does not exist.
 fn password_hash_of(rights: &Snapshot, user: &str) -> Option<bytes::Bytes> {
-    rights.login(user).ok().map(|login| login.hash)
+    match rights.login(user) {
+        Err(auth::Error::PasswordGivenForNoPasswordUser) => Some(bytes::Bytes::new()),
+        login => login.ok().map(|login| login.hash),
+    }
 }
 
 fn revision_in_force(rights: &Snapshot) -> u64 {

@@ -211,6 +211,13 @@ impl Tokens {
         }
     }
 
+    /// Restarts the lifetime of a simple token, if it is still valid.
+    pub(super) fn extend(&self, token: &str) {
+        if let Self::Simple(tokens) = self {
+            tokens.user_of(token, Instant::now());
+        }
+    }
+
     pub(super) fn void_user(&self, user: &str) {
         if let Self::Simple(tokens) = self {
             tokens.void_user(user);

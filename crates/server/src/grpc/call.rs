@@ -252,13 +252,17 @@ impl Call {
         Ok(request)
     }
 
-    /// Admits a call whose client sends a stream of requests.
+    /// Admits a call whose client sends a stream of requests. The stream keeps the user of its token, which cannot be replaced.
     pub(super) async fn accept_stream<R: prost::Message + Default + 'static>(
         &mut self,
         body: CallBody,
     ) -> Result<Streaming<R>, Status> {
         let requests = receive::stream(self.server(), self.metadata.as_ref(), body).await?;
         self.admit(&()).await?;
+        // An invalid token stays, so that each request that needs a user is refused in its own way.
+        if let Ok(Some(user)) = self.server().access.authenticate(&self.credentials).await {
+            self.credentials.replace_token(user);
+        }
         Ok(requests)
     }
 

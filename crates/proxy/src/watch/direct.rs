@@ -1,0 +1,179 @@
+//! Watches that a client creates after the token of its stream has expired.
+//!
+//! A member remembers the user of a stream, but refuses new calls with an expired token. The proxy then can neither check a permission
+//! nor start a shared watch. So a session with a token opens a stream to the cluster at once, while the token is valid. [`Direct`]
+//! creates the later watches on that stream, where the member checks each of them. They are not shared.
+//!
+//! If that stream breaks while it has watches, the client's stream ends, and the client resumes with a new token.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Client, WatchSender};
+use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::AbortHandle;
+use tonic::{Code, Status};
+
+use super::WatchGroups;
+use super::watcher::{resume_with_new_token, split};
+use crate::upstream::status_of;
+
+/// Pause before a stream without watches is reopened.
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The session's handle of the task that owns the stream to the cluster. Dropping it closes that stream.
+pub(super) struct Direct {
+    commands: mpsc::Sender<Command>,
+    task: AbortHandle,
+}
+
+/// Whether a watch was created; otherwise the member's reason.
+type Created = Result<(), String>;
+
+/// The session sends one command at a time. The ids are those of the client's stream.
+enum Command {
+    Create(i64, WatchCreateRequest, oneshot::Sender<Created>),
+    Cancel(i64, oneshot::Sender<()>),
+}
+
+impl Direct {
+    /// `client` has the session's token. `queue` and `end` lead to the client's stream.
+    pub(super) fn open(
+        client: Client,
+        watch_groups: Arc<WatchGroups>,
+        queue: mpsc::Sender<WatchResponse>,
+        end: mpsc::Sender<Status>,
+    ) -> Self {
+        let (commands, inbox) = mpsc::channel(1);
+        let relay = Relay { watch_groups, queue, inbox, watches: BTreeMap::new(), creating: None };
+        Self { commands, task: tokio::spawn(relay.run(client, end)).abort_handle() }
+    }
+
+    /// Creates a watch, and queues its confirmation. Returns `None` if the client's stream is ending.
+    pub(super) async fn create(&self, id: i64, request: WatchCreateRequest) -> Option<Created> {
+        let (reply, created) = oneshot::channel();
+        self.commands.send(Command::Create(id, request, reply)).await.ok()?;
+        created.await.ok()
+    }
+
+    /// Cancels a watch, and queues the confirmation. Returns `None` if the client's stream is ending.
+    pub(super) async fn cancel(&self, id: i64) -> Option<()> {
+        let (reply, canceled) = oneshot::channel();
+        self.commands.send(Command::Cancel(id, reply)).await.ok()?;
+        canceled.await.ok()
+    }
+}
+
+impl Drop for Direct {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Relay {
+    watch_groups: Arc<WatchGroups>,
+    queue: mpsc::Sender<WatchResponse>,
+    inbox: mpsc::Receiver<Command>,
+    /// The client's id and the last header of each watch, by the member's id.
+    watches: BTreeMap<i64, (i64, Option<ResponseHeader>)>,
+    /// The watch that the member has not confirmed yet.
+    creating: Option<(i64, oneshot::Sender<Created>)>,
+}
+
+impl Relay {
+    async fn run(mut self, client: Client, end: mpsc::Sender<Status>) {
+        while let Err(error) = self.one_stream(&client).await {
+            if self.watches.is_empty() && self.creating.is_none() {
+                tokio::time::sleep(REOPEN_PAUSE).await;
+                continue;
+            }
+            let is_denied = error.code() == Code::PermissionDenied;
+            // Fails if the stream is already ending for another reason.
+            let _ =
+                end.try_send(if is_denied { status_of(&error) } else { resume_with_new_token() });
+            return;
+        }
+    }
+
+    /// Serves commands and responses until the stream breaks. Returns `Ok` when the session has ended.
+    async fn one_stream(&mut self, client: &Client) -> client::Result<()> {
+        let (sender, mut stream) = client.watch_stream().await?;
+        loop {
+            tokio::select! {
+                command = self.inbox.recv() => match command {
+                    Some(command) => self.execute(command, &sender).await?,
+                    None => return Ok(()),
+                },
+                response = stream.message() => {
+                    let ended = || client::Error::rpc(Code::Unavailable, "the stream is closed");
+                    self.pass_on(response?.ok_or_else(ended)?).await;
+                }
+            }
+        }
+    }
+
+    async fn execute(&mut self, command: Command, sender: &WatchSender) -> client::Result<()> {
+        match command {
+            Command::Create(id, request, reply) => {
+                self.creating = Some((id, reply));
+                let namespace = &self.watch_groups.namespace;
+                let (key, range_end) =
+                    (namespace.key(&request.key), namespace.end(&request.range_end));
+                sender.create(WatchCreateRequest { key, range_end, watch_id: 0, ..request }).await
+            }
+            Command::Cancel(id, reply) => {
+                // If the member canceled the watch, the client has been told already.
+                let found = self.watches.extract_if(.., |_, (own, _)| *own == id).next();
+                if let Some((_, (watch_id, header))) = found {
+                    self.post(WatchResponse {
+                        header,
+                        watch_id,
+                        canceled: true,
+                        ..WatchResponse::default()
+                    })
+                    .await;
+                }
+                // Fails if the session has ended.
+                let _ = reply.send(());
+                match found {
+                    Some((members_id, _)) => sender.cancel(members_id).await,
+                    None => Ok(()),
+                }
+            }
+        }
+    }
+
+    async fn pass_on(&mut self, mut response: WatchResponse) {
+        if let Some((watch_id, reply)) = self.creating.take_if(|_| response.created) {
+            let created = if response.canceled {
+                Err(response.cancel_reason)
+            } else {
+                self.watches.insert(response.watch_id, (watch_id, response.header));
+                self.post(WatchResponse { watch_id, ..response }).await;
+                Ok(())
+            };
+            // Fails if the session has ended.
+            let _ = reply.send(created);
+            return;
+        }
+        let Some(watch) = self.watches.get_mut(&response.watch_id) else { return };
+        watch.1 = response.header;
+        let watch_id = watch.0;
+        if response.canceled {
+            self.watches.remove(&response.watch_id);
+        }
+        let mut events = std::mem::take(&mut response.events);
+        self.watch_groups.namespace.strip_events(&mut events);
+        self.watch_groups.count(&mut events);
+        for events in split(events) {
+            self.post(WatchResponse { watch_id, events, ..response.clone() }).await;
+        }
+    }
+
+    async fn post(&self, response: WatchResponse) {
+        // Fails if the client has gone, and then the session ends this task.
+        let _ = self.queue.send(response).await;
+    }
+}
