@@ -44,7 +44,7 @@ pub struct Held {
 
 impl Client {
     /// Waits until the lease holds the lock, or leads the election, of this name. `value` is what a leader proclaims. Returns
-    /// `None` if the lease ended during the wait.
+    /// `None` as soon as the candidate's key is gone, for example because the lease has ended.
     ///
     /// The caller has to renew the lease meanwhile. To give up, or to release the lock, revoke it: the key may exist even if
     /// this call fails, or its future is dropped.
@@ -62,15 +62,39 @@ impl Client {
             ..keys_below(&prefix)
         };
         let mut has_waited = false;
-        while let Some((header, other)) = first_of(self.range(older.clone()).await?) {
+        loop {
+            let other = first_of(self.range(older.clone()).await?);
+            // Read second: a key that exists now has existed all the time.
+            let Some(revision) = self.still_exists(&key, created).await? else { return Ok(None) };
+            let Some((header, other)) = other else {
+                return Ok(Some(Held {
+                    key,
+                    revision: if has_waited { revision } else { joined },
+                }));
+            };
             has_waited = true;
-            self.wait_until_deleted(other.key, revision_of(header)).await?;
+            tokio::select! {
+                deleted = self.wait_until_deleted(other.key, revision_of(header)) => deleted?,
+                deleted = self.wait_until_deleted(key.clone(), revision) => deleted?,
+            }
         }
-        if !has_waited {
-            return Ok(Some(Held { key, revision: joined }));
+    }
+
+    /// Waits until the key of a holder is deleted, by a client or with its lease. Without a connection to the cluster this cannot
+    /// notice anything, so the holder must also stop when its lease was not renewed in time.
+    pub async fn wait_until_lost(&self, held: &Held) -> Result<()> {
+        while let Some(revision) = self.still_exists(&held.key, held.revision).await? {
+            self.wait_until_deleted(held.key.clone(), revision).await?;
         }
-        let own = first_of(self.get(key.clone()).await?);
-        Ok(own.map(|(header, _)| Held { key, revision: revision_of(header) }))
+        Ok(())
+    }
+
+    /// Returns the store's revision if a key that existed at revision `since` has not been deleted.
+    async fn still_exists(&self, key: &Bytes, since: i64) -> Result<Option<i64>> {
+        let found = first_of(self.get(key.clone()).await?);
+        Ok(found
+            .filter(|(_, kv)| kv.create_revision <= since)
+            .map(|(header, _)| revision_of(header)))
     }
 
     /// Creates a candidate's key, unless it exists. Returns the key's create revision, and the revision of the answer.

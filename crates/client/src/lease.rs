@@ -112,6 +112,7 @@ impl Client {
             id,
             open: None,
             next_in: None,
+            requested: tokio::time::Instant::now(),
             response_timeout: RESPONSE_TIMEOUT_FIRST,
         }
     }
@@ -138,6 +139,7 @@ pub struct KeepAlive {
     open: Option<(KeepAliveSender, Streaming<LeaseKeepAliveResponse>)>,
     /// Time of the next renewal; `None` for at once.
     next_in: Option<tokio::time::Instant>,
+    requested: tokio::time::Instant,
     response_timeout: Duration,
 }
 
@@ -173,7 +175,14 @@ impl KeepAlive {
         }
     }
 
+    /// Returns when the latest renewal was requested. If it succeeded, the lease lasts at least its time to live from then on.
+    #[must_use]
+    pub fn requested_at(&self) -> tokio::time::Instant {
+        self.requested
+    }
+
     async fn renew(&mut self) -> Result<LeaseKeepAliveResponse> {
+        self.requested = tokio::time::Instant::now();
         if self.open.is_none() {
             self.open = Some(self.client.lease_keep_alive_stream().await?);
         }

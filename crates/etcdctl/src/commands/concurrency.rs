@@ -1,9 +1,12 @@
-//! `lock` and `elect`. The lock or the leadership is held until the program is interrupted or its lease expires; with a command,
-//! until that has ended. A signal to this program alone does not end the command, so the lock stays and is renewed.
+//! `lock` and `elect`. The lock or the leadership is held until the program is interrupted or it is lost; with a command,
+//! until that has ended. A signal to this program alone does not end the command, so the lock stays and is renewed. A lost lock does
+//! end the command ([`stop`]).
 //!
 //! A lease stands behind both. To release them, or to give up waiting, revokes it.
 //!
 //! Upstream: etcdctl/ctlv3/command/lock_command.go, elect_command.go, and the client's package `concurrency` (3.5).
+
+mod stop;
 
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
@@ -24,7 +27,7 @@ use crate::{Exit, Failure};
 /// Time to live of a session in seconds, for an election and for a lock whose `--ttl` is not positive.
 const SESSION_TTL: i64 = 60;
 
-/// Pause after a renewal that was refused.
+/// Pause after a renewal or a watch that was refused.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) fn lock(invocation: &Invocation<'_>) -> Outcome {
@@ -39,14 +42,14 @@ pub(super) fn lock(invocation: &Invocation<'_>) -> Outcome {
         let held = async {
             let held = session.acquire(name, Bytes::new(), "mutex: session is expired").await?;
             if !command.is_empty() {
-                return run_command(command, &held).await;
+                return run_command(command, &held, session.lost(&held)).await;
             }
-            let found = session.client.get(held.key).await.map_err(Failure::error)?;
+            let found = session.client.get(held.key.clone()).await.map_err(Failure::error)?;
             if found.kvs.is_empty() {
                 return Err(Failure::error("lock lost on init"));
             }
             show(Answer::Get(&found), globals.style)?;
-            session.hold_until_interrupted("session expired").await
+            session.hold_until_interrupted(&held, "session expired").await
         };
         let ended = held.await;
         session.close(ended).await
@@ -84,9 +87,9 @@ pub(super) fn elect(invocation: &Invocation<'_>) -> Outcome {
         let session = Session::open(&globals, SESSION_TTL).await?;
         let leading = async {
             let held = session.acquire(name, proposal, "elect: session expired").await?;
-            let found = session.client.get(held.key).await.map_err(Failure::error)?;
+            let found = session.client.get(held.key.clone()).await.map_err(Failure::error)?;
             show(Answer::Get(&found), globals.style)?;
-            session.hold_until_interrupted("elect: session expired").await
+            session.hold_until_interrupted(&held, "elect: session expired").await
         };
         let ended = leading.await;
         session.close(ended).await
@@ -135,7 +138,7 @@ struct Session {
     ttl: Duration,
     /// Time limit of the call that ends the session.
     close_timeout: Duration,
-    /// Time of the last renewal. Has no sender any more when the lease has ended.
+    /// When the last successful renewal was requested. Has no sender any more when the lease has ended.
     renewed: tokio::sync::watch::Receiver<Instant>,
     interrupted: Interrupted,
 }
@@ -144,15 +147,16 @@ impl Session {
     async fn open(globals: &Globals, ttl: i64) -> Result<Self, Failure> {
         let client = globals.client_without_timeout().await?;
         let interrupted = interruptions()?;
+        let requested = Instant::now();
         let granting = client.lease_grant(ttl, 0);
         let granted = unless_interrupted(&interrupted, granting).await?.map_err(Failure::error)?;
         let mut renewals = client.lease_keep_alive(granted.id);
-        let (renewal, renewed) = tokio::sync::watch::channel(Instant::now());
+        let (renewal, renewed) = tokio::sync::watch::channel(requested);
         tokio::spawn(async move {
             // Go on after an error: the lease may live as long as a command that needs it.
             while let Some(answer) = renewals.next().await {
                 match answer {
-                    Ok(_) => drop(renewal.send_replace(Instant::now())),
+                    Ok(_) => drop(renewal.send_replace(renewals.requested_at())),
                     Err(_) => tokio::time::sleep(RENEWAL_PAUSE).await,
                 }
             }
@@ -169,25 +173,51 @@ impl Session {
 
     /// Waits for the lock or the leadership. Fails if the user interrupts the wait, or with `expired` if the lease ends.
     async fn acquire(&self, name: &[u8], value: Bytes, expired: &str) -> Result<Held, Failure> {
-        let acquiring = self.client.acquire(name, self.lease, value);
+        let acquiring = async {
+            let held = self.client.acquire(name, self.lease, value).await?;
+            // A lease can outlast an outage during the wait. Its next renewal shows for how long the lock is safe.
+            let mut renewed = self.renewed.clone();
+            let is_alive = renewed.wait_for(|at| at.elapsed() < self.ttl).await.is_ok();
+            Ok::<_, client::Error>(held.filter(|_| is_alive))
+        };
         let held = unless_interrupted(&self.interrupted, acquiring).await?;
         held.map_err(Failure::error)?.ok_or_else(|| Failure::error(expired))
     }
 
-    /// Waits until the user interrupts the command. Fails if the lease ends first, or may have ended because no member has
-    /// renewed it in time.
-    async fn hold_until_interrupted(&self, complaint: &str) -> Outcome {
+    /// Waits until the user interrupts the command. Fails if the lock or the leadership is lost first.
+    async fn hold_until_interrupted(&self, held: &Held, complaint: &str) -> Outcome {
+        let losing = async {
+            self.lost(held).await;
+            Err(Failure::error(complaint))
+        };
+        until_interrupted(self.interrupted.clone(), losing).await
+    }
+
+    /// Waits until the lock or the leadership is lost, or may be lost because no member has renewed the lease in time. Returns the
+    /// reason.
+    async fn lost(&self, held: &Held) -> &'static str {
         let mut renewed = self.renewed.clone();
         let expiring = async {
             loop {
                 let end = *renewed.borrow_and_update() + self.ttl;
                 match tokio::time::timeout_at(end, renewed.changed()).await {
                     Ok(Ok(())) => {}
-                    Ok(Err(_)) | Err(_) => return Err(Failure::error(complaint)),
+                    Ok(Err(_)) => return "its lease has expired or was revoked",
+                    Err(_) => return "its lease could not be renewed within the TTL",
                 }
             }
         };
-        until_interrupted(self.interrupted.clone(), expiring).await
+        let deleted = async {
+            // An error does not show that the key is gone, and the renewals still limit the time.
+            while self.client.wait_until_lost(held).await.is_err() {
+                tokio::time::sleep(RENEWAL_PAUSE).await;
+            }
+            "its key was deleted, or its lease has ended"
+        };
+        tokio::select! {
+            reason = expiring => reason,
+            reason = deleted => reason,
+        }
     }
 
     /// Revokes the lease, and with it the lock, the leadership, or the place in the queue. Returns `ended`, or why that
@@ -223,7 +253,12 @@ async fn unless_interrupted<T>(
 }
 
 /// Runs a command while the lock is held, and waits for its end whatever signals arrive. Its exit code becomes this program's.
-async fn run_command(command: &[Vec<u8>], held: &Held) -> Outcome {
+/// Stops it and fails when `lost` returns.
+async fn run_command(
+    command: &[Vec<u8>],
+    held: &Held,
+    lost: impl Future<Output = &str>,
+) -> Outcome {
     let words: Vec<std::ffi::OsString> =
         command.iter().cloned().map(OsStringExt::from_vec).collect();
     let [program, arguments @ ..] = words.as_slice() else { return Ok(()) };
@@ -237,7 +272,17 @@ async fn run_command(command: &[Vec<u8>], held: &Held) -> Outcome {
         Ok(mut running) => {
             // The command may survive its terminal. Listening starts only now, so that the command inherits what `nohup` has set.
             let _hangups = listen(SignalKind::hangup())?;
-            running.wait().await
+            tokio::select! {
+                biased;
+                ended = running.wait() => ended,
+                reason = lost => {
+                    let outcome = match stop::stop(&mut running).await {
+                        Ok(()) => "the command was stopped".to_owned(),
+                        Err(error) => format!("the command could not be stopped: {error}"),
+                    };
+                    return Err(Failure::error(format!("lock lost: {reason}; {outcome}")));
+                }
+            }
         }
         Err(error) => Err(error),
     };

@@ -1,7 +1,8 @@
 //! The Election service. The candidate with the oldest key under the election's name is the leader. The value of that key is
 //! what the leader proclaims.
 //!
-//! Upstream: `server/etcdserver/api/v3election`, `client/v3/concurrency/election.go` (3.5).
+//! Upstream: `server/etcdserver/api/v3election`, `client/v3/concurrency/election.go` (3.5). Differs: a campaign fails when its key
+//! is gone; in etcd it succeeds when the older keys are gone too.
 
 use bytes::Bytes;
 use proto::etcdserverpb::{
@@ -51,7 +52,7 @@ pub(super) async fn campaign(
     }
     let turn = candidate.wait().await;
     candidate.keep_key();
-    turn?;
+    turn?.ok_or_else(|| Status::unknown("election: session is expired"))?;
     // As in etcd, the header is from the time when the candidate joined, not when it won.
     Ok(CampaignResponse { header: joined.header, leader: Some(leader) })
 }

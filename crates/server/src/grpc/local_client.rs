@@ -160,20 +160,20 @@ impl Caller {
         self.range(oldest_below(prefix)).await
     }
 
-    /// Waits until no key under the prefix has a create revision of `revision` or less.
-    async fn wait_for_older(&self, prefix: &[u8], revision: i64) -> Result<(), Status> {
-        loop {
-            // Wait for the newest of these keys: it is the last to be deleted if the candidates finish in order.
-            let found = self
-                .range(RangeRequest {
-                    sort_order: SortOrder::Descend.into(),
-                    max_create_revision: revision,
-                    ..oldest_below(prefix)
-                })
-                .await?;
-            let Some(kv) = found.kvs.into_iter().next() else { return Ok(()) };
-            self.wait_until_deleted(kv.key, revision_of(found.header.as_ref())).await?;
-        }
+    /// Returns the newest key under the prefix with a create revision of `revision` or less, and the revision of the read.
+    async fn newest_up_to(
+        &self,
+        prefix: &[u8],
+        revision: i64,
+    ) -> Result<Option<(Bytes, i64)>, Status> {
+        let found = self
+            .range(RangeRequest {
+                sort_order: SortOrder::Descend.into(),
+                max_create_revision: revision,
+                ..oldest_below(prefix)
+            })
+            .await?;
+        Ok(found.kvs.into_iter().next().map(|kv| (kv.key, revision_of(found.header.as_ref()))))
     }
 
     /// Waits until a key that existed at `revision` is deleted. Also returns if the history since then is compacted; the
@@ -210,11 +210,30 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Waits until this candidate's key is the oldest. From here on the key is deleted if the client leaves, which drops this
-    /// value at this await or a later one. That includes a key that existed before the call.
-    pub(super) async fn wait(&mut self) -> Result<(), Status> {
+    /// Waits until this candidate's key is the oldest, and returns the header of the read that showed it. Returns `None` as soon as the
+    /// key is gone, for example because its lease has ended.
+    ///
+    /// From here on the key is deleted if the client leaves, which drops this value at this await or a later one. That includes a key
+    /// that existed before the call.
+    pub(super) async fn wait(&mut self) -> Result<Option<ResponseHeader>, Status> {
         self.deletes_key = true;
-        self.caller.wait_for_older(&self.prefix, self.revision - 1).await
+        let Self { caller, prefix, key, revision, .. } = &*self;
+        loop {
+            // The newest of the older keys is the last to be deleted if the candidates finish in order.
+            let older = caller.newest_up_to(prefix, revision - 1).await?;
+            // Read second: a key that exists now has existed all the time.
+            let own =
+                caller.range(RangeRequest { key: key.clone(), ..RangeRequest::default() }).await?;
+            if own.kvs.first().is_none_or(|kv| kv.create_revision != *revision) {
+                return Ok(None);
+            }
+            let header = own.header.unwrap_or_default();
+            let Some((older, seen)) = older else { return Ok(Some(header)) };
+            tokio::select! {
+                deleted = caller.wait_until_deleted(older, seen) => deleted?,
+                deleted = caller.wait_until_deleted(key.clone(), header.revision) => deleted?,
+            }
+        }
     }
 
     /// Keeps the key when this value is dropped.

@@ -22,7 +22,7 @@ pub(super) async fn lock(call: &Call, request: LockRequest) -> Result<LockRespon
     let request = TxnRequest {
         compare: vec![local_client::created_at(key.clone(), 0)],
         success: vec![local_client::put_op(key.clone(), bytes::Bytes::new(), lease), owner.clone()],
-        failure: vec![local_client::range_op(own_key.clone()), owner],
+        failure: vec![local_client::range_op(own_key), owner],
     };
     let (joined, mut candidate) = caller.join(prefix, key.clone(), request).await?;
     let oldest = local_client::found_by(&joined, 1).first();
@@ -30,24 +30,11 @@ pub(super) async fn lock(call: &Call, request: LockRequest) -> Result<LockRespon
         candidate.keep_key();
         return Ok(LockResponse { header: joined.header, key });
     }
-    if let Err(error) = candidate.wait().await {
-        candidate.delete_key();
-        return Err(error);
-    }
-    // The lease may have ended while the candidate waited, so read the key again. Until then, `candidate` still deletes
-    // the key if the client leaves: without a response, the client would hold a lock that it does not know of.
-    let found = match caller.range(own_key).await {
-        Ok(found) => found,
-        Err(error) => {
-            candidate.delete_key();
-            return Err(error);
-        }
-    };
+    // After an error, dropping `candidate` deletes the key.
+    let turn = candidate.wait().await?;
     candidate.keep_key();
-    if found.kvs.is_empty() {
-        return Err(Status::unknown("mutex: session is expired"));
-    }
-    Ok(LockResponse { header: found.header, key })
+    let header = turn.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
+    Ok(LockResponse { header: Some(header), key })
 }
 
 pub(super) async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Status> {

@@ -114,6 +114,40 @@ fn lock_is_held_until_its_command_has_ended_also_after_sigterm() {
 }
 
 #[test]
+fn lock_stops_its_command_and_the_children_when_the_lock_is_lost() {
+    for (loss, trap) in [("revoke", ""), ("delete", "trap '' TERM;"), ("outage", "")] {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path(), &[]);
+        let endpoint = member.endpoint();
+        let run = |arguments: &[&str]| output(etcdctl(&endpoint, arguments));
+        // Ends with the folder at the latest, so that a failed test leaves no process behind.
+        let script =
+            format!("{trap} (touch begun; while [ -e begun ]; do sleep 0.05; done) & wait");
+        let ttl = if loss == "outage" { "--ttl=3" } else { "--ttl=600" };
+        let lock = ["--command-timeout=1s", "lock", ttl, "l", "--", "sh", "-c", &script];
+        let mut command = etcdctl(&endpoint, &lock);
+        command.current_dir(folder.path()).default_signals().stderr(Stdio::piped());
+        let locked = command.spawn().unwrap();
+        until("the command", || folder.path().join("begun").exists());
+        match loss {
+            "revoke" => {
+                drop(run(&["lease", "revoke", run(&["lease", "list"]).lines().last().unwrap()]))
+            }
+            "delete" => drop(run(&["del", "l/", "--prefix"])),
+            _ => drop(member.kill().unwrap()),
+        }
+        // The output ends only when the child of the shell has exited too.
+        let Output { status, stderr, .. } = locked.timed_output().unwrap();
+        let text = String::from_utf8(stderr).unwrap();
+        assert_eq!(status.code(), Some(1), "{loss}: {text}");
+        assert!(
+            text.contains("Error: lock lost: ") && text.ends_with("was stopped\n"),
+            "{loss}: {text}"
+        );
+    }
+}
+
+#[test]
 fn lock_without_a_positive_ttl_lasts_a_minute_and_an_interrupted_wait_leaves_no_key() {
     let folder = tempfile::tempdir().unwrap();
     let member = start(folder.path(), &[]);
@@ -127,6 +161,20 @@ fn lock_without_a_positive_ttl_lasts_a_minute_and_an_interrupted_wait_leaves_no_
     kill_process(Pid::from_child(&waiting.0), Signal::INT).unwrap();
     assert_eq!(waiting.exit_code(), Some(1));
     assert_eq!(keys().trim(), "l/holder");
+}
+
+#[test]
+fn lock_and_elect_fail_when_their_lease_ends_while_they_wait() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &[]);
+    let run = |arguments: &[&str]| output(etcdctl(&member.endpoint(), arguments));
+    run(&["put", "l/holder", ""]);
+    for command in [&["lock", "l"][..], &["elect", "l", "v"]] {
+        let mut waiting = Running::of(etcdctl(&member.endpoint(), command));
+        until("the candidate", || run(&["get", "l/", "--prefix"]).matches("l/").count() == 2);
+        run(&["lease", "revoke", run(&["lease", "list"]).lines().last().unwrap()]);
+        assert_eq!(waiting.exit_code(), Some(1));
+    }
 }
 
 #[test]

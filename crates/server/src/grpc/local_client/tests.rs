@@ -366,3 +366,24 @@ async fn lock_and_campaign_calls_that_wait_outlive_their_token() {
     assert_eq!(shown(waiting.await.unwrap()), "Unknown etcdserver: invalid auth token");
     server.member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_and_campaign_fail_as_soon_as_their_lease_ends() {
+    let server = Server::start().await;
+    server.lock("w", 0x1234).await.unwrap();
+    let locking = server.lock_later("w", 0xff);
+    let mut election = server.election();
+    let campaign = CampaignRequest { name: "w".into(), lease: 3, value: "v".into() };
+    let campaigning = tokio::spawn(async move { election.campaign(campaign).await });
+    server.until_keys(b"w/", &["w/1234", "w/3", "w/ff"]).await;
+    let mut leases = LeaseClient::new(server.services.clone());
+    for id in [0xff, 3] {
+        leases.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+    }
+    let ended = async { [shown(locking.await.unwrap()), shown(campaigning.await.unwrap())] };
+    assert_eq!(
+        tokio::time::timeout(Duration::from_secs(30), ended).await.unwrap(),
+        ["Unknown mutex: session is expired", "Unknown election: session is expired"]
+    );
+    server.member.stop().await;
+}
