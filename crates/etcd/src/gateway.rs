@@ -89,8 +89,7 @@ async fn serve(values: &Flags) -> ExitCode {
     match started.await {
         Ok(gateway) => {
             systemd::ready();
-            let error = gateway.run().await;
-            tracing::error!(error = %error, "gateway stopped");
+            match gateway.run().await {}
         }
         // As in etcd: the error of the listener goes to stderr, all others to stdout.
         Err(error @ StartError::Listen { .. }) => print_stderr(&format!("{error}\n")),

@@ -81,15 +81,13 @@ pub fn run(args: &[String]) -> ExitCode {
         }
     };
     log::install_default(if values.bool("debug") { log::Level::Debug } else { log::Level::Info });
-    match serve(&values, options) {
-        Ok(ended) => print_stderr(&format!("{ended}\n")),
-        Err(error) => print_stderr(&format!("{error}\n")),
-    }
+    let Err(error) = serve(&values, options);
+    print_stderr(&format!("{error}\n"));
     ExitCode::from(FAILED)
 }
 
-/// Runs the proxy. Returns only after an error, with its text.
-fn serve(values: &Flags, mut options: Options) -> anyhow::Result<String> {
+/// Runs the proxy. Returns only if it cannot start.
+fn serve(values: &Flags, mut options: Options) -> anyhow::Result<std::convert::Infallible> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("proxy").build()?;
     runtime.block_on(async {

@@ -1,4 +1,6 @@
 //! HTTP client for single requests to other members' peer URLs. Keeps connections open for a while.
+//!
+//! Clients can cause any number of requests, so a [`Reserve`] of file descriptors can limit the connections, idle ones included.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,6 +16,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use httpclient::{BodyError, SendError, read_body};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use serving::descriptors::{Permit, Reserve};
 use tokio::time::timeout;
 
 use super::dial::{Connection, DialError, Dialler, address_of, is_refusal};
@@ -33,6 +36,8 @@ pub struct PeerClient {
     dialler: Dialler,
     /// Idle connections by URL. Locked to add or remove a connection.
     idle: Mutex<BTreeMap<Url, Vec<(Instant, Connection)>>>,
+    /// Each request holds a permit. Idle connections fit into the permits that are left.
+    reserve: Option<Reserve>,
 }
 
 /// A request to a member.
@@ -116,6 +121,9 @@ pub enum CallError {
     /// No complete response within this time.
     #[error("the request timed out after {0:?}")]
     TimedOut(Duration),
+    /// Other requests use all file descriptors of the client's reserve.
+    #[error("too many requests are in progress for the limit of open files")]
+    NoDescriptor,
 }
 
 impl From<SendError> for CallError {
@@ -138,7 +146,13 @@ impl PeerClient {
     /// Creates a client without connections.
     #[must_use]
     pub fn new(dialler: Dialler) -> Self {
-        Self { dialler, idle: Mutex::default() }
+        Self { dialler, idle: Mutex::default(), reserve: None }
+    }
+
+    /// Keeps the connections within a reserve. When it is used up, [`Self::call`] waits, and [`Self::forward`] fails.
+    #[must_use]
+    pub fn within(self, reserve: Reserve) -> Self {
+        Self { reserve: Some(reserve), ..self }
     }
 
     /// Sends a request to the member at `url` and reads the whole response, all within `limit`.
@@ -155,6 +169,10 @@ impl PeerClient {
         let Question { method, path, headers, body } = question;
         let request = request(method, &url, path, headers, Body::from(body))?;
         let answered = async {
+            let _permit = match &self.reserve {
+                Some(reserve) => Some(reserve.take().await),
+                None => None,
+            };
             let (response, connection) = self.send(&url, request).await?;
             self.read(&url, response, connection).await
         };
@@ -173,9 +191,12 @@ impl PeerClient {
         let url = Url::parse(url)?;
         let Question { method, path, headers, body } = question;
         let request = request(method, &url, path, headers, Body::from(body))?;
+        let take = |reserve: &Reserve| reserve.try_take().ok_or(CallError::NoDescriptor);
+        let permit = self.reserve.as_ref().map(take).transpose()?;
         let (response, connection) = self.send(&url, request).await?;
         let (client, connection) = (Arc::clone(self), Some(connection));
-        Ok(response.map(|body| Body::new(ArrivingBody { body, url, client, connection })))
+        Ok(response
+            .map(|body| Body::new(ArrivingBody { body, url, client, connection, _permit: permit })))
     }
 
     /// Sends a request over an idle or a new connection. The caller must hold the connection while it reads the response.
@@ -189,7 +210,10 @@ impl PeerClient {
             let is_kept = kept.is_some();
             let mut connection = match kept {
                 Some(connection) => connection,
-                None => self.dialler.connect(url).await?,
+                None => {
+                    self.trim_idle();
+                    self.dialler.connect(url).await?
+                }
             };
             match connection.try_send(request).await {
                 Ok(response) => {
@@ -240,6 +264,15 @@ impl PeerClient {
         }
     }
 
+    /// Closes the idle connections for which the reserve has no room, the oldest of each URL first.
+    fn trim_idle(&self) {
+        let Some(mut room) = self.reserve.as_ref().map(Reserve::available) else { return };
+        for kept in self.lock().values_mut() {
+            kept.drain(..kept.len().saturating_sub(room));
+            room -= kept.len();
+        }
+    }
+
     fn take_idle(&self, url: &Url) -> Option<Connection> {
         let mut idle = self.lock();
         let kept = idle.get_mut(url)?;
@@ -281,6 +314,7 @@ struct ArrivingBody {
     client: Arc<PeerClient>,
     /// `None` after the end.
     connection: Option<Connection>,
+    _permit: Option<Permit>,
 }
 
 impl hyper::body::Body for ArrivingBody {

@@ -7,10 +7,12 @@
 //! as waiting until its first request. If there are too many waiting connections, the oldest is closed, so a flood of silent
 //! connections cannot displace active ones. Reading a request and writing a response both have time limits; [`super::timely`]
 //! has those of request bodies.
+//!
+//! The port has a reserve of file descriptors, so members can connect while clients use all others. gRPC clients get none of it. When it
+//! is full, a new connection displaces the least recently used one that carries neither a stream nor a snapshot.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -21,7 +23,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serving::{BoundSocket, tls_handshake};
+use serving::descriptors::Reserve;
+use serving::{Admission, BoundSocket, Gate, Ticket, tls_handshake};
 use tls::{Acceptor, Socket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -35,12 +38,14 @@ use super::write_timeout::WriteTimeout;
 
 /// Time for requests in progress to finish when the member stops.
 const GRACE: Duration = Duration::from_secs(2);
-/// Pause after a failed `accept`. The usual cause is too many open files, and an immediate retry would only waste CPU time.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// File descriptors that are reserved for a peer port. A peer needs eight: two streams, four senders, a probe and a snapshot.
+const DESCRIPTORS: u16 = 48;
 /// Read buffer of a connection, and therefore the largest request head. A member's head has a few hundred bytes and its URLs.
 const READ_AHEAD_BYTES: usize = 128 * 1024;
 /// Beginning of HTTP/2's preface, `PRI * HTTP/2.0`. Requests of members begin with `GET` or `POST`.
 const HTTP2_BEGIN: &[u8; 3] = b"PRI";
+/// Path on which a database arrives.
+const SNAPSHOT_PATH: &str = "/raft/snapshot";
 /// Pause before the first bytes of a connection are looked at again.
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
 
@@ -100,34 +105,31 @@ pub(crate) async fn serve_within(
     http2: Option<mpsc::Sender<Socket>>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let listener = listener.into();
+    let admission = Admission::WithReserve(Reserve::new(DESCRIPTORS));
+    let mut gate = Gate::new(listener, "peer", admission);
     let permits = Arc::new(Semaphore::new(limits.connections));
     let waiting = Arc::new(Waiting::default());
     let mut connections = JoinSet::new();
     loop {
-        let accepted = tokio::select! {
+        let (socket, ticket, permit) = tokio::select! {
             () = stopped(&mut stopping) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-            accepted = accept(&listener, &permits, &waiting) => accepted,
+            Some(accepted) = accept(&mut gate, &permits, &waiting) => accepted,
         };
-        match accepted {
-            Ok((socket, permit)) => {
-                let (tls, routes, http2) = (tls.clone(), routes.clone(), http2.clone());
-                let (stopping, place) = (stopping.clone(), Waiting::enter(&waiting));
-                let number = place.number;
-                let task = connections.spawn(async move {
-                    connection(socket, tls, routes, http2, stopping, limits, place).await;
-                    drop(permit);
-                });
-                waiting.keep_to(limits.waiting, number, task);
+        let (tls, routes, http2) = (tls.clone(), routes.clone(), http2.clone());
+        let (stopping, place) = (stopping.clone(), Waiting::enter(&waiting));
+        let number = place.number;
+        let task = connections.spawn(async move {
+            let admitted = (socket, ticket.clone());
+            tokio::select! {
+                () = connection(admitted, tls, routes, http2, stopping, limits, place) => {}
+                () = ticket.displaced() => {}
             }
-            Err(error) => {
-                tracing::warn!(error = %error, "failed to accept a peer connection");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
+            drop(permit);
+        });
+        waiting.keep_to(limits.waiting, number, task);
     }
-    drop(listener);
+    drop(gate);
     let ended = async { while connections.join_next().await.is_some() {} };
     if timeout(GRACE, ended).await.is_err() {
         connections.shutdown().await;
@@ -203,24 +205,25 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
 }
 
+/// Returns `None` only if `permits` is closed, which it never is.
 async fn accept(
-    listener: &BoundSocket,
+    gate: &mut Gate,
     permits: &Arc<Semaphore>,
     waiting: &Waiting,
-) -> io::Result<(Socket, OwnedSemaphorePermit)> {
+) -> Option<(Socket, Ticket, OwnedSemaphorePermit)> {
     let permit = match Arc::clone(permits).try_acquire_owned() {
         Ok(permit) => permit,
         Err(_) => {
             waiting.end_oldest();
-            Arc::clone(permits).acquire_owned().await.map_err(io::Error::other)?
+            Arc::clone(permits).acquire_owned().await.ok()?
         }
     };
-    let socket = listener.accept().await?;
-    Ok((socket, permit))
+    let (socket, ticket) = gate.accept().await;
+    Some((socket, ticket, permit))
 }
 
 async fn connection(
-    socket: Socket,
+    (socket, ticket): (Socket, Ticket),
     tls: Option<Acceptor>,
     routes: Router,
     http2: Option<mpsc::Sender<Socket>>,
@@ -231,7 +234,7 @@ async fn connection(
     let socket = match tls {
         None => {
             let kept = tokio::select! {
-                kept = pass_on_http2(socket, http2, limits.head) => kept,
+                kept = pass_on_http2(socket, &ticket, http2, limits.head) => kept,
                 () = stopped(&mut stopping) => return,
             };
             let Some(socket) = kept else { return };
@@ -248,7 +251,12 @@ async fn connection(
     };
     let place = Mutex::new(Some(place));
     let (take_over, mut take_overs) = mpsc::channel(1);
+    let own_ticket = ticket.clone();
     let answer = service_fn(move |request: hyper::Request<Incoming>| {
+        own_ticket.mark_used();
+        if request.uri().path() == SNAPSHOT_PATH {
+            own_ticket.protect();
+        }
         // The first request has arrived, so the connection no longer counts as waiting.
         drop(place.lock().unwrap_or_else(PoisonError::into_inner).take());
         let (mut routes, take_over) = (routes.clone(), take_over.clone());
@@ -286,6 +294,7 @@ async fn connection(
             Some(_) = take_overs.recv() => {}
         };
     };
+    ticket.protect();
     let socket = serving.into_parts().io.into_inner();
     if socket.is_blocked() {
         return tell_ended(Err("the client does not read its responses"));
@@ -314,6 +323,7 @@ async fn handshake(acceptor: Acceptor, socket: Socket, limit: Duration) -> Optio
 /// Passes a connection on if it begins with HTTP/2. Returns any other connection, unless it sends nothing within the limit.
 async fn pass_on_http2(
     socket: Socket,
+    ticket: &Ticket,
     http2: Option<mpsc::Sender<Socket>>,
     limit: Duration,
 ) -> Option<Socket> {
@@ -321,8 +331,10 @@ async fn pass_on_http2(
     if !timeout(limit, begins_http2(&socket)).await.ok()? {
         return Some(socket);
     }
-    // Fails if the member is stopping.
-    let _ = http2.send(socket).await;
+    if ticket.admits_client() {
+        // Fails if the member is stopping.
+        let _ = http2.send(socket).await;
+    }
     None
 }
 
@@ -369,8 +381,10 @@ mod tests {
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             client.set_nodelay(true).unwrap();
             let socket = listener.accept().await.unwrap().0.into();
-            let kept = pass_on_http2(socket, Some(http2.clone()), Duration::from_secs(60));
-            let kept = tokio::spawn(kept);
+            let http2 = Some(http2.clone());
+            let kept = tokio::spawn(async move {
+                pass_on_http2(socket, &Ticket::default(), http2, Duration::from_secs(60)).await
+            });
             for piece in pieces {
                 client.write_all(piece.as_bytes()).await.unwrap();
                 sleep(PEEK_PAUSE).await;
@@ -388,7 +402,9 @@ mod tests {
         }
         let _silent = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let socket = listener.accept().await.unwrap().0.into();
-        assert!(pass_on_http2(socket, Some(http2), Duration::ZERO).await.is_none());
+        assert!(
+            pass_on_http2(socket, &Ticket::default(), Some(http2), Duration::ZERO).await.is_none()
+        );
         assert!(passed_on.try_recv().is_err());
     }
 }

@@ -1,10 +1,10 @@
 //! Parses addresses, binds listeners, and serves their connections.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::time::Duration;
 
 use http::Request;
 use http_body_util::BodyExt as _;
@@ -13,7 +13,7 @@ use serving::connection::{
     COUNTED_BYTES_MAX, ConnectionOptions, Reply, RequestBody, RequestHandler, serve_connection,
 };
 use serving::{
-    ListenOptions, bind_tcp, grpc_timeout, is_endless_call, is_grpc_call, socket, tls_handshake,
+    Gate, ListenOptions, bind_tcp, grpc_timeout, is_endless_call, is_grpc_call, tls_handshake,
 };
 use tls::Acceptor;
 use tokio::net::TcpListener;
@@ -24,9 +24,6 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower_service::Service as _;
-
-/// Pause after a failed `accept`, for example when the process has too many open files.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// Removes `scheme://`, and the path after it. An address without a scheme stays as it is.
 pub(crate) fn without_scheme(address: &str) -> &str {
@@ -60,57 +57,29 @@ pub(crate) async fn bind(address: &str) -> io::Result<TcpListener> {
     bind_tcp(host, port, ListenOptions::default()).await
 }
 
-/// Whether the listener still works after this error from `accept`.
-pub(crate) fn is_temporary(error: &io::Error) -> bool {
-    let is_out_of_files = matches!(error.raw_os_error(), Some(code)
-        if code == rustix::io::Errno::MFILE.raw_os_error()
-            || code == rustix::io::Errno::NFILE.raw_os_error());
-    is_out_of_files
-        || matches!(
-            error.kind(),
-            io::ErrorKind::ConnectionAborted
-                | io::ErrorKind::ConnectionReset
-                | io::ErrorKind::Interrupted
-        )
-}
-
-/// Waits before `accept` is tried again.
-pub(crate) async fn pause() {
-    tokio::time::sleep(PAUSE).await;
-}
-
-/// Accepts connections, with TLS if there is an acceptor, and serves them. Returns why the listener has failed. Dropping the future
-/// closes all connections.
+/// Accepts connections, with TLS if there is an acceptor, and serves them. Dropping the future closes all connections.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    mut gate: Gate,
     acceptor: Option<Acceptor>,
     routes: Routes,
     options: ConnectionOptions,
     memory: Budget,
-) -> io::Error {
+) -> Infallible {
     let routes = routes.prepare();
     // A proxy does not wait for its clients when it stops.
     let (_serving, stopping) = watch::channel(false);
     let mut connections = JoinSet::new();
     loop {
-        let socket = tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((socket, _)) => socket,
-                Err(error) if is_temporary(&error) => {
-                    pause().await;
-                    continue;
-                }
-                Err(error) => return error,
-            },
+        let (socket, ticket) = tokio::select! {
+            admitted = gate.accept() => admitted,
             Some(_) = connections.join_next() => continue,
         };
-        socket::set_up(&socket);
         let (acceptor, routes, stopping) = (acceptor.clone(), routes.clone(), stopping.clone());
         let memory = memory.clone();
-        connections.spawn(async move {
+        let serving = Box::pin(async move {
             let stream = match acceptor {
-                Some(acceptor) => tls_handshake(acceptor, socket.into(), "client").await,
-                None => Some(tls::Stream::Plain(socket.into())),
+                Some(acceptor) => tls_handshake(acceptor, socket, "client").await,
+                None => Some(tls::Stream::Plain(socket)),
             };
             let Some(stream) = stream else { return };
             let (peer, responses) = (Peer(stream.peer_address()), memory.responses.clone());
@@ -119,6 +88,13 @@ pub(crate) async fn serve(
             {
                 // Typical for clients that disconnect while a response is on its way.
                 tracing::debug!(error = %error, "client connection ended");
+            }
+        });
+        connections.spawn(async move {
+            tokio::select! {
+                biased;
+                () = ticket.displaced() => {}
+                () = serving => {}
             }
         });
     }

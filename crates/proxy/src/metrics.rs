@@ -35,6 +35,11 @@ impl Metrics {
         let watchers = self.watchers_coalescing.get();
         let help = "Total number of current watchers coalescing";
         add("watchers_coalescing", "gauge", help, &watchers);
+        let name = "retcd_connections_refused_total";
+        let help = "Connections that were refused or closed for lack of file descriptors.";
+        let refused = serving::refused();
+        // Writing to a String does not fail.
+        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {refused}\n");
         text
     }
 }

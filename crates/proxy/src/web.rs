@@ -24,6 +24,7 @@ use httpclient::{Address, Connection, Dialler, HeaderCase, Server, read_body};
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use rpc::errors::Error;
 use serde_json::json;
+use serving::descriptors::Reserve;
 use serving::{metrics_response, profile};
 use tls::{Connector, Settings};
 use tokio::time::timeout;
@@ -42,6 +43,8 @@ const WATCH_LIMIT: Duration = Duration::from_secs(3);
 const HEALTH_KEY: &str = "a";
 /// Timeout for reading the metrics of a member.
 const METRICS_LIMIT: Duration = Duration::from_secs(10);
+/// Requests for the metrics of members at a time. Further ones wait.
+const FETCHES_MAX: u16 = 8;
 /// Maximum size of a member's metrics, which usually have some hundred KiB.
 const METRICS_BYTES_MAX: usize = 16 << 20;
 
@@ -62,6 +65,8 @@ struct Shared {
     /// For members with TLS. `None` if the certificates cannot be read; `client`, which uses the same files, reports that.
     connector: Option<Connector>,
     is_secure: bool,
+    /// Each request for a member's metrics needs a connection of its own.
+    fetches: Reserve,
 }
 
 impl Web {
@@ -76,7 +81,8 @@ impl Web {
         let is_secure = settings.is_some();
         let settings: Settings = settings.unwrap_or_default();
         let connector = Connector::new(&settings, &["http/1.1"]).ok();
-        let shared = Shared { client, kv, own_client, metrics, connector, is_secure };
+        let fetches = Reserve::new(FETCHES_MAX);
+        let shared = Shared { client, kv, own_client, metrics, connector, is_secure, fetches };
         Self { shared: Arc::new(shared), profiled: None }
     }
 
@@ -160,7 +166,11 @@ impl Web {
     async fn members_metrics(&self, request: &HeaderMap) -> Response {
         let endpoints = self.shared.client.endpoints();
         for endpoint in &endpoints {
-            match timeout(METRICS_LIMIT, self.metrics_of(endpoint)).await {
+            let fetching = async {
+                let _permit = self.shared.fetches.take().await;
+                self.metrics_of(endpoint).await
+            };
+            match timeout(METRICS_LIMIT, fetching).await {
                 Ok(Ok(body)) => {
                     return metrics_response(request, "text/plain; version=0.0.4", body).await;
                 }

@@ -9,6 +9,8 @@
 //! The peer URLs are kept in `proxy/cluster` in the data directory, so that the proxy finds the cluster again after all founding members
 //! were replaced. A member that does not answer is left out for a while.
 //!
+//! A request needs a connection to a member, so clients and these connections each get half of the file descriptors.
+//!
 //! Upstream: `startProxy` in `server/etcdmain/etcd.go`, `server/proxy/httpproxy` (3.5.36). Differs: serves no metrics of its own; a request
 //! has at most [`BODY_BYTES_MAX`].
 
@@ -24,8 +26,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
-use peer::{Dialler, PeerClient, Question};
+use peer::{CallError, Dialler, PeerClient, Question};
 use serde::{Deserialize, Serialize};
+use serving::Admission;
+use serving::descriptors::Reserve;
 use tls::Connector;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -42,6 +46,9 @@ use crate::member::tls_setup::MemberTls;
 
 /// Largest accepted request.
 const BODY_BYTES_MAX: usize = 10 * 1024 * 1024;
+
+/// File descriptors for the listeners, the cluster file and the refreshes.
+const OWN_DESCRIPTORS: u16 = 32;
 
 /// Interval between two refreshes while no member is known.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -130,9 +137,11 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
     let folder = config.data_dir.join("proxy");
     fs::create_dir_all(&folder)
         .map_err(|source| StartError::Directory { path: folder.clone(), source })?;
+    let _reserve = Reserve::new(OWN_DESCRIPTORS);
+    let client = PeerClient::new(Dialler::new(options.dial_limit, client_tls));
     let proxy = Arc::new(V2Proxy {
         options,
-        client: Arc::new(PeerClient::new(Dialler::new(options.dial_limit, client_tls))),
+        client: Arc::new(client.within(Reserve::half_of_rest())),
         peers: PeerClient::new(member_tls.dialler.clone()),
         cluster_file: config.v2_proxy_cluster_file(),
         endpoints: Mutex::default(),
@@ -141,6 +150,8 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
 
     let stopping = watch::Sender::new(false);
     let memory = memory::Budget::new(config.memory_limit);
+    let mut connections = GrpcOptions::of(&config, &memory);
+    connections.admission = Admission::Within(Reserve::half_of_rest());
     let mut listeners = JoinSet::new();
     let own = Arc::clone(&proxy);
     let router = CallRouter::new(None, move |request: Request| {
@@ -150,7 +161,7 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
     for listener in listen::bind(&config.listen_client_urls, config.socket_reuse_port).await? {
         tracing::info!(host = listener.address(), "v2 proxy started listening on client requests");
         let (router, stopping) = (router.clone(), stopping.subscribe());
-        let (tls, options) = (member_tls.clients.clone(), GrpcOptions::of(&config, &memory));
+        let (tls, options) = (member_tls.clients.clone(), connections.clone());
         listeners.spawn(async move {
             listen::serve(listener, Traffic::Http, tls.as_ref(), router, options, stopping).await;
         });
@@ -302,6 +313,9 @@ impl V2Proxy {
                 Ok(mut response) => {
                     remove_hop_headers(response.headers_mut());
                     return response;
+                }
+                Err(error @ CallError::NoDescriptor) => {
+                    return refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
                 }
                 Err(error) => {
                     tracing::info!(url, error = %error, "failed to direct request");

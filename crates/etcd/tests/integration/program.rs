@@ -16,6 +16,7 @@ use serde_json::Value;
 use testenv::{ChildExt as _, CommandExt as _};
 
 mod connections;
+mod descriptors;
 mod settings;
 
 /// Limit of all waits. It is long enough for a slow machine, and only a failing test uses it up.

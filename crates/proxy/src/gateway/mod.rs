@@ -6,19 +6,23 @@
 //!
 //! The gateway does not interpret the bytes: TLS ends at the member. It picks an endpoint once for each connection
 //! (`pick`). When that member fails, the connection breaks, and the client's next one goes to another endpoint. If
-//! no endpoint is active, connections are closed at once.
+//! no endpoint is active, connections are closed at once. So are those beyond half of the unreserved file descriptors, because each
+//! needs a second descriptor for its endpoint.
 //!
 //! Upstream: `server/proxy/tcpproxy` (3.6.16). Differs: a dial is given up after [`DIAL_LIMIT`].
 
 mod pick;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use serving::socket;
+use serving::descriptors::Reserve;
+use serving::{Admission, Gate, socket};
+use tls::Socket;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::listen;
@@ -26,6 +30,9 @@ use pick::Table;
 
 /// Timeout for dialling an endpoint. Without it, an address that drops packets would delay each client for minutes.
 pub const DIAL_LIMIT: Duration = Duration::from_secs(10);
+
+/// File descriptors for the listener, name lookups and the monitor's connections.
+const OWN_DESCRIPTORS: u16 = 32;
 
 /// Settings of a gateway.
 #[derive(Debug, Clone)]
@@ -174,23 +181,27 @@ impl Gateway {
         self.listener.local_addr()
     }
 
-    /// Serves until the listener fails.
-    pub async fn run(self) -> io::Error {
+    /// Accepts clients until the future is dropped.
+    pub async fn run(self) -> Infallible {
         let endpoints: Vec<String> = self.shared.targets.iter().map(Target::address).collect();
         tracing::info!(endpoints = ?endpoints, "ready to proxy client requests");
-        let monitor = tokio::spawn(monitor(Arc::clone(&self.shared)));
-        let error = loop {
-            match self.listener.accept().await {
-                Ok((client, _)) => {
-                    tokio::spawn(serve(Arc::clone(&self.shared), client));
-                }
-                // The failure of a single connection, or a temporary lack of file descriptors, does not stop the gateway.
-                Err(error) if listen::is_temporary(&error) => listen::pause().await,
-                Err(error) => break error,
+        let _reserve = Reserve::new(OWN_DESCRIPTORS);
+        let mut gate =
+            Gate::new(self.listener, "client", Admission::Within(Reserve::half_of_rest()));
+        let accepting = async {
+            loop {
+                let (client, ticket) = gate.accept().await;
+                let shared = Arc::clone(&self.shared);
+                tokio::spawn(async move {
+                    serve(shared, client).await;
+                    drop(ticket);
+                });
             }
         };
-        monitor.abort();
-        error
+        tokio::select! {
+            never = accepting => never,
+            never = monitor(Arc::clone(&self.shared)) => never,
+        }
     }
 }
 
@@ -201,8 +212,7 @@ impl Shared {
 }
 
 /// Connects a client to an endpoint, and copies bytes until both sides have closed.
-async fn serve(shared: Arc<Shared>, mut client: TcpStream) {
-    socket::set_up(&client);
+async fn serve(shared: Arc<Shared>, mut client: Socket) {
     loop {
         let Some(index) = shared.with_table(|table| table.pick(&shared.targets, pick::random()))
         else {
@@ -229,7 +239,7 @@ async fn serve(shared: Arc<Shared>, mut client: TcpStream) {
 }
 
 /// Dials the inactive endpoints at regular intervals, and activates those that accept a connection.
-async fn monitor(shared: Arc<Shared>) {
+async fn monitor(shared: Arc<Shared>) -> Infallible {
     // `interval` panics if the period is zero.
     let mut ticks = tokio::time::interval(shared.retry_delay.max(Duration::from_millis(1)));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -15,6 +15,7 @@
 mod receive;
 mod routes;
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -26,6 +27,8 @@ use axum::extract::Request;
 use client::Client;
 use memory::Budget;
 use serving::connection::ConnectionOptions;
+use serving::descriptors::Reserve;
+use serving::{Admission, Gate};
 use tls::{Acceptor, Settings};
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
@@ -50,6 +53,9 @@ pub use crate::register::Registration;
 
 /// ALPN protocols of the client listener, in order of preference.
 const PROTOCOLS: &[&str] = &["h2", "http/1.1"];
+
+/// File descriptors for the listeners, the certificates and the connections to members, which all clients share.
+const OWN_DESCRIPTORS: u16 = 48;
 
 /// Timeout for reading the list of members.
 const SYNC_LIMIT: Duration = Duration::from_secs(5);
@@ -199,8 +205,9 @@ impl GrpcProxy {
         self.metrics_listener.as_ref().and_then(|(listener, _)| listener.local_addr().ok())
     }
 
-    /// Serves until the client listener fails. Returns the reason.
-    pub async fn run(self) -> String {
+    /// Serves until the future is dropped.
+    pub async fn run(self) -> Infallible {
+        let _reserve = Reserve::new(OWN_DESCRIPTORS);
         let Self { options, listener, metrics_listener, acceptor, client, own_client } = self;
         let mut tasks = Tasks::default();
         let memory = Budget::new(memory::detect());
@@ -290,13 +297,14 @@ impl GrpcProxy {
                 ..connections
             };
             let memory = memory.clone();
+            let gate = Gate::new(listener, "metrics", Admission::for_metrics());
             tasks.spawn(async move {
-                let error = listen::serve(listener, tls, routes, connections, memory).await;
-                tracing::warn!(error = %error, "gRPC proxy stopped serving metrics");
+                match listen::serve(gate, tls, routes, connections, memory).await {}
             });
         }
         tracing::info!(address = options.listen_address, "started gRPC proxy");
-        listen::serve(listener, acceptor, routes, connections, memory).await.to_string()
+        let gate = Gate::new(listener, "client", Admission::Unreserved);
+        listen::serve(gate, acceptor, routes, connections, memory).await
     }
 }
 

@@ -100,7 +100,7 @@ async fn connect(endpoint: &str) -> Client {
 /// A running proxy, which stops on drop.
 struct Proxy {
     address: SocketAddr,
-    task: tokio::task::JoinHandle<String>,
+    task: tokio::task::JoinHandle<std::convert::Infallible>,
 }
 
 impl Proxy {

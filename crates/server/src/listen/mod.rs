@@ -7,29 +7,28 @@
 //!                    decides (a TLS record begins with 22, no HTTP request does)
 //! ```
 //!
-//! TLS handshakes run concurrently, so a slow one delays no other connection.
+//! TLS handshakes run concurrently, so a slow one delays no other connection. A [`Gate`] refuses the connections for which no
+//! file descriptor is left.
 //!
 //! While a member emulates etcd 3.5, its peer ports pass gRPC clients on to [`serve_on_peer_port`].
 //!
 //! Upstream: server/embed/serve.go, client/pkg/transport/unix_listener.go (3.5.30).
 
 use std::convert::Infallible;
-use std::future::{Future as _, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::net::Ipv6Addr;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::Poll;
 use std::time::Duration;
 
 use memory::Budget;
 use serving::connection::{ConnectionOptions, serve_connection};
-use serving::{BoundSocket, ListenOptions, bind_error, bind_tcp, tls_handshake};
+use serving::{
+    Admission, BoundSocket, Gate, ListenOptions, Ticket, bind_error, bind_tcp, tls_handshake,
+};
 use tls::{Acceptor, Socket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Sleep, sleep};
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream, StreamExt as _};
 
 use crate::config::{Config, Url};
 use crate::http::call_router::{CallRouter, ConnectionRouter};
@@ -113,12 +112,15 @@ pub(crate) struct GrpcOptions {
     /// Shortest allowed time between two pings from a client.
     keepalive_min_time: Duration,
     memory: Budget,
+    /// For all listeners but those for metrics.
+    pub(crate) admission: Admission,
 }
 
 impl GrpcOptions {
     pub(crate) fn of(config: &Config, memory: &Budget) -> Self {
         Self {
             memory: memory.clone(),
+            admission: Admission::Unreserved,
             max_concurrent_streams: config.max_concurrent_streams,
             keepalive_interval: Some(config.keepalive_interval)
                 .filter(|interval| !interval.is_zero()),
@@ -138,9 +140,6 @@ impl GrpcOptions {
         }
     }
 }
-
-/// Pause after a failed `accept`. The usual cause is too many open files, and an immediate retry would only waste CPU time.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A URL cannot be bound.
 #[derive(Debug, thiserror::Error)]
@@ -227,7 +226,13 @@ pub(crate) async fn serve(
     }
     let is_mixed = listener.security == Security::Mixed;
     let (socket, tls) = listener.into_parts(tls);
-    let incoming = Incoming { socket, tls, is_mixed, handshakes: JoinSet::new(), pause: None };
+    let gate = match traffic {
+        Traffic::Metrics => Gate::new(socket, "metrics", Admission::for_metrics()),
+        Traffic::All | Traffic::Grpc | Traffic::Http => {
+            Gate::new(socket, "client", options.admission.clone())
+        }
+    };
+    let incoming = Incoming::Listener { gate, tls, is_mixed, handshakes: JoinSet::new() };
     let of_connection = |stream: &tls::Stream| {
         // In etcd, another server handles TLS connections that may carry both gRPC and HTTP, and it does not limit pings.
         let limits_pings = traffic == Traffic::Grpc || !stream.is_secure();
@@ -243,14 +248,14 @@ pub(crate) async fn serve_on_peer_port(
     options: GrpcOptions,
     stopping: watch::Receiver<bool>,
 ) {
-    let incoming = ReceiverStream::new(clients).map(tls::Stream::Plain);
+    let incoming = Incoming::PeerPorts(clients);
     let of_connection = |_: &tls::Stream| options.of_connection(false, true);
     serve_connections(incoming, &call_router, of_connection, &options.memory, stopping).await;
 }
 
 /// Serves these connections until `stopping` is true and their calls have ended.
 async fn serve_connections(
-    mut incoming: impl Stream<Item = tls::Stream> + Unpin,
+    mut incoming: Incoming,
     call_router: &CallRouter,
     options: impl Fn(&tls::Stream) -> ConnectionOptions,
     memory: &Budget,
@@ -258,18 +263,22 @@ async fn serve_connections(
 ) {
     let mut connections = JoinSet::new();
     loop {
-        let stream = tokio::select! {
+        let (stream, ticket) = tokio::select! {
             // An error means that the member is gone, so it counts as a stop too.
             _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-            Some(stream) = incoming.next() => stream,
+            Some(admitted) = incoming.next() => admitted,
             else => break,
         };
         let (options, memory, stopping) = (options(&stream), memory.clone(), stopping.clone());
         let router = ConnectionRouter::new(call_router, &stream);
         connections.spawn(async move {
-            if let Err(error) = serve_connection(stream, router, &options, &memory, stopping).await
-            {
+            let ended = tokio::select! {
+                biased;
+                () = ticket.displaced() => Ok(()),
+                ended = serve_connection(stream, router, &options, &memory, stopping) => ended,
+            };
+            if let Err(error) = ended {
                 // Typical for clients that disconnect while a response is on its way.
                 tracing::debug!(error = %error, "client connection ended");
             }
@@ -280,62 +289,58 @@ async fn serve_connections(
     while connections.join_next().await.is_some() {}
 }
 
-/// Accepts connections, and completes their TLS handshakes.
-struct Incoming {
-    socket: BoundSocket,
-    tls: Option<Acceptor>,
-    /// Some connections come without TLS.
-    is_mixed: bool,
-    /// Handshakes in progress. Failed ones return `None`.
-    handshakes: JoinSet<Option<tls::Stream>>,
-    /// Accept no connections until this ends.
-    pause: Option<Pin<Box<Sleep>>>,
+/// A source of client connections.
+enum Incoming {
+    /// Accepts connections, and completes their TLS handshakes.
+    Listener {
+        gate: Gate,
+        tls: Option<Acceptor>,
+        /// Some connections come without TLS.
+        is_mixed: bool,
+        /// Handshakes in progress. Failed ones return `None`.
+        handshakes: JoinSet<Option<(tls::Stream, Ticket)>>,
+    },
+    /// Connections that a peer port has admitted as clients.
+    PeerPorts(mpsc::Receiver<Socket>),
 }
 
 impl Incoming {
-    /// Waits for the end of the pause after a failed `accept`.
-    fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if let Some(pause) = &mut self.pause {
-            ready!(pause.as_mut().poll(context));
-            self.pause = None;
+    /// Returns the next connection; `None` if there will be no more. Dropping this future loses no connection.
+    async fn next(&mut self) -> Option<(tls::Stream, Ticket)> {
+        match self {
+            Self::PeerPorts(clients) => {
+                Some((tls::Stream::Plain(clients.recv().await?), Ticket::default()))
+            }
+            Self::Listener { gate, tls, is_mixed, handshakes } => loop {
+                let (socket, ticket) = tokio::select! {
+                    admitted = gate.accept() => admitted,
+                    Some(ended) = handshakes.join_next() => match ended {
+                        Ok(Some(secured)) => return Some(secured),
+                        Ok(None) | Err(_) => continue,
+                    },
+                };
+                let Some(acceptor) = tls.clone() else {
+                    return Some((tls::Stream::Plain(socket), ticket));
+                };
+                let is_mixed = *is_mixed;
+                handshakes.spawn(async move {
+                    let stream = tokio::select! {
+                        stream = secure(acceptor, socket, is_mixed) => stream,
+                        () = ticket.displaced() => None,
+                    };
+                    Some((stream?, ticket))
+                });
+            },
         }
-        Poll::Ready(())
     }
 }
 
-impl Stream for Incoming {
-    type Item = tls::Stream;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        while self.poll_pause(context).is_ready() {
-            let socket = match self.socket.poll_accept(context) {
-                Poll::Ready(Ok(socket)) => socket,
-                Poll::Ready(Err(error)) => {
-                    tracing::warn!(error = %error, "failed to accept a client connection");
-                    self.pause = Some(Box::pin(sleep(ACCEPT_PAUSE)));
-                    continue;
-                }
-                Poll::Pending => break,
-            };
-            let Some(acceptor) = self.tls.clone() else {
-                return Poll::Ready(Some(tls::Stream::Plain(socket)));
-            };
-            let is_mixed = self.is_mixed;
-            self.handshakes.spawn(async move {
-                if is_mixed && !begins_tls(&socket).await {
-                    return Some(tls::Stream::Plain(socket));
-                }
-                tls_handshake(acceptor, socket, "client").await
-            });
-        }
-        // An empty set returns `None` at once. It is polled again after the next connection.
-        while let Poll::Ready(Some(ended)) = self.handshakes.poll_join_next(context) {
-            if let Ok(Some(stream)) = ended {
-                return Poll::Ready(Some(stream));
-            }
-        }
-        Poll::Pending
+/// Performs the TLS handshake, unless the listener is mixed and the client begins none.
+async fn secure(acceptor: Acceptor, socket: Socket, is_mixed: bool) -> Option<tls::Stream> {
+    if is_mixed && !begins_tls(&socket).await {
+        return Some(tls::Stream::Plain(socket));
     }
+    tls_handshake(acceptor, socket, "client").await
 }
 
 /// Returns true if the connection begins with a TLS handshake. A silent client also counts as TLS, so its handshake then

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use serving::descriptors::Reserve;
 use tls::{Acceptor, Socket};
 use tokio::sync::mpsc;
 
@@ -17,6 +18,12 @@ use crate::tasks::cluster_version;
 
 /// gRPC clients that the peer ports have passed on and that are not served yet. More wait at the peer ports, within their limits.
 const GRPC_CLIENTS_WAITING_MAX: usize = 64;
+
+/// File descriptors for a member's files besides `--max-wals` segments: further WAL segments, the database, snapshots,
+/// defragmentation, backups and logs; also its listeners and event queues.
+const FILE_DESCRIPTORS: u16 = 64;
+/// File descriptors for the raft connections that a member dials: up to eight for each peer.
+const DIALLED_DESCRIPTORS: u16 = 48;
 
 /// All listeners of a member.
 #[derive(Debug)]
@@ -98,7 +105,10 @@ impl Member {
         }
         let (http2, grpc_clients) = mpsc::channel(GRPC_CLIENTS_WAITING_MAX);
         let http2 = peer_port::serves_grpc(&self.server, tls.is_some()).then_some(http2);
+        let segments = u16::try_from(self.server.config.max_wals).unwrap_or(u16::MAX);
+        let reserve = Reserve::new(segments.saturating_add(FILE_DESCRIPTORS + DIALLED_DESCRIPTORS));
         for listener in listeners {
+            let reserve = reserve.clone();
             let address = listener.address();
             tracing::info!(address, "serving peer traffic");
             let (listener, tls) = listener.into_parts(tls);
@@ -120,6 +130,8 @@ impl Member {
                     tracing::info!(address, "stopping serving peer traffic");
                 };
                 tokio::join!(serving, stopped);
+                // The peer ports close after the client ports, so no client can take the reserve now.
+                drop(reserve);
                 tracing::info!(address, "stopped serving peer traffic");
             });
         }

@@ -9,6 +9,7 @@ use machine::{Membership, PeerChange};
 use peer::{Delivery, Dialler, Host, MemberRow, PeerClient, Transport};
 use raft::{Message, NodeId};
 use replica::Input;
+use serving::descriptors::{self, Reserve};
 use tokio::sync::watch;
 
 use super::address_wait::AddressWait;
@@ -28,10 +29,16 @@ pub(crate) struct Peers {
     pub(crate) address_wait: AddressWait,
 }
 
+/// Reserves the file descriptors for requests to other members, most of which are forwarded for clients. The upper bound is the number of
+/// connections that a peer port serves.
+fn request_reserve() -> Reserve {
+    Reserve::new(u16::try_from(descriptors::limit() / 32).unwrap_or(u16::MAX).clamp(32, 1024))
+}
+
 impl Peers {
     /// `dialler` opens the connections for [`Peers::client`].
     pub(crate) fn new(member_id: u64, node: Sender<Work>, dialler: Dialler) -> Self {
-        let client = Arc::new(PeerClient::new(dialler));
+        let client = Arc::new(PeerClient::new(dialler).within(request_reserve()));
         Self {
             member_id,
             node,

@@ -30,6 +30,14 @@ pub(super) const PROCESS: &[Metric] = &[
     family(Gauge, "process_max_fds", &[], "Limit of open file descriptors.", |s, out| {
         out.optional(s.process.descriptors_max)
     }),
+    gauge("retcd_reserved_fds", "File descriptors that client connections cannot use.", |_| {
+        serving::descriptors::reserved() as f64
+    }),
+    counter(
+        "retcd_connections_refused_total",
+        "Connections that were refused or closed for lack of file descriptors.",
+        |_| serving::refused(),
+    ),
     family(Gauge, "os_fd_used", &[], "The same as process_open_fds.", |s, out| {
         out.optional(s.process.descriptors)
     }),
