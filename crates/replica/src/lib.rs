@@ -498,7 +498,8 @@ impl Replica {
     }
 
     fn yield_leadership(&mut self) {
-        if !self.core.is_leader() {
+        // A transfer in progress goes on: two transferees would split the vote.
+        if !self.core.is_leader() || !self.takes_proposals() {
             return;
         }
         let own = self.core.id();

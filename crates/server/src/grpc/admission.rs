@@ -55,6 +55,7 @@ pub(super) async fn reserve_memory(
     };
     // The transaction may be read-only. It is checked again when it is decoded.
     check_member(call, false, &|| true)?;
+    check_leader(call).await?;
     if shape.longest_list > server.config.max_txn_ops as usize {
         return Err(Error::TooManyOps.into());
     }
@@ -66,6 +67,7 @@ pub(super) async fn reserve_memory(
 pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Status> {
     let (server, method) = (call.server(), call.method());
     check_member(call, request.is_serializable(), &|| request.is_read_only())?;
+    check_leader(call).await?;
     if method.is_limited
         && server.rate_limits.is_on()
         && call.is_external()
@@ -160,7 +162,15 @@ fn check_member(
     {
         return Err(Error::InvalidClientAPIVersion.into());
     }
-    if call.requires_leader() && server.raft.status.leader() == raft::NodeId::NONE {
+    Ok(())
+}
+
+/// Refuses a call that requires a leader if there is none. Unlike etcd, it waits for the election of a leadership transfer.
+async fn check_leader(call: &Call) -> Result<(), Status> {
+    let server = call.server();
+    if call.requires_leader()
+        && !server.raft.status.has_leader_after_election(server.config.election).await
+    {
         return Err(Error::NoLeader.into());
     }
     Ok(())

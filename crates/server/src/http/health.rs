@@ -253,7 +253,9 @@ async fn unhealthy_reason(
             Ok(AlarmType::None) | Err(_) => "ALARM UNKNOWN".to_owned(),
         });
     }
-    if !is_serializable && server.raft.status.leader() == raft::NodeId::NONE {
+    if !is_serializable
+        && !server.raft.status.has_leader_after_election(server.config.election).await
+    {
         tracing::warn!("serving /health false; no leader");
         return Some("RAFT NO LEADER".to_owned());
     }

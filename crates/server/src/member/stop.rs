@@ -115,12 +115,16 @@ impl Member {
             return;
         }
         let mut leadership = self.server.raft.status.leadership();
-        self.server.pipeline.node.send_all([replica::Input::YieldLeadership.into()]);
         let handed_over = async {
             let status = &self.server.raft.status;
-            while (status.is_leader() || status.leader() == raft::NodeId::NONE)
-                && leadership.changed().await.is_ok()
-            {}
+            while status.is_leader() || status.leader() == raft::NodeId::NONE {
+                // Repeated, because raft knows no active follower between a quorum check and the next heartbeat responses.
+                self.server.pipeline.node.send_all([replica::Input::YieldLeadership.into()]);
+                tokio::select! {
+                    _ = leadership.changed() => {}
+                    () = tokio::time::sleep(self.server.config.heartbeat) => {}
+                }
+            }
         };
         match tokio::time::timeout(self.server.config.election, handed_over).await {
             Ok(()) => {

@@ -28,6 +28,8 @@ pub(crate) struct RaftStatus {
     ticked_ms: AtomicU64,
     /// Time when this member was last elected; zero if never.
     elected_ns: AtomicU64,
+    /// Time when an election in a new term took the leader away; zero if the leader was last lost in another way.
+    deposed_ns: AtomicU64,
     /// Number of leader changes. Wakes the tasks that wait for one.
     leadership: watch::Sender<u64>,
     /// The applied index. Wakes the tasks that wait for it. Only updated while there are such tasks.
@@ -53,6 +55,7 @@ impl RaftStatus {
             epoch: Instant::now(),
             ticked_ms: AtomicU64::new(0),
             elected_ns: AtomicU64::new(0),
+            deposed_ns: AtomicU64::new(0),
             leadership: watch::channel(0).0,
             progress: watch::channel(applied).0,
             stalled: watch::channel(None).0,
@@ -62,6 +65,12 @@ impl RaftStatus {
 
     /// Stores a new status from the node loop.
     pub(crate) fn update(&self, status: &Status) {
+        if status.leader == NodeId::NONE && self.leader() != NodeId::NONE {
+            let deposed_ns = if status.term > self.term() { self.elapsed_ns() } else { 0 };
+            self.deposed_ns.store(deposed_ns, Ordering::Relaxed);
+            // Pairs with the fence in `has_leader_after_election`: a task that sees no leader also sees this time.
+            fence(Ordering::Release);
+        }
         self.term.store(status.term.0, Ordering::Relaxed);
         self.commit.store(status.commit.0, Ordering::Relaxed);
         self.is_learner.store(status.is_learner, Ordering::Relaxed);
@@ -69,9 +78,8 @@ impl RaftStatus {
         self.reads_locally.store(status.reads_locally, Ordering::Release);
         if self.leader.swap(status.leader.0, Ordering::Relaxed) != status.leader.0 {
             if status.role == Role::Leader {
-                // Precise, because it is compared with the times of proposals. Enough for 584 years.
-                let elected_ns = u64::try_from(self.epoch.elapsed().as_nanos()).unwrap_or(u64::MAX);
-                self.elected_ns.store(elected_ns, Ordering::Relaxed);
+                // Precise, because it is compared with the times of proposals.
+                self.elected_ns.store(self.elapsed_ns(), Ordering::Relaxed);
             }
             self.leadership.send_modify(|count| *count += 1);
         }
@@ -103,6 +111,11 @@ impl RaftStatus {
         Duration::from_millis(self.elapsed_ms().saturating_sub(ticked_ms)) > limit
     }
 
+    /// Enough for 584 years.
+    fn elapsed_ns(&self) -> u64 {
+        u64::try_from(self.epoch.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }
+
     fn elapsed_ms(&self) -> u64 {
         u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -124,6 +137,26 @@ impl RaftStatus {
 
     pub(crate) fn leader(&self) -> NodeId {
         NodeId(self.leader.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether there is a leader. Every leadership transfer has a short election, which must fail no request. So if an
+    /// election has taken the leader away less than `limit` ago, this waits for its result for the rest of that time.
+    ///
+    /// A member that is cut off does not wait, because pre-vote keeps its term unchanged.
+    pub(crate) async fn has_leader_after_election(&self, limit: Duration) -> bool {
+        if self.leader() != NodeId::NONE {
+            return true;
+        }
+        fence(Ordering::Acquire);
+        let deposed_ns = self.deposed_ns.load(Ordering::Relaxed);
+        if deposed_ns == 0 {
+            return false;
+        }
+        let deadline = self.epoch + Duration::from_nanos(deposed_ns) + limit;
+        let mut leadership = self.leadership();
+        let elected = leadership.wait_for(|_| self.leader() != NodeId::NONE);
+        // Boxed, so that requests that find a leader do not pay for the size of this future.
+        Box::pin(tokio::time::timeout_at(deadline.into(), elected)).await.is_ok()
     }
 
     pub(crate) fn commit(&self) -> LogIndex {
@@ -184,5 +217,34 @@ impl RaftStatus {
         }
         // Fails only if the sender is dropped, but `self` owns it.
         let _ = progress.wait_for(|applied| *applied >= index.0).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn missing_leader_is_awaited_only_during_the_election_that_deposed_it() {
+        const LONG: Duration = Duration::from_secs(3600);
+        let raft_status = RaftStatus::new(0);
+        let update = |term, leader| {
+            raft_status.update(&Status {
+                term: Term(term),
+                leader: NodeId(leader),
+                role: Role::Follower,
+                commit: LogIndex::ZERO,
+                reads_locally: false,
+                is_learner: false,
+            });
+        };
+        assert!(!raft_status.has_leader_after_election(LONG).await);
+        update(2, 7);
+        update(3, 0);
+        assert!(!raft_status.has_leader_after_election(Duration::ZERO).await);
+        let waiting = raft_status.has_leader_after_election(LONG);
+        assert!(tokio::join!(biased; waiting, async { update(3, 8) }).0);
+        update(3, 0);
+        assert!(!raft_status.has_leader_after_election(LONG).await);
     }
 }

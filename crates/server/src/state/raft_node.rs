@@ -216,6 +216,7 @@ impl RaftNode {
             {
                 break refusal;
             }
+            let leader = self.status.leader();
             let mut waiting = self.pipeline.waiters.register(request_id, data.clone());
             let (data, request) = (data.clone(), Arc::clone(&request));
             let proposal = replica::Proposal { request_id, data, request };
@@ -245,7 +246,11 @@ impl RaftNode {
             if again >= deadline {
                 break Refusal::Dropped;
             }
-            tokio::time::sleep_until(again).await;
+            let mut leadership = self.status.leadership();
+            if self.status.leader() == leader {
+                // A new leader ends the pause. Boxed, so that other proposals do not pay for the size of this future.
+                let _ = Box::pin(tokio::time::timeout_at(again, leadership.changed())).await;
+            }
         };
         Err(refusal)
     }

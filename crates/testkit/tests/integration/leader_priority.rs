@@ -8,9 +8,8 @@ use testkit::embed;
 use crate::common;
 
 const PREFERRED: usize = 2;
-const TRANSFERS: &str = "transferring leadership to a member with a higher priority";
 
-/// Runs `check` on a cluster in which member 0 leads, and [`PREFERRED`] has just been started with a priority.
+/// Runs `check` on a cluster in which [`PREFERRED`] has just been started with a priority.
 fn run(kinds: &str, check: impl AsyncFnOnce(&mut Cluster)) {
     let _lock = common::cluster_lock();
     let folder = tempfile::tempdir().unwrap();
@@ -64,7 +63,6 @@ async fn wait_reason(cluster: &Cluster, reason: &str) {
 fn preferred_member_leads_except_after_move_leader_until_it_restarts() {
     run("ours,ours,ours", async |cluster| {
         wait_preferred_leads(cluster).await;
-        cluster.wait_logged(0, TRANSFERS).await.unwrap();
         cluster.move_leader(1).await.unwrap();
         wait_reason(cluster, "an operator has moved leadership").await;
         assert_eq!(cluster.leader().await, Some(1));

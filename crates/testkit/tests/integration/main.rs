@@ -21,6 +21,7 @@ mod leader_priority;
 mod learner_reads;
 mod metrics;
 mod operations;
+mod planned_operations;
 mod point_in_time;
 mod recover;
 mod released;
