@@ -28,7 +28,7 @@ const LEASES_MAX: usize = 1024;
 pub const PIPELINE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Most requests in flight. Each takes a connection.
-pub const IN_FLIGHT_MAX: usize = 16;
+pub const IN_FLIGHT_MAX: u16 = 16;
 
 /// Time without batches after one has failed.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ impl Renewals {
     pub fn new(client: Arc<PeerClient>) -> Arc<Self> {
         Arc::new(Self {
             client,
-            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX.into())),
             state: Mutex::default(),
         })
     }

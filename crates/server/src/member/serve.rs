@@ -22,8 +22,8 @@ const GRPC_CLIENTS_WAITING_MAX: usize = 64;
 /// File descriptors for a member's files besides `--max-wals` segments: further WAL segments, the database, snapshots,
 /// defragmentation, backups and logs; also its listeners and event queues.
 const FILE_DESCRIPTORS: u16 = 64;
-/// File descriptors for the raft connections that a member dials: up to eight for each peer.
-const DIALLED_DESCRIPTORS: u16 = 48;
+/// File descriptors for the connections that the transport dials: up to eight for each peer, and the batches of keep-alives.
+const DIALLED_DESCRIPTORS: u16 = 48 + peer::renewals::IN_FLIGHT_MAX;
 
 /// All listeners of a member.
 #[derive(Debug)]

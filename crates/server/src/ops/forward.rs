@@ -93,8 +93,6 @@ async fn forward_lease_request<T>(
     deadline: Instant,
 ) -> Result<ForwardedLease<T>, ForwardError> {
     let question = Question::post(path, body).protobuf();
-    let permit = tokio::time::timeout_at(deadline, server.leases.forwarded.acquire()).await;
-    let _permit = permit.map_err(|_| ForwardError::Timeout)?;
     let mut leadership = server.raft.status.leadership();
     'leaders: loop {
         leadership.mark_unchanged();

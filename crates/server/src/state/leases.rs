@@ -9,9 +9,6 @@ use tokio::sync::Semaphore;
 /// Keep-alives that all streams together may have in progress beyond their first. Each takes about a kilobyte.
 const PIPELINED_MAX: usize = 4096;
 
-/// Requests about single leases that may be in flight to the leader. Each takes a connection.
-const FORWARDED_MAX: usize = 64;
-
 /// The lessor, which the apply stage changes too, and its clock.
 #[derive(Debug)]
 pub(crate) struct Leases {
@@ -20,8 +17,6 @@ pub(crate) struct Leases {
     epoch: Instant,
     /// See [`PIPELINED_MAX`].
     pub(crate) pipelined: Arc<Semaphore>,
-    /// See [`FORWARDED_MAX`].
-    pub(crate) forwarded: Semaphore,
     /// Held from the decision on checkpoints until they are proposed. A renewal that clears one waits for it, so that its entry comes later.
     pub(crate) checkpointing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -32,7 +27,6 @@ impl Leases {
             lessor,
             epoch,
             pipelined: Arc::new(Semaphore::new(PIPELINED_MAX)),
-            forwarded: Semaphore::new(FORWARDED_MAX),
             checkpointing: Arc::default(),
         }
     }
