@@ -176,7 +176,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Unsigned(64),
         "100000",
         Full,
-        "Applied entries between two raft snapshots (from 3.6 on the default is 10000).",
+        "Most applied entries between two raft snapshots (from 3.6 on the default is 10000).",
     ),
     flag(
         "snapshot-catchup-entries",
@@ -224,7 +224,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("listen-client-http-urls", Urls, "", Full, "URLs that serve only HTTP to clients."),
     flag("listen-metrics-urls", Urls, "", Full, "URLs that serve only metrics and health."),
     flag("max-snapshots", Unsigned(64), "5", Full, "Raft snapshot files to keep (0: all)."),
-    flag("max-wals", Unsigned(64), "5", Full, "WAL files to keep (0: all)."),
+    flag("max-wals", Unsigned(64), "5", Full, "WAL files to keep, if there is disk space (0: all)."),
     flag(
         "quota-backend-bytes",
         Signed,
@@ -474,7 +474,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("auto-join-trusted-ca-file", Text, "", Full, "CA file for the client URLs of the other members. Default: --trusted-ca-file.").retcd_only(),
     flag("auto-defrag", Bool, "false", Full, "Defragment the database in the background when half of it stays free, or when that avoids the quota.").retcd_only(),
     flag("auto-defrag-min-bytes", Text, "100MiB", Full, "Minimum free space in the database for --auto-defrag.").retcd_only(),
-    flag("auto-disalarm", Bool, "false", Full, "Clear this member's NOSPACE alarm when its database is below 90% of the quota again.").retcd_only(),
+    flag("auto-disalarm", Bool, "false", Full, "Clear this member's NOSPACE alarm when its database is below 90% of the quota again, and its volume has room.").retcd_only(),
     flag("backup-url", Text, "", Full, "Directory or s3://bucket/prefix for scheduled backups. S3 credentials come from the AWS_* variables.").retcd_only(),
     flag("backup-interval", Text, "12h", Full, "Time between two full backups.").retcd_only(),
     flag("backup-retention", Text, "5", Full, "Number of full backups to keep.").retcd_only(),
