@@ -6,7 +6,7 @@
 //! | --- | --- | --- |
 //! | the reserve and three WAL segments | raft snapshots come sooner, and all segments that they cover may be purged | [`Space::wal_excess`] |
 //! | the reserve | the member raises the NOSPACE alarm. Deletions, compactions and restarts use the reserve | [`Space::is_full`] |
-//! | the next commit of the database | that commit waits, and the member goes on from memory and the WAL | [`Space::fits_commit`] |
+//! | the next commit of the database | the WAL gives up its reserved segment. If that is not enough, the commit waits, and the member goes on from memory and the WAL | [`Space::fits_commit`] |
 //!
 //! The log writer and the apply stage each have a [`Volumes`], and take a [`Space`] from it when they decide. Free space that cannot be
 //! measured counts as unlimited. All sizes are multiples of a WAL segment, so the simulator runs the same rules on small disks.
@@ -52,14 +52,25 @@ impl Volumes {
             });
             measured.ok().flatten().unwrap_or(u64::MAX)
         };
-        let db_bytes = self.backend.size().total_bytes;
+        let backend::Size { total_bytes: db_bytes, in_use_bytes } = self.backend.size();
         Space {
             segment_bytes: self.segment_bytes(),
             db_free_bytes: free_bytes(&self.db_dir),
             wal_free_bytes: free_bytes(self.wal.dir()),
             has_next_segment: self.wal.has_next(),
             db_bytes,
-            reusable_bytes: db_bytes.saturating_sub(self.backend.size().in_use_bytes),
+            reusable_bytes: db_bytes.saturating_sub(in_use_bytes),
+            unused_bytes: db_bytes.saturating_sub(self.backend.live_bytes()),
+        }
+    }
+
+    /// Frees the space of the next WAL segment for the database, if the two seem to share a volume.
+    pub(crate) fn release_next_segment(&self, space: &Space) {
+        if space.has_next_segment
+            && space.wal_free_bytes.abs_diff(space.db_free_bytes) < space.segment_bytes / 16
+            && let Err(error) = self.wal.release()
+        {
+            tracing::warn!(%error, "failed to remove the reserved WAL segment");
         }
     }
 }
@@ -77,15 +88,20 @@ pub struct Space {
     pub db_bytes: u64,
     /// Its free pages.
     reusable_bytes: u64,
+    /// Its free pages, and those that only a later commit will free. Under a NOSPACE alarm, there may be no such commit.
+    unused_bytes: u64,
 }
 
 impl Space {
-    /// Returns the space that clients cannot fill: a quarter of what the database could have, but between a quarter of a segment and four
-    /// segments. That is room for the writes in progress, and to defragment a database that deletions have made small.
+    /// Returns the space that clients cannot fill: a quarter of what the database could have, but between a quarter of a segment and one and
+    /// a half. That is room for the writes in progress, and to defragment a database that deletions have made small.
+    ///
+    /// It is less than what a copy of the database leaves free ([`backend::DISK_RESERVE_BYTES`]), so that defragmentations and backups
+    /// raise no alarm.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         let usable_bytes = self.db_free_bytes.saturating_add(self.db_bytes);
-        (usable_bytes / 4).clamp(self.segment_bytes / 4, 4 * self.segment_bytes)
+        (usable_bytes / 4).clamp(self.segment_bytes / 4, self.segment_bytes / 2 * 3)
     }
 
     /// Returns whether writes must stop, with `uncommitted_bytes` still on their way to the database.
@@ -95,8 +111,8 @@ impl Space {
     #[must_use]
     pub fn is_full(&self, uncommitted_bytes: u64) -> bool {
         let reserve_bytes = self.reserve_bytes();
-        let reusable_bytes = self.reusable_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
-        self.db_free_bytes.saturating_add(reusable_bytes) < reserve_bytes + uncommitted_bytes
+        let unused_bytes = self.unused_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
+        self.db_free_bytes.saturating_add(unused_bytes) < reserve_bytes + uncommitted_bytes
             || (!self.has_next_segment && self.wal_free_bytes < self.segment_bytes / 4)
     }
 
@@ -145,6 +161,7 @@ mod tests {
             has_next_segment: true,
             db_bytes: db_mb * MB,
             reusable_bytes: reusable_mb * MB,
+            unused_bytes: reusable_mb * MB,
         }
     }
 
@@ -154,10 +171,18 @@ mod tests {
             let space = space(free_mb, 2_000, 0);
             (space.wal_excess(), space.is_full(0), space.fits_commit(0))
         };
-        assert_eq!(state(448), (0, false, true));
-        assert_eq!(state(256), (3, false, true));
-        assert_eq!(state(255), (4, true, true));
-        assert_eq!(state(3), (7, true, false));
+        assert_eq!(state(288), (0, false, true));
+        assert_eq!(state(96), (3, false, true));
+        assert_eq!(state(95), (4, true, true));
+        assert_eq!(state(3), (5, true, false));
+    }
+
+    #[test]
+    fn copy_of_the_database_that_passes_its_own_check_raises_no_alarm() {
+        for db_mb in [20, 100, 134, 700, 8_000] {
+            let left_mb = db_mb.min(backend::DISK_RESERVE_BYTES / MB);
+            assert!(!space(left_mb, db_mb, 0).is_full(MB), "{db_mb} MB");
+        }
     }
 
     #[test]
@@ -168,9 +193,10 @@ mod tests {
 
     #[test]
     fn free_pages_make_room_without_a_defragmentation() {
-        assert!(space(200, 2_000, 0).is_full(0));
-        assert!(!space(200, 2_000, 1_000).is_full(500 * MB));
-        assert!(space(60, 2_000, 1_000).is_full(0));
+        assert!(space(90, 2_000, 0).is_full(0));
+        assert!(!space(90, 2_000, 1_000).is_full(500 * MB));
+        assert!(Space { reusable_bytes: 0, ..space(90, 2_000, 1_000) }.has_room_again());
+        assert!(space(20, 2_000, 1_000).is_full(0));
     }
 
     #[test]

@@ -316,13 +316,28 @@ impl Wal {
         if self.staged.buffer.is_empty() {
             return Ok(());
         }
-        let written = self.current.file.write_at(&self.staged.buffer, self.offset);
-        let written = written.map_err(Error::io(&self.current.path, "append"));
+        let written = self.write_buffer();
         self.has_failed = written.is_err();
         written?;
         self.is_unsynced = true;
         self.take_staged();
         Ok(())
+    }
+
+    /// Writes the staged records. The last append to a segment goes beyond its reserved space, so on a full volume it takes the space of
+    /// the next segment.
+    fn write_buffer(&self) -> Result<(), Error> {
+        let write = || self.current.file.write_at(&self.staged.buffer, self.offset);
+        let written = match write() {
+            Err(error)
+                if error.kind() == std::io::ErrorKind::StorageFull
+                    && self.preallocator.release()? =>
+            {
+                write()
+            }
+            written => written,
+        };
+        written.map_err(Error::io(&self.current.path, "append"))
     }
 
     /// Counts the staged records as written.
@@ -448,13 +463,13 @@ impl Wal {
         let append = self.offset..self.offset + self.staged.buffer.len() as u64;
         let written = match append.is_empty() {
             true => Ok(()),
-            false => file
-                .write_at(&self.staged.buffer, self.offset)
-                .and_then(|()| self.zero_fill.run(&**file, append, self.options.segment_bytes)),
+            false => self.write_buffer().and_then(|()| {
+                let filled = self.zero_fill.run(&**file, append, self.options.segment_bytes);
+                filled.map_err(Error::io(&self.current.path, "append"))
+            }),
         };
-        let written = written
-            .map_err(Error::io(&self.current.path, "append"))
-            .and_then(|()| file.sync_data().map_err(Error::io(&self.current.path, "sync")));
+        let written =
+            written.and_then(|()| file.sync_data().map_err(Error::io(&self.current.path, "sync")));
         // After a failed write or sync the content of the disk is unknown (on Linux the next sync would even
         // succeed), so nothing may be written after it.
         self.has_failed = written.is_err();

@@ -122,17 +122,19 @@ impl Preallocator {
         Ok(())
     }
 
+    /// Removes the reserved file, because its space is needed for something else. Returns whether there was one.
+    pub fn release(&self) -> Result<bool, Error> {
+        let mut slot = self.lock();
+        let Some(name) = slot.ready.take().map(|reserved| reserved.name) else { return Ok(false) };
+        self.has_next.store(false, Ordering::Relaxed);
+        self.dir.remove(&name).map_err(Error::io(self.path(&name), "remove"))?;
+        Ok(true)
+    }
+
     /// Removes the reserved file, and reserves no more.
     pub(crate) fn close(&self) -> Result<(), Error> {
-        let mut slot = self.lock();
-        slot.is_closed = true;
-        match slot.ready.take() {
-            Some(reserved) => self
-                .dir
-                .remove(&reserved.name)
-                .map_err(Error::io(self.path(&reserved.name), "remove")),
-            None => Ok(()),
-        }
+        self.lock().is_closed = true;
+        self.release().map(drop)
     }
 
     /// Creates the next file. If the volume has no room for it, that is an error only if it `needs_space`.

@@ -79,7 +79,11 @@ impl<W> ApplyStage<W> {
         if self.disk_space.retry_at.is_some_and(|at| now < at) {
             return false;
         }
-        let fits = self.check_space(env, output).fits_commit(self.machine.writer().pending_bytes());
+        let space = self.check_space(env, output);
+        let fits = space.fits_commit(self.machine.writer().pending_bytes());
+        if !fits {
+            self.disk_space.volumes.release_next_segment(&space);
+        }
         if fits == self.disk_space.retry_at.is_some() {
             env.commits_wait_for_space(!fits);
         }

@@ -38,6 +38,8 @@ impl Unrepaired {
     pub fn repair(self) -> Result<(Wal, Option<Repair>), Error> {
         let Self { wal, torn } = self;
         let Wal { dir, current, offset, .. } = &wal;
+        // First, because the copy may need their space.
+        wal.preallocator.remove_leftovers()?;
         let what = match torn {
             Some(what) => Some(what),
             None => first_data(current, *offset)?.map(|at| {
@@ -46,14 +48,13 @@ impl Unrepaired {
         };
         let repair = match what {
             Some(what) => {
-                let copy = Some(copy_segment(dir, current)?);
+                let copy = Some(copy_segment(dir, current, *offset)?);
                 Some(Repair { file: current.path.clone(), offset: *offset, what, copy })
             }
             None => None,
         };
         clear_tail(current, *offset, wal.options.segment_bytes)?;
         current.file.sync_data().map_err(Error::io(&current.path, "sync"))?;
-        wal.preallocator.remove_leftovers()?;
         dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))?;
         Ok((wal, repair))
     }
@@ -67,8 +68,9 @@ fn first_data(segment: &Segment, offset: u64) -> Result<Option<u64>, Error> {
 }
 
 /// Makes a durable, sparse copy of the segment, for an operator to examine. Returns its name: `SEGMENT.broken`, or
-/// `SEGMENT.1.broken` and so on if there are earlier copies.
-fn copy_segment(dir: &Arc<dyn Dir>, from: &Segment) -> Result<String, Error> {
+/// `SEGMENT.1.broken` and so on if there are earlier copies. If space is short, the copy has only the data from `tail`
+/// on: the rest stays in the segment.
+fn copy_segment(dir: &Arc<dyn Dir>, from: &Segment, tail: u64) -> Result<String, Error> {
     let entries = dir.list().map_err(Error::io(dir.path().display(), "list"))?;
     let mut name = format!("{}.broken", from.name);
     let mut number = 0;
@@ -76,7 +78,10 @@ fn copy_segment(dir: &Arc<dyn Dir>, from: &Segment) -> Result<String, Error> {
         number += 1;
         name = format!("{}.{number}.broken", from.name);
     }
-    let copied = write_copy(dir, from, &name);
+    // If the free space is unknown, the attempt tells.
+    let free_bytes = dir.free_bytes().unwrap_or(None);
+    let is_short = free_bytes.is_some_and(|free| free < tail.saturating_mul(2));
+    let copied = write_copy(dir, from, &name, if is_short { tail } else { 0 });
     if copied.is_err() {
         // The disk may be full, and each further start would leave another part. The first error is the one to report.
         let _ = dir.remove(&name);
@@ -84,11 +89,11 @@ fn copy_segment(dir: &Arc<dyn Dir>, from: &Segment) -> Result<String, Error> {
     copied.map(|()| name)
 }
 
-fn write_copy(dir: &Arc<dyn Dir>, from: &Segment, name: &str) -> Result<(), Error> {
+fn write_copy(dir: &Arc<dyn Dir>, from: &Segment, name: &str, start: u64) -> Result<(), Error> {
     let path = dir.path().join(name).display().to_string();
     let len_bytes = from.file.len_bytes().map_err(Error::io(&from.path, "read length"))?;
     let copy = dir.open(name, OpenMode::Truncate).map_err(Error::io(&path, "create the copy"))?;
-    let failure = visit_data(from, 0, |at, chunk| match copy.write_at(chunk, at) {
+    let failure = visit_data(from, start, |at, chunk| match copy.write_at(chunk, at) {
         Ok(()) => ControlFlow::Continue(()),
         Err(error) => ControlFlow::Break(error),
     })?;

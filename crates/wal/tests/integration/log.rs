@@ -317,6 +317,44 @@ fn wal_on_a_full_disk_loses_nothing_and_opens_again() {
 }
 
 #[test]
+fn wal_append_on_a_full_disk_takes_the_space_of_the_next_segment() {
+    let disk = SimDisk::new();
+    let options = Options { segment_bytes: 1 << 20 };
+    let mut log = Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap();
+    log.preallocator().run().unwrap();
+    disk.set_capacity(Some(disk.used_bytes()));
+    for index in 1..=5 {
+        log.append(&Batch { entries: &[entry(1, index, 300_000)], hard_state: None }).unwrap();
+    }
+    drop(log);
+    disk.crash(&mut LoseAll);
+    let (_, recovered) =
+        Wal::open(&disk.dir(), "wal", &walpb::Snapshot::default(), &options).unwrap();
+    assert_eq!(recovered.entries.len(), 5);
+}
+
+#[test]
+fn wal_with_a_torn_record_opens_without_room_to_copy_the_segment() {
+    let disk = SimDisk::new();
+    let options = Options { segment_bytes: 1 << 20 };
+    let mut log = Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap();
+    log.append(&Batch { entries: &[entry(1, 1, 900_000)], hard_state: None }).unwrap();
+    drop(log);
+    let dir = disk.dir().subdir("wal").unwrap();
+    let segment = dir.open(&segments(&disk.dir())[0], vfs::OpenMode::ReadWrite).unwrap();
+    segment.write_at(b"torn", 1_000_000).unwrap();
+    drop(segment);
+    disk.set_capacity(Some(disk.used_bytes() + 200_000));
+    let (_, recovered) =
+        Wal::open(&disk.dir(), "wal", &walpb::Snapshot::default(), &options).unwrap();
+    assert_eq!(recovered.entries.len(), 1);
+    let copy = dir.open(&recovered.repair.unwrap().copy.unwrap(), vfs::OpenMode::Read).unwrap();
+    let mut tail = [0; 4];
+    copy.read_at(&mut tail, 1_000_000).unwrap();
+    assert_eq!(&tail, b"torn");
+}
+
+#[test]
 fn wal_begins_a_segment_without_room_to_reserve_it() {
     let disk = SimDisk::new();
     let mut log = create(&disk);

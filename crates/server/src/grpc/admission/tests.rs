@@ -191,3 +191,21 @@ async fn client_api_version_must_be_valid_text_since_3_6() {
         drop(member);
     }
 }
+
+#[tokio::test]
+async fn put_during_a_nospace_alarm_adds_nothing_to_the_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+    let (server, mut kv) = (unconnected::server(&member), KvClient::new(routes));
+    let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+    alarms::raise(server, 7, AlarmType::Nospace).await.unwrap();
+    let before = server.raft.status.commit();
+    for _ in 0..20 {
+        assert_eq!(kv.put(put.clone()).await.unwrap_err().message(), Error::NoSpace.message());
+    }
+    // The member proposes a few entries of its own after a start.
+    assert!(server.raft.status.commit().0 < before.0 + 10);
+    alarms::clear(server, 7, AlarmType::Nospace).await.unwrap();
+    kv.put(put).await.unwrap();
+    member.stop().await;
+}
