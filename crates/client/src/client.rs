@@ -173,7 +173,16 @@ impl Client {
     /// Returns a client for a single endpoint, with the same options, timeout, deadline and token. Maintenance calls need
     /// it, since they concern a particular member.
     pub fn at(&self, endpoint: &str) -> Result<Self> {
-        let mut other = Self::start([endpoint], self.shared.options.clone())?;
+        self.for_endpoints([endpoint])
+    }
+
+    /// Returns a client like this one, with connections of its own.
+    pub fn with_own_connections(&self) -> Result<Self> {
+        self.for_endpoints(self.endpoints())
+    }
+
+    fn for_endpoints<S: AsRef<str>>(&self, endpoints: impl IntoIterator<Item = S>) -> Result<Self> {
+        let mut other = Self::start(endpoints, self.shared.options.clone())?;
         if let Some(shared) = Arc::get_mut(&mut other.shared) {
             shared.token = Mutex::new(self.token());
         }

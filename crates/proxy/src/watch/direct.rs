@@ -10,10 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, WatchSender};
+use client::WatchSender;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until};
+use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
 use super::WatchGroups;
@@ -22,6 +24,9 @@ use crate::upstream::status_of;
 
 /// Pause before a stream without watches is reopened.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Longest wait for the confirmation of a stream's first watch.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The session's handle of the task that owns the stream to the cluster. Dropping it closes that stream.
 pub(super) struct Direct {
@@ -39,16 +44,16 @@ enum Command {
 }
 
 impl Direct {
-    /// `client` has the session's token. `queue` and `end` lead to the client's stream.
+    /// `token` is the session's. `queue` and `end` lead to the client's stream.
     pub(super) fn open(
-        client: Client,
+        token: MetadataValue<Ascii>,
         watch_groups: Arc<WatchGroups>,
         queue: mpsc::Sender<WatchResponse>,
         end: mpsc::Sender<Status>,
     ) -> Self {
         let (commands, inbox) = mpsc::channel(1);
         let relay = Relay { watch_groups, queue, inbox, watches: BTreeMap::new(), creating: None };
-        Self { commands, task: tokio::spawn(relay.run(client, end)).abort_handle() }
+        Self { commands, task: tokio::spawn(relay.run(token, end)).abort_handle() }
     }
 
     /// Creates a watch, and queues its confirmation. Returns `None` if the client's stream is ending.
@@ -83,8 +88,8 @@ struct Relay {
 }
 
 impl Relay {
-    async fn run(mut self, client: Client, end: mpsc::Sender<Status>) {
-        while let Err(error) = self.one_stream(&client).await {
+    async fn run(mut self, token: MetadataValue<Ascii>, end: mpsc::Sender<Status>) {
+        while let Err(error) = self.one_stream(token.clone()).await {
             if self.watches.is_empty() && self.creating.is_none() {
                 tokio::time::sleep(REOPEN_PAUSE).await;
                 continue;
@@ -98,15 +103,25 @@ impl Relay {
     }
 
     /// Serves commands and responses until the stream breaks. Returns `Ok` when the session has ended.
-    async fn one_stream(&mut self, client: &Client) -> client::Result<()> {
+    async fn one_stream(&mut self, token: MetadataValue<Ascii>) -> client::Result<()> {
+        let client = self.watch_groups.direct_client()?.with_token(Some(token));
         let (sender, mut stream) = client.watch_stream().await?;
+        // The member does not accept the stream while the connection has its maximum number of them.
+        let (mut is_accepted, mut deadline) = (false, Instant::now());
         loop {
             tokio::select! {
+                () = sleep_until(deadline), if !is_accepted && self.creating.is_some() => {
+                    return Err(client::Error::rpc(Code::Unavailable, "the stream was not accepted"));
+                }
                 command = self.inbox.recv() => match command {
-                    Some(command) => self.execute(command, &sender).await?,
+                    Some(command) => {
+                        deadline = Instant::now() + ACCEPT_TIMEOUT;
+                        self.execute(command, &sender).await?;
+                    }
                     None => return Ok(()),
                 },
                 response = stream.message() => {
+                    is_accepted = true;
                     let ended = || client::Error::rpc(Code::Unavailable, "the stream is closed");
                     self.pass_on(response?.ok_or_else(ended)?).await;
                 }

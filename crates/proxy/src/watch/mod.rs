@@ -97,6 +97,8 @@ fn is_token_refusal(text: &str) -> bool {
 struct WatchGroups {
     /// Calls the cluster, without the token of a user.
     client: Client,
+    /// See [`WatchGroups::direct_client`].
+    direct_client: Mutex<Option<Client>>,
     namespace: Namespace,
     metrics: Arc<Metrics>,
     /// Counts the values that wait in the queues of clients.
@@ -106,6 +108,18 @@ struct WatchGroups {
 }
 
 impl WatchGroups {
+    /// Returns the client for [`direct`] streams. It has its own connections, because those streams may use up the member's
+    /// `--max-concurrent-streams`.
+    fn direct_client(&self) -> client::Result<Client> {
+        let mut slot = self.direct_client.lock().unwrap_or_else(PoisonError::into_inner);
+        let client = match &mut *slot {
+            Some(client) => client,
+            none => none.insert(self.client.with_own_connections()?),
+        };
+        client.set_endpoints(self.client.endpoints());
+        Ok(client.clone())
+    }
+
     /// Counts the values of events against the pool until the last client has them. When the pool is exhausted, the connections drop
     /// the clients that do not read.
     fn count(&self, events: &mut [Event]) {
@@ -189,6 +203,7 @@ impl Service {
     ) -> Self {
         let watch_groups = WatchGroups {
             client: upstream.client.clone(),
+            direct_client: Mutex::default(),
             namespace: namespace.clone(),
             metrics: Arc::clone(metrics),
             pool: pool.clone(),

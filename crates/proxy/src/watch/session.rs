@@ -59,10 +59,9 @@ impl Session {
         end: mpsc::Sender<Status>,
     ) -> Self {
         let groups = &service.watch_groups;
-        let direct = caller.token().map(|token| {
-            let client = groups.client.clone().with_token(Some(token));
-            Direct::open(client, Arc::clone(groups), queue.clone(), end.clone())
-        });
+        let direct = caller
+            .token()
+            .map(|token| Direct::open(token, Arc::clone(groups), queue.clone(), end.clone()));
         Self {
             direct,
             principal: service.users.principal(caller.identity()),

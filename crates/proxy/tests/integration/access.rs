@@ -240,3 +240,20 @@ async fn streams_outlive_their_token_but_not_their_user() {
         assert_eq!(refused.etcd(), Some(Error::InvalidAuthToken));
     }
 }
+
+#[tokio::test]
+async fn watch_streams_with_tokens_leave_the_member_streams_for_other_calls() {
+    let cluster =
+        Cluster::with(&["--bcrypt-cost=4", "--unsafe-no-fsync", "--max-concurrent-streams=8"]);
+    let proxy = cluster.proxy().await;
+    enable_auth(&cluster).await;
+    let alice = log_in(proxy.client().await, "alice").await;
+    let mut streams = Vec::new();
+    for _ in 0..12 {
+        let (watches, mut events) = alice.watch_stream().await.unwrap();
+        watches.create(WatchCreateRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+        assert!(within("creation", events.message()).await.unwrap().unwrap().created);
+        streams.push((watches, events));
+    }
+    within("put", alice.put("k", "v")).await.unwrap();
+}
