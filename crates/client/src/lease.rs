@@ -19,8 +19,8 @@ use crate::retry::Policy;
 /// Pause before a broken keep-alive stream is reopened. Same as etcd's client.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long to wait for the response to the first renewal before another endpoint is tried. Later it is a third of the time to
-/// live, but not less than [`RESPONSE_TIMEOUT_MIN`].
+/// How long to wait for the response to the first renewal before another endpoint is tried. Later it is a sixth of the time to
+/// live, so that three attempts fit, and a third after a failure; but not less than [`RESPONSE_TIMEOUT_MIN`].
 const RESPONSE_TIMEOUT_FIRST: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
@@ -114,6 +114,7 @@ impl Client {
             next_in: None,
             requested: tokio::time::Instant::now(),
             response_timeout: RESPONSE_TIMEOUT_FIRST,
+            first_timeout: None,
         }
     }
 }
@@ -141,6 +142,8 @@ pub struct KeepAlive {
     next_in: Option<tokio::time::Instant>,
     requested: tokio::time::Instant,
     response_timeout: Duration,
+    /// Replaces `response_timeout` for the next attempt.
+    first_timeout: Option<Duration>,
 }
 
 impl KeepAlive {
@@ -161,6 +164,7 @@ impl KeepAlive {
                         Duration::from_millis(response.ttl.unsigned_abs().saturating_mul(1000) / 3);
                     self.next_in = Some(tokio::time::Instant::now() + third);
                     self.response_timeout = third.max(RESPONSE_TIMEOUT_MIN);
+                    self.first_timeout = Some((third / 2).max(RESPONSE_TIMEOUT_MIN));
                     return Some(Ok(response));
                 }
                 Ok(_) => return None,
@@ -188,7 +192,8 @@ impl KeepAlive {
         }
         let Some((sender, stream)) = &mut self.open else { return Err(ended()) };
         sender.send(self.id).await?;
-        let response = tokio::time::timeout(self.response_timeout, stream.message()).await;
+        let timeout = self.first_timeout.take().unwrap_or(self.response_timeout);
+        let response = tokio::time::timeout(timeout, stream.message()).await;
         response.unwrap_or_else(|_| Err(ended()))?.ok_or_else(ended)
     }
 }

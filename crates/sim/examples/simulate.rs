@@ -100,6 +100,7 @@ macro_rules! run_result {
 }
 
 /// Level of the simulator, with its options and the coverage marks of all runs.
+#[expect(clippy::large_enum_variant, reason = "there is only one")]
 enum Level {
     Groups(cluster::Options, cluster::Marks),
     Servers(server::Options, server::Marks),

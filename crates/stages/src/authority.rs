@@ -32,6 +32,8 @@ pub struct Authority {
     pub term: Term,
     /// The end, on this member's clock.
     pub until: Duration,
+    /// Until when leases may expire. This counts from the quorum's response: over a slow link, `until` may have passed by then.
+    pub expires_until: Duration,
 }
 
 /// Leases to revoke and to checkpoint.
@@ -46,7 +48,18 @@ pub struct DueLeases {
 impl Authority {
     /// Returns the authority that a heartbeat gives once a quorum has confirmed it.
     pub(crate) fn of_heartbeat(term: Term, sent: Duration, election: Duration) -> Self {
-        Self { term, until: sent.saturating_add(election / 4 * 3) }
+        Self::until(term, sent.saturating_add(election / 4 * 3))
+    }
+
+    /// Returns an authority that ends at this time, for keep-alives and for expiry.
+    #[must_use]
+    pub fn until(term: Term, until: Duration) -> Self {
+        Self { term, until, expires_until: until }
+    }
+
+    /// Returns this authority as it is once a quorum has confirmed it, at `now`.
+    pub(crate) fn confirmed(self, now: Duration, election: Duration) -> Self {
+        Self { expires_until: Self::of_heartbeat(self.term, now, election).until, ..self }
     }
 
     /// Returns whether the lessor of `term` may acknowledge a keep-alive that arrived at `time`.
@@ -59,7 +72,7 @@ impl Authority {
     /// clients still send keep-alives.
     #[must_use]
     pub fn due_leases(self, lessor: &mut Lessor, now: Duration) -> DueLeases {
-        if !lessor.primary_term().is_some_and(|term| self.covers(term, now)) {
+        if lessor.primary_term() != Some(self.term.0) || now > self.expires_until {
             return DueLeases::default();
         }
         DueLeases {
@@ -77,6 +90,29 @@ impl Authority {
     pub(crate) fn from_context(context: &[u8]) -> Option<Self> {
         let (&[term, micros], []) = context.as_chunks() else { return None };
         let until = Duration::from_micros(u64::from_be_bytes(micros));
-        Some(Self { term: Term(u64::from_be_bytes(term)), until })
+        Some(Self::until(Term(u64::from_be_bytes(term)), until))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_expire_over_a_link_that_is_slower_than_the_authority_lasts() {
+        let (seconds, term) = (Duration::from_secs, Term(2));
+        let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
+        let (mut writer, _) = backend::open(&vfs::sim::SimDisk::new().dir(), &options).unwrap();
+        let config =
+            lease::Config { min_ttl: 1, retry_after: seconds(3), checkpoint_interval: None };
+        let mut lessor = Lessor::new(config);
+        lessor.promote(term.0, Duration::ZERO, Duration::ZERO);
+        lessor.grant(LeaseId(7), 3, Duration::ZERO, &mut writer).unwrap();
+
+        let sent = Authority::of_heartbeat(term, seconds(10), seconds(1));
+        let authority = sent.confirmed(seconds(11), seconds(1));
+        assert!(!authority.covers(term.0, seconds(11)));
+        assert_eq!(authority.due_leases(&mut lessor, seconds(12)), DueLeases::default());
+        assert_eq!(authority.due_leases(&mut lessor, seconds(11)).expired, [LeaseId(7)]);
     }
 }

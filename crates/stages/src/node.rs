@@ -386,7 +386,7 @@ impl<W> NodeLoop<W> {
         if before.reads_locally != status.reads_locally {
             // The only member has no successor, even if its disk holds up the node loop.
             let until = if status.reads_locally { Duration::MAX } else { Duration::ZERO };
-            self.effects.push(Effect::Authority(Authority { term: status.term, until }));
+            self.effects.push(Effect::Authority(Authority::until(status.term, until)));
         }
     }
 
@@ -471,7 +471,10 @@ impl<W> NodeLoop<W> {
                 match Authority::from_context(&context) {
                     None => self.effects.push(Effect::ReadReady { index, context }),
                     Some(_) if self.status.reads_locally => {}
-                    Some(authority) => self.effects.push(Effect::Authority(authority)),
+                    Some(authority) => {
+                        let authority = authority.confirmed(env.now(), self.election);
+                        self.effects.push(Effect::Authority(authority));
+                    }
                 }
             }
             replica::Effect::Dropped { request_id } => {

@@ -290,6 +290,7 @@ async fn serve_connections(
 }
 
 /// A source of client connections.
+#[expect(clippy::large_enum_variant, reason = "there is one for each listener")]
 enum Incoming {
     /// Accepts connections, and completes their TLS handshakes.
     Listener {

@@ -4,6 +4,7 @@
 //! and TTL requests to it. A renewal changes the leader's lessor, and adds an entry to the log only if the lease has a checkpoint to
 //! clear. `tasks::lease_expiry` revokes the leases that have expired. [`stages::authority`] explains why a renewed lease never ends early.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use lease::{LeaseId, RenewError, Renewal};
@@ -340,7 +341,10 @@ pub(crate) async fn catch_up(server: &Server, id: LeaseId) -> Result<bool, Lease
 
 /// Clears the checkpoint of a renewed lease, so that the next leader also gives it its full time.
 async fn clear_checkpoint(server: &Server, id: LeaseId) -> Result<(), LeaseError> {
-    drop(server.leases.checkpointing.lock().await);
+    // In a task, because a stream whose client does not read is not polled: it would get the lock and keep it.
+    let checkpointing = Arc::clone(&server.leases.checkpointing);
+    let waited = tokio::spawn(async move { drop(checkpointing.lock().await) }).await;
+    waited.map_err(|_| Refusal::Stopped)?;
     let checkpoints = vec![LeaseCheckpoint { id: id.0, remaining_ttl: 0 }];
     let clear = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
     match server.raft.propose(clear.into()).await {

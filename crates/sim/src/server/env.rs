@@ -207,8 +207,7 @@ impl Env {
             swarm = swarm.with_contested_leases(Fault::Transfer);
         } else if plant == PlantedBug::AuthorityNeverEnds || is_drawn("leases and pauses") {
             swarm = swarm.with_contested_leases(Fault::PauseLeader);
-        }
-        if plant == PlantedBug::SegmentsNotHeld {
+        } else if plant == PlantedBug::SegmentsNotHeld || is_drawn("slow transfers") {
             swarm = swarm.with_slow_transfers();
         }
         Self {

@@ -75,7 +75,7 @@ impl Live {
     pub(super) fn set_authority(&mut self, authority: Authority, env: &mut Env) -> Step {
         self.authority = match env.plant {
             PlantedBug::AuthorityNeverEnds | PlantedBug::DeposedLeaderRevokes => {
-                Authority { until: Duration::MAX, ..authority }
+                Authority::until(authority.term, Duration::MAX)
             }
             _ => authority,
         };

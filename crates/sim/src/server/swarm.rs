@@ -296,19 +296,20 @@ impl Swarm {
         }
     }
 
-    /// Returns parameters with which clients renew leases at about the time when they expire, revocations wait for seconds, and the
-    /// only fault is `fault`, which changes the leader.
+    /// Returns parameters with which clients renew leases at about the time when they expire, and the only fault is `fault`, which
+    /// changes the leader. Revocations wait for seconds, unless the leader is paused: that would hide an early expiry.
     pub(super) fn with_contested_leases(self, fault: Fault) -> Self {
+        let pauses = fault == Fault::PauseLeader;
         Self {
             founders: 3,
             chaos_us: 120 * SECOND_US,
-            fault_us: 2 * SECOND_US,
-            downtime_us: 2 * SECOND_US,
+            fault_us: if pauses { 4 * SECOND_US } else { 2 * SECOND_US },
+            downtime_us: SECOND_US,
             weights: Fault::ALL.iter().map(|other| u64::from(*other == fault)).collect(),
             think_us: 500_000,
             roam_percent: 30,
-            mix: [1, 0, 0, 0, 0, 0, 0, 4, 40, 0],
-            revocations_wait_percent: 90,
+            mix: [1, 0, 0, 0, 0, 0, 0, if pauses { 40 } else { 4 }, 40, 0],
+            revocations_wait_percent: if pauses { 0 } else { 90 },
             poll_us: 400_000,
             ..self
         }
@@ -368,7 +369,10 @@ impl Swarm {
             founders: 3,
             fault_us: 8 * SECOND_US,
             downtime_us: 2 * SECOND_US,
-            transfer_us: SECOND_US,
+            transfer_us: 2 * SECOND_US,
+            files_kept: 1,
+            changes_flags: false,
+            flags: Flags { snapshot_count: 10, catch_up: 5, ..self.flags },
             weights: Fault::ALL.iter().map(weight).collect(),
             segment_bytes: 4_096,
             log_limits: SHORT_LOG,

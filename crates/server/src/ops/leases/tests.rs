@@ -137,10 +137,10 @@ async fn keep_alive_is_acknowledged_only_under_a_confirmed_leadership_of_its_ter
     for (confirmed, expected) in
         [(term, LeaseLookup::Found(100)), (term.next(), LeaseLookup::NotPrimary)]
     {
-        status.set_authority(stages::Authority { term, until: Duration::ZERO });
+        status.set_authority(stages::Authority::until(term, Duration::ZERO));
         let mut renewal = std::pin::pin!(renew_as_leader(server, LeaseId(7)));
         assert!(timeout(Duration::from_millis(20), &mut renewal).await.is_err());
-        status.set_authority(stages::Authority { term: confirmed, until: Duration::MAX });
+        status.set_authority(stages::Authority::until(confirmed, Duration::MAX));
         assert_eq!(renewal.await, Ok(expected));
     }
     member.stop().await;
@@ -167,5 +167,21 @@ async fn revocation_that_was_decided_in_an_earlier_term_is_dropped() {
     let earlier = raft::Term(server.raft.status.term().0 - 1);
     assert_eq!(revoke_expired(server, earlier, LeaseId(7)).await, Err(Refusal::Dropped));
     assert_eq!(list(server), [LeaseId(7)]);
+    member.stop().await;
+}
+
+#[tokio::test]
+async fn renewal_that_is_not_polled_does_not_block_lease_expiry() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = start_with_lease(unconnected::config(dir.path()), 100).await;
+    {
+        let server = unconnected::server(&member);
+        let checkpointing = server.leases.checkpointing.lock().await;
+        let mut clearing = std::pin::pin!(clear_checkpoint(server, LeaseId(7)));
+        assert!(timeout(Duration::from_millis(20), &mut clearing).await.is_err());
+        drop(checkpointing);
+        let next_round = timeout(Duration::from_secs(30), server.leases.checkpointing.lock());
+        assert!(next_round.await.is_ok());
+    }
     member.stop().await;
 }
