@@ -19,7 +19,7 @@ const CHECKS_PER_SEGMENT: u64 = 16;
 /// Time after which a commit that has found no room is tried again.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// What the stage knows of the disk.
+/// The sizes that decide when the stage measures free space and takes a snapshot.
 #[derive(Debug)]
 pub(super) struct DiskSpace {
     volumes: Volumes,

@@ -61,7 +61,7 @@ const WORK: [Work; 9] = [
     Work::Idle,
 ];
 
-/// One client of a member, with a connection of its own.
+/// A client of a member, with a connection of its own.
 struct Client {
     address: String,
     channel: Channel,
@@ -179,7 +179,7 @@ impl Client {
         Ok(())
     }
 
-    /// One watch stays open all the time, and each round opens another.
+    /// Keeps one watch open all the time, and opens another in each round.
     async fn watch(&self) -> Result<()> {
         let open = async || {
             let create =

@@ -93,12 +93,12 @@ fn write_copy(dir: &Arc<dyn Dir>, from: &Segment, name: &str, start: u64) -> Res
     let path = dir.path().join(name).display().to_string();
     let len_bytes = from.file.len_bytes().map_err(Error::io(&from.path, "read length"))?;
     let copy = dir.open(name, OpenMode::Truncate).map_err(Error::io(&path, "create the copy"))?;
-    let failure = visit_data(from, start, |at, chunk| match copy.write_at(chunk, at) {
+    let failure = visit_data(from, start, |at, chunk| match copy.write_at(chunk, at - start) {
         Ok(()) => ControlFlow::Continue(()),
         Err(error) => ControlFlow::Break(error),
     })?;
     failure
-        .map_or_else(|| copy.set_len(len_bytes), Err)
+        .map_or_else(|| copy.set_len(len_bytes.saturating_sub(start)), Err)
         .map_err(Error::io(&path, "write the copy"))?;
     copy.sync_all().map_err(Error::io(&path, "sync the copy"))?;
     dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))

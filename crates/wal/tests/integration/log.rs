@@ -341,16 +341,17 @@ fn wal_with_a_torn_record_opens_without_room_to_copy_the_segment() {
     log.append(&Batch { entries: &[entry(1, 1, 900_000)], hard_state: None }).unwrap();
     drop(log);
     let dir = disk.dir().subdir("wal").unwrap();
-    let segment = dir.open(&segments(&disk.dir())[0], vfs::OpenMode::ReadWrite).unwrap();
+    let segment = dir.open(&segments(&disk.dir())[0], OpenMode::ReadWrite).unwrap();
     segment.write_at(b"torn", 1_000_000).unwrap();
     drop(segment);
     disk.set_capacity(Some(disk.used_bytes() + 200_000));
     let (_, recovered) =
         Wal::open(&disk.dir(), "wal", &walpb::Snapshot::default(), &options).unwrap();
     assert_eq!(recovered.entries.len(), 1);
-    let copy = dir.open(&recovered.repair.unwrap().copy.unwrap(), vfs::OpenMode::Read).unwrap();
+    let repair = recovered.repair.unwrap();
+    let copy = dir.open(&repair.copy.unwrap(), OpenMode::Read).unwrap();
     let mut tail = [0; 4];
-    copy.read_at(&mut tail, 1_000_000).unwrap();
+    copy.read_at(&mut tail, 1_000_000 - repair.offset).unwrap();
     assert_eq!(&tail, b"torn");
 }
 

@@ -56,7 +56,7 @@ pub struct Config {
     pub has_disks: bool,
 }
 
-/// What the members' processes run in. The default has no limits.
+/// The limits of the members' processes. The default has no limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Environment {
     /// Whether [`Cluster::delay_syncs`] works. Needs Linux 5.19.
