@@ -243,7 +243,7 @@ impl Schedule {
 
     /// Returns the time to which the caller must set the alarm, if any.
     ///
-    /// Most deadlines move with each request, so an alarm that is too early usually stays. It follows a [near](NEAR) deadline once it
+    /// Most deadlines move with each request, so an alarm that is too early usually stays. It follows a near deadline once it
     /// would go off in the first half of the wait: setting it costs less than a wake-up for nothing.
     pub fn next_alarm(&mut self, now: Duration) -> Option<Duration> {
         let first = self.stages.iter().filter_map(|stage| stage.deadline).min()?;

@@ -4,9 +4,9 @@
 //!
 //! | Free space is less than | Then | Decided by |
 //! | --- | --- | --- |
-//! | the reserve and three WAL segments | raft snapshots come sooner, and all segments that they cover may be purged | [`Space::wal_excess`] |
+//! | the reserve and three WAL segments | raft snapshots come sooner, and all segments that they cover may be purged | `Space::wal_excess` |
 //! | the reserve | the member raises the NOSPACE alarm. Deletions, compactions and restarts use the reserve | [`Space::is_full`] |
-//! | the next commit of the database | the WAL gives up its reserved segment. If that is not enough, the commit waits, and the member goes on from memory and the WAL | [`Space::fits_commit`] |
+//! | the next commit of the database | the WAL gives up its reserved segment. If that is not enough, the commit waits, and the member goes on from memory and the WAL | `Space::fits_commit` |
 //!
 //! The log writer and the apply stage each have a [`Volumes`], and take a [`Space`] from it when they decide. Free space that cannot be
 //! measured counts as unlimited. All sizes are multiples of a WAL segment, so the simulator runs the same rules on small disks.

@@ -9,7 +9,7 @@ use wal::EntryReader;
 
 use crate::Environment;
 
-/// See the [module's documentation](self).
+/// Reads entries from the WAL for followers.
 #[derive(Debug)]
 pub struct WalReader {
     unused: EntryReader,

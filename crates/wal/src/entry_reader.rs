@@ -15,7 +15,7 @@ use crate::frame::kind;
 use crate::recover::{self, decode};
 use crate::segment::{self, Damage, Segment, SegmentName, SegmentReader};
 
-/// See the [module's documentation](self) and [`crate::Wal::entry_reader`].
+/// Reads old entries from the log. See [`crate::Wal::entry_reader`].
 #[derive(Debug, Clone)]
 pub struct EntryReader {
     dir: Arc<dyn Dir>,

@@ -3,7 +3,7 @@
 use crate::marks::marks;
 
 marks! {
-    exempt: [];
+    exempt: [EntriesPurged];
     Elected: "a leader was elected",
     Deposed: "a leader stepped down while it was up",
     LeaderChangedWithLeases: "leadership changed while there were leases",
