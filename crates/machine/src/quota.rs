@@ -9,6 +9,7 @@
 //!
 //! Upstream: `server/storage/quota.go`, `server/etcdserver/apply.go` (3.5.36). Differs: etcd compares the current file size.
 
+use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
 /// Estimated size of a lease, as in etcd.
@@ -57,6 +58,20 @@ pub fn put_cost(request: &PutRequest) -> u64 {
 #[must_use]
 pub fn txn_cost(request: &TxnRequest) -> u64 {
     branch_cost(&request.success).max(branch_cost(&request.failure))
+}
+
+/// Returns the estimated size of a request for keys or leases, and `None` for other requests.
+#[must_use]
+pub fn request_cost(op: &Op) -> Option<u64> {
+    if let Op::Put(request) = op {
+        Some(put_cost(request))
+    } else if let Op::Txn(request) = op {
+        Some(txn_cost(request))
+    } else if matches!(op, Op::LeaseGrant(_)) {
+        Some(LEASE_COST_BYTES)
+    } else {
+        matches!(op, Op::DeleteRange(_) | Op::Compaction(_) | Op::LeaseRevoke(_)).then_some(0)
+    }
 }
 
 fn branch_cost(ops: &[RequestOp]) -> u64 {

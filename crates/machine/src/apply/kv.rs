@@ -11,7 +11,7 @@ use proto::etcdserverpb::{
 
 use super::Entry;
 use crate::machine::lock;
-use crate::quota::{LEASE_COST_BYTES, put_cost, txn_cost};
+use crate::quota::{LEASE_COST_BYTES, put_cost, request_cost, txn_cost};
 use crate::{
     Answer, Applied, Effect, Fatal, Machine, Outcome, RequestError, Response, Restriction, Version,
 };
@@ -159,18 +159,7 @@ impl Machine {
         if restriction == Restriction::None {
             return Ok(());
         }
-        let cost_bytes = if let Op::Put(request) = op {
-            put_cost(request)
-        } else if let Op::Txn(request) = op {
-            txn_cost(request)
-        } else if matches!(op, Op::LeaseGrant(_)) {
-            LEASE_COST_BYTES
-        } else if matches!(op, Op::DeleteRange(_) | Op::Compaction(_) | Op::LeaseRevoke(_)) {
-            0
-        } else {
-            return Ok(());
-        };
-        restriction.check(cost_bytes)
+        request_cost(op).map_or(Ok(()), |cost_bytes| restriction.check(cost_bytes))
     }
 
     /// Whether this member's backend has room for a request. To be called before executing it.

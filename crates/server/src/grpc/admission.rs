@@ -3,16 +3,15 @@
 //! The first check that fails gives the error, so their order is part of etcd's API:
 //!
 //! ```text
-//!  memory ─► (decoding) ─► quarantine ─► learner ─► client version ─► leader ─► rate limit ─► quota ─► validation ─► alarm ─► permission
+//!  memory ─► (decoding) ─► quarantine ─► learner ─► client version ─► leader ─► rate limit ─► quota ─► validation ─► permission
 //! ```
 //!
 //! The limits on pending proposals are in [`crate::state::RaftNode`], because they also apply to the v2 API and to the member's own
-//! requests.
+//! requests. So is the check for a NOSPACE alarm, which follows those of the token and the request's size.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use machine::Restriction;
 use memory::Reservation;
 use proto::etcdserverpb::{AlarmType, RequestOp, ResponseOp};
 use proto::nested::TxnShape;
@@ -76,13 +75,10 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
     {
         check_rate(call, request).await?;
     }
-    let cost_bytes = if method.checks_quota { request.cost_bytes() } else { 0 };
-    check_quota(server, cost_bytes)?;
-    request.validate(server)?;
-    if cost_bytes > 0 && is_out_of_space(server) {
-        // Boxed, so that other requests do not pay for the size of this future.
-        Box::pin(check_alarm(server)).await?;
+    if method.checks_quota {
+        check_quota(server, request.cost_bytes())?;
     }
+    request.validate(server)?;
     let (access, credentials) = (&server.access, call.credentials());
     let allowed = match method.permission {
         Permission::Anyone | Permission::Keys | Permission::OnApply => return Ok(()),
@@ -201,20 +197,6 @@ fn check_quota(server: &Arc<Server>, cost_bytes: u64) -> Result<(), Status> {
         });
     }
     Err(Error::NoSpace.into())
-}
-
-fn is_out_of_space(server: &Server) -> bool {
-    server.cluster.get().alarms.restriction() == Restriction::NoSpace
-}
-
-/// Refuses a write during a NOSPACE alarm. The state machine would do so too, but clients that keep trying would fill the WAL of every
-/// member.
-async fn check_alarm(server: &Server) -> Result<(), Status> {
-    // This member may not have applied the entry that disarms it. Without a quorum, the proposal fails in the usual way.
-    if server.raft.linearizable().await.is_ok() && is_out_of_space(server) {
-        return Err(Error::NoSpace.into());
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use machine::Answer;
+use machine::{Answer, RequestError, Restriction, quota};
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
@@ -202,9 +202,19 @@ impl RaftNode {
             Proposer::Client(_) | Proposer::Member => None,
         };
         let op = proposal.op;
-        let _permit = self.hold_back(&op, self.config.request_timeout()).await?;
+        let is_forbidden =
+            self.is_out_of_space() && quota::request_cost(&op).is_some_and(|bytes| bytes > 0);
+        // A full volume delays commits, which must not delay the refusal.
+        let _permit = match is_forbidden {
+            true => None,
+            false => self.hold_back(&op, self.config.request_timeout()).await?,
+        };
         let request_id = self.pipeline.ids.next();
         let (request, data) = self.encode(request_id, identity, op)?;
+        if is_forbidden {
+            // Boxed, so that other proposals do not pay for the size of this future.
+            Box::pin(self.check_alarm()).await?;
+        }
         // As in etcd, a proposal also counts as failed if its client goes away before the outcome.
         let failure_guard = FailureGuard { metrics: Some(&self.metrics) };
         traces::proposed(span);
@@ -253,6 +263,18 @@ impl RaftNode {
             }
         };
         Err(refusal)
+    }
+
+    fn is_out_of_space(&self) -> bool {
+        self.pipeline.cluster.get().alarms.restriction() == Restriction::NoSpace
+    }
+
+    /// Refuses a write during a NOSPACE alarm. The state machine would do so too, but clients that keep trying would fill the WAL of
+    /// every member.
+    async fn check_alarm(&self) -> Result<(), Refusal> {
+        // This member may not have applied the entry that disarms it.
+        self.linearizable().await?;
+        if self.is_out_of_space() { Err(RequestError::NoSpace.into()) } else { Ok(()) }
     }
 
     fn leader_view(&self) -> LeaderView {

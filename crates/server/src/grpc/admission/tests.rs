@@ -209,3 +209,24 @@ async fn put_during_a_nospace_alarm_adds_nothing_to_the_log() {
     kv.put(put).await.unwrap();
     member.stop().await;
 }
+
+#[tokio::test]
+async fn invalid_token_and_request_size_are_checked_before_a_nospace_alarm() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { max_request_bytes: 1_000, ..unconnected::config(dir.path()) };
+    let (member, routes) = unconnected::start(config).await;
+    let [root, _] = unconnected::guard(&routes, &[]).await;
+    alarms::raise(unconnected::server(&member), 7, AlarmType::Nospace).await.unwrap();
+    let mut kv = KvClient::new(routes);
+    for (token, bytes, error) in [
+        ("WhereDoesThisCome.1", 1, Error::InvalidAuthToken),
+        (&root, 2_000, Error::RequestTooLarge),
+        (&root, 1, Error::NoSpace),
+    ] {
+        let put =
+            PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() };
+        let refusal = kv.put(unconnected::by(token, put)).await.unwrap_err();
+        assert_eq!(refusal.message(), error.message());
+    }
+    member.stop().await;
+}
