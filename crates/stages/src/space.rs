@@ -83,7 +83,8 @@ pub struct Space {
     pub db_free_bytes: u64,
     /// Free space of the WAL's volume.
     pub wal_free_bytes: u64,
-    has_next_segment: bool,
+    /// Whether the WAL has reserved its next segment.
+    pub(crate) has_next_segment: bool,
     /// Size of the database.
     pub db_bytes: u64,
     /// Its free pages.

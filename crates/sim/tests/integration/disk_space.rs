@@ -118,6 +118,22 @@ fn member_outlives_a_volume_that_another_process_has_filled() {
 }
 
 #[test]
+fn next_segment_is_reserved_again_after_a_full_volume_took_its_space() {
+    let disk = SimDisk::new();
+    let mut member = start(&disk, &settings());
+    assert!(put(&mut member));
+    for _ in 0..2 {
+        assert_eq!(files(&disk, "wal", ".tmp").1.len(), 1);
+        disk.set_capacity(Some(disk.used_bytes()));
+        put(&mut member);
+        assert_eq!(files(&disk, "wal", ".tmp").1.len(), 0);
+        disk.set_capacity(None);
+        member.pass_time(Duration::from_secs(1));
+        disarm(&mut member);
+    }
+}
+
+#[test]
 fn member_of_3_7_starts_without_snap_files_after_its_first_segment_was_purged() {
     for (version, starts) in [(Version::v3(7, 5), true), (Version::v3(6, 14), false)] {
         let (disk, settings) = (SimDisk::new(), Settings { version, ..settings() });

@@ -33,7 +33,6 @@ pub(super) struct Purger {
     snapshot: Option<u64>,
     /// Whether there may be files to remove.
     is_wanted: bool,
-    is_segment_wanted: bool,
     next_check: Duration,
     /// When files were last removed; at first, when the member started.
     purged_at: Duration,
@@ -47,7 +46,6 @@ impl Purger {
             db_bytes: 0,
             snapshot: None,
             is_wanted: false,
-            is_segment_wanted: true,
             next_check: Duration::ZERO,
             purged_at: now,
         }
@@ -67,7 +65,6 @@ impl Purger {
     }
 
     pub(super) fn segment_began(&mut self) {
-        self.is_segment_wanted = true;
         (self.is_wanted, self.next_check) = (true, Duration::ZERO);
     }
 
@@ -87,7 +84,7 @@ impl Purger {
             self.db_bytes = self.db_bytes.max(space.db_bytes);
         }
         let is_short = space.wal_excess() > 0;
-        if !self.is_wanted && !self.is_segment_wanted && !is_short {
+        if !self.is_wanted && space.has_next_segment && !is_short {
             return Ok(());
         }
         let indexes = wal.segment_indexes()?;
@@ -111,8 +108,8 @@ impl Purger {
         }
         // With a single segment, the WAL cannot wait for a purge, and may take from the reserve.
         let fits_beside_one = space.wal_free_bytes >= wal.preallocator().needed_bytes();
-        if self.is_segment_wanted && (space.fits_segment() || (count == 1 && fits_beside_one)) {
-            self.is_segment_wanted = false;
+        // The reservation is missing after a cut, and after a full volume has taken its space.
+        if !space.has_next_segment && (space.fits_segment() || (count == 1 && fits_beside_one)) {
             env.segment_wanted();
         }
         Ok(())
