@@ -16,7 +16,6 @@
 
 use std::sync::Arc;
 
-use client::Client;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -149,7 +148,7 @@ impl Group {
 
     /// Starts a broadcast for a watcher, with the token of its user.
     fn begin(&mut self, watcher: Watcher) {
-        let client = self.watch_groups.client.clone().with_token(watcher.token.clone());
+        let stream = self.watch_groups.streams.get(&self.watch_groups.client, &watcher.token);
         self.last_number += 1;
         let number = self.last_number;
         let request = WatchCreateRequest {
@@ -160,7 +159,7 @@ impl Group {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        let pump = tokio::spawn(pump(client, request, number, self.inputs.clone())).abort_handle();
+        let pump = tokio::spawn(pump(stream, request, number, self.inputs.clone())).abort_handle();
         self.broadcasts.push(Broadcast {
             number,
             start_revision: watcher.start_revision,
@@ -281,15 +280,14 @@ async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i
     }
 }
 
-/// Runs a watch of the cluster and sends its responses to the group. It has a gRPC stream of its own, so other
-/// watches cannot delay it, and it ends as soon as the last watcher has left.
+/// Runs a watch of the cluster and sends its responses to the group.
 async fn pump(
-    client: Client,
+    stream: Arc<client::Watcher>,
     request: WatchCreateRequest,
     number: u64,
     inputs: mpsc::Sender<Input>,
 ) {
-    match client.watch(request).await {
+    match stream.watch(request).await {
         Ok(mut watch) => {
             while let Some(outcome) = watch.next().await {
                 if inputs.send(Input::Responded(number, outcome)).await.is_err() {

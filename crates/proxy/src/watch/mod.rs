@@ -9,7 +9,7 @@
 //! - A [`session`] is one watch stream of a client. It checks with a cheap read that the client has permission for
 //!   the range, and assigns the watch ids. It answers each create request before it looks at the next.
 //! - A [`group`] is the task for one range. It owns the watches of the cluster for this range, and the watchers that
-//!   share them.
+//!   share them. The watches of all groups are multiplexed on a few [`streams`].
 //! - A [`watcher`] knows the next revision that its client has to see. It skips events that the client has seen, so
 //!   it can share any watch that is not past that revision.
 //!
@@ -33,6 +33,7 @@
 mod direct;
 mod group;
 mod session;
+mod streams;
 mod watcher;
 
 use std::collections::BTreeMap;
@@ -57,6 +58,7 @@ use crate::upstream::{Caller, Upstream};
 use crate::users::{Principal, Users};
 use group::{Group, Input};
 use session::Session;
+use streams::Streams;
 
 /// Capacity of the response queue of a client's stream. Same as upstream.
 const QUEUE_RESPONSES_MAX: usize = 1024;
@@ -97,6 +99,7 @@ fn is_token_refusal(text: &str) -> bool {
 struct WatchGroups {
     /// Calls the cluster, without the token of a user.
     client: Client,
+    streams: Streams,
     /// See [`WatchGroups::direct_client`].
     direct_client: Mutex<Option<Client>>,
     namespace: Namespace,
@@ -203,6 +206,7 @@ impl Service {
     ) -> Self {
         let watch_groups = WatchGroups {
             client: upstream.client.clone(),
+            streams: Streams::default(),
             direct_client: Mutex::default(),
             namespace: namespace.clone(),
             metrics: Arc::clone(metrics),
