@@ -1,4 +1,4 @@
-//! Who has a connection: its task, or a thread that has borrowed it to write a response.
+//! Tracks the owner of a connection: its task, or a thread that has borrowed it to write a response.
 //!
 //! Neither side waits for the other. A borrower that finds the connection taken wakes the task instead. A task that finds it taken is
 //! woken by the borrower afterwards. The caller keeps a [`Place`] under a lock, which it holds only for these calls.
@@ -8,7 +8,7 @@ use std::mem;
 /// Where a connection `C` is.
 #[derive(Debug)]
 pub enum Place<C> {
-    /// Nobody has it.
+    /// The connection is not in use.
     Idle(C),
     /// The task or a borrower has it.
     Taken {

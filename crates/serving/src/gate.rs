@@ -43,9 +43,9 @@ pub fn refused() -> u64 {
 /// The descriptors that the connections of a listener may use.
 #[derive(Debug, Clone)]
 pub enum Admission {
-    /// Those that are not reserved.
+    /// The unreserved descriptors.
     Unreserved,
-    /// Those that are not reserved, and then this reserve.
+    /// The unreserved descriptors, and then this reserve.
     WithReserve(Reserve),
     /// Only this reserve. No connection is displaced.
     Within(Reserve),
