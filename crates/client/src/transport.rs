@@ -18,14 +18,14 @@
 use std::future::Future;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use dial::{Protocol, Proxies, Route, Target};
 use http::uri::{Authority, PathAndQuery, Scheme as UriScheme};
-use hyper::client::conn::http2::SendRequest;
+use hyper::client::conn::http2::{Connection, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tls::Connector;
 use tokio::net::UnixStream;
@@ -156,6 +156,13 @@ impl Transport {
         self.pool.shared.pick().await;
     }
 
+    /// Returns the lowest limit on concurrent streams among the connected endpoints, as of their last calls.
+    pub fn streams_max(&self) -> Option<usize> {
+        let state = self.pool.shared.lock();
+        let ready = state.slots.iter().filter_map(|slot| slot.ready.as_ref());
+        ready.map(|ready| ready.streams_max.load(Ordering::Relaxed)).min()
+    }
+
     /// Returns why the latest connection attempt failed, with gRPC's text; `None` if any endpoint is connected.
     pub(crate) fn last_connect_error(&self) -> Option<String> {
         let state = self.pool.shared.lock();
@@ -268,6 +275,8 @@ struct Ready {
     is_secure: bool,
     /// Whether a call has used this connection.
     was_used: Arc<AtomicBool>,
+    /// The server's limit on concurrent streams.
+    streams_max: Arc<AtomicUsize>,
 }
 
 impl Shared {
@@ -316,14 +325,21 @@ async fn keep_connected(shared: Arc<Shared>, id: u64, endpoint: Endpoint, dialin
         tell(ConnectionEvent::Connecting);
         let attempt = tokio::time::timeout(CONNECT_TIMEOUT, dial(&endpoint, &dialing)).await;
         let failure = match attempt {
-            Ok(Ok((ready, connection))) => {
+            Ok(Ok((ready, mut connection))) => {
                 let (since, was_used) = (Instant::now(), Arc::clone(&ready.was_used));
+                let streams_max = Arc::clone(&ready.streams_max);
+                streams_max.store(connection.current_max_send_streams(), Ordering::Relaxed);
                 tell(ConnectionEvent::Ready);
                 if !shared.publish(id, Some(ready)) {
                     return;
                 }
                 // Drive the connection until it closes. The calls on it get the error.
-                let _ = connection.await;
+                let _ = std::future::poll_fn(|context| {
+                    streams_max.store(connection.current_max_send_streams(), Ordering::Relaxed);
+                    Pin::new(&mut connection).poll(context)
+                })
+                .await;
+                drop(connection);
                 tell(ConnectionEvent::Closed);
                 if !shared.publish(id, None) {
                     return;
@@ -364,7 +380,7 @@ impl Shared {
 }
 
 /// The future that moves the bytes of a connection.
-type Driver = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
+type Driver = Connection<TokioIo<Watched<tls::Stream>>, Body, TokioExecutor>;
 
 async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver), String> {
     match &endpoint.address {
@@ -384,9 +400,12 @@ async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver),
             })?;
             let (sender, connection, is_secure) =
                 handshake(stream.into(), &host_of_socket(path), endpoint, dialing).await?;
-            let (authority, was_used) = (endpoint.authority(), Arc::default());
+            let (authority, (was_used, streams_max)) = (endpoint.authority(), Default::default());
             let (peer, local) = (name, "@".to_owned());
-            Ok((Ready { sender, authority, peer, local, is_secure, was_used }, connection))
+            Ok((
+                Ready { sender, authority, peer, local, is_secure, was_used, streams_max },
+                connection,
+            ))
         }
     }
 }
@@ -403,8 +422,8 @@ async fn dial_route(
     // Requests are small and wait for their responses, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true).map_err(|error| dial_error(&error))?;
     let (sender, connection, is_secure) = handshake(stream.into(), host, endpoint, dialing).await?;
-    let (authority, was_used) = (endpoint.authority(), Arc::default());
-    Ok((Ready { sender, authority, peer, local, is_secure, was_used }, connection))
+    let (authority, (was_used, streams_max)) = (endpoint.authority(), Default::default());
+    Ok((Ready { sender, authority, peer, local, is_secure, was_used, streams_max }, connection))
 }
 
 /// The host that a server's certificate must name if the connection is a Unix socket: the name of its file without a port, as in etcd.
@@ -443,7 +462,7 @@ async fn handshake(
     match connecting.await {
         Ok((sender, connection)) => {
             await_preface(first_bytes).await?;
-            Ok((sender, Box::pin(connection), is_secure))
+            Ok((sender, connection, is_secure))
         }
         // The client's first bytes could not be written.
         Err(error) => Err(match first_bytes.try_recv() {

@@ -10,8 +10,6 @@
 //! blocks the other watches of its watcher.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -37,10 +35,6 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Watch id of a response that is meant for all watches of the stream.
 const BROADCAST: i64 = -1;
-
-/// The id of a watch on the server, or [`BROADCAST`] before its first confirmation. It changes when the watch is resumed. Only the task
-/// reads and writes it.
-type WatchId = Arc<AtomicI64>;
 
 impl Client {
     /// Creates a watcher. Its stream is opened with the first watch.
@@ -115,16 +109,8 @@ impl Watcher {
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<Watch> {
         let (sender, responses) = mpsc::channel(QUEUE_RESPONSES_MAX);
         let request = WatchCreateRequest { watch_id: 0, ..request };
-        let state = WatchState::new(request, sender);
-        let id = Arc::clone(&state.id);
-        self.send(Command::Create(Box::new(state))).await?;
-        Ok(Watch { responses, id, watcher: self.clone() })
-    }
-
-    /// Returns true if the stream has failed for good, so that no further watch can be started.
-    #[must_use]
-    pub fn is_closed(&self) -> bool {
-        self.commands.is_closed()
+        self.send(Command::Create { request, sender }).await?;
+        Ok(Watch { responses, _watcher: self.clone() })
     }
 
     /// Requests a progress notification. All watches of the stream get it, or none if one of them is still catching up.
@@ -137,21 +123,12 @@ impl Watcher {
     }
 }
 
-/// A watch. If it is dropped, it is canceled on the server.
+/// A watch. If it is dropped, it is canceled on the server when its next response arrives.
 #[derive(Debug)]
 pub struct Watch {
     responses: mpsc::Receiver<Result<WatchResponse>>,
-    id: WatchId,
     /// Keeps the stream open.
-    watcher: Watcher,
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        self.responses.close();
-        // If the queue is full, the watch is canceled when its next response arrives.
-        let _ = self.watcher.commands.try_send(Command::Dropped(Arc::clone(&self.id)));
-    }
+    _watcher: Watcher,
 }
 
 impl Watch {
@@ -164,15 +141,12 @@ impl Watch {
 
 #[derive(Debug)]
 enum Command {
-    Create(Box<WatchState>),
-    Dropped(WatchId),
+    Create { request: WatchCreateRequest, sender: mpsc::Sender<Result<WatchResponse>> },
     Progress,
 }
 
 /// The state of a watch.
-#[derive(Debug)]
 struct WatchState {
-    id: WatchId,
     request: WatchCreateRequest,
     sender: mpsc::Sender<Result<WatchResponse>>,
     /// Next revision that the consumer has to see. Without a start revision it is 0 until the server has confirmed the watch.
@@ -215,8 +189,10 @@ impl WatcherTask {
         // Open the stream with the first watch. Until then there is no watch that could get a progress notification.
         while self.pending.is_empty() {
             match self.commands.recv().await {
-                Some(Command::Create(state)) => self.pending.push_back(*state),
-                Some(Command::Dropped(_) | Command::Progress) => {}
+                Some(Command::Create { request, sender }) => {
+                    self.pending.push_back(WatchState::new(request, sender))
+                }
+                Some(Command::Progress) => {}
                 None => return,
             }
         }
@@ -260,13 +236,11 @@ impl WatcherTask {
 
     async fn command(&mut self, command: Option<Command>, sender: &WatchSender) -> Turn {
         let sent = match command {
-            Some(Command::Create(state)) => {
+            Some(Command::Create { request, sender: responses }) => {
+                let state = WatchState::new(request, responses);
                 let sent = sender.create(state.resuming_request()).await;
-                self.pending.push_back(*state);
+                self.pending.push_back(state);
                 sent
-            }
-            Some(Command::Dropped(id)) => {
-                self.cancel_if_dropped(id.load(Ordering::Relaxed), sender).await
             }
             Some(Command::Progress) => sender.progress().await,
             None => return Turn::Finished,
@@ -274,24 +248,13 @@ impl WatcherTask {
         sent.map_or_else(Turn::Broken, |()| Turn::Continue)
     }
 
-    /// Cancels the confirmed watch with this id, if its consumer has dropped it.
-    async fn cancel_if_dropped(&mut self, id: i64, sender: &WatchSender) -> Result<()> {
-        if !self.active.get(&id).is_some_and(|state| state.sender.is_closed()) {
-            return Ok(());
-        }
-        self.active.remove(&id);
-        sender.cancel(id).await
-    }
-
     async fn response(&mut self, response: WatchResponse, sender: &WatchSender) -> Turn {
         if response.created {
             if let Some(refusal) = self.refused_token(&response) {
                 return Turn::Broken(refusal);
             }
-            let id = response.watch_id;
             self.created(response).await;
-            let sent = self.cancel_if_dropped(id, sender).await;
-            return sent.map_or_else(Turn::Broken, |()| Turn::Continue);
+            return Turn::Continue;
         }
         if response.watch_id == BROADCAST {
             for state in self.active.values_mut() {
@@ -337,7 +300,6 @@ impl WatcherTask {
             let _ = state.sender.send(Ok(response)).await;
         }
         if !refused {
-            state.id.store(id, Ordering::Relaxed);
             self.active.insert(id, state);
         }
     }
@@ -363,8 +325,7 @@ impl WatcherTask {
 impl WatchState {
     fn new(request: WatchCreateRequest, sender: mpsc::Sender<Result<WatchResponse>>) -> Self {
         let next_revision = request.start_revision;
-        let id = Arc::new(AtomicI64::new(BROADCAST));
-        Self { id, request, sender, next_revision, confirmed: false, partial: None }
+        Self { request, sender, next_revision, confirmed: false, partial: None }
     }
 
     fn resuming_request(&self) -> WatchCreateRequest {

@@ -16,9 +16,11 @@
 
 use std::sync::Arc;
 
+use client::Client;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
+use tonic::metadata::{Ascii, MetadataValue};
 
 use super::watcher::Watcher;
 use super::{Range, WatchGroups, is_token_refusal};
@@ -148,7 +150,7 @@ impl Group {
 
     /// Starts a broadcast for a watcher, with the token of its user.
     fn begin(&mut self, watcher: Watcher) {
-        let stream = self.watch_groups.streams.get(&self.watch_groups.client, &watcher.token);
+        let (connection, token) = (self.watch_groups.connections.get(), watcher.token.clone());
         self.last_number += 1;
         let number = self.last_number;
         let request = WatchCreateRequest {
@@ -159,7 +161,8 @@ impl Group {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        let pump = tokio::spawn(pump(stream, request, number, self.inputs.clone())).abort_handle();
+        let pump = tokio::spawn(pump(connection, token, request, number, self.inputs.clone()))
+            .abort_handle();
         self.broadcasts.push(Broadcast {
             number,
             start_revision: watcher.start_revision,
@@ -280,14 +283,20 @@ async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i
     }
 }
 
-/// Runs a watch of the cluster and sends its responses to the group.
+/// Runs a watch of the cluster and sends its responses to the group. It has a gRPC stream of its own, so other
+/// watches cannot delay it, and it ends as soon as the last watcher has left.
 async fn pump(
-    stream: Arc<client::Watcher>,
+    connection: client::Result<Arc<Client>>,
+    token: Option<MetadataValue<Ascii>>,
     request: WatchCreateRequest,
     number: u64,
     inputs: mpsc::Sender<Input>,
 ) {
-    match stream.watch(request).await {
+    let watch = match &connection {
+        Ok(client) => Client::clone(client).with_token(token).watch(request).await,
+        Err(error) => Err(error.clone()),
+    };
+    match watch {
         Ok(mut watch) => {
             while let Some(outcome) = watch.next().await {
                 if inputs.send(Input::Responded(number, outcome)).await.is_err() {

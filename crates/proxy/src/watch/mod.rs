@@ -9,7 +9,7 @@
 //! - A [`session`] is one watch stream of a client. It checks with a cheap read that the client has permission for
 //!   the range, and assigns the watch ids. It answers each create request before it looks at the next.
 //! - A [`group`] is the task for one range. It owns the watches of the cluster for this range, and the watchers that
-//!   share them. The watches of all groups are multiplexed on a few [`streams`].
+//!   share them.
 //! - A [`watcher`] knows the next revision that its client has to see. It skips events that the client has seen, so
 //!   it can share any watch that is not past that revision.
 //!
@@ -30,10 +30,10 @@
 //! headers contain the member id, and `watch_id` and `fragment` in create requests work. As upstream, progress
 //! requests are not answered.
 
+mod connections;
 mod direct;
 mod group;
 mod session;
-mod streams;
 mod watcher;
 
 use std::collections::BTreeMap;
@@ -41,7 +41,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Client;
 use memory::Pool;
 use proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use proto::mvccpb::Event;
@@ -56,9 +55,9 @@ use crate::namespace::Namespace;
 use crate::response_queue::{ResponseQueue, response_queue};
 use crate::upstream::{Caller, Upstream};
 use crate::users::{Principal, Users};
+use connections::Connections;
 use group::{Group, Input};
 use session::Session;
-use streams::Streams;
 
 /// Capacity of the response queue of a client's stream. Same as upstream.
 const QUEUE_RESPONSES_MAX: usize = 1024;
@@ -97,11 +96,8 @@ fn is_token_refusal(text: &str) -> bool {
 /// The groups of all watched ranges.
 #[derive(Debug)]
 struct WatchGroups {
-    /// Calls the cluster, without the token of a user.
-    client: Client,
-    streams: Streams,
-    /// See [`WatchGroups::direct_client`].
-    direct_client: Mutex<Option<Client>>,
+    /// Call the cluster, without the token of a user.
+    connections: Connections,
     namespace: Namespace,
     metrics: Arc<Metrics>,
     /// Counts the values that wait in the queues of clients.
@@ -111,18 +107,6 @@ struct WatchGroups {
 }
 
 impl WatchGroups {
-    /// Returns the client for [`direct`] streams. It has its own connections, because those streams may use up the member's
-    /// `--max-concurrent-streams`.
-    fn direct_client(&self) -> client::Result<Client> {
-        let mut slot = self.direct_client.lock().unwrap_or_else(PoisonError::into_inner);
-        let client = match &mut *slot {
-            Some(client) => client,
-            none => none.insert(self.client.with_own_connections()?),
-        };
-        client.set_endpoints(self.client.endpoints());
-        Ok(client.clone())
-    }
-
     /// Counts the values of events against the pool until the last client has them. When the pool is exhausted, the connections drop
     /// the clients that do not read.
     fn count(&self, events: &mut [Event]) {
@@ -205,9 +189,7 @@ impl Service {
         pool: &Pool,
     ) -> Self {
         let watch_groups = WatchGroups {
-            client: upstream.client.clone(),
-            streams: Streams::default(),
-            direct_client: Mutex::default(),
+            connections: Connections::new(upstream.client.clone()),
             namespace: namespace.clone(),
             metrics: Arc::clone(metrics),
             pool: pool.clone(),

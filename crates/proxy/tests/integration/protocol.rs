@@ -100,16 +100,10 @@ async fn metrics_are_compressed_on_request() {
 }
 
 #[tokio::test]
-async fn watches_of_many_ranges_share_a_stream_and_are_canceled_on_the_member() {
+async fn watches_beyond_the_stream_limit_of_the_member_are_served_beside_other_calls() {
     let cluster = Cluster::with(&["--unsafe-no-fsync", "--max-concurrent-streams=8"]);
     let proxy = cluster.proxy().await;
     let client = proxy.client().await;
-    let member_watchers = async || -> i64 {
-        let (_, metrics) = proxy.http("/metrics").await;
-        let value =
-            |line: &str| line.strip_prefix("etcd_debugging_mvcc_watcher_total ")?.parse().ok();
-        metrics.lines().find_map(value).unwrap()
-    };
     let mut watches = Vec::new();
     for number in 0..20 {
         let key = Bytes::from(format!("k{number}"));
@@ -120,9 +114,6 @@ async fn watches_of_many_ranges_share_a_stream_and_are_canceled_on_the_member() 
         assert_eq!(within("event", watch.next()).await.unwrap().unwrap().events.len(), 1);
         watches.push(watch);
     }
-    let before = member_watchers().await;
-    watches.truncate(1);
-    within("cancellation", async { while member_watchers().await != before - 19 {} }).await;
     client.put("k0", "w").await.unwrap();
     assert_eq!(within("event", watches[0].next()).await.unwrap().unwrap().events.len(), 1);
 }
