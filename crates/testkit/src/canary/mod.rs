@@ -53,8 +53,10 @@ pub enum Version {
     V3_7,
 }
 
-/// Messages of the log lines that contain keys, as etcd's do: single requests at level debug, and permissions from 3.6 on.
-const REQUEST_MESSAGES: [&str; 3] = [
+/// Messages of the log lines that contain keys, as etcd's do: single requests at level debug, permissions from 3.6 on, and the traces
+/// of requests that took over 100 ms, which no flag turns off.
+const REQUEST_MESSAGES: [&str; 4] = [
+    "\"msg\":\"trace",
     "\"msg\":\"request stats\"",
     "\"msg\":\"Apply\"",
     "\"msg\":\"granted/updated a permission to a user\"",
