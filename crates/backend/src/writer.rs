@@ -53,6 +53,8 @@ pub struct Writer {
     /// The last row ever put. The next one must be greater.
     last_row: Option<RowKey>,
     consistent: Consistent,
+    /// Size of the rows in `current` that were deleted again.
+    dropped_bytes: u64,
 }
 
 impl Writer {
@@ -64,6 +66,7 @@ impl Writer {
             watermark: Watermark::default(),
             last_row: None,
             consistent: Consistent::default(),
+            dropped_bytes: 0,
         };
         writer.reload()?;
         Ok(writer)
@@ -77,6 +80,7 @@ impl Writer {
             Consistent { index: meta::consistent_index(&view)?, term: meta::term(&view)? };
         self.current = Arc::clone(&self.shared.lock().current);
         self.watermark = Watermark::default();
+        self.dropped_bytes = 0;
         Ok(())
     }
 
@@ -124,6 +128,9 @@ impl Writer {
         assert_not_negative(key);
         self.watermark.ops = next_count(self.watermark.ops);
         self.current.delete_row(key, self.watermark.ops);
+        if let Some(value) = self.current.rows.find(self.watermark.rows, key) {
+            self.dropped_bytes += (value.len() + ROW_OVERHEAD_BYTES) as u64;
+        }
     }
 
     /// Adds or replaces a row of any other bucket. Callers outside this crate go through [`crate::schema`].
@@ -193,6 +200,12 @@ impl Writer {
         self.current.bytes()
     }
 
+    /// Like [`Writer::pending_bytes`], without the rows that were deleted again: a commit does not write those.
+    #[must_use]
+    pub fn commit_bytes(&self) -> u64 {
+        self.pending_bytes().saturating_sub(self.dropped_bytes)
+    }
+
     /// Like [`Writer::pending_bytes`], plus the bytes that a running commit is writing.
     #[must_use]
     pub fn uncommitted_bytes(&self) -> u64 {
@@ -222,6 +235,7 @@ impl Writer {
         state.committing = Some(Arc::clone(&taken));
         drop(state);
         self.current = fresh;
+        self.dropped_bytes = 0;
         let watermark = std::mem::take(&mut self.watermark);
         Some(CommitJob::new(Arc::clone(&self.shared), taken, watermark, self.consistent))
     }

@@ -371,11 +371,10 @@ impl<W> ApplyStage<W> {
         self.release_over_quota(output);
         output.inputs.push(Input::Applied(done));
         self.check_space_if_due(env, output);
-        if last.0.saturating_sub(self.last_snapshot) > self.policy.snapshot_count
-            || self.disk_space.wants_snapshot()
-        {
+        if last.0.saturating_sub(self.last_snapshot) > self.policy.snapshot_count {
             self.is_snapshot_wanted = true;
         }
+        self.want_snapshot_by_size();
         Ok(())
     }
 

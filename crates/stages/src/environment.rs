@@ -102,6 +102,9 @@ pub trait Environment {
     /// A request took the database over its quota.
     fn over_quota(&mut self) {}
 
+    /// The apply stage has measured the volumes.
+    fn space_measured(&mut self, _space: &crate::Space) {}
+
     /// A volume is nearly full, so the member raises the NOSPACE alarm.
     fn volume_full(&mut self, _space: &crate::Space) {}
 

@@ -123,6 +123,21 @@ impl Space {
         !self.is_full(self.reserve_bytes() / 4)
     }
 
+    /// Returns the size of the proposals that a member may have in progress. An alarm cannot stop them any more, and those of all members
+    /// need space twice: in the WAL and in the database.
+    #[must_use]
+    pub fn proposed_bytes_max(&self) -> u64 {
+        let next_bytes = if self.has_next_segment { self.segment_bytes } else { 0 };
+        let wal_bytes = self.wal_free_bytes.saturating_add(next_bytes);
+        wal_bytes.min(self.db_free_bytes.saturating_add(self.reusable_bytes)) / 32
+    }
+
+    /// Returns whether a deletion with tombstones of this size may be proposed. They may fill their pages only in part.
+    #[must_use]
+    pub fn fits_tombstones(&self, bytes: u64) -> bool {
+        bytes < self.segment_bytes / 16 || self.fits_commit(bytes / 2 * 3)
+    }
+
     /// Returns whether a commit of this size, and a raft snapshot after it, will probably find room.
     pub(crate) fn fits_commit(&self, bytes: u64) -> bool {
         self.db_free_bytes >= self.segment_bytes / 256

@@ -326,6 +326,10 @@ impl Environment for MemberEnvironment {
         log_format::over_quota(&self.runtime.get());
     }
 
+    fn space_measured(&mut self, space: &stages::Space) {
+        self.backlog.limit_large(space.proposed_bytes_max());
+    }
+
     fn volume_full(&mut self, space: &stages::Space) {
         tracing::warn!(
             database_volume_free = gotext::format_bytes(space.db_free_bytes),
@@ -337,6 +341,7 @@ impl Environment for MemberEnvironment {
     }
 
     fn commits_wait_for_space(&mut self, is_waiting: bool) {
+        self.raft_status.set_commit_waits_for_space(is_waiting);
         if is_waiting {
             let path = self.db_path();
             tracing::error!(path = %path.display(), "no space to commit the database; waiting until disk space is freed");

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::call::Call;
 use super::messages::{RangeResult, TxnResult};
-use super::{status, txn_ranges};
+use super::{large_deletions, status, txn_ranges};
 use crate::observe::slow::RangeStats;
 use crate::state::{Proposal, Refusal, Server};
 
@@ -57,6 +57,10 @@ pub(super) async fn delete_range(
     call: &Call,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
+    if !request.range_end.is_empty() {
+        // Boxed, so that deletions of single keys do not pay for the size of this future.
+        Box::pin(large_deletions::check(call, &request)).await?;
+    }
     let proposal = Proposal::of_client(call.credentials(), Op::DeleteRange(request));
     let answer = propose(call, proposal).await?;
     let Applied::DeleteRange(response) = answer.response else {

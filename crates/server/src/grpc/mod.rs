@@ -16,6 +16,7 @@ mod election;
 mod grpc_go_errors;
 mod health;
 mod kv;
+mod large_deletions;
 mod large_reads;
 mod leader_guard;
 mod lease;

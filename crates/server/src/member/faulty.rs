@@ -38,6 +38,7 @@ pub(crate) struct FaultyDisk {
 #[derive(Default)]
 struct State {
     rule: Option<Rule>,
+    free_bytes: Option<u64>,
     /// Current names of renamed files, by the names under which they were opened.
     renamed: BTreeMap<String, String>,
 }
@@ -64,6 +65,11 @@ impl FaultyDisk {
         rule: impl Fn(Step, &str) -> io::Result<()> + Send + Sync + 'static,
     ) {
         self.state.lock().unwrap().rule = Some(Arc::new(rule));
+    }
+
+    /// Sets the free space that the disk reports. Writes succeed regardless.
+    pub(crate) fn set_free_bytes(&self, bytes: Option<u64>) {
+        self.state.lock().unwrap().free_bytes = bytes;
     }
 
     fn check(&self, step: Step, name: &str) -> io::Result<()> {
@@ -124,6 +130,9 @@ impl Dir for FaultyDir {
     fn sync(&self) -> io::Result<()> {
         self.disk.check(Step::SyncDir, &self.name())?;
         self.inner.sync()
+    }
+    fn free_bytes(&self) -> io::Result<Option<u64>> {
+        Ok(self.disk.state.lock().unwrap().free_bytes)
     }
 }
 

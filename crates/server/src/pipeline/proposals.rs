@@ -177,6 +177,8 @@ pub(crate) struct Backlog {
     /// Limits the size of all large requests in progress. Has one permit for each byte.
     large: Semaphore,
     large_max: usize,
+    /// Permits that a byte takes: more than one if disk space is short. Relaxed, because it is only an estimate.
+    large_weight: AtomicUsize,
 }
 
 impl Backlog {
@@ -187,7 +189,14 @@ impl Backlog {
             has_room: Notify::new(),
             large: Semaphore::new(limits.proposed_bytes),
             large_max: limits.proposed_bytes,
+            large_weight: AtomicUsize::new(1),
         }
+    }
+
+    /// Limits the large requests in progress to about this size, if that is below the limit for their memory.
+    pub(crate) fn limit_large(&self, bytes: u64) {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).max(1);
+        self.large_weight.store(self.large_max.div_ceil(bytes), Ordering::Relaxed);
     }
 
     /// Sets the number of bytes that are applied but not committed. Only the apply stage calls this, once for each batch.
@@ -215,6 +224,7 @@ impl Backlog {
         let permit = if bytes < LARGE_BYTES {
             None
         } else {
+            let bytes = bytes.saturating_mul(self.large_weight.load(Ordering::Relaxed));
             // A request above the limit takes all permits, so it goes alone.
             let bytes = u32::try_from(bytes.min(self.large_max)).unwrap_or(u32::MAX);
             // Fails only if the semaphore is closed, which never happens.
@@ -290,6 +300,20 @@ mod tests {
         let commit = async { backlog.set_uncommitted(0) };
         tokio::join!(biased; backlog.admit(1), backlog.admit(LARGE_BYTES), commit);
         assert!(backlog.admits_at_once(1));
+    }
+
+    #[tokio::test]
+    async fn backlog_admits_fewer_large_requests_when_disk_space_is_short() {
+        let backlog = Backlog::new(&memory::Limits::new(0));
+        backlog.limit_large(3 * LARGE_BYTES as u64 / 2);
+        let first = backlog.admit(LARGE_BYTES).await;
+        let mut second = pin!(backlog.admit(LARGE_BYTES));
+        tokio::select! {
+            biased;
+            _ = &mut second => panic!("both are in progress"),
+            () = std::future::ready(()) => drop(first),
+        }
+        assert!(second.await.is_some());
     }
 
     #[tokio::test]

@@ -36,6 +36,8 @@ pub(crate) struct RaftStatus {
     progress: watch::Sender<u64>,
     /// The stage that is stalled, as [`crate::tasks::stall`] found.
     stalled: watch::Sender<Option<Stage>>,
+    /// Whether the next commit of the database waits for disk space.
+    commit_waits: AtomicBool,
     /// The leader's authority over leases.
     authority: watch::Sender<Authority>,
 }
@@ -59,6 +61,7 @@ impl RaftStatus {
             leadership: watch::channel(0).0,
             progress: watch::channel(applied).0,
             stalled: watch::channel(None).0,
+            commit_waits: AtomicBool::new(false),
             authority: watch::Sender::default(),
         }
     }
@@ -192,6 +195,15 @@ impl RaftStatus {
 
     pub(crate) fn set_stalled(&self, stalled: Option<Stage>) {
         self.stalled.send_replace(stalled);
+    }
+
+    pub(crate) fn set_commit_waits_for_space(&self, is_waiting: bool) {
+        self.commit_waits.store(is_waiting, Ordering::Relaxed);
+    }
+
+    /// Returns whether the next commit of the database waits for disk space.
+    pub(crate) fn commit_waits_for_space(&self) -> bool {
+        self.commit_waits.load(Ordering::Relaxed)
     }
 
     /// Returns the stage that is stalled, if there is one.

@@ -30,6 +30,9 @@ const APPLY_GAP_MAX: u64 = 5000;
 /// The same limit for lease revocations, if they have priority.
 const PRIORITY_GAP_MAX: u64 = 2 * APPLY_GAP_MAX;
 
+/// How long a caller waits for a commit that has no space. The member may free some by itself.
+const SPACE_PATIENCE: Duration = Duration::from_secs(1);
+
 /// A request to be brought through the log with [`RaftNode::propose`].
 #[derive(Debug)]
 pub(crate) struct Proposal<'a> {
@@ -202,13 +205,13 @@ impl RaftNode {
             Proposer::Client(_) | Proposer::Member => None,
         };
         let op = proposal.op;
-        let is_forbidden =
-            self.is_out_of_space() && quota::request_cost(&op).is_some_and(|bytes| bytes > 0);
         // A full volume delays commits, which must not delay the refusal.
-        let _permit = match is_forbidden {
+        let _permit = match self.alarm_forbids(&op) {
             true => None,
             false => self.hold_back(&op, self.config.request_timeout()).await?,
         };
+        // The alarm may have been raised meanwhile.
+        let is_forbidden = self.alarm_forbids(&op);
         let request_id = self.pipeline.ids.next();
         let (request, data) = self.encode(request_id, identity, op)?;
         if is_forbidden {
@@ -263,6 +266,10 @@ impl RaftNode {
             }
         };
         Err(refusal)
+    }
+
+    fn alarm_forbids(&self, op: &Op) -> bool {
+        self.is_out_of_space() && quota::request_cost(op).is_some_and(|bytes| bytes > 0)
     }
 
     fn is_out_of_space(&self) -> bool {
@@ -416,12 +423,20 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Waits for a commit of everything that is applied by now.
+    /// Waits for a commit of everything that is applied by now. Fails if the volume has no space for it.
     pub(crate) async fn commit(&self) -> Result<(), Refusal> {
-        let (reply, done) = tokio::sync::oneshot::channel();
+        let (reply, mut done) = tokio::sync::oneshot::channel();
         self.pipeline.node.send_all([Request::Commit(reply).into()]);
-        // A commit that fails ends the member.
-        done.await.map(drop).map_err(|_| Refusal::Stopped)
+        loop {
+            match tokio::time::timeout(SPACE_PATIENCE, &mut done).await {
+                // A commit that fails ends the member.
+                Ok(answer) => return answer.map(drop).map_err(|_| Refusal::Stopped),
+                Err(_) if self.status.commit_waits_for_space() => {
+                    return Err(RequestError::NoSpace.into());
+                }
+                Err(_) => {}
+            }
+        }
     }
 }
 

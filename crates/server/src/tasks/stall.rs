@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use stages::node::Input;
-use stages::stall::StallDetector;
+use stages::stall::{Sample, StallDetector};
 use tokio::time::MissedTickBehavior;
 
 use crate::driver::activity::{Activities, Sampler};
@@ -22,7 +22,11 @@ pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        let stalled = detector.tick(sampler.sample());
+        let [wal, commit, apply] = sampler.sample();
+        // Without commits, a leader can send no snapshot.
+        let commit =
+            if server.raft.status.commit_waits_for_space() { Sample::Waiting } else { commit };
+        let stalled = detector.tick([wal, commit, apply]);
         if stalled == server.raft.status.stalled() {
             continue;
         }

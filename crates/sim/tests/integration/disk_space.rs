@@ -6,7 +6,9 @@ use std::time::Duration;
 use machine::Version;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::internal_raft_request::Request;
-use proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, PutRequest};
+use proto::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest,
+};
 use sim::{Settings, Solo};
 use vfs::sim::SimDisk;
 
@@ -99,6 +101,44 @@ fn member_refuses_puts_before_its_volume_is_full_and_recovers_by_compaction() {
     member.defragment().unwrap();
     disarm(&mut member);
     assert!((0..50).all(|_| put(&mut member)));
+}
+
+#[test]
+fn compaction_recovers_from_a_deletion_whose_tombstones_do_not_fit() {
+    let disk = SimDisk::new();
+    disk.set_capacity(Some(12 * SEGMENT_BYTES));
+    let mut member = start(&disk, &settings());
+    let put_key = |member: &mut Solo, number| {
+        let put = PutRequest { key: format!("{number:0900}").into(), ..PutRequest::default() };
+        run(member, Request::Put(put))
+    };
+    assert!((0..1000).any(|number| !put_key(&mut member, number)));
+    let delete = |member: &mut Solo, from: u32, to: u32| {
+        let (key, range_end) = (format!("{from:0900}").into(), format!("{to:0900}").into());
+        run(member, Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }))
+    };
+    assert!(delete(&mut member, 1, 1000));
+    assert!(member.machine().writer().pending_ops() > 0, "the commit waits");
+    // A compaction keeps the tombstones of its own revision.
+    assert!(delete(&mut member, 0, 1));
+    compact(&mut member);
+    member.pass_time(Duration::from_secs(1));
+    disarm(&mut member);
+    assert_eq!(member.machine().writer().pending_ops(), 0);
+}
+
+#[test]
+fn snapshots_of_a_large_v2_store_do_not_fill_the_volume() {
+    let disk = SimDisk::new();
+    disk.set_capacity(Some(5 * SEGMENT_BYTES));
+    let mut member = start(&disk, &settings());
+    for number in 0..80 {
+        let (method, path, val) = ("PUT".into(), format!("/1/k{number}"), "x".repeat(900));
+        let request = proto::etcdserverpb::Request { method, path, val, ..Default::default() };
+        assert!(run(&mut member, Request::V2(Box::new(request))));
+        member.pass_time(Duration::from_millis(100));
+    }
+    assert_eq!(files(&disk, "snap", ".snap").1.len(), 1);
 }
 
 #[test]

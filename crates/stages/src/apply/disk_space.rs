@@ -43,10 +43,6 @@ impl DiskSpace {
         self.unmeasured_bytes = self.unmeasured_bytes.saturating_add(bytes);
     }
 
-    pub(super) fn wants_snapshot(&self) -> bool {
-        self.wal_bytes >= self.snapshot_bytes
-    }
-
     pub(super) fn snapshot_taken(&mut self) {
         self.wal_bytes = 0;
     }
@@ -58,6 +54,22 @@ impl DiskSpace {
 }
 
 impl<W> ApplyStage<W> {
+    /// Asks for a raft snapshot if the entries since the last one are large enough. Its file contains the whole v2 store, so the snapshot
+    /// is skipped if that would take more than half of the free space.
+    pub(super) fn want_snapshot_by_size(&mut self) {
+        let DiskSpace { volumes, wal_bytes, snapshot_bytes, .. } = &mut self.disk_space;
+        if self.is_snapshot_wanted || wal_bytes < snapshot_bytes {
+            return;
+        }
+        let file_bytes = self.machine.snapshot().data.map_or(0, |data| data.len() as u64);
+        // A commit waits for the space of a small file.
+        self.is_snapshot_wanted = file_bytes < volumes.segment_bytes() / 16
+            || file_bytes <= volumes.space().db_free_bytes / 2;
+        if !self.is_snapshot_wanted {
+            *wal_bytes = 0;
+        }
+    }
+
     pub(super) fn check_space_if_due(
         &mut self,
         env: &mut impl Environment,
@@ -80,7 +92,12 @@ impl<W> ApplyStage<W> {
             return false;
         }
         let space = self.check_space(env, output);
-        let fits = space.fits_commit(self.machine.writer().pending_bytes());
+        // The tombstones of a large deletion may not fit. A compaction drops them from the commit, which waits for its end.
+        let bytes = match self.is_compacting() {
+            true => self.machine.writer().pending_bytes(),
+            false => self.machine.writer().commit_bytes(),
+        };
+        let fits = space.fits_commit(bytes);
         if !fits {
             self.disk_space.volumes.release_next_segment(&space);
         }
@@ -94,6 +111,7 @@ impl<W> ApplyStage<W> {
     /// Measures, and raises this member's NOSPACE alarm if a volume is nearly full.
     fn check_space(&mut self, env: &mut impl Environment, output: &mut Output<W>) -> Space {
         let space = self.disk_space.volumes.space();
+        env.space_measured(&space);
         self.disk_space.unmeasured_bytes = 0;
         self.disk_space.snapshot_bytes = space.snapshot_bytes(self.policy.snapshot_bytes);
         if space.is_full(self.machine.writer().uncommitted_bytes()) && self.over_quota.is_none() {

@@ -104,7 +104,7 @@ impl Purger {
         }
         if is_time || is_short {
             (self.is_wanted, self.purged_at) = (false, now);
-            self.purge_snapshots(env)?;
+            self.purge_snapshots(is_short, env)?;
         }
         // With a single segment, the WAL cannot wait for a purge, and may take from the reserve.
         let fits_beside_one = space.wal_free_bytes >= wal.preallocator().needed_bytes();
@@ -131,9 +131,15 @@ impl Purger {
         wanted.min(indexes.len().saturating_sub(space.wal_excess())).max(1)
     }
 
-    fn purge_snapshots(&mut self, env: &mut impl Environment) -> Result<(), wal::Error> {
+    fn purge_snapshots(
+        &mut self,
+        is_short: bool,
+        env: &mut impl Environment,
+    ) -> Result<(), wal::Error> {
         let Some(index) = self.snapshot.take() else { return Ok(()) };
-        let names = wal::snap::purge(&self.files.snap_dir, self.files.snapshots_max, index)?;
+        // Each file contains the whole v2 store. Zero keeps all.
+        let keep = self.files.snapshots_max.min(if is_short { 1 } else { usize::MAX });
+        let names = wal::snap::purge(&self.files.snap_dir, keep, index)?;
         names.iter().for_each(|name| env.purged(name));
         Ok(())
     }

@@ -11,6 +11,7 @@ use tower_service::Service as _;
 use crate::config::Config;
 use crate::member::faulty::{FaultyDisk, Step};
 use crate::member::unconnected;
+use crate::state::Refusal;
 
 fn config(dir: &std::path::Path) -> Config {
     let (heartbeat, election) = (Duration::from_millis(10), Duration::from_millis(100));
@@ -63,6 +64,22 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
         let (_, ()) = tokio::join!(server.raft.propose(put.into()), observe);
         member.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_without_space_is_a_stall_and_fails_its_callers() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+    let (member, _) = unconnected::start_on_disk(config(dir.path()), &disk).await;
+    let raft = &unconnected::server(&member).raft;
+    let mut stalls = raft.status.stalls();
+    disk.set_free_bytes(Some(0));
+    let refusal = raft.commit().await.unwrap_err();
+    assert!(matches!(refusal, Refusal::Request(machine::RequestError::NoSpace)), "{refusal}");
+    stalls.wait_for(|stalled| *stalled == Some(Stage::Commit)).await.unwrap();
+    disk.set_free_bytes(None);
+    stalls.wait_for(Option::is_none).await.unwrap();
+    raft.commit().await.unwrap();
+    member.stop().await;
 }
 
 /// A lease grant is not held back before it is proposed, like the entries that a follower gets.
