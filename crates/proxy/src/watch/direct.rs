@@ -105,7 +105,7 @@ impl Relay {
     /// Serves commands and responses until the stream breaks. Returns `Ok` when the session has ended.
     async fn one_stream(&mut self, token: MetadataValue<Ascii>) -> client::Result<()> {
         let connection = self.watch_groups.connections.get()?;
-        let client = client::Client::clone(&connection).with_token(Some(token));
+        let client = connection.client.clone().with_token(Some(token));
         let (sender, mut stream) = client.watch_stream().await?;
         // The member does not accept the stream while the connection has its maximum number of them.
         let (mut is_accepted, mut deadline) = (false, Instant::now());

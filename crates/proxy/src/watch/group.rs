@@ -16,12 +16,12 @@
 
 use std::sync::Arc;
 
-use client::Client;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tonic::metadata::{Ascii, MetadataValue};
 
+use super::connections::StreamClient;
 use super::watcher::Watcher;
 use super::{Range, WatchGroups, is_token_refusal};
 
@@ -286,14 +286,14 @@ async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i
 /// Runs a watch of the cluster and sends its responses to the group. It has a gRPC stream of its own, so other
 /// watches cannot delay it, and it ends as soon as the last watcher has left.
 async fn pump(
-    connection: client::Result<Arc<Client>>,
+    connection: client::Result<Arc<StreamClient>>,
     token: Option<MetadataValue<Ascii>>,
     request: WatchCreateRequest,
     number: u64,
     inputs: mpsc::Sender<Input>,
 ) {
     let watch = match &connection {
-        Ok(client) => Client::clone(client).with_token(token).watch(request).await,
+        Ok(connection) => connection.client.clone().with_token(token).watch(request).await,
         Err(error) => Err(error.clone()),
     };
     match watch {
