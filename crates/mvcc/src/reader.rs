@@ -10,7 +10,7 @@ use crate::{
     allowance::Allowance,
     hash,
     range::{ListedRange, RangePlan},
-    shared::Shared,
+    shared::{Shared, Wanted},
     txn,
 };
 
@@ -172,6 +172,22 @@ impl Reader {
                 plan.answer(&source, range, source.at)
             },
         )
+    }
+
+    /// Returns the number of existing keys in a range, and the sum of their lengths. Visits each key in the index.
+    ///
+    /// # Errors
+    /// The database is damaged.
+    pub fn key_lengths(&self, range: KeyRange<'_>) -> Result<(u64, u64), Error> {
+        retry_if_replaced(|| {
+            let (source, mut count, mut bytes) = (self.shared.source(0)?, 0, 0);
+            let mut add = |key: &[u8], _| {
+                (count, bytes) = (count + 1, bytes + key.len() as u64);
+                Wanted::No
+            };
+            source.scan(range, source.at, &mut add, &mut |_| Ok(()))?;
+            Ok((count, bytes))
+        })
     }
 
     fn plan(&self, request: &RangeRequest) -> Result<RangePlan, Error> {

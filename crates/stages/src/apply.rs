@@ -199,6 +199,7 @@ impl<W> ApplyStage<W> {
         (last_snapshot, wal_bytes): (u64, u64),
         compaction: Option<mvcc::Compaction>,
     ) -> Self {
+        volumes.plan_snapshot(&machine);
         Self {
             backend: machine.writer().reader(),
             machine,
@@ -371,10 +372,7 @@ impl<W> ApplyStage<W> {
         self.release_over_quota(output);
         output.inputs.push(Input::Applied(done));
         self.check_space_if_due(env, output);
-        if last.0.saturating_sub(self.last_snapshot) > self.policy.snapshot_count {
-            self.is_snapshot_wanted = true;
-        }
-        self.want_snapshot_by_size();
+        self.want_snapshot_if_due(last.0, env);
         Ok(())
     }
 

@@ -108,6 +108,9 @@ pub trait Environment {
     /// A volume is nearly full, so the member raises the NOSPACE alarm.
     fn volume_full(&mut self, _space: &crate::Space) {}
 
+    /// A raft snapshot of this size is due, but does not fit.
+    fn snapshot_skipped(&mut self, _bytes: u64) {}
+
     /// Commits of the database wait for free space from now on, or have stopped waiting.
     fn commits_wait_for_space(&mut self, _is_waiting: bool) {}
 

@@ -8,12 +8,15 @@
 //! | the reserve | the member raises the NOSPACE alarm. Deletions, compactions and restarts use the reserve | [`Space::is_full`] |
 //! | the next commit of the database | the WAL gives up its reserved segment. If that is not enough, the commit waits, and the member goes on from memory and the WAL | `Space::fits_commit` |
 //!
+//! A raft snapshot contains the v2 store, and is written beside the previous one. If it is large, its size adds to the reserve.
+//!
 //! The log writer and the apply stage each have a [`Volumes`], and take a [`Space`] from it when they decide. Free space that cannot be
 //! measured counts as unlimited. All sizes are multiples of a WAL segment, so the simulator runs the same rules on small disks.
 //!
 //! Upstream: none. etcd exits when a volume is full.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use vfs::Dir;
 use wal::{Preallocator, Wal};
@@ -22,19 +25,32 @@ use wal::{Preallocator, Wal};
 /// until then.
 const MARGIN_SEGMENTS: u64 = 3;
 
+/// A raft snapshot below this size has little more than the members. This only matters for the simulator's small segments.
+const LARGE_SNAPSHOT_BYTES_MIN: u64 = 4096;
+
 /// Handles that measure the volumes of a member.
 #[derive(Debug, Clone)]
 pub struct Volumes {
     db_dir: Arc<dyn Dir>,
     wal: Preallocator,
     backend: backend::Reader,
+    /// See [`Space::snapshot_file_bytes`]. Relaxed, because it is only an estimate.
+    snapshot_file_bytes: Arc<AtomicU64>,
 }
 
 impl Volumes {
     /// `db_dir` is the directory of `backend`.
     #[must_use]
     pub fn new(db_dir: Arc<dyn Dir>, wal: &Wal, backend: backend::Reader) -> Self {
-        Self { db_dir, wal: wal.preallocator(), backend }
+        Self { db_dir, wal: wal.preallocator(), backend, snapshot_file_bytes: Arc::default() }
+    }
+
+    /// Sets space aside for a raft snapshot of this state, and returns its size.
+    pub(crate) fn plan_snapshot(&self, machine: &machine::Machine) -> u64 {
+        let bytes = machine.snapshot().data.map_or(0, |data| data.len() as u64);
+        let is_large = bytes >= (self.segment_bytes() / 16).max(LARGE_SNAPSHOT_BYTES_MIN);
+        self.snapshot_file_bytes.store(if is_large { bytes } else { 0 }, Ordering::Relaxed);
+        bytes
     }
 
     /// Returns the size of a WAL segment.
@@ -58,6 +74,7 @@ impl Volumes {
             db_free_bytes: free_bytes(&self.db_dir),
             wal_free_bytes: free_bytes(self.wal.dir()),
             has_next_segment: self.wal.has_next(),
+            snapshot_file_bytes: self.snapshot_file_bytes.load(Ordering::Relaxed),
             db_bytes,
             reusable_bytes: db_bytes.saturating_sub(in_use_bytes),
             unused_bytes: db_bytes.saturating_sub(self.backend.live_bytes()),
@@ -85,6 +102,8 @@ pub struct Space {
     pub wal_free_bytes: u64,
     /// Whether the WAL has reserved its next segment.
     pub(crate) has_next_segment: bool,
+    /// Size of the next raft snapshot; zero if the margin of a commit covers it.
+    snapshot_file_bytes: u64,
     /// Size of the database.
     pub db_bytes: u64,
     /// Its free pages.
@@ -113,7 +132,8 @@ impl Space {
     pub fn is_full(&self, uncommitted_bytes: u64) -> bool {
         let reserve_bytes = self.reserve_bytes();
         let unused_bytes = self.unused_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
-        self.db_free_bytes.saturating_add(unused_bytes) < reserve_bytes + uncommitted_bytes
+        self.db_free_bytes.saturating_add(unused_bytes)
+            < reserve_bytes + self.snapshot_file_bytes + uncommitted_bytes
             || (!self.has_next_segment && self.wal_free_bytes < self.segment_bytes / 4)
     }
 
@@ -145,16 +165,29 @@ impl Space {
                 >= bytes + self.segment_bytes / 16
     }
 
+    /// Returns whether the next raft snapshot fits. The commit before it waits for the space of a small one.
+    pub(crate) fn fits_snapshot(&self) -> bool {
+        self.snapshot_file_bytes == 0
+            || self.db_free_bytes >= self.snapshot_file_bytes + self.segment_bytes / 16
+    }
+
+    /// Returns whether only the last raft snapshot should be kept.
+    pub(crate) fn is_short_for_snapshots(&self) -> bool {
+        self.wal_excess() > 0
+            || self.db_free_bytes < self.reserve_bytes() + 2 * self.snapshot_file_bytes
+    }
+
     /// Returns the number of segments that the WAL should give up, whoever needs them.
     pub(crate) fn wal_excess(&self) -> usize {
-        let wanted_bytes = self.reserve_bytes() + MARGIN_SEGMENTS * self.segment_bytes;
+        let wanted_bytes =
+            self.reserve_bytes() + self.snapshot_file_bytes + MARGIN_SEGMENTS * self.segment_bytes;
         let missing_bytes = wanted_bytes.saturating_sub(self.wal_free_bytes);
         usize::try_from(missing_bytes.div_ceil(self.segment_bytes)).unwrap_or(usize::MAX)
     }
 
     /// Returns whether the next segment fits beside the reserve.
     pub(crate) fn fits_segment(&self) -> bool {
-        self.wal_free_bytes >= self.reserve_bytes() + self.segment_bytes
+        self.wal_free_bytes >= self.reserve_bytes() + self.snapshot_file_bytes + self.segment_bytes
     }
 
     /// Returns the size of the entries after which a raft snapshot is due, if `usual_bytes` is that with enough space.
@@ -175,6 +208,7 @@ mod tests {
             db_free_bytes: free_mb * MB,
             wal_free_bytes: free_mb * MB,
             has_next_segment: true,
+            snapshot_file_bytes: 0,
             db_bytes: db_mb * MB,
             reusable_bytes: reusable_mb * MB,
             unused_bytes: reusable_mb * MB,
@@ -199,6 +233,14 @@ mod tests {
             let left_mb = db_mb.min(backend::DISK_RESERVE_BYTES / MB);
             assert!(!space(left_mb, db_mb, 0).is_full(MB), "{db_mb} MB");
         }
+    }
+
+    #[test]
+    fn writes_stop_while_a_large_snapshot_still_fits() {
+        let space = |free_mb| Space { snapshot_file_bytes: 100 * MB, ..space(free_mb, 2_000, 0) };
+        assert!(!space(196).is_full(0) && space(195).is_full(0));
+        assert!(space(110).fits_snapshot() && !space(100).fits_snapshot());
+        assert!(Space { wal_free_bytes: u64::MAX, ..space(250) }.is_short_for_snapshots());
     }
 
     #[test]

@@ -340,6 +340,13 @@ impl Environment for MemberEnvironment {
         );
     }
 
+    fn snapshot_skipped(&mut self, bytes: u64) {
+        tracing::warn!(
+            snapshot_size = gotext::format_bytes(bytes),
+            "no space for a raft snapshot of the v2 store; the WAL grows until disk space is freed"
+        );
+    }
+
     fn commits_wait_for_space(&mut self, is_waiting: bool) {
         self.raft_status.set_commit_waits_for_space(is_waiting);
         if is_waiting {

@@ -1,20 +1,17 @@
 //! Refuses the deletion of a range if this member's volume has no space for its tombstones.
 //!
 //! A deletion takes space before a compaction frees any. If it does not fit, no later commit does, so the member would wait until the
-//! volume is enlarged. The size is estimated from the first keys of the range.
+//! volume is enlarged.
 //!
 //! Upstream: none. etcd exits when the commit fails.
 
-use proto::etcdserverpb::request_op::Request as TxnOp;
-use proto::etcdserverpb::response_op::Response as TxnOpResponse;
-use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use mvcc::KeyRange;
+use proto::etcdserverpb::DeleteRangeRequest;
+use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::call::Call;
-use super::kv::read_store;
-
-/// Number of keys from which the average length is taken.
-const SAMPLE_KEYS: i64 = 256;
+use super::status;
 
 /// Size of a tombstone without its key.
 const TOMBSTONE_BYTES: u64 = 40;
@@ -26,32 +23,19 @@ pub(super) async fn check(call: &Call, request: &DeleteRangeRequest) -> Result<(
     if space.fits_tombstones(space.db_bytes) {
         return Ok(());
     }
-    let range = RangeRequest {
-        key: request.key.clone(),
-        range_end: request.range_end.clone(),
-        limit: SAMPLE_KEYS,
-        keys_only: true,
-        ..RangeRequest::default()
-    };
-    let success = vec![RequestOp { request: Some(TxnOp::RequestRange(range)) }];
-    let txn = TxnRequest { success, ..TxnRequest::default() };
-    let sampling = server.access.read(
+    let (store, key, end) =
+        (server.storage.store.clone(), request.key.clone(), request.range_end.clone());
+    let measuring = server.access.read(
         call.credentials(),
         |rights, caller| rights.check_write(caller, &request.key, &request.range_end),
-        read_store(call, &txn, mvcc::Reader::txn_if_quick, mvcc::Reader::txn_metered),
+        // In a block, so that the scan starts after the permission check.
+        async { spawn_blocking(move || store.key_lengths(KeyRange::new(&key, &end))).await },
     );
     // The proposal reports a missing permission, in the order of etcd's checks.
-    let Ok(sampled) = sampling.await else { return Ok(()) };
-    let (mut response, _reservation) = sampled?;
-    let Some(TxnOpResponse::ResponseRange(sample)) =
-        response.responses.pop().and_then(|op| op.response)
-    else {
-        return Ok(());
-    };
-    let key_bytes: usize = sample.kvs.iter().map(|pair| pair.key.len()).sum();
-    let average_bytes = key_bytes.checked_div(sample.kvs.len()).unwrap_or(0) as u64;
-    let count = sample.count.unsigned_abs();
-    if space.fits_tombstones(count * (average_bytes + TOMBSTONE_BYTES)) {
+    let Ok(measured) = measuring.await else { return Ok(()) };
+    let measured = measured.map_err(|error| Status::internal(error.to_string()))?;
+    let (count, key_bytes) = measured.map_err(|error| status::of_read(&error))?;
+    if space.fits_tombstones(key_bytes + count * TOMBSTONE_BYTES) {
         return Ok(());
     }
     Err(Status::resource_exhausted(format!(
@@ -75,7 +59,8 @@ mod tests {
             unconnected::start_on_disk(unconnected::config(dir.path()), &disk).await;
         let mut kv = KvClient::new(routes);
         for number in 0..500 {
-            let key = format!("{number:03}{}", "x".repeat(20_000)).into();
+            let padding = "x".repeat(if number < 300 { 0 } else { 50_000 });
+            let key = format!("{number:03}{padding}").into();
             kv.put(PutRequest { key, ..PutRequest::default() }).await.unwrap();
         }
         unconnected::server(&member).raft.commit().await.unwrap();

@@ -27,6 +27,8 @@ pub(super) struct DiskSpace {
     wal_bytes: u64,
     /// The size at which the next one is due.
     snapshot_bytes: u64,
+    /// The index at which a snapshot was last skipped for lack of space.
+    skipped_at: u64,
     /// Size of the entries since the last measurement.
     unmeasured_bytes: u64,
     retry_at: Option<Duration>,
@@ -34,7 +36,18 @@ pub(super) struct DiskSpace {
 
 impl DiskSpace {
     pub(super) fn new(volumes: Volumes, wal_bytes: u64, snapshot_bytes: u64) -> Self {
-        Self { volumes, wal_bytes, snapshot_bytes, unmeasured_bytes: u64::MAX, retry_at: None }
+        Self {
+            volumes,
+            wal_bytes,
+            snapshot_bytes,
+            skipped_at: 0,
+            unmeasured_bytes: u64::MAX,
+            retry_at: None,
+        }
+    }
+
+    pub(super) fn measure(&self) -> Space {
+        self.volumes.space()
     }
 
     pub(super) fn count_entry(&mut self, data_bytes: usize) {
@@ -54,19 +67,31 @@ impl DiskSpace {
 }
 
 impl<W> ApplyStage<W> {
-    /// Asks for a raft snapshot if the entries since the last one are large enough. Its file contains the whole v2 store, so the snapshot
-    /// is skipped if that would take more than half of the free space.
-    pub(super) fn want_snapshot_by_size(&mut self) {
-        let DiskSpace { volumes, wal_bytes, snapshot_bytes, .. } = &mut self.disk_space;
-        if self.is_snapshot_wanted || wal_bytes < snapshot_bytes {
+    /// Asks for a raft snapshot if the entries up to `last` are enough, by count or by size.
+    ///
+    /// Its file contains the whole v2 store. The reserve has space for a file like the last one, so the snapshot has to be skipped only if
+    /// that store has grown, or another process has taken the space.
+    pub(super) fn want_snapshot_if_due(&mut self, last: u64, env: &mut impl Environment) {
+        let disk = &mut self.disk_space;
+        let count = last.saturating_sub(self.last_snapshot.max(disk.skipped_at));
+        let is_due = count > self.policy.snapshot_count || disk.wal_bytes >= disk.snapshot_bytes;
+        if self.is_snapshot_wanted || !is_due {
             return;
         }
-        let file_bytes = self.machine.snapshot().data.map_or(0, |data| data.len() as u64);
-        // A commit waits for the space of a small file.
-        self.is_snapshot_wanted = file_bytes < volumes.segment_bytes() / 16
-            || file_bytes <= volumes.space().db_free_bytes / 2;
+        let file_bytes = disk.volumes.plan_snapshot(&self.machine);
+        self.is_snapshot_wanted = disk.measure().fits_snapshot();
         if !self.is_snapshot_wanted {
-            *wal_bytes = 0;
+            env.snapshot_skipped(file_bytes);
+            (disk.wal_bytes, disk.skipped_at) = (0, last);
+        }
+    }
+
+    /// Returns the size of the next commit. The tombstones of a large deletion may not fit. A compaction drops them from the commit, which
+    /// waits for its end.
+    pub(super) fn commit_bytes(&mut self) -> u64 {
+        match self.is_compacting() {
+            true => self.machine.writer().pending_bytes(),
+            false => self.machine.writer().commit_bytes(),
         }
     }
 
@@ -92,12 +117,7 @@ impl<W> ApplyStage<W> {
             return false;
         }
         let space = self.check_space(env, output);
-        // The tombstones of a large deletion may not fit. A compaction drops them from the commit, which waits for its end.
-        let bytes = match self.is_compacting() {
-            true => self.machine.writer().pending_bytes(),
-            false => self.machine.writer().commit_bytes(),
-        };
-        let fits = space.fits_commit(bytes);
+        let fits = space.fits_commit(self.commit_bytes());
         if !fits {
             self.disk_space.volumes.release_next_segment(&space);
         }
@@ -110,7 +130,7 @@ impl<W> ApplyStage<W> {
 
     /// Measures, and raises this member's NOSPACE alarm if a volume is nearly full.
     fn check_space(&mut self, env: &mut impl Environment, output: &mut Output<W>) -> Space {
-        let space = self.disk_space.volumes.space();
+        let space = self.disk_space.measure();
         env.space_measured(&space);
         self.disk_space.unmeasured_bytes = 0;
         self.disk_space.snapshot_bytes = space.snapshot_bytes(self.policy.snapshot_bytes);

@@ -173,9 +173,14 @@ impl<W> ApplyStage<W> {
 
     /// Commits what is left. Only when the stage [has ended](ApplyStage::has_ended).
     ///
+    /// A commit without space is skipped: the WAL has its entries, and the attempt would fill the volume for good.
+    ///
     /// # Errors
     /// The database cannot be committed.
     pub fn last_commit(&mut self) -> Result<(), machine::Fatal> {
+        if !self.disk_space.measure().fits_commit(self.commit_bytes()) {
+            return Ok(self.backend.check_health()?);
+        }
         match self.machine.writer().take_commit() {
             Some(job) => job.run().map(drop)?,
             None => self.backend.check_health()?,

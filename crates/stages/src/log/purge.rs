@@ -84,6 +84,10 @@ impl Purger {
             self.db_bytes = self.db_bytes.max(space.db_bytes);
         }
         let is_short = space.wal_excess() > 0;
+        if space.is_short_for_snapshots() {
+            // Zero keeps all.
+            self.purge_snapshots(self.files.snapshots_max.min(1), env)?;
+        }
         if !self.is_wanted && space.has_next_segment && !is_short {
             return Ok(());
         }
@@ -104,7 +108,7 @@ impl Purger {
         }
         if is_time || is_short {
             (self.is_wanted, self.purged_at) = (false, now);
-            self.purge_snapshots(is_short, env)?;
+            self.purge_snapshots(self.files.snapshots_max, env)?;
         }
         // With a single segment, the WAL cannot wait for a purge, and may take from the reserve.
         let fits_beside_one = space.wal_free_bytes >= wal.preallocator().needed_bytes();
@@ -133,12 +137,10 @@ impl Purger {
 
     fn purge_snapshots(
         &mut self,
-        is_short: bool,
+        keep: usize,
         env: &mut impl Environment,
     ) -> Result<(), wal::Error> {
         let Some(index) = self.snapshot.take() else { return Ok(()) };
-        // Each file contains the whole v2 store. Zero keeps all.
-        let keep = self.files.snapshots_max.min(if is_short { 1 } else { usize::MAX });
         let names = wal::snap::purge(&self.files.snap_dir, keep, index)?;
         names.iter().for_each(|name| env.purged(name));
         Ok(())

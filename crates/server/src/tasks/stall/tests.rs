@@ -4,7 +4,7 @@ use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use proto::etcdserverpb::internal_raft_request::Request as Op;
-use proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest};
 use stages::stall::Stage;
 use tower_service::Service as _;
 
@@ -79,6 +79,28 @@ async fn commit_without_space_is_a_stall_and_fails_its_callers() {
     disk.set_free_bytes(None);
     stalls.wait_for(Option::is_none).await.unwrap();
     raft.commit().await.unwrap();
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shutdown_skips_a_commit_without_space_and_the_wal_restores_it() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+    let (member, _) = unconnected::start_on_disk(config(dir.path()), &disk).await;
+    let raft = &unconnected::server(&member).raft;
+    let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+    raft.propose(Op::Put(put).into()).await.unwrap();
+    disk.set_free_bytes(Some(0));
+    // After this refusal, no commit is running.
+    raft.commit().await.unwrap_err();
+    disk.set_rule(|step, name| match (step, name) {
+        (Step::Write, "db") => Err(std::io::ErrorKind::StorageFull.into()),
+        _ => Ok(()),
+    });
+    let delete = DeleteRangeRequest { key: "k".into(), ..DeleteRangeRequest::default() };
+    raft.propose(Op::DeleteRange(delete).into()).await.unwrap();
+    unconnected::shut_down(member).await.unwrap();
+    let (member, _) = unconnected::start(config(dir.path())).await;
+    assert_eq!(unconnected::server(&member).storage.store.current_revision(), 3);
     member.stop().await;
 }
 
