@@ -84,7 +84,7 @@ impl Volumes {
     /// Frees the space of the next WAL segment for the database, if the two seem to share a volume.
     pub(crate) fn release_next_segment(&self, space: &Space) {
         if space.has_next_segment
-            && space.wal_free_bytes.abs_diff(space.db_free_bytes) < space.segment_bytes / 16
+            && space.is_one_volume()
             && let Err(error) = self.wal.release()
         {
             tracing::warn!(%error, "failed to remove the reserved WAL segment");
@@ -122,6 +122,16 @@ impl Space {
     pub fn reserve_bytes(&self) -> u64 {
         let usable_bytes = self.db_free_bytes.saturating_add(self.db_bytes);
         (usable_bytes / 4).clamp(self.segment_bytes / 4, self.segment_bytes / 2 * 3)
+    }
+
+    /// Returns whether the WAL and the database seem to share a volume.
+    fn is_one_volume(&self) -> bool {
+        self.wal_free_bytes.abs_diff(self.db_free_bytes) < self.segment_bytes / 16
+    }
+
+    /// Returns the free space that the WAL must leave on its volume.
+    fn wal_reserve_bytes(&self) -> u64 {
+        self.reserve_bytes() + if self.is_one_volume() { self.snapshot_file_bytes } else { 0 }
     }
 
     /// Returns whether writes must stop, with `uncommitted_bytes` still on their way to the database.
@@ -179,15 +189,14 @@ impl Space {
 
     /// Returns the number of segments that the WAL should give up, whoever needs them.
     pub(crate) fn wal_excess(&self) -> usize {
-        let wanted_bytes =
-            self.reserve_bytes() + self.snapshot_file_bytes + MARGIN_SEGMENTS * self.segment_bytes;
+        let wanted_bytes = self.wal_reserve_bytes() + MARGIN_SEGMENTS * self.segment_bytes;
         let missing_bytes = wanted_bytes.saturating_sub(self.wal_free_bytes);
         usize::try_from(missing_bytes.div_ceil(self.segment_bytes)).unwrap_or(usize::MAX)
     }
 
     /// Returns whether the next segment fits beside the reserve.
     pub(crate) fn fits_segment(&self) -> bool {
-        self.wal_free_bytes >= self.reserve_bytes() + self.snapshot_file_bytes + self.segment_bytes
+        self.wal_free_bytes >= self.wal_reserve_bytes() + self.segment_bytes
     }
 
     /// Returns the size of the entries after which a raft snapshot is due, if `usual_bytes` is that with enough space.
@@ -241,6 +250,7 @@ mod tests {
         assert!(!space(196).is_full(0) && space(195).is_full(0));
         assert!(space(110).fits_snapshot() && !space(100).fits_snapshot());
         assert!(Space { wal_free_bytes: u64::MAX, ..space(250) }.is_short_for_snapshots());
+        assert_eq!(Space { wal_free_bytes: 300 * MB, ..space(5_000) }.wal_excess(), 0);
     }
 
     #[test]

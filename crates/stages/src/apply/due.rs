@@ -179,6 +179,9 @@ impl<W> ApplyStage<W> {
     /// The database cannot be committed.
     pub fn last_commit(&mut self) -> Result<(), machine::Fatal> {
         if !self.disk_space.measure().fits_commit(self.commit_bytes()) {
+            tracing::warn!(
+                "no space for the last commit of the database; the next start restores its writes from the WAL, so do not copy the database file alone"
+            );
             return Ok(self.backend.check_health()?);
         }
         match self.machine.writer().take_commit() {
