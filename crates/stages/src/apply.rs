@@ -199,7 +199,7 @@ impl<W> ApplyStage<W> {
         (last_snapshot, wal_bytes): (u64, u64),
         compaction: Option<mvcc::Compaction>,
     ) -> Self {
-        volumes.plan_snapshot(&machine);
+        volumes.plan_snapshot(disk_space::file_bytes(&machine.snapshot()));
         Self {
             backend: machine.writer().reader(),
             machine,

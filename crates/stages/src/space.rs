@@ -45,12 +45,11 @@ impl Volumes {
         Self { db_dir, wal: wal.preallocator(), backend, snapshot_file_bytes: Arc::default() }
     }
 
-    /// Sets space aside for a raft snapshot of this state, and returns its size.
-    pub(crate) fn plan_snapshot(&self, machine: &machine::Machine) -> u64 {
-        let bytes = machine.snapshot().data.map_or(0, |data| data.len() as u64);
+    /// Sets space aside for a raft snapshot of this size.
+    pub(crate) fn plan_snapshot(&self, bytes: usize) {
+        let bytes = bytes as u64;
         let is_large = bytes >= (self.segment_bytes() / 16).max(LARGE_SNAPSHOT_BYTES_MIN);
         self.snapshot_file_bytes.store(if is_large { bytes } else { 0 }, Ordering::Relaxed);
-        bytes
     }
 
     /// Returns the size of a WAL segment.
@@ -103,7 +102,7 @@ pub struct Space {
     /// Whether the WAL has reserved its next segment.
     pub(crate) has_next_segment: bool,
     /// Size of the next raft snapshot; zero if the margin of a commit covers it.
-    snapshot_file_bytes: u64,
+    pub snapshot_file_bytes: u64,
     /// Size of the database.
     pub db_bytes: u64,
     /// Its free pages.

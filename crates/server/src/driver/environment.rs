@@ -335,6 +335,7 @@ impl Environment for MemberEnvironment {
             database_volume_free = gotext::format_bytes(space.db_free_bytes),
             wal_volume_free = gotext::format_bytes(space.wal_free_bytes),
             reserve = gotext::format_bytes(space.reserve_bytes()),
+            reserve_for_v2_snapshot = gotext::format_bytes(space.snapshot_file_bytes),
             current_db_size = gotext::format_bytes(space.db_bytes),
             "the volume is nearly full; raising the NOSPACE alarm. Free disk space, or delete keys and compact; then run `etcdctl alarm disarm`"
         );

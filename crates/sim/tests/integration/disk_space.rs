@@ -142,6 +142,22 @@ fn snapshots_of_a_large_v2_store_do_not_fill_the_volume() {
 }
 
 #[test]
+fn reserve_for_the_v2_store_shrinks_with_it() {
+    let disk = SimDisk::new();
+    let mut member = start(&disk, &Settings { snapshot_bytes: 400_000, ..settings() });
+    let set = |member: &mut Solo, bytes| {
+        let (method, path, val) = ("PUT".into(), "/1/k".into(), "x".repeat(bytes));
+        let request = proto::etcdserverpb::Request { method, path, val, ..Default::default() };
+        assert!(run(member, Request::V2(Box::new(request))));
+    };
+    set(&mut member, 400_000);
+    // The store keeps its last 1000 events.
+    (0..1010).for_each(|_| set(&mut member, 1));
+    disk.set_capacity(Some(disk.used_bytes() + 500_000));
+    assert!((0..5).all(|_| put(&mut member)));
+}
+
+#[test]
 fn member_outlives_a_volume_that_another_process_has_filled() {
     let disk = SimDisk::new();
     let mut member = start(&disk, &settings());

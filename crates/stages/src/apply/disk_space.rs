@@ -16,6 +16,9 @@ const RECORD_BYTES: u64 = 64;
 /// Measurements for each WAL segment's worth of entries.
 const CHECKS_PER_SEGMENT: u64 = 16;
 
+/// Bytes that a byte of a v2 request may add to a raft snapshot: it is escaped for JSON, and stored as a value and in an event.
+const SNAPSHOT_GROWTH_MAX: u64 = 12;
+
 /// Time after which a commit that has found no room is tried again.
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -50,13 +53,20 @@ impl DiskSpace {
         self.volumes.space()
     }
 
+    /// Measures with the present size of a raft snapshot. That encodes the v2 store, which may take long.
+    fn measure_with_snapshot(&self, machine: &machine::Machine) -> Space {
+        self.volumes.plan_snapshot(file_bytes(&machine.snapshot()));
+        self.measure()
+    }
+
     pub(super) fn count_entry(&mut self, data_bytes: usize) {
         let bytes = RECORD_BYTES + data_bytes as u64;
         self.wal_bytes += bytes;
         self.unmeasured_bytes = self.unmeasured_bytes.saturating_add(bytes);
     }
 
-    pub(super) fn snapshot_taken(&mut self) {
+    pub(super) fn snapshot_taken(&mut self, file_bytes: usize) {
+        self.volumes.plan_snapshot(file_bytes);
         self.wal_bytes = 0;
     }
 
@@ -64,6 +74,11 @@ impl DiskSpace {
     pub(super) fn retry_at(&self) -> Option<Duration> {
         self.retry_at
     }
+}
+
+/// Returns the approximate size of a raft snapshot's file.
+pub(super) fn file_bytes(snapshot: &proto::raftpb::Snapshot) -> usize {
+    snapshot.data.as_ref().map_or(0, bytes::Bytes::len)
 }
 
 impl<W> ApplyStage<W> {
@@ -78,10 +93,13 @@ impl<W> ApplyStage<W> {
         if self.is_snapshot_wanted || !is_due {
             return;
         }
-        let file_bytes = disk.volumes.plan_snapshot(&self.machine);
-        self.is_snapshot_wanted = disk.measure().fits_snapshot();
+        let mut space = disk.measure();
+        if space.db_free_bytes / SNAPSHOT_GROWTH_MAX < space.snapshot_file_bytes + disk.wal_bytes {
+            space = disk.measure_with_snapshot(&self.machine);
+        }
+        self.is_snapshot_wanted = space.fits_snapshot();
         if !self.is_snapshot_wanted {
-            env.snapshot_skipped(file_bytes);
+            env.snapshot_skipped(space.snapshot_file_bytes);
             (disk.wal_bytes, disk.skipped_at) = (0, last);
         }
     }
@@ -130,19 +148,28 @@ impl<W> ApplyStage<W> {
 
     /// Measures, and raises this member's NOSPACE alarm if a volume is nearly full.
     fn check_space(&mut self, env: &mut impl Environment, output: &mut Output<W>) -> Space {
-        let space = self.disk_space.measure();
+        let mut space = self.disk_space.measure();
         env.space_measured(&space);
         self.disk_space.unmeasured_bytes = 0;
         self.disk_space.snapshot_bytes = space.snapshot_bytes(self.policy.snapshot_bytes);
-        if space.is_full(self.machine.writer().uncommitted_bytes()) && self.over_quota.is_none() {
-            let (member_id, alarm) = (self.machine.member_id(), AlarmType::Nospace.into());
-            let is_member = self.machine.membership().member(member_id).is_some();
-            let raised = self.machine.alarms().list(alarm);
-            if is_member && !raised.iter().any(|raised| raised.member_id == member_id) {
-                env.volume_full(&space);
-                let action = AlarmAction::Activate.into();
-                self.raise_alarm(AlarmRequest { action, member_id, alarm }, None, env, output);
-            }
+        let uncommitted_bytes = self.machine.writer().uncommitted_bytes();
+        if !space.is_full(uncommitted_bytes) || self.over_quota.is_some() {
+            return space;
+        }
+        let (member_id, alarm) = (self.machine.member_id(), AlarmType::Nospace.into());
+        let is_member = self.machine.membership().member(member_id).is_some();
+        let raised = self.machine.alarms().list(alarm);
+        if !is_member || raised.iter().any(|raised| raised.member_id == member_id) {
+            return space;
+        }
+        // The v2 store may have shrunk since the last snapshot.
+        if space.snapshot_file_bytes > 0 {
+            space = self.disk_space.measure_with_snapshot(&self.machine);
+        }
+        if space.is_full(uncommitted_bytes) {
+            env.volume_full(&space);
+            let action = AlarmAction::Activate.into();
+            self.raise_alarm(AlarmRequest { action, member_id, alarm }, None, env, output);
         }
         space
     }

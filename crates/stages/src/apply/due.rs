@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use machine::StorageMigration;
 
+use super::disk_space::file_bytes;
 use super::{ApplyStage, Output};
 use crate::commit::{AfterCommit, Job};
 use crate::defrag::Cancellation;
@@ -159,7 +160,7 @@ impl<W> ApplyStage<W> {
         {
             env.snapshot_begins(state.metadata.index, self.last_snapshot);
             self.last_snapshot = state.metadata.index;
-            self.disk_space.snapshot_taken();
+            self.disk_space.snapshot_taken(file_bytes(state));
             then.push(AfterCommit::SaveSnapshot(state.clone()));
         }
         then.append(&mut self.after_commit);

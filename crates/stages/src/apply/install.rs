@@ -30,7 +30,7 @@ impl<W> ApplyStage<W> {
         self.pending_since = None;
         self.last_snapshot = index.0;
         self.saved_snapshot = index.0;
-        self.disk_space.snapshot_taken();
+        self.disk_space.snapshot_taken(snapshot.data.len());
         self.is_migration_due = true;
         self.is_snapshot_wanted = false;
         self.is_commit_wanted = true;
