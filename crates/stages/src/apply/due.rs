@@ -134,11 +134,17 @@ impl<W> ApplyStage<W> {
             || self.defrag.waits_for_commit()
             || !self.after_commit.is_empty()
             || !self.receivers.is_empty();
-        if let Some(step) = self.defrag.take_step(self.machine.writer(), is_due || is_wanted, now) {
-            output.jobs.push(Job::Defragment(Box::new(step)));
-        } else if (is_due || is_wanted) && self.has_space_for_commit(env, output) {
-            output.jobs.extend(self.commit(env)?);
+        let is_due = is_due || is_wanted || self.disk_space.retry_at().is_some();
+        let mut step = self.defrag.take_step(self.machine.writer(), is_due, now);
+        if step.is_none() && is_due {
+            if self.has_space_for_commit(env, output) {
+                output.jobs.extend(self.commit(env)?);
+            } else {
+                // The commit loses its turn. The end of a defragmentation frees space, whether it succeeds or fails.
+                step = self.defrag.take_step(self.machine.writer(), false, now);
+            }
         }
+        output.jobs.extend(step.map(|step| Job::Defragment(Box::new(step))));
         Ok(())
     }
 
