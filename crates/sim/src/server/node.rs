@@ -278,9 +278,15 @@ impl Node {
             watch: watching::stage(&reader, env),
             preallocator,
             reader,
-            backend: member.backend,
+            backend: member.backend.clone(),
             snap: dirs.snap,
-            seen: Seen { durable, committed: held, held, ..Seen::default() },
+            seen: Seen {
+                durable,
+                committed: held,
+                held,
+                backend: Some(member.backend),
+                ..Seen::default()
+            },
             has_bad_disk: false,
             status: Status::default(),
             flags,

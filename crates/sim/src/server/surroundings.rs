@@ -34,8 +34,10 @@ pub(super) struct Seen {
     pub(super) durable: Durable,
     /// Index of the last entry in the committed database.
     pub(super) committed: u64,
-    /// Index of the last entry in the database when the member started.
+    /// Index of the last entry in the database when the member started, or last installed one.
     pub(super) held: u64,
+    /// The member's database.
+    pub(super) backend: Option<backend::Reader>,
     /// Number of durable writes to the log.
     pub(super) durable_writes: u64,
     /// Number of bytes that are applied but not committed.
@@ -233,6 +235,11 @@ impl Environment for Surroundings<'_> {
     fn installed(&mut self, machine: &Machine) {
         if let Some(kept) = self.seen.kept_leases.take() {
             *lock(&machine.lessor()) = kept;
+        }
+        // A leader that still replays its log after a restart sends a database that is ahead of the snapshot.
+        if let Some(reader) = &self.seen.backend {
+            let held = backend::schema::meta::consistent_index(&reader.view());
+            self.seen.held = self.seen.held.max(held.expect("the database was just read"));
         }
         self.check_state(machine);
     }
