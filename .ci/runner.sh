@@ -46,7 +46,7 @@ run_schedule() {
 }
 
 # Runs the selected steps of a stage, and waits for all lanes even if one fails. The output of a background lane is printed when the
-# lanes before it have ended.
+# lanes before it have ended. After a failure, lanes that pass print only their times, so that the error stays at the end of the output.
 run_stage() {
     local lane step steps index status all_lanes lanes=() pids=()
     IFS='|' read -ra all_lanes <<<"${1//$'\n'/ }"
@@ -68,8 +68,14 @@ run_stage() {
     status=$?
     set -e
     for ((index = 1; index < ${#lanes[@]}; index++)); do
-        wait "${pids[index]}" || status=1
-        cat "$scratch/lane-$index.log"
+        if ! wait "${pids[index]}"; then
+            status=1
+            cat "$scratch/lane-$index.log"
+        elif [ "$status" = 0 ]; then
+            cat "$scratch/lane-$index.log"
+        else
+            grep -aE '^-- [a-z0-9-]+: [0-9]+ s$' "$scratch/lane-$index.log"
+        fi
     done
     [ "$status" = 0 ] || fail "step $(paste -sd ' ' "$scratch/failed")"
 }
