@@ -23,6 +23,9 @@ use crate::random::Random;
 /// leader restarts all leases and adds an election timeout), and a reserve for a busy machine.
 const LEASES_GONE_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// Time within which a healthy cluster gets an alarm that a member has decided on. The member proposes it twice a second.
+const ALARM_DELAY_MAX: Duration = Duration::from_secs(1);
+
 /// A cluster, its clients, and the checker of its history.
 #[derive(Debug)]
 pub struct Trial {
@@ -103,6 +106,31 @@ impl Trial {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         Ok(())
+    }
+
+    /// Waits until the cluster has acknowledged `count` more puts. Unlike [`Self::wait_operations`], this fails under an alarm.
+    pub async fn wait_puts(&self, count: usize) -> Result<()> {
+        let load = self.load.as_ref().context("no clients")?;
+        let target = load.acknowledged_puts() + count;
+        let deadline = Instant::now() + HEALTHY_TIMEOUT;
+        while load.acknowledged_puts() < target {
+            ensure!(Instant::now() < deadline, "the cluster acknowledges no puts");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    }
+
+    /// Clears NOSPACE alarms until none has been raised for a while.
+    pub async fn disarm_until_quiet(&self) -> Result<()> {
+        let deadline = Instant::now() + HEALTHY_TIMEOUT;
+        self.cluster.disarm().await?;
+        loop {
+            tokio::time::sleep(ALARM_DELAY_MAX).await;
+            if self.cluster.disarm().await? == 0 {
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "the NOSPACE alarm keeps returning");
+        }
     }
 
     /// Adds clients that only read and watch, and only at this node.

@@ -189,6 +189,17 @@ impl Workload {
         lock(&self.shared.recorded).history.operations.len()
     }
 
+    /// Number of puts that were acknowledged so far.
+    pub fn acknowledged_puts(&self) -> usize {
+        let counts = |operation: &&Operation| {
+            matches!(
+                (&operation.action, &operation.outcome),
+                (Action::Put { .. }, Outcome::Done { .. })
+            )
+        };
+        lock(&self.shared.recorded).history.operations.iter().filter(counts).count()
+    }
+
     /// Ends the operations. Watches continue, and leases exist until they expire.
     pub async fn quiet(&mut self) -> Result<()> {
         self.phase.send_replace(Phase::Quiet);

@@ -131,7 +131,10 @@ pub(super) async fn run(trial: &mut Trial, fault: Fault) -> Result<CycleReport> 
         proxy.heal();
     }
     trial.cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
-    trial.wait_operations(200).await?;
+    if fault == Fault::FillDisk {
+        trial.disarm_until_quiet().await?;
+    }
+    trial.wait_puts(50).await?;
     trial.finish().await?;
     Ok(seen)
 }

@@ -51,7 +51,7 @@ pub enum Fault {
     Delay,
     /// A member's disk hangs: writes and syncs wait until the fault is repaired.
     HangDisk,
-    /// A member's disk is full. If the member exits, it is restarted when there is space again.
+    /// A member's disk is full. When there is space again, the member is restarted if it has exited, and its alarm is cleared.
     FillDisk,
     /// A sync fails with an input/output error. The member must exit, because it cannot know what has been written.
     FailSync,

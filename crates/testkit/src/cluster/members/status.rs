@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use tokio::task::JoinSet;
 
 use super::{Cluster, HEALTHY_TIMEOUT, LOG_TIMEOUT, POLL, QUESTION_TIMEOUT};
-use crate::api::Request;
+use crate::api::{Request, Response};
 
 /// Interval between writes to a cluster that has lost its leader.
 const PROBE_EVERY: Duration = Duration::from_millis(10);
@@ -183,6 +184,25 @@ impl Cluster {
             }
         }
         bail!("no write accepted in {timeout:?}")
+    }
+
+    /// Clears all NOSPACE alarms, and returns their number.
+    pub async fn disarm(&self) -> Result<usize> {
+        let send = |action: AlarmAction, member_id| {
+            let alarm = pb::AlarmType::Nospace.into();
+            let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
+            self.ask_until(
+                "disarm",
+                move |api| async move { api.call(Request::Alarm(request)).await },
+            )
+        };
+        let Response::Alarm(listed) = send(AlarmAction::Get, 0).await? else {
+            bail!("unexpected response to an alarm request");
+        };
+        for alarm in &listed.alarms {
+            send(AlarmAction::Deactivate, alarm.member_id).await?;
+        }
+        Ok(listed.alarms.len())
     }
 
     /// The newest revision, by a linearizable read.
