@@ -93,6 +93,12 @@ const LAYERS: &[Layer] = &[
     },
     // The documents and checks for operators, which the server and etcdctl share. It uses `machine` for the table of versions.
     Layer { name: "diagnosis", uses: &["machine", "gotext"], kind: Kind::Pure },
+    // The decisions of the automatic features, for the server, etcdctl and the simulator.
+    Layer {
+        name: "automation",
+        uses: &["address", "archive", "backend", "machine", "proto"],
+        kind: Kind::Pure,
+    },
     // Counters, gauges and histograms, without names or an output format.
     Layer { name: "metrics", uses: &[], kind: Kind::Pure },
     // The common part of the server and the proxy: accepting connections.
@@ -122,6 +128,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "server",
         uses: &[
+            "automation",
             "diagnosis",
             "archive",
             "archive-store",
@@ -203,6 +210,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcdctl",
         uses: &[
+            "automation",
             "diagnosis",
             "archive",
             "archive-store",
@@ -244,6 +252,9 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "sim",
         uses: &[
+            "address",
+            "diagnosis",
+            "automation",
             "archive",
             "bootstrap",
             "stages",

@@ -9,7 +9,7 @@ use crate::pending::{Maps, PendingWrites, Watermark};
 use crate::schema::{Bucket, RowKey, meta};
 use crate::shared::Shared;
 use crate::writer::Consistent;
-use crate::{DB_FILE, Error};
+use crate::{DB_FILE, Digest, Error};
 
 /// The `key` bucket only grows at its end, so pages are filled completely at a split: nothing is inserted into them
 /// later. Upstream fills them to 0.9, which costs a seventh more bytes for the same rows. Readers accept any fill.
@@ -68,10 +68,10 @@ impl CommitJob {
     /// Like [`CommitJob::run`], but also measures its steps with the given clock, which may start at any value.
     pub fn run_timed(mut self, now: &dyn Fn() -> Duration) -> Result<CommitStats, Error> {
         let db = self.shared.lock().db.clone();
-        let result = self.write(&db, now);
+        let result = self.digest_change().and_then(|change| Ok((self.write(&db, now)?, change)));
         self.has_ended = true;
         match result {
-            Ok(stats) => {
+            Ok((stats, digest_change)) => {
                 let tree = db.read();
                 let has_deleted_rows = !self.pending.read().row_deletes.is_empty();
                 let mut state = self.shared.lock();
@@ -79,9 +79,13 @@ impl CommitJob {
                     state.row_history = Arc::default();
                 }
                 let old = std::mem::replace(&mut state.tree, tree);
+                if let Some(digest) = &mut state.digest {
+                    digest.sum = digest.sum.plus(digest_change);
+                }
                 let written = state.committing.take();
                 state.is_busy = false;
                 drop(state);
+                self.shared.record_digest();
                 // Freeing the buffer and the old tree's pages takes a while, so do it after releasing the lock.
                 drop((old, written));
                 Ok(stats)
@@ -91,6 +95,24 @@ impl CommitJob {
                 Err(error)
             }
         }
+    }
+
+    /// Returns the amount that this commit adds to the digest.
+    fn digest_change(&self) -> Result<Digest, Error> {
+        let mut change = Digest::default();
+        if self.shared.lock().digest.is_none() {
+            return Ok(change);
+        }
+        let (before, maps) = (self.shared.view().committed(), self.pending.read());
+        let mut old_rows = before.row_reader()?;
+        for (key, value) in self.rows(&maps) {
+            if let Some(value) = value {
+                change = change.plus(Digest::of_row(key.encode().as_ref(), value));
+            } else if let Some(deleted) = old_rows.row(key)? {
+                change = change.minus(Digest::of_row(key.encode().as_ref(), &deleted));
+            }
+        }
+        Ok(change)
     }
 
     fn write(&self, db: &bolt::Db, now: &dyn Fn() -> Duration) -> Result<CommitStats, Error> {
@@ -108,7 +130,9 @@ impl CommitJob {
                         let mut target =
                             tx.bucket(bucket.name().as_bytes())?.ok_or_else(missing)?;
                         target.set_fill_percent(APPEND_FILL_PERCENT);
-                        target.apply_sorted(self.rows(&maps))?;
+                        target.apply_sorted(
+                            self.rows(&maps).map(|(key, value)| (key.encode(), value)),
+                        )?;
                     }
                 }
                 Bucket::Meta => {
@@ -169,10 +193,7 @@ impl CommitJob {
 
     /// Returns the `key` bucket's operations in order: deletions of older rows, then the new rows. A row that was both
     /// put and deleted in this buffer is left out.
-    fn rows<'a>(
-        &'a self,
-        maps: &'a Maps,
-    ) -> impl Iterator<Item = (impl AsRef<[u8]>, Option<&'a Bytes>)> {
+    fn rows<'a>(&'a self, maps: &'a Maps) -> impl Iterator<Item = (RowKey, Option<&'a Bytes>)> {
         let log = &self.pending.rows;
         let first = (self.watermark.rows > 0).then(|| log.get(0).key);
         let is_older = move |key: &RowKey| first.is_none_or(|first| *key < first);
@@ -187,7 +208,7 @@ impl CommitJob {
             .map(|index| log.get(index))
             .filter(move |row| !(has_deletes && maps.row_deletes.contains_key(&row.key)))
             .map(|row| (row.key, Some(&row.value)));
-        deletions.chain(puts).map(|(key, value)| (key.encode(), value))
+        deletions.chain(puts)
     }
 }
 

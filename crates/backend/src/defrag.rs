@@ -178,6 +178,7 @@ impl DefragJob {
         let old_tree = std::mem::replace(&mut state.tree, fresh);
         let old_db = std::mem::replace(&mut state.db, copy.db.clone());
         drop(state);
+        self.shared.record_digest();
         drop(old_tree);
         Ok((stats, old_db.retire()))
     }

@@ -1,9 +1,10 @@
-//! Errors of the backend. All of them stop the member, except a defragmentation that failed before the file swap.
+//! Errors of the backend. All of them stop the member, except those of a check or a copy, and a defragmentation that failed before
+//! the file swap.
 
 use std::io;
 
-use crate::Place;
 use crate::schema::Bucket;
+use crate::{Digest, Place};
 
 /// An error of the backend.
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +67,21 @@ pub enum Error {
         consistent_index: u64,
         /// The index of the raft snapshot.
         snapshot_index: u64,
+    },
+    /// The rows of the `key` bucket are not those that were written.
+    #[error(
+        "the database is damaged: its keys and values do not match their digest. Use another member, and run `etcdctl doctor`. To \
+         accept the data as it is, or if you have replaced the file, delete member/digest and any member/QUARANTINED in the data \
+         directory, and restart the member"
+    )]
+    DigestMismatch,
+    /// A copy of a database has other rows than its source.
+    #[error("the copy of the database is damaged: its digest is {found} instead of {expected}")]
+    CopyDamaged {
+        /// The digest of the source.
+        expected: Digest,
+        /// The digest of the copy.
+        found: Digest,
     },
     /// The database cannot be replaced while a commit or a defragmentation runs.
     #[error("a commit or a defragmentation is running")]

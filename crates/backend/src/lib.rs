@@ -48,6 +48,7 @@
 
 mod commit;
 mod defrag;
+mod digest;
 mod download;
 mod error;
 mod hash;
@@ -66,6 +67,7 @@ pub use bolt::RetiredFile;
 pub use bolt::Scrub;
 pub use commit::{CommitJob, CommitStats};
 pub use defrag::{DISK_RESERVE_BYTES, DefragJob, DefragStats, Rewrite};
+pub use digest::{DIGEST_FILE, Digest, DigestCheck, Integrity, Provenance, records_damage};
 pub use download::{Download, Downloaded};
 pub use error::Error;
 pub use hash::HashRule;

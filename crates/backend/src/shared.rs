@@ -1,9 +1,10 @@
 //! State shared by the writer, the readers and the running job: the tree and the buffers that make up the current content.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use vfs::Dir;
 
+use crate::digest::{RecordFile, RunningDigest};
 use crate::pending::PendingWrites;
 use crate::{Error, Options, View};
 
@@ -14,6 +15,8 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     /// Held only while a few pointers are copied. The only locks taken under it are those of a buffer's maps.
     state: Mutex<State>,
+    /// Locked before `state`, so that records are written in order.
+    pub(crate) digest_file: OnceLock<Mutex<RecordFile>>,
 }
 
 /// The current content: the rows of `tree`, changed by `committing`, then by `current`.
@@ -22,6 +25,8 @@ pub(crate) struct State {
     pub(crate) db: bolt::Db,
     /// The last committed tree.
     pub(crate) tree: bolt::ReadTx,
+    /// The digest of that tree, if it is kept.
+    pub(crate) digest: Option<RunningDigest>,
     /// The buffer that a running commit writes. It no longer changes.
     pub(crate) committing: Option<Arc<PendingWrites>>,
     /// The buffer that receives new writes.
@@ -48,13 +53,14 @@ impl Shared {
         let state = State {
             db,
             tree,
+            digest: None,
             committing: None,
             current,
             is_busy: false,
             row_history: Arc::default(),
             poison: None,
         };
-        Self { dir, options, state: Mutex::new(state) }
+        Self { dir, options, state: Mutex::new(state), digest_file: OnceLock::new() }
     }
 
     /// Locks the state. It is consistent after every critical section, so a poisoned mutex is safe to use.

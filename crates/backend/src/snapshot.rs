@@ -1,6 +1,6 @@
 //! Streams the committed tree as a database file.
 
-use crate::Error;
+use crate::{Digest, DigestCheck, Error};
 
 /// The database as sent by `Maintenance.Snapshot` and with a raft snapshot: two metas, then the pages of one committed state.
 ///
@@ -9,11 +9,23 @@ use crate::Error;
 #[derive(Debug)]
 pub struct Snapshot {
     stream: bolt::CopyStream,
+    check: Option<DigestCheck>,
 }
 
 impl Snapshot {
     pub(crate) fn new(tree: &bolt::ReadTx) -> Self {
-        Self { stream: tree.copy() }
+        Self { stream: tree.copy(), check: None }
+    }
+
+    pub(crate) fn with_check(self, check: DigestCheck) -> Self {
+        Self { check: Some(check), ..self }
+    }
+
+    /// Checks the rows against their digest, if the snapshot is from a [`DigestCheck`]. Returns that digest, for the receiver of the copy.
+    /// Reads the whole database.
+    pub fn verify(&self) -> Result<Option<Digest>, Error> {
+        let Some(check) = &self.check else { return Ok(None) };
+        check.run_unless_damaged().map(|()| check.expected())
     }
 
     /// Length of the whole stream.

@@ -309,6 +309,10 @@ impl View {
         Ok(scrub.step(&self.tree, bytes)?)
     }
 
+    pub(crate) fn tx_id(&self) -> u64 {
+        self.tree.tx_id()
+    }
+
     /// The buffers, newest first.
     pub(crate) fn layers(&self) -> impl DoubleEndedIterator<Item = &Layer> {
         std::iter::once(&self.current).chain(&self.committing)

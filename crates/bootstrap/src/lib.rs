@@ -43,6 +43,7 @@ mod migrate;
 mod prepared;
 pub mod quorum_loss;
 mod recovery;
+mod repair;
 mod replay;
 mod restore;
 mod same_cluster;
@@ -75,6 +76,7 @@ pub use backup::{BackupOptions, backup};
 pub use error::Error;
 pub use migrate::{MigrateError, Migration, migrate};
 pub use prepared::Prepared;
+pub use repair::DamagedMember;
 pub use replay::{Replay, ReplayError};
 pub use restore::{
     RestoreError, RestoreOptions, Restored, restore, restore_in_place, restore_stream,

@@ -52,6 +52,8 @@ pub struct Facts {
     pub alarms: Option<Vec<(String, String)>>,
     /// The checks of scrubbing that have found damage.
     pub damage: Vec<String>,
+    /// Whether it has asked the leader for a new database.
+    pub wants_repair: bool,
     /// The operation that waits for a stalled disk.
     pub stalled: Option<String>,
     /// Durations of WAL syncs.

@@ -56,6 +56,13 @@ impl<'a> Question<'a> {
         Self { method, path, headers: HeaderMap::new(), body: Bytes::new() }
     }
 
+    /// Adds a header.
+    #[must_use]
+    pub fn with_header(mut self, name: http::HeaderName, value: HeaderValue) -> Self {
+        self.headers.insert(name, value);
+        self
+    }
+
     /// Creates a GET request for a path.
     #[must_use]
     pub fn get(path: &'a str) -> Self {

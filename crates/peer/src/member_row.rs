@@ -34,6 +34,12 @@ impl From<&machine::Member> for MemberRow {
     }
 }
 
+impl From<MemberRow> for machine::Member {
+    fn from(MemberRow { id, peer_urls, is_learner, name, client_urls }: MemberRow) -> Self {
+        Self { id, peer_urls, is_learner, name, client_urls }
+    }
+}
+
 impl From<Member> for MemberRow {
     fn from(member: Member) -> Self {
         Self {

@@ -266,7 +266,7 @@ async fn snapshot(transport: &Transport, request: Request) -> Response {
 async fn snapshot_checked(transport: &Transport, request: Request) -> Result<Response, Refusal> {
     transport.check_caller(request.headers())?;
     transport.note_caller(request.headers());
-    let received = snapshot_receive::receive(&transport.shared, request.into_body()).await;
+    let received = snapshot_receive::receive(&transport.shared, request).await;
     received.map_err(|error| {
         // The log messages are etcd's.
         match error {

@@ -15,13 +15,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use backend::Download;
+use backend::{Digest, Download};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use raft::{LogIndex, Message};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::codec::{SnapshotHead, decode_snapshot_head};
+use super::headers::DIGEST;
 use super::{Delivery, Shared};
 
 /// Limit on incoming snapshots. A leader sends one at a time, so there are more only while the leader changes.
@@ -70,8 +71,12 @@ impl Default for Receiving {
 /// Receives a posted snapshot and passes it to raft.
 pub(crate) async fn receive(
     shared: &Arc<Shared>,
-    body: axum::body::Body,
+    request: axum::extract::Request,
 ) -> Result<(), ReceiveError> {
+    let parse = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).parse();
+    let digest = request.headers().get(DIGEST).map(parse).transpose();
+    let digest = digest.map_err(|error| save(format_args!("header {DIGEST}: {error}")))?;
+    let body = request.into_body();
     let Ok(_permit) = shared.receiving.permits.try_acquire() else {
         return Err(ReceiveError::Save("too many snapshots are being received".to_owned()));
     };
@@ -104,7 +109,7 @@ pub(crate) async fn receive(
     let writer = Arc::clone(shared);
     tokio::task::spawn_blocking(move || {
         // The receiver is gone if the connection broke.
-        let _ = reply.send(store(&writer, message, index, arriving));
+        let _ = reply.send(store(&writer, message, index, digest, arriving));
     });
     let mut failed = None;
     loop {
@@ -180,12 +185,13 @@ fn store(
     shared: &Shared,
     message: Message,
     index: LogIndex,
+    digest: Option<Digest>,
     arriving: mpsc::Receiver<Arrived>,
 ) -> Result<u64, ReceiveError> {
     // Relaxed, because the numbers only have to differ.
     let number = shared.receiving.count.fetch_add(1, Ordering::Relaxed);
     let mut download = Download::create(&shared.options.snap_dir, index.0, number).map_err(save)?;
-    if let Err(error) = write_and_check(shared, &mut download, arriving) {
+    if let Err(error) = write_and_check(shared, &mut download, digest, arriving) {
         download.discard();
         return Err(error);
     }
@@ -205,6 +211,7 @@ fn store(
 fn write_and_check(
     shared: &Shared,
     download: &mut Download,
+    digest: Option<Digest>,
     mut arriving: mpsc::Receiver<Arrived>,
 ) -> Result<(), ReceiveError> {
     loop {
@@ -218,7 +225,9 @@ fn write_and_check(
     download.sync().map_err(save)?;
     shared.options.metrics.snap_db_fsync.observe(start.elapsed());
     // Takes a few seconds per gigabyte; the sender waits for minutes.
-    machine::check_rows(&download.check().map_err(save)?).map_err(save)
+    let view = download.check().map_err(save)?;
+    machine::check_rows(&view).map_err(save)?;
+    digest.map_or(Ok(()), |digest| digest.check_copy(&view)).map_err(save)
 }
 
 fn save(error: impl std::fmt::Display) -> ReceiveError {

@@ -1,6 +1,7 @@
 //! Sends snapshots: the message and then the database, as a single POST body.
 //!
-//! A blocking thread reads the database, a few blocks ahead of the socket.
+//! A blocking thread reads the database, a few blocks ahead of the socket. The database is checked against its digest first, because a
+//! receiver that runs etcd cannot check it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::{self, CallError};
 use super::codec::encode_sized;
+use super::headers::DIGEST;
 use super::log_format::Transfer;
 use super::pipeline::{PostError, check};
 use super::status::Status;
@@ -36,6 +38,8 @@ const STALL_LIMIT: Duration = Duration::from_secs(30);
 const ANSWER_LIMIT: Duration = Duration::from_secs(300);
 /// Time to read the body of the response, which is short.
 const ANSWER_BODY_LIMIT: Duration = Duration::from_secs(5);
+/// Time before raft may try again to send a database that is damaged.
+const DAMAGED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Reports the result to the host exactly once, even if the task is aborted.
 #[derive(Debug)]
@@ -89,7 +93,15 @@ impl Sending {
         let figures = &status.figures().snapshots_sent;
         let _under_way = figures.under_way.enter();
         let start = Instant::now();
-        match self.post(&url, &message, db).await {
+        let (db, digest) = match verify(db).await {
+            Ok(verified) => verified,
+            Err(error) => {
+                figures.failed.count();
+                tracing::error!(remote_peer_id = %to, error, "refused to send database snapshot");
+                return tokio::time::sleep(DAMAGED_PAUSE).await;
+            }
+        };
+        match self.post(&url, &message, db, digest).await {
             Ok(()) => {
                 self.status.activate();
                 figures.succeeded.count();
@@ -132,10 +144,12 @@ impl Sending {
         url: &Url,
         message: &Message,
         db: backend::Snapshot,
+        digest: Option<backend::Digest>,
     ) -> Result<(), PostError> {
         let mut headers = self.shared.request_headers.clone();
         let octets = HeaderValue::from_static("application/octet-stream");
         headers.insert(header::CONTENT_TYPE, octets);
+        headers.extend(digest.and_then(|sum| Some((DIGEST, sum.to_string().try_into().ok()?))));
         let mut head = BytesMut::new();
         encode_sized(message, &mut head);
         let (progress, progressed) =
@@ -153,6 +167,13 @@ impl Sending {
         let read = timeout(ANSWER_BODY_LIMIT, client.read(url, response, connection)).await;
         check(&read.map_err(|_| CallError::TimedOut(ANSWER_BODY_LIMIT))??)
     }
+}
+
+async fn verify(
+    db: backend::Snapshot,
+) -> Result<(backend::Snapshot, Option<backend::Digest>), String> {
+    let verifying = tokio::task::spawn_blocking(move || db.verify().map(|digest| (db, digest)));
+    verifying.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// Progress of the body.

@@ -78,6 +78,21 @@ pub struct Progress {
     pub inflights: Inflights,
     /// The member receives the log and does not vote.
     pub is_learner: bool,
+    /// See [`Core::set_unfit`](crate::Core::set_unfit).
+    pub is_unfit: bool,
+    /// Set in [`ProgressState::Snapshot`] if the snapshot is a [repair](crate::Core::repair).
+    pub(crate) repair: Option<Repair>,
+}
+
+/// A snapshot for a follower that lacks no entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Repair {
+    /// The entry that the leader must apply before it sends the snapshot; `None` once it is sent.
+    pub(crate) awaited: Option<LogIndex>,
+    /// The commit index at the last tick.
+    pub(crate) commit: LogIndex,
+    /// Ticks for which entries have waited without any commit.
+    pub(crate) stalled_ticks: u32,
 }
 
 impl Progress {
@@ -99,6 +114,8 @@ impl Progress {
             latency: AppendLatency::default(),
             inflights,
             is_learner,
+            is_unfit: false,
+            repair: None,
         }
     }
 
@@ -123,6 +140,8 @@ impl Progress {
             // Appends in flight may be lost, so entries that are not acknowledged count as missing.
             ProgressState::Replicate => self.match_index,
             ProgressState::Probe => self.next.prev(),
+            // A repair can be abandoned.
+            ProgressState::Snapshot if self.repair.is_some() => self.match_index,
             ProgressState::Snapshot => self.match_index.max(self.pending_snapshot),
         }
     }
@@ -154,6 +173,7 @@ impl Progress {
         self.append_paused = false;
         self.was_probed = false;
         self.pending_snapshot = LogIndex::ZERO;
+        self.repair = self.repair.filter(|_| state == ProgressState::Snapshot);
         self.state = state;
         self.inflights.clear();
     }

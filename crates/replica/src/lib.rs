@@ -145,6 +145,12 @@ pub enum Input {
     DiskStalled(bool),
     /// This member's state machine is damaged, so it must not lead. See [`Core::quarantine`].
     Quarantine,
+    /// This member's state machine is intact again.
+    EndQuarantine,
+    /// As leader, avoid relying on these members. See [`Core::set_unfit`].
+    Unfit(BTreeSet<NodeId>),
+    /// As leader, replace the state machine of that member with a snapshot, unless one is on its way. See [`Core::repair`].
+    Repair(NodeId),
     /// A message to that member was lost.
     Unreachable(NodeId),
     /// The entries of an [`Effect::Fetch`], or none if they cannot be read. Comes once for each.
@@ -376,6 +382,10 @@ impl Replica {
             Input::YieldLeadership => self.yield_leadership(),
             Input::DiskStalled(is_stalled) => self.core.set_disk_stalled(is_stalled),
             Input::Quarantine => self.core.quarantine(),
+            Input::EndQuarantine => self.core.end_quarantine(),
+            Input::Unfit(members) => self.core.set_unfit(&members),
+            Input::Repair(id) if self.transfers.contains_key(&id) => {}
+            Input::Repair(id) => self.core.repair(id),
             Input::Unreachable(id) => self.core.report_unreachable(id),
             Input::Fetched(fetch, entries) => self.fetched(fetch, entries),
             Input::SnapshotMade { to, index } => self.core.snapshot_made(to, index),
@@ -507,7 +517,7 @@ impl Replica {
             .core
             .progress()
             .filter(|(id, progress)| *id != own && !progress.is_learner && progress.recent_active)
-            .max_by_key(|(_, progress)| progress.match_index)
+            .max_by_key(|(_, progress)| (!progress.is_unfit, progress.match_index))
             .map(|(id, _)| id);
         if let Some(to) = fittest {
             self.core.transfer_leader(to);

@@ -404,7 +404,7 @@ impl World {
         }
         // These writes are visible, but not in the copy.
         self.maybe_write();
-        Capture::new(&reader.view(), self.now.time(), self.random.bits()).unwrap()
+        Capture::new(reader.digest_check(), self.now.time(), self.random.bits()).unwrap()
     }
 
     fn spool(&mut self, at: usize, capture: Capture) -> Result<Progress, String> {

@@ -190,7 +190,8 @@ impl Committer {
             effects.push(Effect::Node(node::Input::Replica(made)));
             let body = raft::Body::Snapshot(Box::new(snapshot.clone()));
             let message = Message { body, ..message };
-            effects.push(Effect::SendSnapshot(message, self.backend.view().snapshot()));
+            effects
+                .push(Effect::SendSnapshot(message, self.backend.digest_check().into_snapshot()));
         }
     }
 }

@@ -91,6 +91,11 @@ impl Volumes {
     }
 }
 
+/// See [`Space::reserve_bytes`].
+fn reserve_bytes(usable_bytes: u64, segment_bytes: u64) -> u64 {
+    (usable_bytes / 4).clamp(segment_bytes / 4, segment_bytes / 2 * 3)
+}
+
 /// The volumes at one moment. The WAL and the database usually share one.
 #[derive(Debug, Clone, Copy)]
 pub struct Space {
@@ -119,8 +124,13 @@ impl Space {
     /// raise no alarm.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
-        let usable_bytes = self.db_free_bytes.saturating_add(self.db_bytes);
-        (usable_bytes / 4).clamp(self.segment_bytes / 4, self.segment_bytes / 2 * 3)
+        reserve_bytes(self.db_free_bytes.saturating_add(self.db_bytes), self.segment_bytes)
+    }
+
+    /// Returns the free space that a second database of this size needs, so that it raises no NOSPACE alarm.
+    #[must_use]
+    pub fn needed_for_copy(db_bytes: u64, free_bytes: u64) -> u64 {
+        db_bytes + reserve_bytes(free_bytes.saturating_add(db_bytes), wal::SEGMENT_BYTES)
     }
 
     /// Returns whether the WAL and the database seem to share a volume.

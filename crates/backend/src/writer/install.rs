@@ -109,6 +109,9 @@ impl Writer {
             let file = dir.path().join(&name).display().to_string();
             return Err(Error::SnapshotMismatch { file, consistent_index, snapshot_index });
         }
+        let digest = self.shared.lock().digest;
+        let digest = digest.map(|replaced| replaced.successor(&writer.view())).transpose()?;
+        writer.shared.lock().digest = digest;
         Ok(Received { writer, name })
     }
 

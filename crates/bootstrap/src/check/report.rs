@@ -246,6 +246,19 @@ impl Report {
     }
 }
 
+impl Error {
+    /// Returns whether the database is malformed, or lacks the state of a raft snapshot that lies beside it.
+    #[must_use]
+    pub fn is_database_damaged(&self) -> bool {
+        kind_of(self) == Kind::Database
+            || matches!(
+                self,
+                Self::DatabaseMissing { .. }
+                    | Self::Backend(backend::Error::SnapshotDbMissing { .. })
+            )
+    }
+}
+
 /// Classifies an error of the start.
 fn kind_of(error: &Error) -> Kind {
     match error {
@@ -318,6 +331,8 @@ fn kind_of_backend(error: &backend::Error) -> Kind {
         backend::Error::SnapshotDbMissing { .. } => Kind::Missing,
         backend::Error::SnapshotMismatch { .. } => Kind::Mismatch,
         backend::Error::CorruptRow { .. }
+        | backend::Error::DigestMismatch
+        | backend::Error::CopyDamaged { .. }
         | backend::Error::BucketMissing { .. }
         | backend::Error::Busy
         | backend::Error::Poisoned { .. } => Kind::Database,

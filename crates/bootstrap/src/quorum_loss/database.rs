@@ -160,8 +160,8 @@ pub(super) fn discard_quarantined(sources: &mut [Examined]) {
     for Examined { source, databases, .. } in sources {
         if source.is_quarantined && databases.best.take().is_some() {
             databases.problems.push(format!(
-                "the database of {} is left out, because its member is quarantined as corrupt; to use it anyway, remove \
-                 member/{QUARANTINE_MARKER} from a copy of the directory",
+                "the database of {} is left out, because its member is quarantined as corrupt or its digest has failed; to use it \
+                 anyway, remove member/{QUARANTINE_MARKER} and member/digest from a copy of the directory",
                 source.path.display()
             ));
         }

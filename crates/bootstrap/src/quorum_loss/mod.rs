@@ -62,7 +62,7 @@ pub struct Source {
     pub path: PathBuf,
     /// Its database and its WAL.
     pub dirs: Dirs,
-    /// Whether scrubbing found that its keys differ from those of a majority. Only its WAL is used then.
+    /// Whether scrubbing found that its keys differ from those of a majority, or from their digest. Only its WAL is used then.
     pub is_quarantined: bool,
 }
 

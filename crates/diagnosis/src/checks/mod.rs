@@ -1,6 +1,7 @@
 //! The checks. Each finding has its evidence and the command that fixes it.
 
 mod consensus;
+mod damage;
 mod setup;
 mod storage;
 
@@ -218,6 +219,7 @@ impl Diagnosis {
 pub fn diagnose(cluster: &Cluster) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
     consensus::check(cluster, &mut diagnosis);
+    damage::check(cluster, &mut diagnosis);
     storage::check(cluster, &mut diagnosis);
     setup::check(cluster, &mut diagnosis);
     diagnosis.findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.check));

@@ -22,18 +22,6 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     for (member, facts) in cluster.known() {
         disk(cluster, member, facts, out);
         size(member, facts, out);
-        if !facts.damage.is_empty() {
-            out.found(
-                (Check::Damage, Critical),
-                Some(member),
-                format!("scrubbing has found damage on {}", member.label()),
-                format!("failed checks: {}", facts.damage.join(", ")),
-                (
-                    "Read its log to see whose data differs, and replace that member",
-                    cluster.replace_command(member),
-                ),
-            );
-        }
     }
     alarms(cluster, out);
     compaction(cluster, out);

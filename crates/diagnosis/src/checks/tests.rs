@@ -140,3 +140,28 @@ fn commands_name_an_endpoint_and_do_not_repeat_a_compaction() {
         ["etcdctl --endpoints URL alarm disarm", "etcdctl --endpoints URL defrag"]
     );
 }
+
+#[test]
+fn only_a_member_with_evidence_against_itself_is_to_be_replaced() {
+    let replaced = |checks: [&str; 3]| {
+        let mut cluster = healthy();
+        for (member, check) in cluster.members.iter_mut().zip(checks) {
+            member.facts.as_mut().unwrap().damage = vec![check.to_owned()];
+        }
+        let findings = diagnose(&cluster).findings;
+        assert!(!findings.is_empty());
+        let replacements = findings.into_iter().filter(|found| found.command.contains("replace"));
+        replacements.filter_map(|found| found.member).collect::<Vec<_>>()
+    };
+    assert_eq!(replaced(["hash"; 3]), NONE);
+    assert_eq!(replaced(["hash", "digest", "hash"]), ["b"]);
+    assert_eq!(replaced(["digest"; 3]), NONE);
+}
+
+#[test]
+fn damaged_member_that_cannot_hand_over_is_not_to_be_replaced() {
+    let mut cluster = healthy();
+    let facts = cluster.members[0].facts.as_mut().unwrap();
+    (facts.damage, facts.is_leader) = (vec!["digest".to_owned()], true);
+    assert!(diagnose(&cluster).findings[0].command.contains("endpoint status"));
+}

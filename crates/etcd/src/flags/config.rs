@@ -379,7 +379,12 @@ pub(super) fn build(
         auto_defrag: operations::auto_defrag(&get)?,
         auto_disalarm: get.boolean("auto-disalarm")?,
         backup: operations::backup(&get, notices)?,
-        scrub_interval: operations::scrub_interval(&get)?,
+        scrub_interval: operations::optional_interval(&get, "scrub-interval")?,
+        auto_repair: operations::auto_repair(&get)?,
+        auto_join_replace_interval: operations::optional_interval(
+            &get,
+            "auto-join-replace-interval",
+        )?,
         auth_token_fallback: get.text("auth-token-fallback"),
         enable_status_page: get.boolean("enable-status-page")?,
         audit: logging::audit(&get)?,

@@ -260,6 +260,7 @@ pub(super) fn text_of(flag: &Flag, node: &Node) -> Option<String> {
                     | "auto-defrag-min-bytes"
                     | "backup-retention"
                     | "scrub-interval"
+                    | "auto-join-replace-interval"
             ) =>
         {
             text(node).or_else(|| whole(&scalar?).map(|n| n.to_string()))

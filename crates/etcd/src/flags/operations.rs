@@ -23,11 +23,20 @@ pub(super) fn auto_defrag(get: &Lookup<'_>) -> Result<Option<AutoDefrag>, String
     Ok(Some(AutoDefrag { min_bytes }))
 }
 
-pub(super) fn scrub_interval(get: &Lookup<'_>) -> Result<Option<Duration>, String> {
-    match get.text("scrub-interval").as_str() {
+/// Reads an interval for which 0 means "off".
+pub(super) fn optional_interval(get: &Lookup<'_>, name: &str) -> Result<Option<Duration>, String> {
+    match get.text(name).as_str() {
         "" | "0" | "0s" => Ok(None),
-        _ => interval(get, "scrub-interval").map(Some),
+        _ => interval(get, name).map(Some),
     }
+}
+
+pub(super) fn auto_repair(get: &Lookup<'_>) -> Result<bool, String> {
+    let is_on = get.boolean("auto-repair")?;
+    if is_on && optional_interval(get, "scrub-interval")?.is_none() {
+        return Err("--auto-repair needs --scrub-interval".to_owned());
+    }
+    Ok(is_on)
 }
 
 /// Returns the backup settings, or `None` without `--backup-url`.

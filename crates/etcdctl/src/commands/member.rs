@@ -1,10 +1,8 @@
 //! `member list`, `add`, `remove`, `update` and `promote`. The commands of several steps are in `reconfigure`.
 
 mod cluster;
-mod plan;
 mod reconfigure;
 mod report;
-mod view;
 
 pub(super) use reconfigure::{replace, shrink};
 

@@ -109,7 +109,12 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
         lock::wait_for(flags, &data.join("member/snap").join(backend::DB_FILE));
         let dirs = check::open(&data, &wal)
             .map_err(|(path, error)| failure("open", path.display(), &error))?;
-        let is_quarantined = data.join("member").join(quorum_loss::QUARANTINE_MARKER).exists();
+        let member = data.join("member");
+        // etcd and earlier releases have no digest.
+        let digest = vfs::real::RealDir::open(&member)
+            .and_then(|dir| dir.open(backend::DIGEST_FILE, vfs::OpenMode::Read));
+        let is_quarantined = member.join(quorum_loss::QUARANTINE_MARKER).exists()
+            || digest.is_ok_and(|file| backend::records_damage(&*file));
         sources.push(Source { path: data, dirs, is_quarantined });
     }
     log::info(CALLER, "checking databases and WALs", &[("directories", sources.len().to_string())]);

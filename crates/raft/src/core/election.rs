@@ -117,6 +117,7 @@ impl<S: Storage> Core<S> {
     }
 
     pub(super) fn tick_election(&mut self) {
+        self.tick_quarantine();
         if self.is_syncing_vote() {
             self.tick_vote_sync();
             return;
@@ -147,6 +148,7 @@ impl<S: Storage> Core<S> {
             self.transferee = NodeId::NONE;
         }
         self.yield_if_quarantined();
+        self.tick_repairs();
         if self.role == Role::Leader && self.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.heartbeat_elapsed = 0;
             for progress in self.tracker.progress.values_mut() {
@@ -172,15 +174,15 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Returns whether this member may campaign: it is a voter, no snapshot waits to be written, its log has lost nothing, and it is
-    /// not quarantined.
+    /// Returns whether this member may campaign: it is a voter, no snapshot waits to be written, its log has lost nothing, and no
+    /// quarantine forbids it.
     pub(super) fn is_promotable(&self) -> bool {
         let is_voter =
             self.tracker.progress.get(&self.config.id).is_some_and(|progress| !progress.is_learner);
         is_voter
             && self.log.unstable.snapshot().is_none()
             && self.lost_log.is_none()
-            && self.quarantine.is_none()
+            && self.quarantine.as_ref().is_none_or(|quarantine| quarantine.is_needed)
     }
 
     pub(super) fn start_campaign(&mut self, campaign: Campaign) {
@@ -295,6 +297,9 @@ impl<S: Storage> Core<S> {
         let would_split = grant && is_pre_vote && self.role == Role::PreCandidate;
         if would_split && from > self.config.id && self.config.compat == CompatMode::Hardened {
             self.become_follower(self.term, NodeId::NONE);
+        }
+        if let Some(quarantine) = &mut self.quarantine {
+            quarantine.is_needed |= is_free && !grant;
         }
         if is_pre_vote && is_free && !grant && self.must_campaign_instead() {
             self.campaign();

@@ -224,19 +224,42 @@ fn leader() -> Core<MemoryStorage> {
 }
 
 #[test]
-fn quarantined_member_never_campaigns_but_votes() {
+fn quarantined_member_votes_and_leaves_campaigns_to_the_others() {
     let mut core = Core::new(config(1), storage()).unwrap();
     core.campaign();
     core.quarantine();
     receive(&mut core, 2, 1, Body::TimeoutNow);
     core.campaign();
-    for _ in 0..100 {
+    for _ in 0..50 {
         assert_eq!((core.role(), core.term()), (Role::Follower, Term(1)));
         core.tick();
     }
     let request = crate::message::VoteRequest { last: core.log.last_id(), transfer: false };
     receive(&mut core, 3, 2, Body::Vote(request));
     assert_eq!(core.vote, NodeId(3));
+}
+
+#[test]
+fn quarantined_member_campaigns_after_it_has_refused_a_shorter_log() {
+    let mut core = Core::new(config(1), storage()).unwrap();
+    core.quarantine();
+    let last = crate::EntryId { term: Term(1), index: LogIndex(7) };
+    receive(&mut core, 3, 2, Body::PreVote(crate::message::VoteRequest { last, transfer: false }));
+    (0..20).for_each(|_| core.tick());
+    assert_ne!(core.role(), Role::Follower);
+}
+
+#[test]
+fn repair_is_abandoned_when_the_quorum_needs_the_follower() {
+    let mut core = leader();
+    core.config.check_quorum = false;
+    receive(&mut core, 2, 2, Body::AppendResponse { index: LogIndex(9), rejection: None });
+    core.repair(NodeId(2));
+    let state = |core: &Core<MemoryStorage>| core.tracker.progress[&NodeId(2)].state;
+    assert_eq!(state(&core), crate::ProgressState::Snapshot);
+    (0..21).for_each(|_| core.tick());
+    assert_eq!(state(&core), crate::ProgressState::Probe);
+    assert!(!core.messages.iter().any(|sent| matches!(sent.body, Body::Snapshot(_))));
 }
 
 #[test]

@@ -17,6 +17,7 @@
 //! - All earlier entries are committed, and in the leader's WAL. A slower or busier cluster forms batches by itself, and should
 //!   commit with its fastest members.
 //! - Enough voters for a quorum have acknowledged all that they were sent. So a voter that hangs delays one batch, by at most the interval.
+//! - Those voters are not [unfit](Core::set_unfit). If the leader fails, one of them has to lead.
 //! - No membership change or leadership transfer is under way.
 //!
 //! The quorum is the leader, the proposer, and the other voters with the lowest [append latency](crate::latency). Voters that are about
@@ -135,6 +136,7 @@ impl<S: Storage> Core<S> {
             let idle = self.tracker.progress.iter().filter(|(id, follower)| {
                 **id != own
                     && !follower.is_learner
+                    && !follower.is_unfit
                     && follower.is_current(previous)
                     && follower.match_index == follower.next.prev()
                     && follower.next <= last

@@ -94,6 +94,8 @@ impl Config {
             auto_disalarm: false,
             backup: None,
             scrub_interval: None,
+            auto_repair: false,
+            auto_join_replace_interval: Some(Duration::from_secs(60)),
             auth_token_fallback: String::new(),
             enable_status_page: false,
             audit: None,

@@ -258,6 +258,10 @@ pub struct Config {
     pub backup: Option<Backup>,
     /// Time between two scrubs of the database and the WAL; `None` if scrubbing is off.
     pub scrub_interval: Option<Duration>,
+    /// Whether a damaged database is replaced with the leader's. It has no effect without scrubbing.
+    pub auto_repair: bool,
+    /// Time for which this member, after it has replaced itself, keeps further voters from doing so; `None` for no limit.
+    pub auto_join_replace_interval: Option<Duration>,
     /// Whether the status page is served.
     pub enable_status_page: bool,
     /// The audit log; `None` if it is off.

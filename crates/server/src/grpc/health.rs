@@ -51,10 +51,19 @@ pub(super) async fn watch(call: &Call, request: HealthCheckRequest) -> Result<Bo
     let end = Status::cancelled("Stream has ended.");
     if request.service.is_empty() {
         let counts = WatchStream::new(call.server().storage.defragmentations.subscribe());
-        // A quarantine looks like a defragmentation that never ends.
-        let counts = futures_util::StreamExt::take_until(counts, call.server().quarantine.begun())
-            .chain(tokio_stream::once(1))
-            .chain(tokio_stream::pending());
+        let quarantines = WatchStream::from_changes(call.server().quarantine.changes());
+        // A quarantine looks like one more defragmentation.
+        let mut latest = [
+            *call.server().storage.defragmentations.borrow(),
+            call.server().quarantine.is_active().into(),
+        ];
+        let updates =
+            counts.map(|count| (0, count)).merge(quarantines.map(|is_on| (1, is_on.into())));
+        let counts = updates.map(move |(source, count)| {
+            latest[source] = count;
+            latest.iter().sum()
+        });
+        let counts = counts.chain(tokio_stream::pending());
         Ok(call.stream_while_led(changes(counts).map(|status| Ok(answer(status))), end))
     } else {
         let first = tokio_stream::once(Ok(answer(ServingStatus::ServiceUnknown)));

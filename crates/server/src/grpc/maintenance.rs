@@ -35,6 +35,8 @@ pub(super) async fn status(call: &Call, _: StatusRequest) -> Result<StatusRespon
     let mut status = maintenance::status(call.server());
     if call.server().quarantine.is_active() {
         status.errors.push(quarantine::MESSAGE.to_owned());
+    } else if call.server().storage.backend.integrity().is_damaged {
+        status.errors.push(automation::reconfigure::DAMAGED.to_owned());
     }
     Ok(status)
 }

@@ -32,7 +32,8 @@ use crate::observe::audit::Class;
 use crate::ops::facts;
 use crate::ops::leases::{self, LeaseError, LeaseLookup};
 use crate::ops::maintenance::{self, MaintenanceError};
-use crate::state::{Server, jobs, quarantine};
+use crate::state::{Server, quarantine};
+use crate::tasks::scrub;
 
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -69,7 +70,7 @@ pub(crate) fn routes(server: &Arc<Server>) -> Router {
         .route("/leases/internal", any(time_to_live))
         .route(renewals::PATH, any(keep_alive_batch))
         .route("/downgrade/enabled", any(downgrade_enabled))
-        .route(jobs::PATH, any(job_status))
+        .route(automation::STATUS_PATH, any(job_status))
         .route(facts::PATH, any(member_facts))
         .fallback(async || not_found())
         .with_state(Arc::clone(server))
@@ -88,7 +89,7 @@ async fn job_status(State(server): State<Arc<Server>>, method: Method) -> Respon
         return method_not_allowed();
     }
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-    let body = json!(*server.jobs.borrow()).to_string();
+    let body = json!(server.status()).to_string();
     with_cluster_id(&server, (headers, body).into_response())
 }
 
@@ -155,6 +156,7 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
     if given.is_some_and(|id| id != format!("{:x}", server.local.cluster_id)) {
         return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
     }
+    let checks_digest = request.headers().contains_key(scrub::CHECK_DIGEST);
     let Ok(body) = to_bytes(request.into_body(), BODY_BYTES_MAX).await else {
         return error(StatusCode::BAD_REQUEST, "error reading body");
     };
@@ -180,6 +182,9 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
         }
         Err(failed) => return error(StatusCode::INTERNAL_SERVER_ERROR, &failed.to_string()),
     };
+    if checks_digest {
+        scrub::check_digest(&server).await;
+    }
     let mut answer = json!({
         "header": { "revision": hash.current_revision },
         "hash": hash.hashed.hash,

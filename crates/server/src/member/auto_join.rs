@@ -2,13 +2,13 @@
 //! With `--learner-serve-reads` it stays a learner.
 //!
 //! ```text
-//! each round: GET /members at the peer URLs of --initial-cluster ─► plan::survey ─┬─► bootstrap, alone
+//! each round: GET /members at the peer URLs of --initial-cluster ─► join::survey ─┬─► bootstrap, alone
 //!                                                                                 ├─► wait, and say why
 //!             linearizable member list through the client API ◄───────────────────┘
-//!             └─► plan::next_change ─► remove the former self, or add a learner ─► start ─► finish: promote
+//!             └─► join::next_change ─► remove the former self, or add a learner ─► start ─► finish: promote
 //! ```
 //!
-//! [`plan`] makes the decisions, [`requests`] talks to the other members, [`waiting`] answers peers and probes meanwhile, and
+//! [`automation::join`] makes the decisions, [`requests`] talks to the other members, [`Waiting`] answers peers and probes meanwhile, and
 //! [`record`] keeps the progress on disk.
 //!
 //! The process may be killed at any point. Until it has a WAL, the next start begins again: it removes the learner that the last one
@@ -16,28 +16,31 @@
 //!
 //! Failures of other members and of the network are retried without a time limit. Unusable files and settings end the start.
 
-mod plan;
 mod record;
 mod requests;
-mod waiting;
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peer::{Dialler, MemberRow};
+use automation::fitness::Duty;
+use automation::join::{self, Change, Cluster, Dial, Dials, Found, Greeting, Own, Wait};
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode};
+use machine::Member;
+use peer::Dialler;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::plan::{Change, Cluster, Found, Own, Wait};
 use self::record::Record;
 use self::requests::Requests;
-use self::waiting::{Dialled, Waiting};
 use super::ask_peers::Verdict;
 use super::bootstrap::{self, StartError};
 use super::joining::{self, Joining};
 use super::serve::Listeners;
 use super::start::run_blocking;
 use super::tls_setup::MemberTls;
+use super::waiting::{Waiting, id_header};
 use crate::config::{AutoJoin, ClusterState, Config};
 use crate::listen;
 use crate::state::Server;
@@ -68,17 +71,14 @@ pub(super) async fn prepare(
     }
 
     let mut newcomer = Newcomer::new(config, &settings, &tls.dialler, record.as_ref())?;
-    let mut waiting = Waiting::new(config, tls);
-    waiting.serve_peers(
-        std::mem::take(&mut listeners.peer),
-        &newcomer.own.greeting,
-        &newcomer.dialled,
-    );
+    let mut waiting = Waiting::new(config, tls, "auto_join");
+    waiting.serve_peers(std::mem::take(&mut listeners.peer), newcomer.routes());
     waiting.serve_probes(std::mem::take(&mut listeners.metrics));
     let joined = tokio::select! {
         joined = newcomer.join(&waiting) => joined?,
         never = listen::turn_away(&listeners.client) => match never {},
     };
+    let is_replacement = newcomer.own.former_cluster.is_some() && !config.learner_serve_reads;
     waiting.stop().await;
     listeners.peer = listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await?;
     listeners.metrics = listen::bind(&config.listen_metrics_urls, config.socket_reuse_port).await?;
@@ -86,12 +86,11 @@ pub(super) async fn prepare(
     let record = match &joined {
         Some(joined) => {
             config.initial_cluster_state = ClusterState::Existing;
-            Record::Learner { id: joined.member_id }
+            Record::Learner { id: joined.member_id, is_replacement }
         }
         None => {
-            // With the token as it is, the cluster and this member would get the ids of any earlier cluster with these settings.
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            let token = format!("{}-{}", config.initial_cluster_token, now.as_nanos());
+            let token = join::bootstrap_token(&config.initial_cluster_token, now.as_nanos());
             tracing::info!("auto-join: no other member has data; bootstrapping a new cluster");
             bootstrap_alone(config, token.clone());
             Record::Bootstrapping { token }
@@ -130,10 +129,11 @@ pub async fn ask_auto_join(
         report(Verdict::Added).await;
         return Ok(());
     }
-    let (mut peers, mut probes) = (Waiting::new(config, &tls), Waiting::new(config, &tls));
+    let (mut peers, mut probes) =
+        (Waiting::new(config, &tls, "auto_join"), Waiting::new(config, &tls, "auto_join"));
     let reuse_port = config.socket_reuse_port;
     let listeners = listen::bind(&config.listen_peer_urls, reuse_port).await?;
-    peers.serve_peers(listeners, &newcomer.own.greeting, &newcomer.dialled);
+    peers.serve_peers(listeners, newcomer.routes());
     probes.serve_probes(listen::bind(&config.listen_metrics_urls, reuse_port).await?);
     let found = newcomer.find_quorum(&probes).await;
     peers.stop().await;
@@ -158,7 +158,9 @@ pub(super) async fn finish(server: Arc<Server>, dialler: Dialler) {
         let Some(settings) = &config.auto_join else { return Ok(()) };
         match with_files(config, record::read).await? {
             None | Some(Record::Removed) => return Ok(()),
-            Some(Record::Learner { id }) if id == server.local.member_id => {
+            Some(Record::Learner { id, is_replacement }) if id == server.local.member_id => {
+                let is_counted = is_replacement && config.auto_join_replace_interval.is_some();
+                server.jobs.send_modify(|jobs| jobs.is_recent_replacement = is_counted);
                 if !promote(&server, Requests::new(config, settings, &dialler)).await {
                     return Ok(());
                 }
@@ -176,6 +178,29 @@ pub(super) async fn finish(server: Arc<Server>, dialler: Dialler) {
             ?error,
             "auto-join: failed to read or delete its file in the data directory"
         );
+    }
+    sleep(config.auto_join_replace_interval.unwrap_or_default()).await;
+    server.jobs.send_modify(|jobs| jobs.is_recent_replacement = false);
+}
+
+/// Warns whenever the list of the member that may bootstrap lacks further voters. `config` is from before [`prepare`].
+pub(super) async fn watch_initial_cluster(server: Arc<Server>, config: Config) {
+    let may_bootstrap = config.auto_join.is_some_and(|settings| settings.may_bootstrap)
+        && config.initial_cluster.first().is_some_and(|(name, _)| *name == config.name);
+    let listed: Vec<String> =
+        config.initial_cluster.iter().flat_map(|(_, urls)| urls).map(ToString::to_string).collect();
+    let (mut changes, mut logged) = (server.cluster.changes(), Vec::new());
+    changes.mark_changed();
+    while may_bootstrap && changes.changed().await.is_ok() {
+        let missing = join::unlisted_voters(&listed, server.cluster.get().membership.members());
+        if missing.iter().any(|entry| !logged.contains(entry)) {
+            tracing::warn!(
+                missing = missing.join(","),
+                "auto-join: --initial-cluster lacks voters. If this member loses its data while they are down, it may bootstrap a second \
+                 cluster. Add them before its next start, or set --auto-join-bootstrap=false"
+            );
+        }
+        logged = missing;
     }
 }
 
@@ -228,7 +253,7 @@ struct Newcomer<'a> {
     /// The member's directory has data from an earlier membership.
     has_data_to_move: bool,
     requests: Requests<'a>,
-    dialled: Dialled,
+    dials: watch::Sender<Dials>,
     rounds: Rounds,
 }
 
@@ -250,26 +275,57 @@ impl<'a> Newcomer<'a> {
             None => config.db_path().exists(),
         };
         let has_old_data = has_data_to_move || record::old_data_dir(config).exists();
-        let own = Own::new(config, settings, has_old_data, rand::random());
+        let own = Own {
+            greeting: Greeting {
+                name: config.name.clone(),
+                first: config
+                    .initial_cluster
+                    .first()
+                    .map(|(name, _)| name.clone())
+                    .unwrap_or_default(),
+                token: config.initial_cluster_token.clone(),
+                process: rand::random(),
+                has_old_data,
+            },
+            peer_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
+            may_bootstrap: settings.may_bootstrap,
+            learners_max: config.max_learners,
+            former_cluster: None,
+        };
         let requests = Requests::new(config, settings, dialler);
         Ok(Self {
             config,
             own,
             has_data_to_move,
             requests,
-            dialled: Dialled::new(None),
+            dials: watch::Sender::new(Dials::new(config.election)),
             rounds: Rounds::new(),
         })
     }
 
+    /// Responds to all requests of peers with status 503 and the greeting. For members without `--auto-join`, this one is down.
+    fn routes(&self) -> Router {
+        let response =
+            (StatusCode::SERVICE_UNAVAILABLE, serde_json::json!(self.own.greeting).to_string());
+        let (dials, begun) = (self.dials.clone(), self.rounds.begun);
+        Router::new().fallback(move |headers: HeaderMap| {
+            if let Some(cluster_id) = id_header(&headers, "x-etcd-cluster-id") {
+                let stream =
+                    id_header(&headers, "x-server-from").zip(id_header(&headers, "x-raft-to"));
+                dials.send_modify(|dials| {
+                    dials.record(Dial { cluster_id, stream }, begun.elapsed())
+                });
+            }
+            std::future::ready(response.clone())
+        })
+    }
+
     /// Waits until a cluster with a quorum has listed its members. Returns `None` if this member is to bootstrap.
-    async fn find_quorum(&mut self, waiting: &Waiting) -> Option<(Cluster, Vec<MemberRow>)> {
+    async fn find_quorum(&mut self, waiting: &Waiting) -> Option<(Cluster, Vec<Member>)> {
         loop {
-            let wait = match plan::survey(&self.own, &self.requests.ask_peers().await) {
+            let wait = match join::survey(&self.own, &self.requests.ask_peers().await) {
                 Ok(Found::NoCluster) => {
-                    let dialled = self.dialled.borrow().map(|(id, time)| (id, time.elapsed()));
-                    let listened = self.rounds.begun.elapsed();
-                    match plan::check_not_dialled(listened, self.config.election, dialled) {
+                    match self.dials.borrow().check_none(self.rounds.begun.elapsed()) {
                         Ok(()) => return None,
                         Err(wait) => wait,
                     }
@@ -289,7 +345,10 @@ impl<'a> Newcomer<'a> {
     async fn join(&mut self, waiting: &Waiting) -> Result<Option<Joining>, StartError> {
         while let Some((cluster, members)) = self.find_quorum(waiting).await {
             let changed = match self.plan_change(&cluster, &members).await {
-                Ok((Change::Remove(id), _)) => self.requests.remove(id).await.map(|()| None),
+                Ok((Change::Remove(id), _)) => {
+                    self.own.former_cluster = Some(cluster.id);
+                    self.requests.remove(id).await.map(|()| None)
+                }
                 Ok((Change::Add, version)) => {
                     // Only now, because a cluster with a quorum has newer data than any copy here.
                     if std::mem::take(&mut self.has_data_to_move) {
@@ -318,13 +377,16 @@ impl<'a> Newcomer<'a> {
     async fn plan_change(
         &self,
         cluster: &Cluster,
-        members: &[MemberRow],
+        members: &[Member],
     ) -> Result<(Change, machine::Version), Wait> {
-        let change = plan::next_change(&self.own, members)?;
         let mut running = self.config.clone();
         running.initial_cluster.retain(|(name, _)| cluster.running.contains(name));
         let version = joining::ask_version(&running, self.requests.peer_client()).await;
-        Ok((change, version.map_err(|error| Wait::Refused(error.to_string()))?))
+        let version = version.map_err(|error| Wait::Refused(error.to_string()))?;
+        let learners_max = if version.has_learners_max() { self.own.learners_max } else { 1 };
+        let dials = self.dials.borrow().recent(self.rounds.begun.elapsed());
+        let own = Own { learners_max, ..self.own.clone() };
+        Ok((join::next_change(&own, cluster, members, &dials)?, version))
     }
 }
 
@@ -341,7 +403,7 @@ async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
             let has_caught_up = is_published && server.raft.linearizable().await.is_ok();
             let peers = requests.ask_peers().await;
             let cluster =
-                plan::find_own_cluster(&server.config.name, server.local.cluster_id, &peers)?;
+                join::find_own_cluster(&server.config.name, server.local.cluster_id, &peers)?;
             if requests.list(&cluster).await?.iter().all(|member| member.id != id) {
                 return Ok(false);
             }
@@ -349,6 +411,9 @@ async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
                 return Err(Wait::CatchingUp);
             }
             if !stays_a_learner {
+                if let Some(reason) = server.status().objection(Duty::BePromoted) {
+                    return Err(Wait::Unfit(reason));
+                }
                 requests.promote(id).await?;
             }
             Ok(true)
@@ -375,8 +440,8 @@ async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
 }
 
 /// Returns this member as it has applied the membership.
-fn own_row(server: &Server) -> Option<MemberRow> {
-    server.cluster.get().membership.member(server.local.member_id).map(MemberRow::from)
+fn own_row(server: &Server) -> Option<Member> {
+    server.cluster.get().membership.member(server.local.member_id).cloned()
 }
 
 /// Paces the rounds, and logs why they go on.

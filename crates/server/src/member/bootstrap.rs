@@ -155,6 +155,7 @@ pub(crate) fn open(
         tracing::warn!("ignored enable-v2: etcd {version} has no v2 API");
     }
     let mut member = prepared.finish()?;
+    keep_digest(config, &mut member)?;
     if config.unsafe_no_fsync {
         tracing::warn!(
             "--unsafe-no-fsync: fsync is disabled; acknowledged writes are lost if the machine stops"
@@ -168,6 +169,16 @@ pub(crate) fn open(
     log_opened(config, &member);
     defragment(config, &mut member)?;
     Ok(member)
+}
+
+/// Turns the digest of the database on. A member must start on a full volume, so it can do without the file.
+fn keep_digest(config: &Config, member: &mut Member) -> Result<(), ::bootstrap::Error> {
+    let file = RealDir::open(config.member_dir())
+        .and_then(|dir| dir.open(backend::DIGEST_FILE, vfs::OpenMode::Create))
+        .inspect_err(|error| {
+            tracing::warn!(%error, "failed to open member/digest; damage from before this start may go unnoticed");
+        });
+    Ok(member.machine.writer().keep_digest(file.ok())?)
 }
 
 /// Reads and checks the member's files. Waits while another process has locked the database: a tool that reads it, or the previous member.
@@ -266,7 +277,7 @@ pub(crate) fn has_begun(config: &Config) -> Result<bool, StartError> {
         .map_err(|error| StartError::Open(::bootstrap::Error::Log(error)))
 }
 
-fn open_dirs(config: &Config) -> Result<Dirs, StartError> {
+pub(super) fn open_dirs(config: &Config) -> Result<Dirs, StartError> {
     let syncs = syncs(config);
     let make = |path: &Path| -> Result<Arc<dyn Dir>, StartError> {
         RealDir::create(path)

@@ -11,6 +11,7 @@
 
 pub(crate) mod ask_peers;
 pub(crate) mod auto_join;
+mod auto_repair;
 pub(crate) mod bootstrap;
 #[cfg(test)]
 pub(crate) mod faulty;
@@ -27,6 +28,7 @@ mod tests;
 pub(crate) mod tls_setup;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod unconnected;
+mod waiting;
 
 use std::sync::Arc;
 use std::thread::JoinHandle;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use automation::MemberStatus;
 use peer::{Dialler, Identity, MemberRow, Options, Transport};
 use stages::apply::Policy;
 use stages::backup::Tap;
@@ -39,7 +40,6 @@ use crate::pipeline::proposals::{Backlog, RequestIds, Waiters};
 use crate::pipeline::raft_status::RaftStatus;
 use crate::pipeline::reads::Reads;
 use crate::pipeline::{Pipeline, Work};
-use crate::state::jobs::Jobs;
 use crate::state::leases::Leases;
 use crate::state::runtime_config::RuntimeConfig;
 use crate::state::v2::V2State;
@@ -53,7 +53,7 @@ use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
-use crate::tasks::{auto_defrag, auto_promote, history, leader_priority, scrub};
+use crate::tasks::{auto_defrag, history, scrub, supervisor};
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -171,10 +171,10 @@ impl Member {
             metrics: Arc::clone(&metrics),
             traces,
             forwarded_promotions: Default::default(),
-            jobs: watch::Sender::new(Jobs {
+            jobs: watch::Sender::new(MemberStatus {
                 learner_serves_reads: config.learner_serve_reads,
                 leader_priority: config.leader_priority,
-                ..Jobs::default()
+                ..MemberStatus::default()
             }),
             quarantine: Default::default(),
             websocket_tasks: Arc::default(),
@@ -359,8 +359,7 @@ impl Member {
         tasks.spawn(old_patch_versions::watch(Arc::clone(&server)));
         tasks.spawn(stall::watch(Arc::clone(&server), activities));
         tasks.spawn(auto_defrag::run(Arc::clone(&server)));
-        tasks.spawn(auto_promote::run(Arc::clone(&server)));
-        tasks.spawn(leader_priority::run(Arc::clone(&server)));
+        tasks.spawn(supervisor::run(Arc::clone(&server)));
         tasks.spawn(scrub::run(Arc::clone(&server), wal_scrubber));
         tasks.spawn(history::run(Arc::clone(&server)));
         tasks.spawn(descriptors::watch());

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::bootstrap::{self, StartError};
 use super::serve::Listeners;
 use super::tls_setup::MemberTls;
-use super::{Member, auto_join, joining};
+use super::{Member, auto_join, auto_repair, joining};
 use crate::access::Tokens;
 use crate::config::AuditOutputs;
 use crate::config::{ClusterState, Config, Url};
@@ -92,17 +92,27 @@ impl BoundMember {
     /// The configuration, the data directory and the cluster do not fit together.
     pub async fn start(self) -> Result<Member, StartError> {
         let Self { mut config, tls, tokens, audit, mut listeners } = self;
+        let configured = config.clone();
         let joined = auto_join::prepare(&mut config, &tls, &mut listeners).await?;
         let unix_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(0));
         let (parts, joining) =
-            open(&config, &tls.dialler, &listeners.peer, joined, unix_ms).await?;
+            match open(&config, &tls.dialler, &listeners.peer, joined, unix_ms).await {
+                Ok(opened) => opened,
+                Err(failure) => {
+                    auto_repair::run(failure, &config, &tls, &mut listeners).await?;
+                    open(&config, &tls.dialler, &listeners.peer, None, unix_ms).await?
+                }
+            };
         let (mut member, watching) =
             Member::start_stages(config, (&tls.dialler, tokens), parts, joining, unix_ms)?;
         reload::configure_audit(&member.server, &member.server.config, audit)
             .map_err(|source| StartError::System { what: "start the audit log", source })?;
         member.tasks.spawn(auto_join::finish(Arc::clone(&member.server), tls.dialler.clone()));
+        member
+            .tasks
+            .spawn(auto_join::watch_initial_cluster(Arc::clone(&member.server), configured));
         member.serve(listeners, tls, watching);
         Ok(member)
     }

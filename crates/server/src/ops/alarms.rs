@@ -41,9 +41,9 @@ pub(crate) async fn raise(server: &Server, member_id: u64, kind: AlarmType) -> R
 }
 
 /// Clears the alarm of a member, without a client.
-pub(crate) async fn clear(server: &Server, member_id: u64, kind: AlarmType) -> Result<(), Refusal> {
-    let request =
-        AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm: kind.into() };
+pub(crate) async fn clear(server: &Server, alarm: AlarmMember) -> Result<(), Refusal> {
+    let AlarmMember { member_id, alarm } = alarm;
+    let request = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
     server.raft.propose(Op::Alarm(request).into()).await.map(drop)
 }
 

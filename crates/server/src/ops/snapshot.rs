@@ -34,12 +34,12 @@ impl Snapshot {
     /// Takes a snapshot that contains everything that is applied by now.
     pub(crate) async fn take(server: &Server) -> Result<Self, MaintenanceError> {
         server.raft.commit().await?;
-        let view = server.storage.backend.view();
+        let commit = server.storage.backend.digest_check();
         let storage_version = match server.local.version.has_storage_version() {
-            true => meta::storage_version(&view)?.filter(|version| !version.is_empty()),
+            true => meta::storage_version(commit.view())?.filter(|version| !version.is_empty()),
             false => None,
         };
-        Ok(Self { database: view.snapshot(), storage_version, hash: Some(Sha256::new()) })
+        Ok(Self { database: commit.into_snapshot(), storage_version, hash: Some(Sha256::new()) })
     }
 
     /// Returns the size of the database file, without the checksum.
@@ -60,7 +60,11 @@ impl Iterator for Snapshot {
         let mut hash = self.hash.take()?;
         let mut buffer = vec![0; CHUNK_BYTES];
         Some(match self.database.read(&mut buffer) {
-            Ok(0) => Ok(Chunk::Checksum(Bytes::copy_from_slice(&hash.finalize()))),
+            // Damaged data gets no checksum, so that the client keeps its previous backup.
+            Ok(0) => match self.database.verify() {
+                Ok(_) => Ok(Chunk::Checksum(Bytes::copy_from_slice(&hash.finalize()))),
+                Err(error) => Err(error.into()),
+            },
             Ok(length) => {
                 buffer.truncate(length);
                 hash.update(&buffer);

@@ -5,7 +5,6 @@
 
 pub(crate) mod forwarded_promotions;
 pub(crate) mod inspection;
-pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod proposal_timeout;
 pub(crate) mod quarantine;
@@ -19,6 +18,7 @@ pub(crate) mod websocket_tasks;
 
 use std::sync::Arc;
 
+use automation::MemberStatus;
 use machine::Version;
 use proto::etcdserverpb::ResponseHeader;
 use tokio::sync::watch;
@@ -90,13 +90,34 @@ pub(crate) struct Server {
     pub(crate) traces: Option<Traces>,
     /// Promotions of learners that this member is forwarding to the leader.
     pub(crate) forwarded_promotions: forwarded_promotions::ForwardedPromotions,
-    /// The status of the background jobs. Change a field with `send_modify`.
-    pub(crate) jobs: watch::Sender<jobs::Jobs>,
+    /// The fields of [`Server::status`] that tasks set. Change a field with `send_modify`.
+    pub(crate) jobs: watch::Sender<MemberStatus>,
     pub(crate) quarantine: quarantine::Quarantine,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }
 
 impl Server {
+    /// Returns the status that peers get from `/retcd/status`.
+    pub(crate) fn status(&self) -> MemberStatus {
+        let (id, integrity) = (self.local.member_id, self.storage.backend.integrity());
+        let is_connected = |other: &u64| {
+            *other == id
+                || self.peers.transport().and_then(|all| all.active_since(*other)).is_some()
+        };
+        let known = self.cluster.get();
+        let members = known.membership.members().map(|member| member.id);
+        MemberStatus {
+            member_id: Some(id),
+            token: self.config.initial_cluster_token.clone(),
+            applied: Some((self.raft.status.applied().0, self.storage.store.current_revision())),
+            is_stalled: self.raft.status.stalled().is_some(),
+            is_damaged: integrity.is_damaged,
+            provenance: integrity.provenance,
+            connected_members: members.filter(is_connected).collect(),
+            ..self.jobs.borrow().clone()
+        }
+    }
+
     /// Returns a response header without a revision.
     pub(crate) fn bare_header(&self) -> ResponseHeader {
         ResponseHeader {

@@ -1,6 +1,6 @@
 //! Whether this member is quarantined, because its data differs from that of a majority. `tasks::scrub` decides that.
 //!
-//! A quarantine lasts until the process ends, and a marker file carries it over to the next start.
+//! A quarantine lasts until a repair, and a marker file carries it over to the next start.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,6 +26,17 @@ impl Quarantine {
     pub(crate) fn begin(&self) {
         self.is_active.store(true, Ordering::Relaxed);
         self.changes.send_replace(true);
+    }
+
+    pub(crate) fn end(&self) {
+        // In this order, so that a stream that is admitted is not ended at once.
+        self.changes.send_replace(false);
+        self.is_active.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns a receiver for the changes of [`Quarantine::is_active`].
+    pub(crate) fn changes(&self) -> watch::Receiver<bool> {
+        self.changes.subscribe()
     }
 
     /// Returns a future that completes when the member is quarantined.

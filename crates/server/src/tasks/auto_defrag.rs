@@ -1,25 +1,23 @@
 //! Automatic defragmentation (`--auto-defrag`), and clearing of this member's NOSPACE alarm (`--auto-disalarm`).
 //!
-//! The task samples the database once a second, and [`policy`] decides. The rewrite is the one of `etcdctl defrag`.
+//! The task samples the database once a second, and [`automation::defrag`] decides. The rewrite is the one of `etcdctl defrag`.
 //!
 //! Members take turns through their job status. A member announces that it wants to defragment, and waits for the peers that go
 //! first. Then it announces that it defragments, and asks once more, so that two members that decide at the same moment notice
 //! each other. Members that run etcd or do not respond are ignored: two rewrites at a time are harmless.
 
-mod policy;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use automation::defrag::{self as policy, Due, Planner, Sample, Turn};
 use gotext::{format_bytes, format_duration};
 use proto::etcdserverpb::AlarmType;
 
-use super::peer_jobs;
+use super::peer_status;
 use crate::ops::alarms;
 use crate::ops::maintenance::MaintenanceError;
 use crate::ops::maintenance::defrag::{self, Announcement};
 use crate::state::{Refusal, Server};
-use policy::{Due, Planner, Sample, Turn};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,9 +53,7 @@ struct AutoDefrag {
 impl AutoDefrag {
     async fn check(&mut self, server: &Arc<Server>) {
         let sample = sample(server);
-        let jobs = server.jobs.borrow().clone();
-        // A damaged file stays as it is, for diagnosis.
-        let may_start = !jobs.is_defragmenting && !jobs.is_quarantined;
+        let may_start = policy::may_start(&server.status());
         let due = self.planner.observe(&sample, self.epoch.elapsed()).filter(|_| may_start);
         server.jobs.send_modify(|jobs| jobs.wants_defrag = due.is_some());
         let Some(due) = due else { return };
@@ -85,7 +81,7 @@ impl AutoDefrag {
     /// Returns the announcement of the defragmentation, if it is this member's turn.
     async fn take_turn(&mut self, server: &Arc<Server>, due: Due) -> Option<Announcement> {
         let turn = async || {
-            let peers = peer_jobs::fetch(server).await;
+            let peers = peer_status::fetch(server).await;
             policy::turn(server.local.member_id, server.raft.status.leader().0, &peers, due)
         };
         match turn().await {
@@ -124,14 +120,13 @@ fn sample(server: &Server) -> Sample {
 async fn disarm_if_there_is_room(server: &Server) {
     let member_id = server.local.member_id;
     let active = server.cluster.get().alarms.list(AlarmType::Nospace.into());
+    let Some(&alarm) = active.iter().find(|alarm| alarm.member_id == member_id) else { return };
     let size_bytes = server.storage.backend.size_when_committed();
-    if !active.iter().any(|alarm| alarm.member_id == member_id)
-        || !policy::has_room(size_bytes, server.runtime.get().quota_bytes())
-        || !server.storage.volumes.space().has_room_again()
-    {
+    let volume_has_room = server.storage.volumes.space().has_room_again();
+    if !policy::may_disarm(size_bytes, server.runtime.get().quota_bytes(), volume_has_room) {
         return;
     }
-    match alarms::clear(server, member_id, AlarmType::Nospace).await {
+    match alarms::clear(server, alarm).await {
         Ok(()) => tracing::info!(
             current_db_size = format_bytes(size_bytes),
             "cleared this member's NOSPACE alarm: the database is below 90% of the quota, and its volume has room"

@@ -273,10 +273,10 @@ fn standing(server: &Server) -> Standing {
     }
 }
 
-/// Returns true if scrubbing has quarantined this member, or a corruption check has raised an alarm for it.
+/// Returns true if this member is quarantined, its digest has failed, or a corruption check has raised an alarm for it.
 fn is_damaged(server: &Server) -> bool {
     let alarms = server.cluster.get().alarms.list(AlarmType::Corrupt.into());
-    server.jobs.borrow().is_quarantined
+    server.status().has_wrong_data()
         || alarms.iter().any(|alarm| alarm.member_id == server.local.member_id)
 }
 

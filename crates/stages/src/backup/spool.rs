@@ -70,28 +70,33 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Captures the commit that `view` rests on, without the writes since. Read `time` after taking the view.
+    /// Captures a commit. Read `time` after taking it.
     ///
     /// # Errors
     /// The database cannot be read.
-    pub fn new(view: &backend::View, time: Time, random: u64) -> Result<Self, backend::Error> {
-        let view = view.committed();
+    pub fn new(
+        commit: backend::DigestCheck,
+        time: Time,
+        random: u64,
+    ) -> Result<Self, backend::Error> {
+        let view = commit.view();
         let last_row = view.last_tree_row()?.map(|row| row.revision.main);
         // A compaction can remove the last row, and a restore can mark later revisions as compacted.
         let revisions =
-            [last_row, meta::scheduled_compaction(&view)?, meta::finished_compaction(&view)?];
+            [last_row, meta::scheduled_compaction(view)?, meta::finished_compaction(view)?];
         let revision = revisions.into_iter().flatten().fold(mvcc::FIRST_REVISION, i64::max);
         Ok(Self {
             chain: ChainId::new(time, random),
-            point: Point { index: meta::consistent_index(&view)?, revision, time },
+            point: Point { index: meta::consistent_index(view)?, revision, time },
             empty_at: None,
             history_ids: HistoryIds::default(),
-            term: meta::term(&view)?,
-            database: view.snapshot(),
+            term: meta::term(view)?,
+            database: commit.into_snapshot(),
         })
     }
 
-    /// Writes the database and its SHA-256 to a file in the database's directory, and checks the structure of that copy. Blocks.
+    /// Writes the database and its SHA-256 to a file in the database's directory, and checks the structure and the digest of that
+    /// copy. Blocks.
     ///
     /// # Errors
     /// [`SpoolError`]. The file is removed.
@@ -102,12 +107,15 @@ impl Capture {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<(Manifest, Spool), SpoolError> {
         let Self { chain, point, empty_at, history_ids, term, database } = self;
+        let digest = database.verify()?;
         // Both retcd and etcd remove files with this prefix when they start.
         let name = format!("db.tmp.backup-{chain}");
         let len_bytes = database.len_bytes();
         let file = dir.open(&name, OpenMode::Truncate)?;
         let copied = copy(database, &*file, &**dir, is_cancelled).and_then(|sha256| {
-            backend::check_received(dir, &name, point.index)?;
+            let copy = backend::check_received(dir, &name, point.index)?;
+            digest.map_or(Ok(()), |digest| digest.check_copy(&copy))?;
+            drop(copy);
             file.write_at(&sha256, len_bytes)?;
             Ok(sha256)
         });

@@ -21,6 +21,8 @@ const QUARANTINED: &str =
 const OTHERS_DIFFER: &str = "scrubbing found members whose data differs from that of the majority";
 const NO_MAJORITY: &str =
     "scrubbing found members whose data differs from this member's, and no majority";
+const DIGEST_FAILED: &str =
+    "scrubbing found damaged keys or values; this member sends no snapshots and takes no backups";
 
 fn flags(scrubs: bool) -> Vec<String> {
     TIMING.into_iter().chain(scrubs.then_some(SCRUB)).map(str::to_owned).collect()
@@ -221,7 +223,8 @@ fn follower_with_a_flipped_byte_stops_serving_and_backing_up_until_its_marker_is
         restart(cluster, 0, false).await?;
         cluster.wait_healthy(testenv::TIMEOUT).await?;
         assert_ne!(api(cluster, 0).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
-        assert!(!http(cluster, 0, "/metrics").1.contains("retcd_scrub_"));
+        assert_eq!(metric(cluster, 0, "retcd_scrub_quarantined"), None);
+        assert_eq!(metric(cluster, 0, "retcd_scrub_damage_found{check=\"digest\"}"), Some(1.0));
         Ok(())
     });
 }
@@ -334,7 +337,7 @@ fn healthy_cluster_has_no_finding_during_writes_compactions_defragmentations_and
             let running = cluster.running();
             api(cluster, running[round % running.len()]).defragment().await.unwrap();
             let is_checked = |node| {
-                ["database", "hash", "wal"].iter().all(|check| {
+                ["database", "digest", "hash", "wal"].iter().all(|check| {
                     let series = format!("retcd_scrub_checks_total{{check=\"{check}\"}}");
                     metric(cluster, node, &series) >= Some(5.0)
                 })
@@ -347,10 +350,109 @@ fn healthy_cluster_has_no_finding_during_writes_compactions_defragmentations_and
         cluster.wait_logged(2, "applied snapshot").await?;
         for node in 0..3 {
             let suspicions = ["scrubbing reads a file again after an error", QUARANTINED];
-            for message in suspicions.into_iter().chain([OTHERS_DIFFER, NO_MAJORITY]) {
+            for message in suspicions.into_iter().chain([OTHERS_DIFFER, NO_MAJORITY, DIGEST_FAILED])
+            {
                 assert_eq!(cluster.logged(node, message)?, 0, "{message}");
             }
         }
         Ok(())
+    });
+}
+
+#[test]
+fn single_member_finds_a_byte_that_flipped_while_it_was_down_and_saves_no_snapshot() {
+    with_cluster(&["ours"], async |cluster| {
+        let save = |cluster: &Cluster| {
+            let mut etcdctl =
+                std::process::Command::new(testkit::programs::ours().unwrap().etcdctl);
+            etcdctl.args(["--endpoints", &cluster.nodes()[0].client_url, "snapshot", "save"]);
+            etcdctl.arg(cluster.folder().join("backup.db")).output().unwrap()
+        };
+        cluster.stop_node(0).await?;
+        flip(&file(cluster, 0, "snap/db"), |value| value);
+        cluster.start_node(0)?;
+        until_logged(cluster, 0, DIGEST_FAILED).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        assert!(String::from_utf8_lossy(&save(cluster).stderr).contains("delete member/digest"));
+        assert!(!cluster.folder().join("backup.db").exists());
+
+        std::fs::remove_file(file(cluster, 0, "digest"))?;
+        restart(cluster, 0, true).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        assert!(save(cluster).status.success());
+        Ok(())
+    });
+}
+
+#[test]
+fn quarantined_member_is_repaired_under_its_own_id_and_keeps_the_damaged_file() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        let id = cluster.nodes()[0].id;
+        damage_database(cluster, 0, |value| value).await?;
+        check_quarantine(cluster).await?;
+        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "true");
+        for _ in 0..2 {
+            restart(cluster, 0, true).await?;
+            cluster.wait_healthy(testenv::TIMEOUT).await?;
+            assert_eq!(api(cluster, 0).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
+        }
+        assert_eq!(cluster.nodes()[0].id, id);
+        assert!(
+            file(cluster, 0, "db.damaged").exists() && !file(cluster, 0, "QUARANTINED").exists()
+        );
+        cluster.equal_hashes().await.map(drop)
+    });
+}
+
+#[test]
+fn alarms_of_a_removed_member_are_cleared() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        let action = pb::alarm_request::AlarmAction::Activate.into();
+        for (node, kind) in
+            [(2, pb::AlarmType::Nospace), (2, pb::AlarmType::Corrupt), (1, pb::AlarmType::Nospace)]
+        {
+            let request = pb::AlarmRequest {
+                action,
+                member_id: cluster.nodes()[node].id,
+                alarm: kind.into(),
+            };
+            until("an alarm", async || api(cluster, 0).call(Request::Alarm(request)).await.is_ok())
+                .await?;
+        }
+        cluster.kill_node(2)?;
+        cluster.remove_member(2).await?;
+        let kept = format!("memberID:{} ", cluster.nodes()[1].id);
+        until("one alarm", async || {
+            matches!(&api(cluster, 0).status().await.unwrap().errors[..], [only] if only.starts_with(&kept))
+        })
+        .await
+    });
+}
+
+#[test]
+fn member_that_cannot_open_its_database_is_repaired_unless_its_wal_is_damaged_too() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        let id = cluster.nodes()[0].id;
+        let page_number = |value| value - value % rustix::param::page_size();
+        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "true");
+        cluster.stop_node(0).await?;
+        flip(&file(cluster, 0, "snap/db"), page_number);
+        cluster.start_node(0)?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        assert_eq!(cluster.nodes()[0].id, id);
+        assert!(file(cluster, 0, "db.damaged").exists());
+        cluster.equal_hashes().await?;
+
+        cluster.stop_node(0).await?;
+        flip(&file(cluster, 0, "snap/db"), page_number);
+        flip(&file(cluster, 0, "wal/0000000000000000-0000000000000000.wal"), |value| value);
+        cluster.start_node(0)?;
+        assert!(cluster.wait_ended(0, testenv::TIMEOUT).await?.is_some_and(|exit| !exit.success()));
+        until_logged(
+            cluster,
+            0,
+            "auto-repair: this member cannot be repaired; replace it with `etcdctl member replace`",
+        )
+        .await
     });
 }

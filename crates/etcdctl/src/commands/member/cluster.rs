@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
+use automation::reconfigure::{Change, DAMAGED, Member, View};
 use client::{Client, Code};
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{self as pb, MemberAddRequest, StatusResponse};
 use rpc::errors::Error as Etcd;
 
-use super::plan::Change;
-use super::view::{Member, View};
 use crate::globals::Globals;
 
 /// Why a request failed.
@@ -109,6 +109,9 @@ impl<'g> Cluster<'g> {
             let probe = self.responder(listed.id);
             Member {
                 problem: problem(&listed, probe, &failures),
+                is_only_damaged: probe.is_some_and(|probe| {
+                    probe.members.is_ok() && is_corrupt(listed.id, &probe.status.errors)
+                }),
                 is_reachable: probe.is_some(),
                 lag: commit
                     .saturating_sub(probe.map_or(0, |probe| probe.status.raft_applied_index)),
@@ -118,7 +121,29 @@ impl<'g> Cluster<'g> {
                 is_learner: listed.is_learner,
             }
         });
-        Ok(View { members: members.collect(), has_quorum, leader })
+        let members: Vec<Member> = members.collect();
+        let latest = statuses().max_by_key(|status| status.raft_applied_index);
+        let errors = latest.iter().flat_map(|status| &status.errors);
+        let alarmed = errors.filter_map(|error| alarmed_member(error)).collect();
+        let has_learner = members.iter().any(|member| member.is_learner);
+        let learners_max = if has_learner { self.learners_max().await } else { None };
+        Ok(View { members, has_quorum, leader, learners_max, alarmed })
+    }
+
+    /// Returns the number of learners that the cluster allows, if a member tells it.
+    async fn learners_max(&self) -> Option<usize> {
+        let probes = || self.responders.values();
+        if probes().any(|probe| automation::reconfigure::allows_one_learner(&probe.status.version))
+        {
+            return Some(1);
+        }
+        for probe in probes() {
+            // etcd has no such service.
+            let Ok(facts) = probe.client.facts().await else { continue };
+            let facts: diagnosis::Facts = serde_json::from_str(&facts).ok()?;
+            return facts.settings.get("max-learners")?.parse().ok();
+        }
+        None
     }
 
     /// Sends a change that was planned from `view`, the last view. Returns the ID of the member that it concerns.
@@ -136,6 +161,7 @@ impl<'g> Cluster<'g> {
             Change::MoveLeader(to) => client.move_leader(to.id).await.map(|_| to.id),
             Change::Remove(member) => client.member_remove(member.id).await.map(|_| member.id),
             Change::Promote(member) => client.member_promote(member.id).await.map(|_| member.id),
+            Change::Disarm(id) => disarm(client, *id).await.map(|()| *id),
             Change::AddLearner(new) => {
                 let peer_urls = new.peer_urls.iter().map(ToString::to_string).collect();
                 let added = client.member_add(MemberAddRequest { peer_urls, is_learner: true });
@@ -203,6 +229,20 @@ impl<'g> Cluster<'g> {
     }
 }
 
+async fn disarm(client: &Client, member_id: u64) -> client::Result<()> {
+    let active = client.alarm(pb::AlarmRequest::default()).await?.alarms;
+    for found in active.iter().filter(|found| found.member_id == member_id) {
+        let action = AlarmAction::Deactivate.into();
+        client.alarm(pb::AlarmRequest { action, member_id, alarm: found.alarm }).await?;
+    }
+    Ok(())
+}
+
+/// Returns the member ID, if this error of a status is an alarm.
+fn alarmed_member(error: &str) -> Option<u64> {
+    error.strip_prefix("memberID:")?.split_whitespace().next()?.parse().ok()
+}
+
 async fn probe(
     client: client::Result<Client>,
     dial_timeout: std::time::Duration,
@@ -245,11 +285,12 @@ fn problem(
     failure.map(|error| error.text().to_owned())
 }
 
-/// Looks for a quarantine or a CORRUPT alarm of this member in the errors of its status, which has the alarms of all members.
+/// Looks for a failed digest, a quarantine or a CORRUPT alarm of this member in the errors of its status, which has the alarms of all members.
 fn is_corrupt(id: u64, errors: &[String]) -> bool {
-    let own = format!("memberID:{id} ");
     errors.iter().any(|error| {
-        error.contains("quarantined") || error.starts_with(&own) && error.contains("CORRUPT")
+        error == DAMAGED
+            || error.contains("quarantined")
+            || alarmed_member(error) == Some(id) && error.contains("CORRUPT")
     })
 }
 
@@ -262,6 +303,7 @@ mod tests {
         for (error, expected) in [
             ("memberID:7 alarm:CORRUPT ", true),
             ("etcdserver: member is quarantined because its data is corrupt", true),
+            (DAMAGED, true),
             ("memberID:71 alarm:CORRUPT ", false),
             ("memberID:7 alarm:NOSPACE ", false),
         ] {

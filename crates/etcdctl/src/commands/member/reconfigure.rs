@@ -1,6 +1,6 @@
 //! `member shrink` and `member replace`: membership changes of several steps, made of requests that every etcd serves.
 //!
-//! Both repeat one round until they reach their goal: `cluster` reads a view, `plan` decides one step, and `cluster` sends it. They
+//! Both repeat one round until they reach their goal: `cluster` reads a view, [`Goal`] decides one step, and `cluster` sends it. They
 //! store nothing, so they can be interrupted at any point and run again.
 //!
 //! | Failure | Result |
@@ -14,9 +14,9 @@
 use std::time::{Duration, Instant};
 
 use address::Url;
+use automation::reconfigure::{Goal, Identity, Step};
 
 use super::cluster::{Cluster, Error};
-use super::plan::{Goal, Identity, Step};
 use super::report::Report;
 use super::{parse_id, peer_urls};
 use crate::command_line::Invocation;

@@ -1,10 +1,9 @@
 //! The output of `member shrink` and `member replace`: a line or a JSON object per event on standard output, and the reasons for
 //! waiting on standard error.
 
+use automation::reconfigure::{Change, Identity, Member, View};
 use serde_json::{Map, Value, json};
 
-use super::plan::{Change, Identity};
-use super::view::{Member, View};
 use super::{environment_text, variables_of_new_member};
 use crate::terminal;
 
@@ -39,6 +38,12 @@ impl Report {
             }
             Change::Remove(member) => ("remove", "Removed", "remove", member.clone()),
             Change::Promote(member) => ("promote", "Promoted", "promote", member.clone()),
+            &Change::Disarm(id) => {
+                let verb = if self.is_dry_run { "Would clear" } else { "Cleared" };
+                let member = member_json(&Member { id, ..Member::default() });
+                let text = format!("{verb} the alarms of the removed member {id:x}");
+                return self.print(&text, json!({ "event": "disarm", "member": member }));
+            }
             Change::AddLearner(new) => {
                 let peer_urls = new.peer_urls.iter().map(ToString::to_string).collect();
                 let (id, name) = (id.unwrap_or(0), new.name.clone());

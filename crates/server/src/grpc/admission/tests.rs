@@ -205,7 +205,12 @@ async fn put_during_a_nospace_alarm_adds_nothing_to_the_log() {
     }
     // The member proposes a few entries of its own after a start.
     assert!(server.raft.status.commit().0 < before.0 + 10);
-    alarms::clear(server, 7, AlarmType::Nospace).await.unwrap();
+    alarms::clear(
+        server,
+        proto::etcdserverpb::AlarmMember { member_id: 7, alarm: AlarmType::Nospace.into() },
+    )
+    .await
+    .unwrap();
     kv.put(put).await.unwrap();
     member.stop().await;
 }

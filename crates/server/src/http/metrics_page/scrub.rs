@@ -26,10 +26,15 @@ pub(super) const SCRUBBING: &[Metric] = &[
         Gauge,
         "retcd_scrub_damage_found",
         &["check"],
-        "1 if the last check of the database or the WAL found damage, or if members had different hashes.",
-        |s, out| each_check(s, out, |check| check.is_damaged.get() as f64),
+        "1 if the last check of the database, its digest or the WAL found damage, or if members had different hashes.",
+        |s, out| {
+            each_check(s, out, |check| check.is_damaged.get() as f64);
+            if !is_on(s) && s.server.storage.backend.integrity().is_damaged {
+                out.value(&["digest"], 1.0);
+            }
+        },
     )
-    .appears(SCRUBBING_ON),
+    .appears(&["with `--scrub-interval`, or while the digest fails"]),
     family(
         Counter,
         "retcd_scrub_checks_total",

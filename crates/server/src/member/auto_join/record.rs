@@ -18,7 +18,12 @@ pub(super) enum Record {
     /// The member bootstraps a cluster with this token.
     Bootstrapping { token: String },
     /// The member has added itself, and is not promoted yet.
-    Learner { id: u64 },
+    Learner {
+        id: u64,
+        /// Whether it has removed its former self.
+        #[serde(default)]
+        is_replacement: bool,
+    },
     /// The member was removed from its cluster.
     Removed,
 }

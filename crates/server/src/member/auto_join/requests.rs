@@ -5,15 +5,18 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, StatusCode};
+use automation::join::{Cluster, Peer, Reply, Wait};
+use axum::http::StatusCode;
 use client::Client;
+use machine::Member;
 use peer::{Answer, Dialler, MemberRow, PeerClient, Question, answers};
 use proto::etcdserverpb::{AuthStatusRequest, MemberAddRequest};
 use rpc::errors::Error as Etcd;
 use tokio::task::JoinSet;
 
-use super::plan::{Cluster, Peer, Reply, Wait};
 use crate::config::{AutoJoin, Config, JoinPassword, Url};
+use crate::member::waiting::id_header;
+use crate::tasks::peer_status;
 
 /// The connections to the other members.
 pub(super) struct Requests<'a> {
@@ -56,16 +59,20 @@ impl<'a> Requests<'a> {
             let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
             requests.spawn(async move {
                 let mut reply = Reply::Silent("no peer URL".to_owned());
+                let mut status = None;
                 for url in &urls {
                     reply = match client.call(url, Question::get("/members"), limit).await {
                         Ok(response) => read_reply(&response),
                         Err(error) => Reply::Silent(error.to_string()),
                     };
+                    if let Reply::Running { cluster_id, .. } = reply {
+                        status = peer_status::ask(&client, url, cluster_id).await.known().cloned();
+                    }
                     if !matches!(reply, Reply::Silent(_)) {
                         break;
                     }
                 }
-                Peer { name, urls, reply }
+                Peer { name, urls, reply, status }
             });
         }
         let mut peers = requests.join_all().await;
@@ -74,7 +81,7 @@ impl<'a> Requests<'a> {
     }
 
     /// Returns the linearizable member list, which only a cluster with a quorum can give.
-    pub(super) async fn list(&mut self, cluster: &Cluster) -> Result<Vec<MemberRow>, Wait> {
+    pub(super) async fn list(&mut self, cluster: &Cluster) -> Result<Vec<Member>, Wait> {
         self.try_list(cluster).await.map_err(|wait| {
             // A new client reads the password again, and does not wait for the backoff of a failed connection.
             self.clients.remove(&self.endpoint);
@@ -84,7 +91,7 @@ impl<'a> Requests<'a> {
         })
     }
 
-    async fn try_list(&mut self, cluster: &Cluster) -> Result<Vec<MemberRow>, Wait> {
+    async fn try_list(&mut self, cluster: &Cluster) -> Result<Vec<Member>, Wait> {
         self.clients.retain(|endpoint, _| cluster.endpoints.contains(endpoint));
         let endpoints: Vec<&String> =
             cluster.endpoints.iter().filter(|endpoint| self.may_use(endpoint)).collect();
@@ -106,7 +113,7 @@ impl<'a> Requests<'a> {
             )));
         }
         self.clients.insert(self.endpoint.clone(), client);
-        Ok(list.members.into_iter().map(MemberRow::from).collect())
+        Ok(list.members.into_iter().map(MemberRow::from).map(Member::from).collect())
     }
 
     /// Returns false if the password would be sent in clear although clients are meant to use TLS. The endpoints come from the
@@ -238,15 +245,11 @@ async fn read_password(path: &Path) -> Result<String, Wait> {
     }
 }
 
-/// Returns the cluster that a member names in its request or response.
-pub(super) fn cluster_id(headers: &HeaderMap) -> Option<u64> {
-    u64::from_str_radix(headers.get("x-etcd-cluster-id")?.to_str().ok()?, 16).ok()
-}
-
 fn read_reply(response: &Answer) -> Reply {
     let running = || {
-        let cluster_id = cluster_id(&response.headers)?;
-        Some(Reply::Running { cluster_id, members: answers::members(&response.body).ok()? })
+        let cluster_id = id_header(&response.headers, "x-etcd-cluster-id")?;
+        let rows = answers::members(&response.body).ok()?;
+        Some(Reply::Running { cluster_id, members: rows.into_iter().map(Member::from).collect() })
     };
     let reply = match response.status {
         StatusCode::OK => running(),

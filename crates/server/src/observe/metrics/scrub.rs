@@ -6,6 +6,7 @@ use metrics::{Counter, Gauge};
 #[derive(Debug, Default)]
 pub(crate) struct Scrubbing {
     pub(crate) database: Check,
+    pub(crate) digest: Check,
     pub(crate) wal: Check,
     pub(crate) hash: Check,
     pub(crate) read_bytes: Counter,
@@ -13,8 +14,13 @@ pub(crate) struct Scrubbing {
 
 impl Scrubbing {
     /// Returns the checks with their labels.
-    pub(crate) fn checks(&self) -> [(&'static str, &Check); 3] {
-        [("database", &self.database), ("hash", &self.hash), ("wal", &self.wal)]
+    pub(crate) fn checks(&self) -> [(&'static str, &Check); 4] {
+        [
+            ("database", &self.database),
+            ("digest", &self.digest),
+            ("hash", &self.hash),
+            ("wal", &self.wal),
+        ]
     }
 }
 

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use automation::MemberStatus;
 use stages::apply;
 use tokio::sync::{oneshot, watch};
 
 use super::MaintenanceError;
-use crate::state::jobs::Jobs;
 use crate::state::{Refusal, Server};
 
 /// Defragments the database for a client. After a tenth of the client's timeout, the copy runs at full speed: a paced copy takes
@@ -47,7 +47,7 @@ pub(crate) fn rewrite(
 }
 
 /// Tells the other members that this one defragments, until it is dropped.
-pub(crate) struct Announcement(watch::Sender<Jobs>);
+pub(crate) struct Announcement(watch::Sender<MemberStatus>);
 
 impl Announcement {
     pub(crate) fn new(server: &Server) -> Self {

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use archive::{Manifest, Point};
 use archive_store::{Location, Options, Store};
+use automation::PeerStatus;
 use stages::backup::{Action, Capture, Event, Peer, Settings, SpoolError, Survey, check_space};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -15,7 +16,7 @@ use vfs::real::RealDir;
 use super::{is_damaged, time_of_day};
 use crate::pipeline::reads::ReadError;
 use crate::state::{Refusal, Server};
-use crate::tasks::peer_jobs::{self, PeerJobs};
+use crate::tasks::peer_status;
 
 /// Errors end up in the log, and nowhere else.
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -86,17 +87,17 @@ impl Actions {
 
     async fn peers(&self) -> Vec<Peer> {
         let server = Arc::clone(&self.server);
-        let fetching = self.runtime.spawn(async move { peer_jobs::fetch(&server).await });
+        let fetching = self.runtime.spawn(async move { peer_status::fetch(&server).await });
         // The task fails only when the member's runtime shuts down.
         let responses = fetching.await.unwrap_or_default().into_iter();
         let peers = responses.filter_map(|(id, response)| match response {
-            PeerJobs::Known(jobs) => Some(Peer {
+            PeerStatus::Known(jobs) => Some(Peer {
                 id,
                 is_backing_up: jobs.is_backing_up,
                 is_archiving: jobs.is_archiving,
                 history_ids: jobs.history_ids,
             }),
-            PeerJobs::Unsupported | PeerJobs::Unreachable => None,
+            PeerStatus::Unsupported | PeerStatus::Unreachable => None,
         });
         peers.collect()
     }
@@ -129,8 +130,8 @@ impl Actions {
     async fn capture(&self) -> Result<Box<Capture>, Error> {
         self.confirm_state().await?;
         self.server.raft.commit().await?;
-        let view = self.server.storage.backend.view();
-        Ok(Box::new(Capture::new(&view, time_of_day(), rand::random())?))
+        let commit = self.server.storage.backend.digest_check();
+        Ok(Box::new(Capture::new(commit, time_of_day(), rand::random())?))
     }
 
     async fn publish(self: &Arc<Self>, capture: Box<Capture>) -> Result<Manifest, Error> {

@@ -1,4 +1,4 @@
-//! Compares this member's HashKV with those of the other voters, which may run etcd.
+//! Collects the HashKV of this member and of the others, which may run etcd.
 //!
 //! A false mismatch would take a healthy member out of service, so a round counts only under these conditions:
 //!
@@ -6,31 +6,30 @@
 //! | --- | --- |
 //! | a linearizable read succeeded first | a member that is isolated, removed or far behind |
 //! | the response has this cluster's ID | a peer URL that now belongs to another cluster |
-//! | revision and compact revision are equal | a compaction that only some members have applied |
-//! | a key exists at the revision | hashes that depend on a compaction's progress, or on the release: without a key, etcd also hashes the rows that a compaction removes |
-//! | the voters are the same before and after | a majority of an earlier membership |
+//! | the members and the database are the same before and after | a majority of an earlier membership; the hash of a replaced database |
 //!
 //! Defragmentation does not change a hash, and a hash starts over when a snapshot replaces the database. A quarantined member returns
-//! no hash, so it is no witness against another one. A mismatch must also be [confirmed](verdict::is_confirmed).
+//! no hash, so it is no witness against another one.
 //!
 //! Members compute a hash in one go, as for `etcdctl endpoint hashkv`: a paced one would be overtaken by compactions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use automation::PeerStatus;
+use automation::scrub::{Hash, Revisions, Round, Witness};
 use futures_util::future::join_all;
-use http::StatusCode;
-use peer::answers::{self, PeerHash};
+use http::{HeaderValue, StatusCode};
+use machine::Member;
+use peer::answers;
 use proto::etcdserverpb::RangeRequest;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::SOON;
-use super::verdict::{self, OwnHash, Round, Verdict};
+use super::CHECK_DIGEST;
 use crate::state::Server;
 use crate::tasks::corruption::{CLUSTER_ID, hash_request};
-
-/// Most rounds of one comparison.
-const ROUNDS_MAX: usize = 8;
+use crate::tasks::peer_status;
 
 /// Timeout for a member's hash. The member may have to read its whole database from disk.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
@@ -38,127 +37,66 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Requests to a member that has not applied the revision yet, one heartbeat interval apart.
 const REQUESTS_MAX: usize = 10;
 
-/// Compares the hashes once per interval. Returns a description of the evidence when a majority has outvoted this member.
-pub(super) async fn until_outvoted(server: &Server, interval: Duration) -> String {
-    let metrics = &server.metrics.scrubbing.hash;
-    loop {
-        if voters(server).iter().all(|(id, _)| *id == server.local.member_id) {
-            sleep(interval).await;
-            continue;
-        }
-        let (round, verdict) = match compare(server).await {
-            Ok(result) => result,
-            Err(reason) => {
-                tracing::info!(reason, "scrubbing could not compare hashes; it is repeated later");
-                sleep(interval.min(SOON)).await;
-                continue;
-            }
-        };
-        metrics.complete(verdict != Verdict::Equal);
-        let Round { revision, compact_revision, .. } = round;
-        match verdict {
-            Verdict::Unknown | Verdict::Equal => {
-                tracing::info!(check = "hash", revision, "scrubbing found no damage");
-            }
-            Verdict::OthersDiffer(ids) => tracing::error!(
-                revision,
-                members = names(&ids),
-                advice = "Replace these members. They keep serving unless they run retcd with --scrub-interval",
-                "scrubbing found members whose data differs from that of the majority"
-            ),
-            Verdict::NoMajority(ids) => tracing::error!(
-                revision,
-                members = names(&ids),
-                advice = "All members keep serving. Start any that are down, and compare them with `etcdctl endpoint hashkv --cluster`",
-                "scrubbing found members whose data differs from this member's, and no majority"
-            ),
-            Verdict::Outvoted(ids) => {
-                let own = match round.own {
-                    OwnHash::Hash(hash) => format!("has the hash {hash}"),
-                    OwnHash::Unreadable(error) => format!("cannot read its data ({error})"),
-                };
-                return format!(
-                    "At revision {revision} (compact revision {compact_revision}) this member {own}, and the members {} agree on another hash.",
-                    names(&ids)
-                );
-            }
-        }
-        sleep(interval).await;
-    }
+pub(super) fn is_only_voter(server: &Server) -> bool {
+    members(server).iter().all(|member| member.is_learner || member.id == server.local.member_id)
 }
 
-fn names(ids: &[u64]) -> String {
-    ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", ")
+fn members(server: &Server) -> Vec<Member> {
+    server.cluster.get().membership.members().cloned().collect()
 }
 
-/// Runs rounds until a verdict is confirmed. The error says why there is none.
-async fn compare(server: &Server) -> Result<(Round, Verdict), String> {
-    let mut verdicts = Vec::new();
-    let mut reason = String::new();
-    for _ in 0..ROUNDS_MAX {
-        match round(server).await {
-            Ok(round) => {
-                let verdict = verdict::verdict(&round);
-                reason = match verdict {
-                    Verdict::Unknown => "no other voter returned a hash of the same revision",
-                    Verdict::Equal
-                    | Verdict::OthersDiffer(_)
-                    | Verdict::NoMajority(_)
-                    | Verdict::Outvoted(_) => "a mismatch was not confirmed",
-                }
-                .to_owned();
-                verdicts.push(verdict.clone());
-                if verdict::is_confirmed(&verdicts) {
-                    return Ok((round, verdict));
-                }
-            }
-            Err(why) => reason = why,
-        }
-        sleep(server.config.election).await;
-    }
-    Err(reason)
-}
-
-/// Returns the voters with their peer URLs.
-fn voters(server: &Server) -> Vec<(u64, Vec<String>)> {
-    let known = server.cluster.get();
-    let voters = known.membership.members().filter(|member| !member.is_learner);
-    voters.map(|member| (member.id, member.peer_urls.clone())).collect()
-}
-
-/// Collects the hashes of the current revision.
-async fn round(server: &Server) -> Result<Round, String> {
+/// Returns the applied index and the revisions after a linearizable read.
+async fn catch_up(server: &Server) -> Result<(u64, Revisions), String> {
     server.raft.linearizable().await.map_err(|refusal| refusal.to_string())?;
-    let (store, before) = (server.storage.store.clone(), voters(server));
-    let (revision, compact_revision) = (store.current_revision(), store.compact_revision());
+    let (index, store) = (server.raft.status.applied().0, &server.storage.store);
+    Ok((
+        index,
+        Revisions { current: store.current_revision(), compacted: store.compact_revision() },
+    ))
+}
+
+/// Collects the hashes of the current revision, for the database of this generation.
+pub(super) async fn round(
+    server: &Arc<Server>,
+    generation: u64,
+    checks_digests: bool,
+) -> Result<Round, String> {
+    let (_, at) = catch_up(server).await?;
+    let (store, before) = (server.storage.store.clone(), members(server));
     // For the revision of a compaction, members return the hash that they cached then. Revision 0, the newest, makes them read.
-    let asked_for_newest = revision == compact_revision;
-    let asked = if asked_for_newest { 0 } else { revision };
-    let checking = store.clone();
-    if !spawn_blocking(move || may_have_keys(&checking, revision)).await.unwrap_or(false) {
-        return Err("there are no keys".to_owned());
-    }
+    let asked = if at.current == at.compacted { 0 } else { at.current };
     let own_id = server.local.member_id;
-    let others = before.iter().filter(|(id, _)| *id != own_id);
-    let requests = others.map(|(id, urls)| async move { (*id, ask(server, urls, asked).await) });
-    let (own, responses) =
-        tokio::join!(spawn_blocking(move || store.hash_kv(asked)), join_all(requests));
-    let own = match own.map_err(|error| error.to_string())? {
+    // A learner that has not started has no data.
+    let has_data = |member: &&Member| !member.is_learner || !member.name.is_empty();
+    let others = || before.iter().filter(has_data).filter(|member| member.id != own_id);
+    let requests = others().map(|member| ask(server, &member.peer_urls, asked, checks_digests));
+    let hashing = spawn_blocking(move || (may_have_keys(&store, at.current), store.hash_kv(asked)));
+    let (own, hashes) = tokio::join!(hashing, join_all(requests));
+    let (has_keys, own) = own.map_err(|error| error.to_string())?;
+    let own = match own {
         Ok(mvcc::HashKv { hashed, .. })
-            if (hashed.revision, hashed.compact_revision) == (revision, compact_revision) =>
+            if (hashed.revision, hashed.compact_revision) == (at.current, at.compacted) =>
         {
-            OwnHash::Hash(hashed.hash)
+            Ok(hashed.hash)
         }
         Ok(_) | Err(mvcc::Error::Request(_)) => {
             return Err("a compaction or a write came in between".to_owned());
         }
-        Err(mvcc::Error::Storage(error)) => OwnHash::Unreadable(error.to_string()),
+        Err(mvcc::Error::Storage(error)) => Err(error.to_string()),
     };
-    if voters(server) != before {
-        return Err("the membership changed".to_owned());
+    let after = catch_up(server).await?;
+    let statuses = peer_status::fetch(server).await;
+    if members(server) != before || server.storage.backend.integrity().generation != generation {
+        return Err("the membership changed, or a snapshot was installed".to_owned());
     }
-    let is_voter = before.iter().any(|(id, _)| *id == own_id);
-    Ok(Round { revision, compact_revision, asked_for_newest, own, is_voter, voters: responses })
+    let witness = |(member, hash): (&Member, _)| {
+        let found = statuses.iter().find(|(id, _)| *id == member.id);
+        let status = found.map_or(PeerStatus::Unreachable, |(_, status)| status.clone());
+        Witness { id: member.id, is_voter: !member.is_learner, hash, status }
+    };
+    let is_voter = before.iter().any(|member| member.id == own_id && !member.is_learner);
+    let witnesses = others().zip(hashes).map(witness).collect();
+    Ok(Round { hashed: at, own, has_keys, is_voter, after, witnesses })
 }
 
 /// Returns false if no key exists at the revision. After an error, the hash fails too or has another compact revision.
@@ -170,25 +108,39 @@ fn may_have_keys(store: &mvcc::Reader, revision: i64) -> bool {
 }
 
 /// Returns a member's hash; `None` if it has none, or is not in this cluster.
-async fn ask(server: &Server, urls: &[String], revision: i64) -> Option<PeerHash> {
+async fn ask(
+    server: &Server,
+    urls: &[String],
+    mut revision: i64,
+    checks_digest: bool,
+) -> Option<Hash> {
     let cluster_id = format!("{:x}", server.local.cluster_id);
-    let request = hash_request(server.local.cluster_id, revision)?;
     for url in urls {
         for _ in 0..REQUESTS_MAX {
-            let response =
-                match server.peers.client().call(url, request.clone(), HASH_TIMEOUT).await {
-                    Ok(response) => response,
-                    Err(error) => {
-                        tracing::debug!(url, error = %error, "failed to get a member's hash");
-                        break;
-                    }
-                };
+            let mut request = hash_request(server.local.cluster_id, revision)?;
+            if checks_digest {
+                request = request.with_header(CHECK_DIGEST, HeaderValue::from_static("1"));
+            }
+            let response = match server.peers.client().call(url, request, HASH_TIMEOUT).await {
+                Ok(response) => response,
+                Err(error) => {
+                    tracing::debug!(url, error = %error, "failed to get a member's hash");
+                    break;
+                }
+            };
             // Old releases of etcd do not check the ID in the request.
             let is_ours = response.headers.get(CLUSTER_ID).is_some_and(|id| *id == *cluster_id);
             if response.status == StatusCode::OK && is_ours {
-                return answers::hash(&response.body);
+                let found = answers::hash(&response.body)?;
+                let current = if revision == 0 { found.current_revision } else { revision };
+                let of = Revisions { current, compacted: found.compact_revision };
+                return Some(Hash { value: found.hash, of, newest: found.current_revision });
             }
-            if !String::from_utf8_lossy(&response.body).contains("future revision") {
+            let text = String::from_utf8_lossy(&response.body);
+            if text.contains("compacted") {
+                // The revisions of its newest hash show whether this member has missed that compaction.
+                revision = 0;
+            } else if !text.contains("future revision") {
                 tracing::debug!(url, response = %response, "failed to get a member's hash");
                 break;
             }
@@ -207,19 +159,22 @@ mod tests {
     use crate::member::unconnected;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn round_avoids_cached_hashes_and_revisions_without_keys() {
+    async fn round_notices_a_replaced_database_and_a_revision_without_keys() {
         let dir = tempfile::tempdir().unwrap();
         let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
         let (server, mut kv) = (unconnected::server(&member), KvClient::new(routes));
         kv.put(PutRequest { key: "a".into(), ..Default::default() }).await.unwrap();
-        assert!(!round(server).await.unwrap().asked_for_newest);
         kv.compact(CompactionRequest { revision: 2, physical: true }).await.unwrap();
-        let compacted = round(server).await.unwrap();
-        assert_eq!((compacted.asked_for_newest, compacted.compact_revision), (true, 2));
+        let compacted = round(server, 0, false).await.unwrap();
+        assert_eq!(
+            (compacted.hashed, compacted.has_keys),
+            (Revisions { current: 2, compacted: 2 }, true)
+        );
+        assert!(round(server, 1, false).await.is_err());
         kv.delete_range(DeleteRangeRequest { key: "a".into(), ..Default::default() })
             .await
             .unwrap();
-        assert_eq!(round(server).await.unwrap_err(), "there are no keys");
+        assert!(!round(server, 0, false).await.unwrap().has_keys);
         member.stop().await;
     }
 
@@ -244,8 +199,8 @@ mod tests {
                 socket
             };
             let urls = [url];
-            let (hash, _socket) = tokio::join!(ask(server, &urls, 2), peer);
-            assert_eq!(hash.map(|hash| hash.hash), expected);
+            let (hash, _socket) = tokio::join!(ask(server, &urls, 2, false), peer);
+            assert_eq!(hash.map(|hash| hash.value), expected);
         }
         member.stop().await;
     }

@@ -64,6 +64,26 @@ pub(super) async fn impose(server: &Arc<Server>, evidence: &str) {
     }
 }
 
+/// Ends the quarantine after a repair, if there is one.
+pub(super) async fn lift(server: &Server) {
+    if !server.quarantine.is_active() {
+        return;
+    }
+    let dir = server.config.member_dir();
+    let removed = tokio::task::spawn_blocking(move || {
+        let dir = RealDir::open(dir)?;
+        dir.remove(QUARANTINE_MARKER)?;
+        dir.sync()
+    });
+    if let Err(error) = removed.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+        let path = marker_path(&server.config);
+        tracing::error!(path = %path.display(), %error, "failed to delete the quarantine marker; delete it before the next start");
+    }
+    server.pipeline.node.send_all([replica::Input::EndQuarantine.into()]);
+    server.quarantine.end();
+    server.jobs.send_modify(|jobs| jobs.is_quarantined = false);
+}
+
 fn stop_serving(server: &Server, evidence: &str) {
     server.quarantine.begin();
     server.jobs.send_modify(|jobs| jobs.is_quarantined = true);
@@ -75,19 +95,45 @@ fn stop_serving(server: &Server, evidence: &str) {
 }
 
 fn advice(server: &Server) -> String {
-    let config = &server.config;
+    let (repair, flags) = match server.config.auto_repair {
+        true => (
+            " With --auto-repair it serves again when it has the leader's database.",
+            " and --auto-repair",
+        ),
+        false => ("", ""),
+    };
+    format!(
+        "This member serves no clients, but still votes.{repair} {} To serve its data in spite of the damage, delete {} and the file digest beside it, and restart it \
+         without --scrub-interval{flags}.",
+        replacement_advice(server),
+        marker_path(&server.config).display(),
+    )
+}
+
+pub(super) fn replacement_advice(server: &Server) -> String {
+    if super::hashes::is_only_voter(server) {
+        return "Check its disk, and restore a backup with `etcdutl snapshot restore`.".to_owned();
+    }
+    replacement_steps(&server.config, server.local.member_id)
+}
+
+pub(crate) fn replacement_steps(config: &Config, member_id: u64) -> String {
     let urls: Vec<_> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
     let wal_dir =
         config.has_dedicated_wal_dir().then(|| format!(" and {}", config.wal_path().display()));
+    let start = match config.auto_join {
+        Some(_) => "and start it; --auto-join does the rest".to_owned(),
+        None => format!(
+            "run `etcdctl member add {} --learner --peer-urls={}`, and start it with the settings that this prints. If it is to vote, \
+             then run `etcdctl member promote` with its new ID",
+            config.name,
+            urls.join(","),
+        ),
+    };
     format!(
-        "This member serves no clients and does not lead, but still votes. To replace it: check its disk, run `etcdctl member remove {:x}`, \
-         stop it, move {}{} away, run `etcdctl member add {} --peer-urls={}`, and start it with the settings that this prints. \
-         To serve its data in spite of the damage, delete {} and restart it without --scrub-interval.",
-        server.local.member_id,
+        "To replace it while the other members are healthy: check its disk, run `etcdctl member remove {member_id:x}`, stop it, move {}{} \
+         away, {start}.",
         config.member_dir().display(),
         wal_dir.unwrap_or_default(),
-        config.name,
-        urls.join(","),
-        marker_path(config).display(),
     )
 }

@@ -6,27 +6,38 @@ use address::Url;
 
 /// The state of the cluster on which the next step is decided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct View {
-    pub(super) members: Vec<Member>,
+pub struct View {
+    /// The members.
+    pub members: Vec<Member>,
     /// False if no linearizable request succeeded. The member list may then be out of date.
-    pub(super) has_quorum: bool,
+    pub has_quorum: bool,
     /// ID of the leader; 0 if it is unknown.
-    pub(super) leader: u64,
+    pub leader: u64,
+    /// Number of learners that the cluster allows. etcd 3.6 and later do not tell.
+    pub learners_max: Option<usize>,
+    /// The member IDs of the active alarms.
+    pub alarmed: Vec<u64>,
 }
 
+/// A member, as a client sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Member {
-    pub(super) id: u64,
+pub struct Member {
+    /// Its ID.
+    pub id: u64,
     /// Empty until the member has started.
-    pub(super) name: String,
-    pub(super) peer_urls: Vec<String>,
-    pub(super) is_learner: bool,
+    pub name: String,
+    /// Its peer URLs.
+    pub peer_urls: Vec<String>,
+    /// Whether it is a learner.
+    pub is_learner: bool,
     /// Whether it responded to a status request.
-    pub(super) is_reachable: bool,
+    pub is_reachable: bool,
     /// Why it is not healthy.
-    pub(super) problem: Option<String>,
+    pub problem: Option<String>,
+    /// Its only problem is its data, so it still counts for the quorum.
+    pub is_only_damaged: bool,
     /// Number of committed entries that it has not applied.
-    pub(super) lag: u64,
+    pub lag: u64,
 }
 
 impl View {
@@ -40,7 +51,8 @@ impl Member {
         !self.name.is_empty()
     }
 
-    pub(super) fn is_healthy(&self) -> bool {
+    /// Returns whether it has no problem.
+    pub fn is_healthy(&self) -> bool {
         self.problem.is_none()
     }
 

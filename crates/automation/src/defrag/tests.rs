@@ -1,5 +1,4 @@
 use super::*;
-use crate::state::jobs::Jobs;
 
 const MIB: u64 = 1 << 20;
 
@@ -95,8 +94,8 @@ fn room_ends_at_90_percent_of_the_quota() {
     assert!(has_room(899, Some(1000)) && !has_room(900, Some(1000)) && has_room(u64::MAX, None));
 }
 
-fn peer(wants_defrag: bool, is_defragmenting: bool) -> PeerJobs {
-    PeerJobs::Known(Jobs { wants_defrag, is_defragmenting, ..Jobs::default() })
+fn peer(wants_defrag: bool, is_defragmenting: bool) -> PeerStatus {
+    PeerStatus::Known(MemberStatus { wants_defrag, is_defragmenting, ..MemberStatus::default() })
 }
 
 fn due_for(waited: Duration) -> Due {
@@ -132,7 +131,7 @@ fn leader_waits_only_for_members_that_can_announce_a_rewrite() {
     let now = due_for(Duration::ZERO);
     assert_eq!(turn(1, 1, &[(2, peer(false, false))], now), Turn::AfterFollowers);
     assert_eq!(
-        turn(1, 1, &[(2, PeerJobs::Unsupported), (3, PeerJobs::Unreachable)], now),
+        turn(1, 1, &[(2, PeerStatus::Unsupported), (3, PeerStatus::Unreachable)], now),
         Turn::Go
     );
     assert_eq!(turn(1, 1, &[], now), Turn::Go);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::tasks::peer_jobs::PeerJobs;
+use crate::{MemberStatus, PeerStatus};
 
 /// Share of the quota below which a database has room. It is the threshold of the `etcd-defrag` tool.
 const ROOM_PERCENT: u64 = 90;
@@ -32,20 +32,24 @@ const RETRY_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The state of the database at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sample {
-    pub(super) total_bytes: u64,
+pub struct Sample {
+    /// Size of the file.
+    pub total_bytes: u64,
     /// Approximate size after a defragmentation.
-    pub(super) live_bytes: u64,
-    pub(super) quota_bytes: Option<u64>,
+    pub live_bytes: u64,
+    /// The quota, if there is one.
+    pub quota_bytes: Option<u64>,
     /// Whether any member has a NOSPACE alarm.
-    pub(super) has_alarm: bool,
+    pub has_alarm: bool,
     /// Revision of the last finished compaction.
-    pub(super) compacted: i64,
-    pub(super) is_compacting: bool,
+    pub compacted: i64,
+    /// Whether a compaction runs.
+    pub is_compacting: bool,
 }
 
 impl Sample {
-    pub(super) fn free_bytes(&self) -> u64 {
+    /// Returns the space that a defragmentation would free.
+    pub fn free_bytes(&self) -> u64 {
         self.total_bytes.saturating_sub(self.live_bytes)
     }
 
@@ -59,8 +63,18 @@ impl Sample {
     }
 }
 
+/// Returns whether a member may start a defragmentation of its own. A damaged file stays as it is, for diagnosis.
+pub fn may_start(own: &MemberStatus) -> bool {
+    !own.is_defragmenting && !own.has_wrong_data()
+}
+
+/// Returns whether a member may clear its own NOSPACE alarm. No other member knows these facts.
+pub fn may_disarm(size_bytes: u64, quota_bytes: Option<u64>, volume_has_room: bool) -> bool {
+    volume_has_room && has_room(size_bytes, quota_bytes)
+}
+
 /// Returns true if a database of this size is far enough below the quota to clear its alarm.
-pub(super) fn has_room(size_bytes: u64, quota_bytes: Option<u64>) -> bool {
+fn has_room(size_bytes: u64, quota_bytes: Option<u64>) -> bool {
     quota_bytes.is_none_or(|quota| size_bytes < percent(quota, ROOM_PERCENT))
 }
 
@@ -70,13 +84,16 @@ fn percent(bytes: u64, percent: u64) -> u64 {
 
 /// Why a defragmentation is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reason {
+pub enum Reason {
+    /// Half of the file stays free.
     FreeSpace,
+    /// The file is close to the quota.
     Quota,
 }
 
 impl Reason {
-    pub(super) fn text(self) -> &'static str {
+    /// Returns the reason for the log.
+    pub fn text(self) -> &'static str {
         match self {
             Self::FreeSpace => "half of the database file stays free",
             Self::Quota => "the database file is close to the quota",
@@ -86,15 +103,16 @@ impl Reason {
 
 /// A defragmentation that is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Due {
-    pub(super) reason: Reason,
+pub struct Due {
+    /// Why it is due.
+    pub reason: Reason,
     /// Time since it became due.
     waited: Duration,
 }
 
 /// Follows the samples of one database.
 #[derive(Debug, Default)]
-pub(super) struct Planner {
+pub struct Planner {
     min_bytes: u64,
     /// The first sample since which enough has been free, and its time.
     free_since: Option<(Sample, Duration)>,
@@ -104,12 +122,13 @@ pub(super) struct Planner {
 }
 
 impl Planner {
-    pub(super) fn new(min_bytes: u64) -> Self {
+    /// `min_bytes` is the least free space that is worth a defragmentation.
+    pub fn new(min_bytes: u64) -> Self {
         Self { min_bytes, ..Self::default() }
     }
 
     /// Takes the next sample, and returns whether to defragment.
-    pub(super) fn observe(&mut self, sample: &Sample, now: Duration) -> Option<Due> {
+    pub fn observe(&mut self, sample: &Sample, now: Duration) -> Option<Due> {
         let stays_free = self.stays_free(sample, now);
         let reason = match (sample.avoids_quota(), stays_free) {
             (true, _) => Some(Reason::Quota),
@@ -142,12 +161,13 @@ impl Planner {
             || (elapsed >= RATE_WINDOW && lasts && !sample.is_compacting)
     }
 
-    pub(super) fn succeeded(&mut self) {
+    /// Records a defragmentation.
+    pub fn succeeded(&mut self) {
         *self = Self::new(self.min_bytes);
     }
 
     /// Records a failure, and returns the time until the next attempt.
-    pub(super) fn failed(&mut self, now: Duration) -> Duration {
+    pub fn failed(&mut self, now: Duration) -> Duration {
         self.retry_delay = (self.retry_delay * 2).clamp(RETRY_MIN, RETRY_MAX);
         self.retry_at = now + self.retry_delay;
         self.retry_delay
@@ -156,7 +176,8 @@ impl Planner {
 
 /// Whether a member may start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
+pub enum Turn {
+    /// It may start.
     Go,
     /// This member defragments, or goes first.
     After(u64),
@@ -165,15 +186,15 @@ pub(super) enum Turn {
 }
 
 /// Decides whether member `local` may start. Followers go in the order of their IDs, and the leader goes last.
-pub(super) fn turn(local: u64, leader: u64, peers: &[(u64, PeerJobs)], due: Due) -> Turn {
+pub fn turn(local: u64, leader: u64, peers: &[(u64, PeerStatus)], due: Due) -> Turn {
     if due.waited >= WAIT_MAX {
         return Turn::Go;
     }
     let rank = |member: u64| (member == leader, member);
     let mut turn = Turn::Go;
     for (member, response) in peers {
-        let PeerJobs::Known(jobs) = response else { continue };
-        if jobs.is_defragmenting || (jobs.wants_defrag && rank(*member) < rank(local)) {
+        let PeerStatus::Known(status) = response else { continue };
+        if status.is_defragmenting || (status.wants_defrag && rank(*member) < rank(local)) {
             return Turn::After(*member);
         }
         if local == leader && due.waited < LEADER_DELAY {

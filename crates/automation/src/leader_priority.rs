@@ -9,10 +9,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::tasks::peer_jobs::PeerJobs;
+use crate::PeerStatus;
+use crate::fitness::{self, Candidate, Duty};
 
 /// Election timeouts for which a voter must be caught up and healthy: ten seconds by default.
-const STABLE_ELECTIONS: u32 = 10;
+pub(crate) const STABLE_ELECTIONS: u32 = 10;
 
 /// Election timeouts for which a stalled disk or an operator's transfer is remembered, and after which a leadership counts as a
 /// success: ten minutes by default.
@@ -23,24 +24,15 @@ const DOUBLINGS_MAX: u32 = 9;
 
 /// The leader's view at one moment.
 #[derive(Debug)]
-pub(super) struct Sample {
+pub(crate) struct Sample {
     /// The other voters.
-    pub(super) voters: Vec<Voter>,
+    pub(crate) voters: Vec<Candidate>,
     /// The leader, and the members that it is connected to.
-    pub(super) connected_members: Vec<u64>,
-}
-
-#[derive(Debug, Clone)]
-pub(super) struct Voter {
-    pub(super) id: u64,
-    /// Whether it has written the entries that were committed half an election timeout ago. Raft abandons a transfer after one.
-    pub(super) is_caught_up: bool,
-    pub(super) has_corrupt_alarm: bool,
-    pub(super) status: PeerJobs,
+    pub(crate) connected_members: Vec<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(crate) enum Decision {
     /// No voter is known to have a higher priority.
     Stay,
     /// This voter has the highest priority, and must not lead yet.
@@ -62,7 +54,7 @@ struct Failures {
 }
 
 #[derive(Debug)]
-pub(super) struct Planner {
+pub(crate) struct Planner {
     priority: u32,
     stable_period: Duration,
     memory: Duration,
@@ -78,7 +70,7 @@ pub(super) struct Planner {
 }
 
 impl Planner {
-    pub(super) fn new(priority: u32, election_timeout: Duration) -> Self {
+    pub(crate) fn new(priority: u32, election_timeout: Duration) -> Self {
         Self {
             priority,
             stable_period: election_timeout.saturating_mul(STABLE_ELECTIONS),
@@ -93,7 +85,7 @@ impl Planner {
     }
 
     /// Records who leads; 0 if no leader is known.
-    pub(super) fn observe_leader(&mut self, leader: u64, term: u64, now: Duration) {
+    pub(crate) fn observe_leader(&mut self, leader: u64, term: u64, now: Duration) {
         if leader == 0 || (leader, term) == (self.leader, self.term) {
             return;
         }
@@ -107,7 +99,7 @@ impl Planner {
     }
 
     /// Records that a member has failed to become or stay leader. Returns the pause before it is a candidate again.
-    pub(super) fn back_off(&mut self, member: u64, now: Duration) -> Duration {
+    pub(crate) fn back_off(&mut self, member: u64, now: Duration) -> Duration {
         let failures = self.failures.entry(member).or_default();
         let pause = self.stable_period.saturating_mul(1 << failures.count);
         failures.count = DOUBLINGS_MAX.min(failures.count + 1);
@@ -116,12 +108,12 @@ impl Planner {
     }
 
     /// Returns whether the leader should take a sample. Without a higher priority in sight, one per stable period is enough.
-    pub(super) fn wants_sample(&self, now: Duration) -> bool {
+    pub(crate) fn wants_sample(&self, now: Duration) -> bool {
         now >= self.next_sample
     }
 
     /// Decides for the leader of the term that was last observed.
-    pub(super) fn decide(&mut self, sample: &Sample, now: Duration) -> Decision {
+    pub(crate) fn decide(&mut self, sample: &Sample, now: Duration) -> Decision {
         let mut higher: Vec<_> =
             sample.voters.iter().filter(|voter| voter.priority() > self.priority).collect();
         higher.sort_by_key(|voter| std::cmp::Reverse(voter.priority()));
@@ -146,52 +138,49 @@ impl Planner {
         Decision::Wait { member: highest.id, reason }
     }
 
-    /// Returns why a voter must not become leader now. All such reasons belong here.
-    fn exclusion(&self, voter: &Voter, sample: &Sample, now: Duration) -> Option<&'static str> {
-        let PeerJobs::Known(jobs) = &voter.status else { return Some("its status is unknown") };
-        let chose_leader = |voter: &Voter| matches!(&voter.status, PeerJobs::Known(jobs) if jobs.moved_leader_term == Some(self.term));
+    /// Returns why a voter must not become leader now.
+    fn exclusion(&self, voter: &Candidate, sample: &Sample, now: Duration) -> Option<&'static str> {
+        let PeerStatus::Known(status) = &voter.status else { return Some("its status is unknown") };
+        let chose_leader = |voter: &Candidate| matches!(&voter.status, PeerStatus::Known(status) if status.moved_leader_term == Some(self.term));
         let is_chosen = sample.voters.iter().any(chose_leader)
             && now.saturating_sub(self.led_since) < self.memory;
         let is_paused = self.failures.get(&voter.id).is_some_and(|found| now < found.pause_until);
         let reaches_all =
-            sample.connected_members.iter().all(|id| jobs.connected_members.contains(id));
-        [
-            (is_chosen, "an operator has moved leadership to this member"),
-            (jobs.is_quarantined, "it is quarantined"),
-            (voter.has_corrupt_alarm, "it has a CORRUPT alarm"),
-            (jobs.is_stopping, "it is stopping"),
-            (is_paused, "it has recently failed to become or stay leader"),
-            (jobs.is_defragmenting, "it is defragmenting"),
-            (!voter.is_caught_up, "it lacks entries"),
-            (
-                !jobs.is_fit_to_lead,
-                "it is behind in applying entries, or its disk has recently stalled",
-            ),
-            (!reaches_all, "it is not connected to all members that the leader is connected to"),
-        ]
-        .into_iter()
-        .find_map(|(applies, reason)| applies.then_some(reason))
+            sample.connected_members.iter().all(|id| status.connected_members.contains(id));
+        fitness::first([(is_chosen, "an operator has moved leadership to this member")])
+            .or(voter.objection(Duty::Lead))
+            .or(fitness::first([
+                (is_paused, "it has recently failed to become or stay leader"),
+                (
+                    !status.is_fit_to_lead,
+                    "it is behind in applying entries, or its disk has recently stalled",
+                ),
+                (
+                    !reaches_all,
+                    "it is not connected to all members that the leader is connected to",
+                ),
+            ]))
     }
 }
 
-impl Voter {
+impl Candidate {
     fn priority(&self) -> u32 {
         match &self.status {
-            PeerJobs::Known(jobs) => jobs.leader_priority,
-            PeerJobs::Unsupported | PeerJobs::Unreachable => 0,
+            PeerStatus::Known(status) => status.leader_priority,
+            PeerStatus::Unsupported | PeerStatus::Unreachable => 0,
         }
     }
 }
 
 /// Decides whether this member offers to lead.
 #[derive(Debug)]
-pub(super) struct Fitness {
+pub(crate) struct Offer {
     memory: Duration,
     unfit_until: Duration,
 }
 
-impl Fitness {
-    pub(super) fn new(election_timeout: Duration) -> Self {
+impl Offer {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
         Self {
             memory: election_timeout.saturating_mul(MEMORY_ELECTIONS),
             unfit_until: Duration::ZERO,
@@ -199,7 +188,7 @@ impl Fitness {
     }
 
     /// Both facts refer to the previous call: a stage has stalled since then; the entries committed by then are applied.
-    pub(super) fn observe(&mut self, has_stalled: bool, has_applied: bool, now: Duration) -> bool {
+    pub(crate) fn observe(&mut self, has_stalled: bool, has_applied: bool, now: Duration) -> bool {
         if has_stalled {
             self.unfit_until = now.saturating_add(self.memory);
         }

@@ -6,20 +6,16 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
-use super::plan::Greeting;
-use super::requests::cluster_id;
 use crate::config::Config;
 use crate::http::call_router::CallRouter;
 use crate::listen::{self, GrpcOptions, Listener, Traffic};
 use crate::member::tls_setup::MemberTls;
 
-/// The cluster of the latest raft request to the peer port, and its time.
-pub(super) type Dialled = watch::Sender<Option<(u64, Instant)>>;
-
 /// The running listeners. Dropping this closes them.
 pub(super) struct Waiting {
+    /// Name of the readiness check that fails.
+    check: &'static str,
     tls: MemberTls,
     options: GrpcOptions,
     /// The body of a failed readiness probe.
@@ -30,8 +26,9 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    pub(super) fn new(config: &Config, tls: &MemberTls) -> Self {
+    pub(super) fn new(config: &Config, tls: &MemberTls, check: &'static str) -> Self {
         Self {
+            check,
             tls: tls.clone(),
             options: GrpcOptions::of(config, &memory::Budget::new(config.memory_limit)),
             reason: watch::Sender::new("looking for the cluster".to_owned()),
@@ -40,21 +37,7 @@ impl Waiting {
         }
     }
 
-    /// Responds to all requests of peers with status 503 and the greeting. For members without `--auto-join`, this one is down.
-    pub(super) fn serve_peers(
-        &mut self,
-        listeners: Vec<Listener>,
-        greeting: &Greeting,
-        dialled: &Dialled,
-    ) {
-        let response = (StatusCode::SERVICE_UNAVAILABLE, serde_json::json!(greeting).to_string());
-        let dialled = dialled.clone();
-        let routes = Router::new().fallback(move |headers: HeaderMap| {
-            if let Some(id) = cluster_id(&headers) {
-                dialled.send_replace(Some((id, Instant::now())));
-            }
-            std::future::ready(response.clone())
-        });
+    pub(super) fn serve_peers(&mut self, listeners: Vec<Listener>, routes: Router) {
         for listener in listeners {
             let (socket, tls) = listener.into_parts(self.tls.peers.as_ref());
             let stopping = self.stopping.subscribe();
@@ -64,12 +47,12 @@ impl Waiting {
 
     /// Passes liveness probes, since a restart would not help, and fails all other requests.
     pub(super) fn serve_probes(&mut self, listeners: Vec<Listener>) {
-        let reason = self.reason.subscribe();
+        let (check, reason) = (self.check, self.reason.subscribe());
         let router = CallRouter::new(None, move |request: Request| {
             let response = match request.uri().path() {
                 "/livez" | "/livez/serializable_read" => (StatusCode::OK, "ok\n".to_owned()),
                 _ => {
-                    let text = format!("[-]auto_join failed: {}\n", *reason.borrow());
+                    let text = format!("[-]{check} failed: {}\n", *reason.borrow());
                     (StatusCode::SERVICE_UNAVAILABLE, text)
                 }
             };
@@ -93,4 +76,9 @@ impl Waiting {
     pub(super) async fn stop(mut self) {
         self.listeners.shutdown().await;
     }
+}
+
+/// Returns the ID in a header of another member.
+pub(super) fn id_header(headers: &HeaderMap, name: &str) -> Option<u64> {
+    u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
 }

@@ -17,11 +17,17 @@ fn own(member: usize, process: u64) -> Own {
         process,
         has_old_data: false,
     };
-    Own { greeting, peer_urls: vec![url(member)], may_bootstrap: true, learners_max: 1 }
+    Own {
+        greeting,
+        peer_urls: vec![url(member)],
+        may_bootstrap: true,
+        learners_max: 1,
+        former_cluster: None,
+    }
 }
 
-fn row(member: usize, id: u64, is_learner: bool) -> MemberRow {
-    MemberRow {
+fn row(member: usize, id: u64, is_learner: bool) -> Member {
+    Member {
         id,
         peer_urls: vec![url(member)],
         is_learner,
@@ -31,8 +37,12 @@ fn row(member: usize, id: u64, is_learner: bool) -> MemberRow {
 }
 
 fn peers(replies: impl IntoIterator<Item = Reply>) -> Vec<Peer> {
-    let peer =
-        |(member, reply)| Peer { name: format!("m{member}"), urls: vec![url(member)], reply };
+    let peer = |(member, reply)| Peer {
+        name: format!("m{member}"),
+        urls: vec![url(member)],
+        reply,
+        status: None,
+    };
     replies.into_iter().enumerate().map(peer).collect()
 }
 
@@ -47,6 +57,64 @@ fn running(cluster_id: u64, members: &[usize]) -> Reply {
 
 fn silent() -> Reply {
     Reply::Silent("no such host".to_owned())
+}
+
+fn cluster_with(statuses: Vec<MemberStatus>) -> Cluster {
+    Cluster { id: 1, running: Vec::new(), endpoints: Vec::new(), has_lost_quorum: false, statuses }
+}
+
+/// Returns the next change if all members dial this process.
+fn change_when_dialled(
+    own: &Own,
+    members: &[Member],
+    statuses: Vec<MemberStatus>,
+) -> Result<Change, Wait> {
+    let streams = members.iter().flat_map(|from| members.iter().map(|to| Some((from.id, to.id))));
+    let dials: Vec<Dial> = streams.map(|stream| Dial { cluster_id: 1, stream }).collect();
+    next_change(own, &cluster_with(statuses), members, &dials)
+}
+
+#[test]
+fn former_self_is_removed_only_with_evidence_and_room_for_its_replacement() {
+    let (own, mut members) =
+        (own(0, 0), vec![row(0, 5, false), row(1, 6, false), row(2, 7, false)]);
+    let dial = |cluster_id, from| Dial { cluster_id, stream: Some((from, 5)) };
+    let after = |dials: &[Dial]| next_change(&own, &cluster_with(Vec::new()), &members, dials);
+    assert_eq!(after(&[dial(1, 6), dial(2, 7)]), Err(Wait::NotDialled(5)));
+    assert_eq!(after(&[dial(1, 6), dial(1, 7)]), Ok(Change::Remove(5)));
+
+    let peer = MemberStatus { member_id: Some(6), ..MemberStatus::default() };
+    let connected = MemberStatus { connected_members: vec![5, 6], ..peer.clone() };
+    assert_eq!(change_when_dialled(&own, &members, vec![connected]), Err(Wait::FormerIsAlive(5)));
+    let recent = vec![MemberStatus { is_recent_replacement: true, ..peer }];
+    let limited = Wait::TooManyReplacements { id: 5, others: "m1".to_owned() };
+    assert_eq!(change_when_dialled(&own, &members, recent.clone()), Err(limited));
+    members.extend([row(3, 8, false), row(4, 9, false)]);
+    assert_eq!(change_when_dialled(&own, &members, recent), Ok(Change::Remove(5)));
+    members.push(row(5, 10, true));
+    assert!(matches!(change_when_dialled(&own, &members, Vec::new()), Err(Wait::OtherLearner(_))));
+}
+
+#[test]
+fn cluster_with_other_names_urls_or_token_is_foreign() {
+    let listed = row(1, 6, false);
+    let moved = Member { peer_urls: vec![url(9)], ..row(2, 7, false) };
+    for (members, token, is_foreign) in [
+        (vec![Member { name: "billing".to_owned(), ..listed.clone() }], "t", true),
+        (vec![listed.clone(), moved], "t", true),
+        (vec![listed.clone()], "t-2", true),
+        (vec![listed.clone()], &bootstrap_token("t", 5), false),
+        (vec![listed.clone(), row(8, 8, false)], DEFAULT_TOKEN, false),
+        (vec![listed, row(0, 5, false)], "other", false),
+    ] {
+        let mut peers = peers([waiting(0), Reply::Running { cluster_id: 1, members }, silent()]);
+        peers[1].status = Some(MemberStatus { token: token.to_owned(), ..MemberStatus::default() });
+        match survey(&own(0, 0), &peers) {
+            Err(Wait::Foreign { .. }) if is_foreign => {}
+            Ok(Found::Cluster(_)) if !is_foreign => {}
+            other => panic!("{other:?} for {peers:?}"),
+        }
+    }
 }
 
 #[test]
@@ -94,8 +162,8 @@ fn auto_join_removes_no_member_that_may_be_alive() {
         let peers = peers([at_own_url, cluster(), cluster()]);
         assert_eq!(survey(&own(0, 0), &peers), Err(Wait::Duplicate));
     }
-    let elsewhere = MemberRow { peer_urls: vec![url(9)], ..row(0, 5, false) };
-    let change = next_change(&own(0, 0), &[elsewhere, row(1, 6, false)]);
+    let elsewhere = Member { peer_urls: vec![url(9)], ..row(0, 5, false) };
+    let change = change_when_dialled(&own(0, 0), &[elsewhere, row(1, 6, false)], Vec::new());
     assert_eq!(change, Err(Wait::NameTaken { id: 5, urls: url(9) }));
 }
 
@@ -127,7 +195,7 @@ struct World {
     steps: Vec<Step>,
     /// The member id in each WAL.
     disks: Vec<Option<u64>>,
-    members: Vec<MemberRow>,
+    members: Vec<Member>,
     /// Ids with which a WAL was created.
     used_ids: BTreeSet<u64>,
     last_id: u64,
@@ -177,14 +245,15 @@ impl World {
                 Step::CreateWal(self.last_id)
             }
             Ok(Found::Cluster(_)) if self.can_commit() => {
-                next_change(&own, &self.members).map_or(Step::Survey, Step::Change)
+                change_when_dialled(&own, &self.members, Vec::new())
+                    .map_or(Step::Survey, Step::Change)
             }
             Ok(Found::Cluster(_)) | Err(_) => Step::Survey,
         }
     }
 
     fn change(&mut self, member: usize, change: Change) -> Step {
-        let blocks = |row: &MemberRow| row.is_learner || row.peer_urls == [url(member)];
+        let blocks = |row: &Member| row.is_learner || row.peer_urls == [url(member)];
         match change {
             _ if !self.can_commit() => {}
             Change::Remove(id) => {
@@ -195,11 +264,7 @@ impl World {
             Change::Add => {
                 self.last_id += 1;
                 let (name, client_urls) = Default::default();
-                self.members.push(MemberRow {
-                    name,
-                    client_urls,
-                    ..row(member, self.last_id, true)
-                });
+                self.members.push(Member { name, client_urls, ..row(member, self.last_id, true) });
                 return Step::CreateWal(self.last_id);
             }
         }

@@ -1,23 +1,23 @@
 use super::*;
-use crate::state::jobs::Jobs;
+use crate::MemberStatus;
 
 const LOCAL: u64 = 1;
 const TERM: u64 = 5;
 const SECOND: Duration = Duration::from_secs(1);
 
-fn voter(id: u64, leader_priority: u32) -> Voter {
-    let jobs = Jobs {
+fn voter(id: u64, leader_priority: u32) -> Candidate {
+    let status = MemberStatus {
         leader_priority,
         is_fit_to_lead: true,
         connected_members: vec![1, 2, 3],
-        ..Jobs::default()
+        ..MemberStatus::default()
     };
-    Voter { id, is_caught_up: true, has_corrupt_alarm: false, status: PeerJobs::Known(jobs) }
+    Candidate::healthy(id, PeerStatus::Known(status))
 }
 
-fn jobs(voter: &mut Voter) -> &mut Jobs {
-    let PeerJobs::Known(jobs) = &mut voter.status else { panic!("no status") };
-    jobs
+fn status(voter: &mut Candidate) -> &mut MemberStatus {
+    let PeerStatus::Known(status) = &mut voter.status else { panic!("no status") };
+    status
 }
 
 /// A leader of priority 5 runs once a second from `start` on. Member 2 has priority 9, and member 3 has none. Returns the time and
@@ -26,7 +26,7 @@ fn next_transfer(
     planner: &mut Planner,
     term: u64,
     start: u32,
-    change: impl Fn(u32, &mut [Voter]),
+    change: impl Fn(u32, &mut [Candidate]),
 ) -> Option<(u32, u64)> {
     (start..start + 6000).find_map(|second| {
         let mut sample =
@@ -43,7 +43,7 @@ fn next_transfer(
     })
 }
 
-fn first_transfer(change: impl Fn(u32, &mut [Voter])) -> Option<(u32, u64)> {
+fn first_transfer(change: impl Fn(u32, &mut [Candidate])) -> Option<(u32, u64)> {
     next_transfer(&mut Planner::new(5, SECOND), TERM, 0, change)
 }
 
@@ -51,28 +51,29 @@ fn first_transfer(change: impl Fn(u32, &mut [Voter])) -> Option<(u32, u64)> {
 fn leadership_goes_to_the_highest_healthy_priority_after_the_stable_period() {
     assert_eq!(first_transfer(|_, _| {}), Some((10, 2)));
     assert_eq!(first_transfer(|_, voters| voters[1] = voter(3, 10)), Some((10, 3)));
-    let lagging =
-        |_, voters: &mut [Voter]| voters[1] = Voter { is_caught_up: false, ..voter(3, 10) };
+    let lagging = |_, voters: &mut [Candidate]| voters[1] = Candidate { lag: 1, ..voter(3, 10) };
     assert_eq!(first_transfer(lagging), Some((10, 2)));
 }
 
 #[test]
 fn one_bad_sample_starts_the_period_again_and_a_lasting_fault_prevents_the_transfer() {
-    let faults: [fn(&mut Voter); _] = [
-        |voter| voter.is_caught_up = false,
+    let faults: [fn(&mut Candidate); _] = [
+        |voter| voter.lag = 1,
         |voter| voter.has_corrupt_alarm = true,
-        |voter| voter.status = PeerJobs::Unreachable,
-        |voter| voter.status = PeerJobs::Unsupported,
+        |voter| voter.status = PeerStatus::Unreachable,
+        |voter| voter.status = PeerStatus::Unsupported,
         |voter| {
             voter.status =
-                PeerJobs::Known(serde_json::from_str(r#"{"is_archiving":true}"#).unwrap())
+                PeerStatus::Known(serde_json::from_str(r#"{"is_archiving":true}"#).unwrap())
         },
-        |voter| jobs(voter).leader_priority = 5,
-        |voter| jobs(voter).is_quarantined = true,
-        |voter| jobs(voter).is_stopping = true,
-        |voter| jobs(voter).is_defragmenting = true,
-        |voter| jobs(voter).is_fit_to_lead = false,
-        |voter| jobs(voter).connected_members = vec![1, 2],
+        |voter| status(voter).leader_priority = 5,
+        |voter| status(voter).is_quarantined = true,
+        |voter| status(voter).is_damaged = true,
+        |voter| status(voter).is_suspect = true,
+        |voter| status(voter).is_stopping = true,
+        |voter| status(voter).is_defragmenting = true,
+        |voter| status(voter).is_fit_to_lead = false,
+        |voter| status(voter).connected_members = vec![1, 2],
     ];
     for (index, fault) in faults.into_iter().enumerate() {
         assert_eq!(first_transfer(|_, voters| fault(&mut voters[0])), None, "{index}");
@@ -112,8 +113,9 @@ fn pause_doubles_with_each_short_leadership_and_ends_after_a_long_one() {
 
 #[test]
 fn operators_transfer_holds_for_ten_minutes_and_only_in_its_term() {
-    let moved =
-        |term| move |_, voters: &mut [Voter]| jobs(&mut voters[1]).moved_leader_term = Some(term);
+    let moved = |term| {
+        move |_, voters: &mut [Candidate]| status(&mut voters[1]).moved_leader_term = Some(term)
+    };
     assert_eq!(first_transfer(moved(TERM)), Some((610, 2)));
     assert_eq!(first_transfer(moved(TERM - 1)), Some((10, 2)));
 }
@@ -128,10 +130,10 @@ fn leader_without_a_higher_priority_in_sight_samples_once_per_period() {
 
 #[test]
 fn member_is_unfit_while_apply_lags_and_for_ten_minutes_after_a_stall() {
-    let mut fitness = Fitness::new(SECOND);
-    assert!(!fitness.observe(false, false, SECOND));
-    assert!(fitness.observe(false, true, 2 * SECOND));
-    assert!(!fitness.observe(true, true, 3 * SECOND));
-    assert!(!fitness.observe(false, true, 602 * SECOND));
-    assert!(fitness.observe(false, true, 603 * SECOND));
+    let mut offer = Offer::new(SECOND);
+    assert!(!offer.observe(false, false, SECOND));
+    assert!(offer.observe(false, true, 2 * SECOND));
+    assert!(!offer.observe(true, true, 3 * SECOND));
+    assert!(!offer.observe(false, true, 602 * SECOND));
+    assert!(offer.observe(false, true, 603 * SECOND));
 }

@@ -3,25 +3,30 @@
 //! Changes follow from the goal and the cluster's current state. A command that is interrupted and run again therefore continues
 //! where it stopped. Earlier views only tell whether a missing member needs extra care.
 
+mod view;
+
 use std::time::Duration;
 
 use address::Url;
 
-use super::view::{Member, View};
-
-/// Number of entries that a learner may lack when it is promoted. etcd's own limit is a tenth of the log, which can be millions.
-const LAG_MAX: u64 = 250;
+use crate::fitness::LAG_MAX;
+pub use view::{Member, View};
 
 /// Time without surplus members after which no member is expected to join. With `--auto-join`, a member tries every few seconds.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
+
+/// The error in the status of a member whose digest has failed, and that still serves.
+pub const DAMAGED: &str =
+    "etcdserver: the keys and values of this member do not match their digest";
 
 const NO_QUORUM: &str = "the cluster has no quorum";
 
 /// The membership that a command is to reach.
 #[derive(Clone, Debug)]
-pub(super) enum Goal {
+pub enum Goal {
     /// The cluster has no members besides `keep`.
     Shrink {
+        /// The members that stay.
         keep: Vec<Identity>,
         /// Surplus members of `--previous` that no view has shown as started. They may be waiting for their turn to join.
         joiners: Vec<Identity>,
@@ -29,15 +34,23 @@ pub(super) enum Goal {
         quiet_since: Option<Duration>,
     },
     /// The member `old` is gone, and `new` is a healthy voter.
-    Replace { old: u64, new: Identity, has_seen_old: bool },
+    Replace {
+        /// ID of the old member.
+        old: u64,
+        /// The new member.
+        new: Identity,
+        /// Whether a view has had the old member.
+        has_seen_old: bool,
+    },
 }
 
 /// A member as the command line describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Identity {
-    pub(super) name: String,
+pub struct Identity {
+    /// Its name.
+    pub name: String,
     /// Only these identify a member that has not started. `--keep` may omit them.
-    pub(super) peer_urls: Vec<Url>,
+    pub peer_urls: Vec<Url>,
 }
 
 impl Identity {
@@ -51,8 +64,10 @@ impl Identity {
     }
 }
 
+/// The next step of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
+    /// Send this change.
     Change(Change),
     /// Tell the user how to start this new member, and wait for it.
     AwaitStart(Member),
@@ -60,31 +75,45 @@ pub(super) enum Step {
     Wait(String),
     /// Fail with this message, because waiting would not help.
     Refuse(String),
+    /// The goal is reached.
     Done,
 }
 
 /// A request that changes the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub enum Change {
+    /// Transfers leadership to this member.
     MoveLeader(Member),
+    /// Removes a member.
     Remove(Member),
+    /// Adds a learner.
     AddLearner(Identity),
+    /// Promotes a learner.
     Promote(Member),
+    /// Clears the alarms of a member that was removed. etcd keeps them.
+    Disarm(u64),
 }
 
 impl Goal {
     /// `previous` has the members that were configured before; it may be empty.
-    pub(super) fn shrink(keep: Vec<Identity>, mut previous: Vec<Identity>) -> Self {
+    pub fn shrink(keep: Vec<Identity>, mut previous: Vec<Identity>) -> Self {
         previous.retain(|member| keep.iter().all(|kept| kept.name != member.name));
         Self::Shrink { keep, joiners: previous, quiet_since: None }
     }
 
-    pub(super) fn replace(old: u64, new: Identity) -> Self {
+    /// Returns the goal of `member replace`.
+    pub fn replace(old: u64, new: Identity) -> Self {
         Self::Replace { old, new, has_seen_old: false }
     }
 
     /// `now` is the time since any fixed moment.
-    pub(super) fn next_step(&mut self, view: &View, now: Duration) -> Step {
+    pub fn next_step(&mut self, view: &View, now: Duration) -> Step {
+        // An alarm with the ID 0 is about the whole cluster.
+        let is_stale = |id: &&u64| **id != 0 && view.has_quorum && view.member(**id).is_none();
+        let is_own_work = |id: &&u64| !matches!(self, Self::Replace { old, .. } if old != *id);
+        if let Some(id) = view.alarmed.iter().filter(is_stale).find(is_own_work) {
+            return Step::Change(Change::Disarm(*id));
+        }
         match self {
             Self::Shrink { keep, joiners, quiet_since } => {
                 // A member that has started exits when it is removed.
@@ -118,7 +147,7 @@ impl Goal {
     }
 
     /// Returns the steps if every change succeeds and nothing else happens. Only the last one is not a change.
-    pub(super) fn preview(&self, mut view: View) -> Vec<Step> {
+    pub fn preview(&self, mut view: View) -> Vec<Step> {
         let (mut goal, mut steps) = (self.clone(), Vec::new());
         if let Self::Shrink { joiners, .. } = &mut goal {
             joiners.clear();
@@ -130,11 +159,18 @@ impl Goal {
             match change {
                 Change::MoveLeader(to) => view.leader = to.id,
                 Change::Remove(removed) => view.members.retain(|member| member.id != removed.id),
+                Change::Disarm(id) => view.alarmed.retain(|alarmed| *alarmed != id),
                 // The rest depends on the new member.
                 Change::AddLearner(_) | Change::Promote(_) => return steps,
             }
         }
     }
+}
+
+/// Returns whether a member that reports this version ignores `--max-learners`.
+#[must_use]
+pub fn allows_one_learner(version: &str) -> bool {
+    machine::Version::parse(version).is_some_and(|version| !version.has_learners_max())
 }
 
 fn shrink(view: &View, keep: &[Identity]) -> Step {
@@ -202,21 +238,35 @@ fn remove_old(view: &View, old: &Member, new: &Identity) -> Step {
         ));
     };
     if let Some(complaint) = voters.iter().find_map(|voter| voter.complaint()) {
-        if voters.iter().filter(|voter| voter.is_healthy()).count() <= voters.len() / 2 {
+        if voters.iter().filter(|voter| voter.is_healthy() || voter.is_only_damaged).count()
+            <= voters.len() / 2
+        {
             return Step::Refuse(format!(
                 "removing member {old} would lose the quorum, because {complaint}"
             ));
         }
+        if !successor.is_healthy() {
+            return Step::Refuse(format!(
+                "no healthy voter would be left to copy from, because {complaint}"
+            ));
+        }
         // etcd may refuse to add the new member until the failed one is back.
-        if old.is_healthy() {
+        if old.is_healthy() || (old.is_reachable && voters.iter().any(|voter| !voter.is_reachable))
+        {
             return Step::Refuse(format!("{complaint}; repair or replace that member first"));
         }
     }
-    // The API does not tell how many learners are allowed, and the default is one.
-    if let Some(learner) = others().find(|member| member.is_learner && old.is_healthy()) {
+    // If the limit is unknown, only a member that is down already may go: the default is one.
+    let learners_max = view.learners_max.unwrap_or(if old.is_reachable { 1 } else { usize::MAX });
+    if let Some(learner) =
+        others().filter(|member| member.is_learner).nth(learners_max.saturating_sub(1))
+    {
+        let alternative = match view.learners_max {
+            Some(_) => "",
+            None => ", or stop the old member if --max-learners allows another learner",
+        };
         return Step::Refuse(format!(
-            "the cluster already has the learner {learner}; promote or remove it first, \
-             or stop the old member if --max-learners allows another learner"
+            "the cluster already has the learner {learner}; promote or remove it first{alternative}"
         ));
     }
     if can_hand_over(view, old) {

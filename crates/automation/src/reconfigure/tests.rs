@@ -5,7 +5,7 @@ fn url(id: u64) -> String {
 }
 
 /// Builds a cluster from one word per member: its ID, and then `*` for the leader, `l` for a learner, `d` if it is down, `u` if it has
-/// not started, and `b` if it is far behind.
+/// not started, `c` if its data is corrupt, and `b` if it is far behind.
 fn view(members: &str) -> View {
     let mut view = View { has_quorum: true, ..View::default() };
     for word in members.split(' ') {
@@ -20,7 +20,8 @@ fn view(members: &str) -> View {
             peer_urls: vec![url(id)],
             is_learner: word.contains('l'),
             is_reachable: !is_down,
-            problem: is_down.then(|| "down".to_owned()),
+            is_only_damaged: word.contains('c'),
+            problem: (is_down || word.contains('c')).then(|| "down".to_owned()),
             lag: LAG_MAX + u64::from(word.contains('b')),
         });
     }
@@ -47,6 +48,7 @@ fn check(goal: &Goal, view: View, expected: &str) {
         Step::Change(Change::Remove(member)) => format!("remove {}", member.id),
         Step::Change(Change::AddLearner(new)) => format!("add {}", new.name),
         Step::Change(Change::Promote(member)) => format!("promote {}", member.id),
+        Step::Change(Change::Disarm(id)) => format!("disarm {id}"),
         Step::AwaitStart(member) => format!("start {}", member.id),
         Step::Wait(reason) => format!("wait: {reason}"),
         Step::Refuse(reason) => format!("refuse: {reason}"),
@@ -164,4 +166,28 @@ fn shrink_waits_for_previous_members_that_may_still_join() {
     assert_eq!(run(&late), waits);
     let stale = [(0, without_quorum("1")), (20, without_quorum("1"))];
     assert_eq!(run(&stale), Step::Wait(NO_QUORUM.to_owned()));
+}
+
+#[test]
+fn replace_removes_no_voter_without_room_for_the_learner() {
+    let refusal = "refuse: the cluster already has the learner 4";
+    let mut quarantined = view("1* 2 3d 4l");
+    quarantined.members[2].is_reachable = true;
+    check(&replace(3, 3), quarantined, refusal);
+    check(&replace(3, 3), View { learners_max: Some(1), ..view("1* 2 3d 4l") }, refusal);
+    check(&replace(3, 3), View { learners_max: Some(2), ..view("1* 2 3 4l") }, "remove 3, add m3");
+}
+
+#[test]
+fn only_the_alarms_of_removed_members_are_cleared() {
+    let view = || View { alarmed: vec![0, 2, 3], ..view("1* 2 3") };
+    check(&replace(3, 3), view(), "remove 3, disarm 3, add m3");
+    check(&keep(&[1, 2]), view(), "remove 3, disarm 3, done");
+}
+
+#[test]
+fn last_healthy_copy_is_never_removed() {
+    check(&keep(&[3]), view("1* 2 3c"), "wait: member 3 (m3) is not healthy");
+    check(&replace(1, 1), view("1* 2c"), "refuse: no healthy voter would be left");
+    check(&replace(3, 3), view("1* 2c 3c"), "remove 3, add m3");
 }

@@ -1,0 +1,102 @@
+//! The one definition of a member that is fit for a duty. Features add their own timing, but no conditions about health.
+
+use backend::Provenance;
+
+use crate::{MemberStatus, PeerStatus};
+
+/// Number of committed entries that a learner may lack when it is promoted, as in Consul's autopilot. etcd allows a tenth of the log,
+/// which is ten million entries at index 100 million. Such a voter would stop all writes as soon as the quorum needs it.
+pub(crate) const LAG_MAX: u64 = 250;
+
+/// A duty that a member is chosen for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Duty {
+    /// To be in the quorum that gets entries first. Silence and lag do not count, because raft notices them sooner.
+    Vote,
+    /// To become a voter.
+    BePromoted,
+    /// To take over leadership.
+    Lead,
+    /// To send its database to a damaged member.
+    BeCopied,
+}
+
+/// A member as the leader sees it.
+#[derive(Debug, Clone)]
+pub struct Candidate {
+    /// Its ID.
+    pub id: u64,
+    /// Whether it has published its name.
+    pub has_started: bool,
+    /// Whether the leader is connected to it.
+    pub is_connected: bool,
+    /// Number of entries that it lacks, of those that were committed half an election timeout ago.
+    pub lag: u64,
+    /// Whether a corruption check has raised an alarm for it.
+    pub has_corrupt_alarm: bool,
+    /// Its response to a status request.
+    pub status: PeerStatus,
+}
+
+impl Candidate {
+    /// Returns why the member is not fit for a duty.
+    #[must_use]
+    pub fn objection(&self, duty: Duty) -> Option<&'static str> {
+        let must_keep_up = matches!(duty, Duty::BePromoted | Duty::Lead);
+        // Raft abandons a transfer after an election timeout.
+        let lag_max = if duty == Duty::Lead { 0 } else { LAG_MAX };
+        self.status.known().and_then(|status| status.objection(duty)).or(first([
+            (self.has_corrupt_alarm, "it has a CORRUPT alarm"),
+            (must_keep_up && !self.has_started, "it has not started"),
+            (must_keep_up && !self.is_connected, "it is not connected"),
+            (must_keep_up && self.lag > lag_max, "it lacks entries"),
+            (must_keep_up && self.status == PeerStatus::Unreachable, "its status request failed"),
+            (duty == Duty::BeCopied && self.status.known().is_none(), "it reports no digest"),
+        ]))
+    }
+}
+
+impl MemberStatus {
+    /// Returns why the member's own status makes it unfit for a duty.
+    #[must_use]
+    pub fn objection(&self, duty: Duty) -> Option<&'static str> {
+        let is_unverified = self.provenance == Provenance::Unverified;
+        self.data_objection().or(first([
+            (self.is_stalled, "its disk is stalled"),
+            (self.is_stopping, "it is stopping"),
+            (duty == Duty::Lead && self.is_defragmenting, "it is defragmenting"),
+            (
+                duty == Duty::BePromoted && self.learner_serves_reads,
+                "it runs with --learner-serve-reads",
+            ),
+            (duty == Duty::BeCopied && is_unverified, "scrubbing has not confirmed its data yet, which needs --scrub-interval and all other members running"),
+        ]))
+    }
+
+    /// Returns whether the member's data is known to be wrong.
+    #[must_use]
+    pub fn has_wrong_data(&self) -> bool {
+        self.is_quarantined || self.is_damaged
+    }
+
+    /// Returns why the member's data cannot be trusted.
+    pub(crate) fn data_objection(&self) -> Option<&'static str> {
+        first([
+            (self.is_quarantined, "it is quarantined"),
+            (self.is_damaged, "its database is damaged"),
+            (self.is_suspect, "its data differs from that of another member"),
+        ])
+    }
+}
+
+/// Returns the first reason that applies.
+pub(crate) fn first<const N: usize>(reasons: [(bool, &'static str); N]) -> Option<&'static str> {
+    reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+#[cfg(test)]
+impl Candidate {
+    pub(crate) fn healthy(id: u64, status: PeerStatus) -> Self {
+        Self { id, has_started: true, is_connected: true, lag: 0, has_corrupt_alarm: false, status }
+    }
+}

@@ -1,0 +1,28 @@
+//! The decisions of the automatic features: facts and time in, actions with their reasons out.
+//!
+//! | Module | Decides | Carried out by |
+//! | --- | --- | --- |
+//! | [`fitness`] | whether a member is fit to vote, be promoted, lead or be copied from | the modules below |
+//! | [`supervisor`] | promotions, leadership transfers, the source of a repair, the alarms of removed members | `server::tasks::supervisor` |
+//! | [`scrub`] | what the hashes prove; quarantine, and the request for a repair | `server::tasks::scrub` |
+//! | [`join`] | whether a member without data bootstraps, joins or waits | `server::member::auto_join` |
+//! | [`defrag`] | when a member defragments, and when it clears its NOSPACE alarm | `server::tasks::auto_defrag` |
+//! | [`reconfigure`] | the steps of `member replace` and `member shrink` | `etcdctl` |
+//!
+//! Members learn about each other from their [`MemberStatus`]. Nothing here is replicated, and a restart forgets all of it.
+//!
+//! Invariants
+//! - silence is no evidence: a removal, a promotion, a bootstrap and a quarantine each need responses that support it;
+//! - facts may be out of date when their action is carried out, and two members may do the same job. Both must be harmless.
+
+pub mod defrag;
+pub mod fitness;
+pub mod join;
+mod leader_priority;
+mod promotion;
+pub mod reconfigure;
+pub mod scrub;
+mod status;
+pub mod supervisor;
+
+pub use status::{MemberStatus, PeerStatus, STATUS_PATH};

@@ -1,0 +1,94 @@
+//! The jobs and the health of a member, as its peers see them (`GET /retcd/status` on the peer port).
+
+use archive::HistoryIds;
+use backend::Provenance;
+use serde::{Deserialize, Serialize};
+
+/// The path of the status on the peer port.
+pub const STATUS_PATH: &str = "/retcd/status";
+
+/// The status of a member. It contains no key or user names, because the peer port has no authentication.
+///
+/// Members of different releases exchange it as JSON: add fields, and never change one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    /// The member's ID, because its address may lead to another one. Earlier releases send none.
+    pub member_id: Option<u64>,
+    /// Its `--initial-cluster-token`.
+    pub token: String,
+    /// Its applied index, and a revision that was read after that index.
+    pub applied: Option<(u64, i64)>,
+    /// Its disk is stalled.
+    pub is_stalled: bool,
+    /// Its database does not match its digest.
+    pub is_damaged: bool,
+    /// Its hash differs from that of a member that is more likely to be right.
+    pub is_suspect: bool,
+    /// The evidence for its digest.
+    pub provenance: Provenance,
+    /// It asks the leader for a copy of the database.
+    pub wants_repair: bool,
+    /// It has taken the place of a voter, and its `--auto-join-replace-interval` has not passed yet.
+    pub is_recent_replacement: bool,
+    /// The member wants to defragment its database, and waits for its turn.
+    pub wants_defrag: bool,
+    /// The member defragments its database.
+    pub is_defragmenting: bool,
+    /// Number of unfinished requests for a defragmentation. It is not sent.
+    #[serde(skip)]
+    pub defragmentations: usize,
+    /// The member takes a backup.
+    pub is_backing_up: bool,
+    /// The member archives its applied entries.
+    pub is_archiving: bool,
+    /// The ids that the member puts into its backups; none if it takes no backups.
+    #[serde(skip_serializing_if = "HistoryIds::is_empty")]
+    pub history_ids: HistoryIds,
+    /// Scrubbing found that the member's data is damaged. It does not serve, lead or take backups.
+    pub is_quarantined: bool,
+    /// The member runs with `--learner-serve-reads`. If it is a learner, it is meant to stay one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub learner_serves_reads: bool,
+    /// `--leader-priority`. Only a member with a priority sets the next field.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub leader_priority: u32,
+    /// The member keeps up with applying entries, and its disk has not stalled recently.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_fit_to_lead: bool,
+    /// The member itself, and those that it is connected to.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub connected_members: Vec<u64>,
+    /// The term of the leader to which this member last transferred leadership at an operator's request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moved_leader_term: Option<u64>,
+    /// The member has begun a graceful stop.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopping: bool,
+}
+
+/// The response of another member to a status request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PeerStatus {
+    /// Its status.
+    Known(MemberStatus),
+    /// The member runs etcd or an older retcd, which have no status.
+    Unsupported,
+    /// There was no response, or one from another member or cluster.
+    Unreachable,
+}
+
+impl PeerStatus {
+    /// Returns the status, if there is one.
+    #[must_use]
+    pub fn known(&self) -> Option<&MemberStatus> {
+        match self {
+            Self::Known(status) => Some(status),
+            Self::Unsupported | Self::Unreachable => None,
+        }
+    }
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}

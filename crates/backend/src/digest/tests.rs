@@ -1,0 +1,97 @@
+use bytes::Bytes;
+use proptest::prelude::*;
+use vfs::real::RealDir;
+use vfs::sim::SimDisk;
+use vfs::{Dir, OpenMode};
+
+use super::*;
+use crate::schema::{Revision, RowKey};
+use crate::{DB_FILE, Options};
+
+const VALUE: &[u8] = b"the value that gets damaged";
+
+fn open(dir: &Arc<dyn Dir>, keeps_digest: bool) -> Writer {
+    let options = Options { initial_map_bytes: 1 << 20, ..Options::default() };
+    let (mut writer, _) = crate::open(dir, &options).unwrap();
+    if keeps_digest {
+        writer.keep_digest(Some(dir.open(DIGEST_FILE, OpenMode::Create).unwrap())).unwrap();
+    }
+    writer
+}
+
+fn row(revision: i64) -> RowKey {
+    RowKey::put(Revision::first_of(revision))
+}
+
+fn commit(writer: &mut Writer) {
+    writer.take_commit().unwrap().run().unwrap();
+}
+
+#[test]
+fn hash_of_a_row_never_changes() {
+    assert_eq!(Digest::of_row(b"key", b"value").to_string(), "6f25c498cca2ebde");
+}
+
+#[test]
+fn flipped_byte_is_found_through_restarts_defragmentations_and_copies() {
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, path) = (RealDir::open(folder.path()).unwrap(), folder.path().join(DB_FILE));
+    let mut writer = open(&dir, true);
+    writer.put_row(row(2), Bytes::from_static(VALUE));
+    commit(&mut writer);
+    let digest = writer.reader().digest_check().into_snapshot().verify().unwrap().unwrap();
+    drop(writer);
+    let mut content = std::fs::read(&path).unwrap();
+    let at = content.windows(VALUE.len()).position(|found| found == VALUE).unwrap();
+    content[at] ^= 1;
+    std::fs::write(&path, content).unwrap();
+
+    open(&dir, true).take_defrag().unwrap().run().unwrap();
+    let verified = open(&dir, true).reader().digest_check().into_snapshot().verify();
+    assert!(matches!(verified, Err(Error::DigestMismatch)));
+    let mut other = open(&dir, false);
+    other.put_row(row(3), Bytes::new());
+    commit(&mut other);
+    drop(other);
+    let mut writer = open(&dir, true);
+    let reader = writer.reader();
+    assert!(reader.integrity().is_damaged);
+    assert!(matches!(digest.check_copy(&reader.view()), Err(Error::CopyDamaged { .. })));
+
+    writer.delete_row(row(2));
+    commit(&mut writer);
+    reader.digest_check().run().unwrap_err();
+    reader.confirm_rows(reader.integrity());
+    reader.digest_check().run().unwrap();
+}
+
+proptest! {
+    #[test]
+    fn intact_database_always_matches_its_digest(steps in prop::collection::vec((0..10, 2..40_i64), 1..60)) {
+        let dir = SimDisk::new().dir();
+        let mut writer = open(&dir, true);
+        for (revision, (step, number)) in (2..).zip(steps) {
+            writer.set_consistent_index(i64::unsigned_abs(revision), 1);
+            match step {
+                0..4 => writer.put_row(row(revision), VALUE.repeat(number.try_into().unwrap()).into()),
+                4 | 5 => writer.delete_row(row(number.min(revision))),
+                6 => commit(&mut writer),
+                7 => _ = writer.take_defrag().unwrap().run().unwrap(),
+                _ => {
+                    let before = writer.reader().integrity();
+                    drop(writer);
+                    // Another program changes rows, and not even the consistent index.
+                    if step == 9 {
+                        let mut other = open(&dir, false);
+                        other.put_row(row(revision), Bytes::new());
+                        commit(&mut other);
+                    }
+                    writer = open(&dir, true);
+                    let expected = if step == 9 { Integrity::default() } else { before };
+                    prop_assert_eq!(writer.reader().integrity(), expected);
+                }
+            }
+            writer.reader().digest_check().run().unwrap();
+        }
+    }
+}
