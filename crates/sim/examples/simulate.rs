@@ -7,7 +7,8 @@
 //!
 //! Level 1, the default, is [`sim::cluster`]: groups of replicas. Level 2 is [`sim::server`]: complete members. With
 //! `--outcomes`, level 1 does not compare sent messages with the sender's disk, and checks only their consequences. With
-//! `--degraded`, all runs of level 2 have slow or hung disks, or lack a member, and check progress meanwhile.
+//! `--degraded`, all runs of level 2 have slow or hung disks, or lack a member, and check progress meanwhile. Level 3 is
+//! [`sim::operations`]: the automatic features.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stdout,
@@ -19,6 +20,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use sim::cluster;
+use sim::operations;
 use sim::server;
 
 struct Arguments {
@@ -74,7 +76,7 @@ fn plant_by_name<P: Copy + std::fmt::Debug>(all: &[P], name: &str) -> Result<P, 
     found.copied().ok_or_else(|| format!("no mistake is called {name}"))
 }
 
-/// Result of a run, for both levels.
+/// Result of a run, for all levels.
 struct RunResult {
     drawn: String,
     trace: Vec<cluster::Line>,
@@ -104,6 +106,7 @@ macro_rules! run_result {
 enum Level {
     Groups(cluster::Options, cluster::Marks),
     Servers(server::Options, server::Marks),
+    Operations(operations::Options, operations::Marks),
 }
 
 impl Level {
@@ -133,6 +136,15 @@ impl Level {
                 };
                 Ok(Self::Servers(options, server::Marks::default()))
             }
+            3 => {
+                let plant = plant
+                    .map(|name| plant_by_name(operations::PlantedBug::ALL, name))
+                    .transpose()?;
+                Ok(Self::Operations(
+                    operations::Options { plant, keep_trace },
+                    operations::Marks::default(),
+                ))
+            }
             level => Err(format!("there is no level {level}")),
         }
     }
@@ -141,6 +153,11 @@ impl Level {
         match self {
             Self::Groups(options, marks) => {
                 let run = cluster::run(seed, *options);
+                marks.add(&run.marks);
+                run_result!(run)
+            }
+            Self::Operations(options, marks) => {
+                let run = operations::run(seed, *options);
                 marks.add(&run.marks);
                 run_result!(run)
             }
@@ -156,6 +173,11 @@ impl Level {
         match self {
             Self::Groups(_, marks) => {
                 for &mark in cluster::Mark::ALL {
+                    println!("{:>10}  {}", marks.count(mark), mark.text());
+                }
+            }
+            Self::Operations(_, marks) => {
+                for &mark in operations::Mark::ALL {
                     println!("{:>10}  {}", marks.count(mark), mark.text());
                 }
             }

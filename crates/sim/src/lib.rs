@@ -6,7 +6,8 @@
 //! power cut could leave, and compares their content with [`Model`], which shares no code with the member.
 //!
 //! [`cluster`] runs whole raft groups (level L1). [`server`] runs clusters of whole members with their clients
-//! and operators (level L2). The test module `backup` runs scheduled backups and log archiving against a simulated store.
+//! and operators (level L2). [`operations`] runs the automatic features through faults and mistakes (level L3).
+//! The test module `backup` runs scheduled backups and log archiving against a simulated store.
 //!
 //! Invariants
 //! - the same seed gives the same journal, byte for byte;
@@ -20,6 +21,7 @@ pub mod fuzz;
 mod marks;
 mod model;
 mod net;
+pub mod operations;
 mod queue;
 mod rng;
 pub mod server;

@@ -7,5 +7,6 @@ mod cluster;
 mod crash;
 mod defrag;
 mod disk_space;
+mod operations;
 mod requests;
 mod server;
