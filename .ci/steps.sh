@@ -259,6 +259,7 @@ step_simulation() {
         tee "$scratch/simulation.log"
     require_count $raft_seeds 'raft seeds run' "$scratch/simulation.log"
     require_count $server_seeds 'server seeds run' "$scratch/simulation.log"
+    SIM_OPERATIONS_SEEDS=$((1000 / scale)) integration_tests automatic_features_never_make_things_worse
 }
 
 # Clusters of real processes
@@ -298,6 +299,11 @@ step_failover() {
 # Sixteen cycles inject each fault once, and one of them twice.
 step_faults() {
     cluster faults --folder "$scratch" --kinds ours,ours,ours --cycles $((scale > 1 ? 4 : 16))
+}
+
+# All automatic features, through faults and mistakes.
+step_soak() {
+    cluster soak --folder "$scratch" --seconds $((120 / scale))
 }
 
 step_faults_mixed() {

@@ -7,8 +7,8 @@ use clap::Subcommand;
 use testkit::cluster::restore::Tools;
 use testkit::cluster::snapshot::Way;
 use testkit::cluster::{
-    Kind, Setup, deploy, failover, faults, learner, names, pairs, restore, roll, snapshot, tokens,
-    v2,
+    Kind, Setup, deploy, failover, faults, learner, names, pairs, restore, roll, snapshot, soak,
+    tokens, v2,
 };
 use testkit::{programs, random};
 
@@ -122,6 +122,12 @@ enum Run {
         #[arg(long, default_value_t = 100)]
         rounds: usize,
     },
+    /// Random faults and mistakes under load, with all automatic features on. The members must recover by themselves.
+    Soak {
+        /// Duration of the run.
+        #[arg(long, default_value_t = 3600)]
+        seconds: u64,
+    },
     /// Random faults under load, each cycle checked.
     Faults {
         /// The binaries: as for `roll`.
@@ -159,6 +165,10 @@ async fn run_in(arguments: &Arguments, seed: u64, folder: &Path) -> Result<()> {
             let (kinds, to) = (Kind::parse_list(kinds)?, Kind::parse_list(to)?);
             let config = roll::Config { kinds, to, operations: *operations };
             let report = roll::run(&setup, &config).await?;
+            println!("seed {seed}: {report:#?}");
+        }
+        Run::Soak { seconds } => {
+            let report = soak::run(&setup, std::time::Duration::from_secs(*seconds)).await?;
             println!("seed {seed}: {report:#?}");
         }
         Run::Pairs { kinds, operations } => {

@@ -7,7 +7,7 @@
 //! - [`workload`] runs many clients that record their operations ([`history`]), and [`check`] verifies that record;
 //! - [`Trial`] combines these: load on a cluster, then a quiet phase with all checks;
 //! - the runs: [`roll`], [`pairs`], [`snapshot`], [`learner`], [`faults`], [`failover`], [`tokens`], [`deploy`],
-//!   [`names`], [`restore`], [`v2`]; most of them take a [`Setup`].
+//!   [`names`], [`restore`], [`soak`], [`v2`]; most of them take a [`Setup`].
 //!
 //! Everything runs on one thread, because the members need the cores. Longer waits are async, so that the clients
 //! continue meanwhile.
@@ -31,6 +31,7 @@ pub mod roll;
 mod seccomp;
 mod setup;
 pub mod snapshot;
+pub mod soak;
 mod socket_owner;
 mod sync_delay;
 pub mod tokens;

@@ -120,6 +120,11 @@ impl Trial {
         Ok(())
     }
 
+    /// Puts a key of the caller's, so that the history has its writer. The value must be unique.
+    pub async fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
+        self.load.as_ref().context("no clients")?.put(key, value).await
+    }
+
     /// Clears NOSPACE alarms until none has been raised for a while.
     pub async fn disarm_until_quiet(&self) -> Result<()> {
         let deadline = Instant::now() + HEALTHY_TIMEOUT;

@@ -169,6 +169,22 @@ impl Workload {
         }
     }
 
+    /// Puts a key through the first member, as a client of its own.
+    pub async fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
+        let mut client = Client {
+            shared: Arc::clone(&self.shared),
+            phase: self.phase.subscribe(),
+            random: Random::new(0),
+            id: usize::MAX,
+            sequence: 0,
+            only_reads_at: None,
+        };
+        let (member, api) = client.member(0).context("no member")?;
+        let outcome = client.perform(member, &api, Action::Put { key, value, lease: 0 }).await;
+        ensure!(matches!(outcome, Outcome::Done { .. }), "put: {outcome:?}");
+        Ok(())
+    }
+
     /// Number of linearizable reads that a member has answered so far.
     pub fn linearizable_reads(&self, member: usize) -> usize {
         let counts = |operation: &&Operation| {

@@ -150,6 +150,11 @@ impl Cluster {
         self.proxy.as_ref()
     }
 
+    /// Returns a URL that no node listens on.
+    pub(crate) fn unused_url(&mut self) -> Result<String> {
+        Ok(format!("http://{}:{}", self.address.ip(), self.address.port()?))
+    }
+
     async fn new_node(&mut self, kind: Kind) -> Result<Node> {
         let index = self.nodes.len();
         let (client, peer, front) =

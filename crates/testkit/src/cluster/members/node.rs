@@ -61,6 +61,11 @@ impl Node {
         self.process.as_ref().map_or_else(|| "(not running)".to_owned(), Process::log_tail)
     }
 
+    /// The advertised peer URL.
+    pub fn peer_url(&self) -> &str {
+        &self.peer_url
+    }
+
     /// `--data-dir`.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
