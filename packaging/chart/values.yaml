@@ -14,7 +14,7 @@ storage:
   class: ""
 
 # etcd flags as environment variables: ETCD_AUTO_COMPACTION_RETENTION is --auto-compaction-retention.
-# They override the variables that the chart sets.
+# They override the variables that the chart sets, such as ETCD_SCRUB_INTERVAL=24h and ETCD_AUTO_DISALARM=true in a new release.
 settings:
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h

@@ -90,7 +90,19 @@ elif [ ! -e $record ] && ! grep -rqs ETCD_DATA_DIR /etc/default/etcd /etc/system
     fi
 fi
 
+# An installation from before the maintenance defaults keeps its settings, even if it gets the new sample. The script after the
+# installation does that.
+if { [ -e /usr/bin/etcd ] || [ -e /etc/etcd/etcd.conf ]; } && ! grep -qs '^# Maintenance, on in new' /etc/etcd/etcd.conf; then
+    touch /var/lib/retcd.keep-settings
+fi
+
 %post
+if [ -e /var/lib/retcd.keep-settings ]; then
+    if grep -qs '^# Maintenance, on in new' /etc/etcd/etcd.conf; then
+        sed -i '/^# Maintenance, on in new/,/^$/ s/^ETCD_/#&/' /etc/etcd/etcd.conf
+    fi
+    rm /var/lib/retcd.keep-settings
+fi
 [ -e /var/lib/etcd ] || install -d -o etcd -g etcd -m 0700 /var/lib/etcd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload

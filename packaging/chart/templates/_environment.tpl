@@ -24,6 +24,10 @@ ETCD_AUTO_JOIN: true
 ETCD_AUTO_JOIN_AFTER_REMOVAL: true
 {{- end }}
 ETCD_AUTO_DEFRAG: {{ dig "autoDefrag" true .Values.AsMap }}
+{{- if include "retcd.maintenance-defaults" . }}
+ETCD_AUTO_DISALARM: true
+ETCD_SCRUB_INTERVAL: 24h
+{{- end }}
 {{- if .Values.tls.secret }}
 ETCD_CERT_FILE: /certificates/tls.crt
 ETCD_KEY_FILE: /certificates/tls.key
@@ -67,6 +71,13 @@ ETCD_RESTORE_CHAIN: {{ toJson $restore.chain }}
 {{- end }}
 {{- end }}
 
+{{/* Not empty unless this upgrades a release that was installed before the chart turned scrubbing and disarming on. */}}
+{{- define "retcd.maintenance-defaults" -}}
+{{- if .Release.IsUpgrade }}
+{{- dig "metadata" "annotations" "retcd/maintenance-defaults" "" (lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-members")) }}
+{{- else }}true{{ end }}
+{{- end }}
+
 {{/* The `env` of a member. `settings` come last, so that they can refer to the chart's variables as $(NAME). */}}
 {{- define "retcd.environment" -}}
 {{- $settings := .Values.settings | default dict }}
@@ -103,7 +114,7 @@ Earlier charts listed an overridden variable twice. A client-side patch that rem
 start with etcd's default, such as an empty data directory. The entrypoint also reads this other name, which the patch keeps.
 */}}
 {{- $alias := replace "ETCD_" "ETCD_CFG_" $name }}
-{{- $wasBuiltIn := and (hasKey $variables $name) (not (regexMatch "^ETCD_(AUTO|BACKUP|RESTORE|ROOT)_" $name)) }}
+{{- $wasBuiltIn := and (hasKey $variables $name) (not (regexMatch "^ETCD_(AUTO|BACKUP|RESTORE|ROOT|SCRUB)_" $name)) }}
 {{- if and (or $wasBuiltIn (eq $name "ETCD_INITIAL_CLUSTER")) (not (hasKey $settings $alias)) }}
 - { name: {{ $alias }}, value: {{ quote $text }} }
 {{- end }}

@@ -9,6 +9,9 @@ kind: ConfigMap
 metadata:
   name: {{ .Release.Name }}-members
   labels: {{- include "retcd.labels" . | nindent 4 }}
+  {{- if include "retcd.maintenance-defaults" . }}
+  annotations: { retcd/maintenance-defaults: "true" }
+  {{- end }}
 data:
   ETCD_INITIAL_CLUSTER: {{ include "retcd.cluster" . | quote }}
   {{- if $hasScaled }}
