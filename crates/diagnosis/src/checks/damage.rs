@@ -7,7 +7,7 @@ use crate::facts::Facts;
 /// The check that compares members with each other.
 const HASH: &str = "hash";
 
-const REPLACED_BY_HAND: &str = ". If you have replaced its database with a good copy since the finding, only delete member/digest and restart it";
+const REPLACED_BY_HAND: &str = ". If you have replaced its database with a good copy since the finding, only delete member/digest and any member/QUARANTINED, and restart it";
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     let has = |facts: &Facts, name: &str| facts.damage.iter().any(|check| check == name);

@@ -63,7 +63,7 @@ pub(super) async fn run(
     .await?;
 
     let (sender, snapshots) = mpsc::channel(1);
-    let transport = transport(config, tls, member.metadata, snap_dir, Inbox(sender))?;
+    let transport = transport(config, tls, member.metadata, Arc::clone(&snap_dir), Inbox(sender))?;
     let (mut waiting, contact) =
         (Waiting::new(config, tls, "auto_repair"), Arc::new(Notify::new()));
     waiting.set_reason("waiting for the leader's database".to_owned());
@@ -91,6 +91,8 @@ pub(super) async fn run(
     let findings =
         [quarantine::marker_path(config), config.member_dir().join(backend::DIGEST_FILE)];
     let installing = run_blocking(move || {
+        check_space(&*snap_dir, snapshot.metadata.index)
+            .map_err(failed("auto-repair: install the database"))?;
         member.install(term, &snapshot)?;
         for file in findings.iter().filter(|file| file.exists()) {
             std::fs::remove_file(file)
@@ -103,6 +105,21 @@ pub(super) async fn run(
     listeners.peer = listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await?;
     listeners.metrics = listen::bind(&config.listen_metrics_urls, config.socket_reuse_port).await?;
     Ok(())
+}
+
+/// Deletes a received database that leaves less than the reserve: the member's NOSPACE alarm would stop writes in the whole cluster.
+/// A missing or truncated file does not tell the size beforehand.
+fn check_space(dir: &dyn vfs::Dir, index: u64) -> std::io::Result<()> {
+    let name = backend::snapshot_db_name(index);
+    let db_bytes = dir.open(&name, vfs::OpenMode::Read)?.len_bytes()?;
+    let free_bytes = dir.free_bytes()?.unwrap_or(u64::MAX);
+    let needed_bytes = stages::Space::needed_for_copy(db_bytes, free_bytes);
+    if free_bytes.saturating_add(db_bytes) >= needed_bytes {
+        return Ok(());
+    }
+    dir.remove(&name)?;
+    let text = format!("it needs {} of free disk space", gotext::format_bytes(needed_bytes));
+    Err(std::io::Error::new(std::io::ErrorKind::StorageFull, text))
 }
 
 fn failed(what: &'static str) -> impl FnOnce(std::io::Error) -> StartError {
