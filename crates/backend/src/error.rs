@@ -72,7 +72,7 @@ pub enum Error {
     #[error(
         "the database is damaged: its keys and values do not match their digest. Use another member, and run `etcdctl doctor`. To \
          accept the data as it is, or if you have replaced the file, delete member/digest and any member/QUARANTINED in the data \
-         directory, and restart the member"
+         directory, and restart the member; turn its scrubbing off first if its data differs from that of the others"
     )]
     DigestMismatch,
     /// A copy of a database has other rows than its source.

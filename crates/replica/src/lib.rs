@@ -483,7 +483,10 @@ impl Replica {
                 && (progress.match_index >= self.core.commit() || progress.lacks_only_deferred())
                 && self.retention.keeps_entries_for(*id, progress)
         };
-        self.core.progress().filter(is_fit).map(|(id, _)| id).collect()
+        let mut members: Vec<_> = self.core.progress().filter(is_fit).collect();
+        // An unfit member is still better than a leader that cannot write.
+        members.sort_by_key(|(_, progress)| progress.is_unfit);
+        members.into_iter().map(|(id, _)| id).collect()
     }
 
     /// Returns the entry after which the WAL should keep all entries, because a follower lacks them.

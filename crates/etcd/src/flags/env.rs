@@ -61,6 +61,7 @@ pub(super) fn merge(
         }
         // etcd ignores this variable, so a deployment may have it for another purpose.
         if flag.is_retcd_only
+            && !is_safeguard(flag.name)
             && let Err(why) = check(flag, value)
         {
             notices.push(Notice::Warning(format!("{variable} is ignored: {why}")));
@@ -76,6 +77,11 @@ pub(super) fn merge(
     }
     notices.extend(unknown(environment));
     Ok(notices)
+}
+
+/// Whether an invalid value stops the start, because the operator would otherwise rely on a protection that is off.
+fn is_safeguard(name: &str) -> bool {
+    matches!(name, "scrub-interval" | "auto-repair")
 }
 
 /// Calls `read` without those variables that the emulated version does not have and that cause an error. Returns `None` if the

@@ -660,6 +660,13 @@ fn unusable_backup_url_stops_the_start_unless_it_is_a_variable() {
 }
 
 #[test]
+fn invalid_variable_of_a_safeguard_stops_the_start() {
+    for variable in [("ETCD_AUTO_REPAIR", "yes"), ("ETCD_SCRUB_INTERVAL", "daily")] {
+        assert!(matches!(run_with(&[], &[variable]), Err(Stop::Refused { .. })), "{variable:?}");
+    }
+}
+
+#[test]
 fn memory_limit_is_a_size_or_detected() {
     let limit = |text: &str| run(&[&format!("--memory-limit={text}")]).unwrap().config.memory_limit;
     assert_eq!(["512MiB", "512Mi", "536870912"].map(limit), [512 << 20; 3]);

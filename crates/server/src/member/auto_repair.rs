@@ -223,3 +223,23 @@ impl peer::Host for Inbox {
 
     fn removed_from_cluster(&self, _: u64) {}
 }
+
+#[cfg(test)]
+mod tests {
+    use vfs::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn received_database_that_uses_the_reserve_is_deleted() {
+        let disk = SimDisk::new();
+        let dir = disk.dir();
+        let file = dir.open(&backend::snapshot_db_name(7), vfs::OpenMode::Create).unwrap();
+        file.write_at(&vec![1; 1 << 20], 0).unwrap();
+        disk.set_capacity(Some(32 << 20));
+        check_space(&*dir, 7).unwrap();
+        disk.set_capacity(Some(8 << 20));
+        assert_eq!(check_space(&*dir, 7).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+        assert_eq!(dir.list().unwrap(), []);
+    }
+}

@@ -46,7 +46,7 @@ const QUARANTINED: &str =
     "member is quarantined because its data differs from that of the majority";
 const REPAIR_REQUESTED: &str = "auto-repair: asking the leader for a copy of the database";
 const REPAIRED: &str =
-    "auto-repair: replaced the database; check the disk, and delete the damaged file";
+    "auto-repair: replaced the database; check the disk, and delete any damaged file";
 
 /// Size of the two meta pages of a database.
 const META_PAGES_BYTES: usize = 2 * 4096;

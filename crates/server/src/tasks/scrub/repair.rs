@@ -94,8 +94,12 @@ pub(crate) fn keep_damaged_file(config: &Config) -> io::Result<()> {
 }
 
 pub(crate) fn log_success(config: &Config) {
-    let damaged_file = damaged_path(config);
-    tracing::warn!(damaged_file = %damaged_file.display(), "auto-repair: replaced the database; check the disk, and delete the damaged file");
+    let damaged_file = Some(damaged_path(config)).filter(|path| path.exists());
+    let damaged_file = damaged_file.map(|path| path.display().to_string());
+    tracing::warn!(
+        damaged_file,
+        "auto-repair: replaced the database; check the disk, and delete any damaged file"
+    );
 }
 
 #[cfg(test)]
