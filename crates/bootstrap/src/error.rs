@@ -64,7 +64,8 @@ pub enum Error {
     #[error(
         "{path}: the WAL ends at entry {last}, and the database has applied entry {applied}: the WAL has lost acknowledged entries (the \
          copy of a truncated WAL file ends in .broken), or it does not belong to the database (another --wal-dir, a backup copied to its \
-         place); restore from a backup, with 'etcdutl snapshot restore'"
+         place). If the other members have a quorum, replace this one: remove it from the cluster, and add it again with empty data and \
+         WAL directories. Only if the whole cluster is lost, restore from a backup, with 'etcdutl snapshot restore'"
     )]
     LogBehindDatabase {
         /// The log's directory.

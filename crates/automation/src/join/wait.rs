@@ -83,7 +83,8 @@ pub enum Wait {
     )]
     NoQuorum(String),
     #[error(
-        "the cluster has no quorum, because too many of its voters have no data. Stop a remaining member, run `etcdutl recover` on \
+        "the cluster has no quorum, because too many of its voters have no data. If their volumes are only unmounted, mount them and \
+         restart those members. Otherwise stop a remaining member, run `etcdutl recover` on \
          its data, and start it again; this member then joins it. (A voter that was just added with `member add` must start without \
          --auto-join.)"
     )]

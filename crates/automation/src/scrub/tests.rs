@@ -108,6 +108,19 @@ fn other_revision_at_the_same_applied_index_is_a_mismatch() {
     }
 }
 
+#[test]
+fn member_whose_revision_is_ahead_is_outvoted_only_by_members_that_applied_the_whole_log() {
+    for (provenance, expected) in [(Log, Outvoted(vec![2, 3])), (Confirmed, Disputed(vec![2, 3]))] {
+        let mut round = round(&[0, 0]);
+        let status = MemberStatus { applied: Some((20, 8)), provenance, ..MemberStatus::default() };
+        round
+            .witnesses
+            .iter_mut()
+            .for_each(|witness| witness.status = PeerStatus::Known(status.clone()));
+        assert_eq!(verdict(&round), expected);
+    }
+}
+
 fn scrubber(repairs: bool) -> Scrubber {
     let (interval, election) = (Duration::from_secs(60), Duration::from_secs(1));
     Scrubber::new(Settings { interval, election, repairs }, false, Duration::ZERO)

@@ -175,8 +175,9 @@ impl Round {
                     witness.provenance() >= own.provenance.max(Provenance::Confirmed)
                 }
                 Testimony::Ahead => witness.provenance() >= Provenance::Confirmed,
-                // Members that lack writes prove nothing against one that has them.
-                Testimony::Same | Testimony::Behind => false,
+                // This member may have the only copy of some writes, unless the others have applied the whole log.
+                Testimony::Behind => witness.provenance() == Provenance::Log,
+                Testimony::Same => false,
             };
             let credible = group.iter().filter(|witness| {
                 !witness.has_wrong_data()

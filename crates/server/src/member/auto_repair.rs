@@ -40,6 +40,13 @@ pub(super) async fn run(
     listeners: &mut Listeners,
 ) -> Result<(), StartError> {
     let is_damaged = matches!(&failure, StartError::Open(error) if error.is_database_damaged());
+    if config.auto_repair
+        && matches!(&failure, StartError::Open(::bootstrap::Error::Log(wal::Error::Corrupt { .. })))
+    {
+        tracing::error!(
+            "auto-repair: a damaged WAL cannot be repaired; replace this member with `etcdctl member replace`"
+        );
+    }
     if !is_damaged || !config.auto_repair || config.force_new_cluster {
         return Err(failure);
     }
@@ -84,7 +91,8 @@ pub(super) async fn run(
     transport.stop().await;
     let Some((term, snapshot)) = received else {
         tracing::error!(
-            "auto-repair: no other member is in touch; start the others, or restore a backup with `etcdutl snapshot restore`"
+            "auto-repair: no other member is in touch; start the others. If this member was replaced, move its data directory away. If the \
+             whole cluster is lost, restore a backup with `etcdutl snapshot restore`"
         );
         return Err(failure);
     };
@@ -168,7 +176,10 @@ fn routes(ids: Metadata, transport: &Arc<Transport>, contact: Arc<Notify>) -> Ro
         .route(STATUS_PATH, get(move || std::future::ready(status.clone())))
         .route("/raft/snapshot", axum::routing::any(receive))
         .fallback(move |headers: HeaderMap| {
-            if id_header(&headers, CLUSTER_ID) == Some(ids.cluster_id) {
+            // After a replacement, the cluster dials this address for another ID.
+            if id_header(&headers, CLUSTER_ID) == Some(ids.cluster_id)
+                && id_header(&headers, "x-raft-to") == Some(ids.node_id)
+            {
                 contact.notify_one();
             }
             std::future::ready(StatusCode::SERVICE_UNAVAILABLE)

@@ -131,7 +131,8 @@ pub(crate) fn replacement_steps(config: &Config, member_id: u64) -> String {
         ),
     };
     format!(
-        "To replace it while the other members are healthy: check its disk, run `etcdctl member remove {member_id:x}`, stop it, move {}{} \
+        "To replace it while the other members are healthy, with ETCDCTL_ENDPOINTS set to one of them: \
+         check its disk, run `etcdctl member remove {member_id:x}`, stop it, move {}{} \
          away, {start}.",
         config.member_dir().display(),
         wal_dir.unwrap_or_default(),
