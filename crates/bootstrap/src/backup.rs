@@ -24,7 +24,8 @@ use crate::target::{Building, RestoreTarget, create_member};
 use crate::{Dirs, RestoreError, log_metadata};
 
 /// Name and peer URL of the placeholder.
-const PLACEHOLDER: (&str, &str) = ("etcdctl-v2-backup", "http://use-flag--force-new-cluster:2080");
+pub(crate) const PLACEHOLDER: (&str, &str) =
+    ("etcdctl-v2-backup", "http://use-flag--force-new-cluster:2080");
 
 /// Options for [`backup`].
 #[derive(Debug, Clone)]

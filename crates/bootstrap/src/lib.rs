@@ -370,7 +370,9 @@ fn restart(
         None => backend::open_keeping_leftovers(&dirs.snap, &options.backend)?,
     };
     let writer = &mut database.0;
-    let commits_database = is_backup && recovery::fit_backup(&snapshot, &recovered.entries, writer);
+    let mut commits_database =
+        is_backup && recovery::fit_backup(&snapshot, &recovered.entries, writer);
+    commits_database |= is_backup && recovery::adopt_copied_database(&snapshot, writer)?;
     let mut had_old_members = false;
     if recovery::is_just_restored(&snapshot, writer) {
         had_old_members = recovery::finish_restore(&snapshot, writer)?;

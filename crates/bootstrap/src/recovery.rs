@@ -8,6 +8,7 @@
 //! | `snapshot restore` of etcdctl up to 3.4 | nothing applied after the first raft snapshot | members and term of the old cluster |
 //! | `backup` of etcdctl 3.3 and 3.4 | the WAL never names its own member | the applied index, although entries were renumbered |
 //! | `backup` of etcdctl up to 3.2 | the same | there is no database |
+//! | `backup` of etcdctl 3.5, and a copy of the database | the same, and a placeholder in the raft snapshot | members of the old cluster |
 //! | etcd up to 3.4, on data of 3.5 | the cluster version | the term, which it does not update |
 //!
 //! All changes go to the writer only, so a start that is refused later has changed no file.
@@ -17,11 +18,12 @@
 use backend::schema::{cluster, members, meta};
 use backend::{Consistent, Writer};
 use machine::Version;
-use machine::membership::document;
+use machine::membership::{Membership, document};
 use prost::Message as _;
 use proto::raftpb::{self, ConfChange, EntryType};
 
 use crate::Error;
+use crate::backup::PLACEHOLDER;
 
 /// Whether the database has applied nothing since a restore. A restore adds each member with an entry of term 1, and writes a raft
 /// snapshot after them.
@@ -42,10 +44,39 @@ pub(crate) fn finish_restore(
         return Ok(false);
     }
     writer.restart_log(Consistent { index: *index, term: *term });
-    let Some(data) = snapshot.data.as_deref().filter(|data| !data.is_empty()) else {
-        return Ok(false);
+    membership(snapshot)?
+        .map_or(Ok(false), |membership| replace_members(&membership, conf_state, writer))
+}
+
+/// Replaces the members of a database that was copied into the output of `etcdctl backup` by that output's placeholder. Returns
+/// whether that changed it.
+pub(crate) fn adopt_copied_database(
+    snapshot: &raftpb::Snapshot,
+    writer: &mut Writer,
+) -> Result<bool, Error> {
+    let has_placeholder = |membership: &Membership| {
+        membership.members().any(|member| member.peer_urls == [PLACEHOLDER.1])
     };
-    let membership = document::decode(data)?;
+    let membership = membership(snapshot)?.filter(has_placeholder);
+    membership.map_or(Ok(false), |membership| {
+        replace_members(&membership, &snapshot.metadata.conf_state, writer)
+    })
+}
+
+fn membership(snapshot: &raftpb::Snapshot) -> Result<Option<Membership>, Error> {
+    Ok(snapshot
+        .data
+        .as_deref()
+        .filter(|data| !data.is_empty())
+        .map(document::decode)
+        .transpose()?)
+}
+
+fn replace_members(
+    membership: &Membership,
+    conf_state: &raftpb::ConfState,
+    writer: &mut Writer,
+) -> Result<bool, Error> {
     let view = writer.view();
     let rows = members::all(&view)?;
     // The document has no name for a member that has not started.
@@ -70,10 +101,7 @@ pub(crate) fn finish_restore(
 
 /// Whether the raft snapshot says that this member was removed.
 pub(crate) fn is_removed(own: u64, snapshot: &raftpb::Snapshot) -> Result<bool, Error> {
-    match snapshot.data.as_deref().filter(|data| !data.is_empty()) {
-        Some(data) => Ok(document::decode(data)?.is_removed(own)),
-        None => Ok(false),
-    }
+    Ok(membership(snapshot)?.is_some_and(|membership| membership.is_removed(own)))
 }
 
 /// Whether the raft snapshot or a conf change after it names this member. `etcdctl backup` gives its copy a new member id, or

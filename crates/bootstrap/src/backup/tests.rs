@@ -55,6 +55,18 @@ fn backup_starts_as_a_new_cluster_with_all_keys() {
     }
 }
 
+#[test]
+fn backup_without_v3_starts_with_a_copy_of_the_database() {
+    for has_snapshot in [false, true] {
+        let disk = stopped_member(has_snapshot);
+        let copy = copy_of(&disk, false);
+        let original = dirs(&disk).snap.open(backend::DB_FILE, OpenMode::Read).unwrap();
+        copy_database(&mut FileReader::new(&*original), &copy.snap, false).unwrap();
+        let member = run_until_leader(crate::open(copy, &options(true)).unwrap());
+        assert_eq!((ids(&member), member.machine.revision()), (vec![member.member_id], 6));
+    }
+}
+
 /// After SIGKILL, the log may have acknowledged entries without a commit index that covers them.
 #[test]
 fn backup_of_single_member_has_entries_above_its_commit_index() {
