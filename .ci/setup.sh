@@ -88,6 +88,7 @@ step_tools() {
     require cargo python3 micromamba
     cargo --version
     local missing=()
+    installed age || missing+=(age)
     installed zstd || missing+=(zstd)
     installed cc || missing+=(gcc libc6-dev)
     installed openssl || missing+=(openssl)

@@ -37,6 +37,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The backup operation {{ $labels.operation }} keeps failing on {{ $labels.instance }}."
+      - alert: RetcdBackupProblem
+        expr: retcd_backup_problem{job!="", kind!="damage"} == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backups of {{ $labels.instance }} have the problem {{ $labels.kind }}. Run etcdctl doctor."
+      - alert: RetcdBackupInFuture
+        expr: retcd_backup_last_success_timestamp_seconds{job!=""} - time() > 300
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is ahead, so the age of its backups is unknown."
       - alert: RetcdBackupDamaged
         expr: max by (job, namespace) (retcd_backup_damaged_chains{job!=""}) > 0
         for: 15m

@@ -42,6 +42,12 @@ backups:
   # Time between two full backups, and how many to keep.
   interval: 12h
   retention: 5
+  # Also keep the last full backup of this many days and weeks.
+  keepDaily: ""
+  keepWeekly: ""
+  # Compress with zstd. Public keys of age (age1...) also encrypt.
+  compress: false
+  recipients: []
   # Also archive every write, for point-in-time restore.
   log: true
   logInterval: 10s
@@ -69,6 +75,8 @@ restore:
   toRevision: ""
   # A chain from `etcdutl snapshot list`, if several hold that point.
   chain: ""
+  # Name of a Secret whose entry `identity` has the private key for encrypted backups. Delete it after the restore.
+  identitySecret: ""
 
 # For backups.url and restore.url.
 s3:

@@ -17,6 +17,9 @@ tests:
       - { series: 'retcd_backup_interval_seconds{job="bad", instance="m1"}', values: 3600+0x180 }
       - { series: 'retcd_backup_failures_total{job="good", instance="m1", operation="prune"}', values: 3+0x180 }
       - { series: 'retcd_backup_failures_total{job="bad", instance="m1", operation="prune"}', values: 0+1x180 }
+      - { series: 'retcd_backup_problem{job="good", instance="m1", kind="log"}', values: 0+0x170 1+0x10 }
+      - { series: 'retcd_backup_problem{job="bad", instance="m1", kind="store_missing"}', values: 1+0x180 }
+      - { series: 'retcd_backup_last_success_timestamp_seconds{job="ahead", instance="m1"}', values: 31536000+0x180 }
       - { series: 'retcd_backup_damaged_chains{job="good", instance="m1"}', values: 0+0x180 }
       - { series: 'retcd_backup_damaged_chains{job="bad", instance="m1"}', values: 1+0x180 }
       - { series: 'retcd_backup_log_lag_seconds{job="good", instance="m1"}', values: 10+0x180 }
@@ -37,6 +40,8 @@ tests:
           - { labels: '{alertname="RetcdDefragmentationFailing", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdBackupStale", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdBackupFailing", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdBackupProblem", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdBackupInFuture", job="ahead"}', value: 1 }
           - { labels: '{alertname="RetcdBackupDamaged", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdBackupLogLagging", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdAuditRecordsDropped", job="bad"}', value: 1 }

@@ -60,7 +60,9 @@ impl Folder {
     }
 
     pub(crate) async fn delete(&self, name: &str) -> io::Result<()> {
-        let is_in_log = name.split_once('/').is_some_and(|(folder, _)| Name::is_log_folder(folder));
+        let is_in_log = name
+            .split_once('/')
+            .is_some_and(|(folder, _)| Name::log_folder_chain(folder).is_some());
         let (folder, name) = self.split(name);
         let delete = move || {
             let dir = RealDir::open(&folder)?;

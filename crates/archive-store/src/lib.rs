@@ -7,12 +7,14 @@
 //!
 //! - Opening a store uses no network and creates nothing. Reading needs no write permission.
 //! - Objects move in pieces of 8 MiB, and each step has the timeout of the [`Options`]. An object appears completely or not at all.
+//! - `codec` compresses and encrypts. A [`Store`] has only public keys; a [`BlockingStore`] decrypts.
 //! - Dropping a future cancels it. [`archive::Catalog::prune`] later finds the objects that an interrupted call has left.
 //! - Errors and `Debug` output never contain credentials. They also omit URLs that failed to parse, and the bodies of error
 //!   responses, in which servers echo the key and the session token.
 
 mod backend;
 mod blocking;
+mod codec;
 mod folder;
 mod location;
 mod s3;
@@ -26,14 +28,18 @@ use std::time::Duration;
 use archive::FormatError;
 
 pub use blocking::BlockingStore;
+pub use codec::{Codec, Identities};
 pub use location::{Location, is_url};
-pub use store::{Pruned, Store};
+pub use store::Store;
 
 /// Size of the pieces in which objects are read and written. S3 needs parts of at least 5 MiB and allows 10,000 of them.
 const PIECE_BYTES: usize = 8 << 20;
 
-/// Most names in a listing. A month of segments at the default interval has a quarter of this.
+/// Most names in one folder. A month of segments at the default interval has a quarter of this.
 const OBJECTS_MAX: usize = 1_000_000;
+
+/// Most requests at once, when manifests are read.
+const REQUESTS_MAX: usize = 8;
 
 /// Looks up an environment variable.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -114,6 +120,14 @@ pub enum Error {
         /// The reason.
         cause: io::Error,
     },
+    /// No private key decrypts a chain.
+    #[error("backup {chain} is encrypted, and {reason}")]
+    Key {
+        /// The chain.
+        chain: archive::ChainId,
+        /// Whether the key is missing or wrong.
+        reason: &'static str,
+    },
     /// An object has the wrong content.
     #[error("{object} is unusable: {cause}")]
     Damaged {
@@ -125,6 +139,31 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns true if the store did not respond or is overloaded. That says nothing about the object.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        use io::ErrorKind::{
+            HostUnreachable, NetworkUnreachable, NotConnected, ResourceBusy,
+            StaleNetworkFileHandle, TimedOut,
+        };
+        let kinds = [
+            TimedOut,
+            ResourceBusy,
+            NotConnected,
+            HostUnreachable,
+            NetworkUnreachable,
+            StaleNetworkFileHandle,
+        ];
+        matches!(self, Self::Io { cause, .. } if kinds.contains(&cause.kind()))
+    }
+
+    /// Returns true if the store has no room.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Io { cause, .. } if matches!(cause.kind(), StorageFull | QuotaExceeded))
+    }
+
     /// Returns true if the object does not exist.
     #[must_use]
     pub fn is_not_found(&self) -> bool {

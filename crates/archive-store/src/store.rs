@@ -1,23 +1,24 @@
 //! The archive's operations on a backend.
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::io::{self, Read};
-use std::sync::Arc;
-use std::time::Duration;
+mod catalog;
+mod snapshot;
 
-use archive::{
-    Catalog, ChainId, FormatError, MANIFEST_BYTES_MAX, Manifest, Name, Object, Retention,
-    SEGMENT_BYTES_MAX, Segment, SegmentName, Time,
-};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use archive::{Encoding, FormatError, Name};
 use bytes::Bytes;
 
-use crate::backend::{Backend, Level, Upload};
+use crate::backend::Backend;
 use crate::folder::Folder;
 use crate::location::Place;
 use crate::s3::Bucket;
-use crate::worker::Worker;
-use crate::{Environment, Error, Location, OBJECTS_MAX, Options, PIECE_BYTES};
+use crate::{Codec, Environment, Error, Location, Options};
+
+/// The first and the longest delay between two attempts during an outage.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// An open store. Cheap to clone.
 #[derive(Clone)]
@@ -25,15 +26,9 @@ pub struct Store {
     location: Location,
     backend: Arc<Backend>,
     timeout: Duration,
-}
-
-/// The result of [`Store::prune`].
-#[derive(Debug)]
-pub struct Pruned {
-    /// Number of deleted objects.
-    pub objects: usize,
-    /// The catalogue before the deletion.
-    pub catalog: Catalog,
+    codec: Codec,
+    retry_timeout: Duration,
+    on_retry: fn(&Error),
 }
 
 impl Store {
@@ -62,133 +57,43 @@ impl Store {
             }
         };
         let (location, backend) = (location.clone(), Arc::new(backend));
-        Ok(Self { location, backend, timeout: options.timeout })
+        let (timeout, codec) = (options.timeout, Codec::default());
+        Ok(Self {
+            location,
+            backend,
+            timeout,
+            codec,
+            retry_timeout: Duration::ZERO,
+            on_retry: |_| (),
+        })
     }
 
-    /// Lists the archive and reads its manifests.
-    ///
-    /// # Errors
-    /// The store fails. Damage is not an error, but is in [`Catalog::problems`].
-    pub async fn catalog(&self) -> Result<Catalog, Error> {
-        self.read_catalog(self.list().await?).await
+    /// Sets how new snapshots and segments are stored.
+    #[must_use]
+    pub fn with_codec(self, codec: Codec) -> Self {
+        Self { codec, ..self }
     }
 
-    /// Like [`Store::catalog`], but does not list segments. Use it only to find full backups.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub async fn backups(&self) -> Result<Catalog, Error> {
-        self.read_catalog(self.list_level("").await?.objects).await
+    /// Repeats each read and listing for this long during an [outage](Error::is_outage), and calls `on_retry` before each wait.
+    #[must_use]
+    pub fn with_retries(self, retry_timeout: Duration, on_retry: fn(&Error)) -> Self {
+        Self { retry_timeout, on_retry, ..self }
     }
 
-    /// Uploads a snapshot with its trailer, reads it back and verifies it, and then writes its manifest.
-    ///
-    /// # Errors
-    /// The store fails, or the stored snapshot does not match the manifest. The objects are then deleted, if that is possible.
-    pub async fn publish(
-        &self,
-        manifest: &Manifest,
-        snapshot: impl Read + Send + 'static,
-    ) -> Result<(), Error> {
-        let snapshot_name = Name::Snapshot(manifest.chain).to_string();
-        let manifest_name = Name::Manifest(manifest.chain).to_string();
-        let failed = |cause| self.failed("write", &snapshot_name, cause);
-        let mut upload = self.backend.upload(&snapshot_name).await.map_err(failed)?;
-        let written = self.copy(snapshot, &mut upload).await;
-        upload.end(written).await.map_err(failed)?;
-
-        let committing = async {
-            self.download(manifest, |_| Ok(())).await?;
-            let json = Bytes::from(manifest.encode());
-            self.put(&manifest_name, json.clone()).await?;
-            if self.get(&manifest_name, MANIFEST_BYTES_MAX).await? != json {
-                return Err(self.damaged(&manifest_name, FormatError::Checksum));
-            }
-            Ok(())
-        };
-        let result = committing.await;
-        // A write that timed out may have succeeded, so the manifest goes first. Only the first error is reported.
-        if result.is_err() && self.delete(&manifest_name).await.is_ok() {
-            let _ = self.delete(&snapshot_name).await;
-        }
-        result
-    }
-
-    /// Passes a snapshot with its trailer to `sink`, piece by piece. The pieces are verified only when this returns `Ok`.
-    ///
-    /// # Errors
-    /// The store or `sink` fails, or the snapshot does not match the manifest.
-    pub async fn download(
-        &self,
-        manifest: &Manifest,
-        mut sink: impl FnMut(&[u8]) -> io::Result<()>,
-    ) -> Result<(), Error> {
-        let name = Name::Snapshot(manifest.chain).to_string();
-        let mut check = manifest.check();
-        let take = |piece: &[u8], found| {
-            let expected = manifest.size_bytes;
-            if found != expected {
-                return Err(self.damaged(&name, FormatError::Size { expected, found }));
-            }
-            check.update(piece);
-            sink(piece).map_err(|cause| self.failed("save a copy of", &name, cause))
-        };
-        self.read(&name, take).await?;
-        check.finish().map_err(|cause| self.damaged(&name, cause))
-    }
-
-    /// Uploads a segment. Repeating this after an error is harmless.
+    /// Uploads a segment or a mark of a log. Repeating this after an error is harmless.
     ///
     /// # Errors
     /// The store fails.
-    pub async fn put_segment(&self, name: &SegmentName, bytes: Bytes) -> Result<(), Error> {
-        self.put(&name.to_string(), bytes).await
-    }
-
-    /// Downloads and decodes a segment.
-    ///
-    /// # Errors
-    /// The store fails, or the segment is missing or damaged.
-    pub async fn segment(&self, name: &SegmentName) -> Result<Segment, Error> {
+    pub async fn put_log(&self, name: &Name, mut bytes: Bytes) -> Result<(), Error> {
         let object = name.to_string();
-        let bytes = self.get(&object, SEGMENT_BYTES_MAX).await?;
-        Segment::decode(name, bytes).map_err(|cause| self.damaged(&object, cause))
-    }
-
-    /// Deletes the chains that the backup `verified` supersedes, and the remains of interrupted uploads.
-    ///
-    /// # Errors
-    /// The store fails. The next call continues the work.
-    pub async fn prune(
-        &self,
-        retention: &Retention,
-        verified: ChainId,
-        now: Time,
-    ) -> Result<Pruned, Error> {
-        let catalog = self.catalog().await?;
-        let names = catalog.prune(retention, verified, now);
-        for name in &names {
-            self.delete(name).await?;
+        if matches!(name, Name::Segment(_)) && self.codec.encoding() != Encoding::Plain {
+            bytes = self
+                .codec
+                .encode(&bytes)
+                .map_err(|cause| self.failed("encode", &object, cause))?
+                .into();
         }
-        Ok(Pruned { objects: names.len(), catalog })
-    }
-
-    /// Lists the top level and the chains' segment folders, sorted by name.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub async fn list(&self) -> Result<Vec<Object>, Error> {
-        let Level { mut objects, folders } = self.list_level("").await?;
-        for folder in folders.iter().filter(|folder| Name::is_log_folder(folder)) {
-            for Object { name, size_bytes } in self.list_level(folder).await?.objects {
-                objects.push(Object { name: format!("{folder}/{name}"), size_bytes });
-            }
-            if objects.len() > OBJECTS_MAX {
-                return Err(self.failed("list", "", crate::too_many_objects()));
-            }
-        }
-        objects.sort();
-        Ok(objects)
+        self.put(&object, bytes).await
     }
 
     /// Reads a whole object.
@@ -197,12 +102,12 @@ impl Store {
     /// The store fails, or the object is missing or larger than `bytes_max`.
     pub async fn get(&self, name: &str, bytes_max: usize) -> Result<Bytes, Error> {
         let mut bytes = Vec::new();
-        let take = |piece: &[u8], size_bytes| {
+        let take = |piece: Bytes, size_bytes| {
             if size_bytes > bytes_max as u64 {
                 return Err(self.damaged(name, FormatError::TooLarge(bytes_max)));
             }
-            bytes.extend_from_slice(piece);
-            Ok(())
+            bytes.extend_from_slice(&piece);
+            Ok(true)
         };
         self.read(name, take).await?;
         Ok(bytes.into())
@@ -224,74 +129,51 @@ impl Store {
         self.backend.delete(checked(name)?).await.map_err(|e| self.failed("delete", name, e))
     }
 
-    async fn list_level(&self, folder: &str) -> Result<Level, Error> {
-        self.backend.list(folder).await.map_err(|cause| self.failed("list", folder, cause))
-    }
-
-    async fn read_catalog(&self, objects: Vec<Object>) -> Result<Catalog, Error> {
-        let mut manifests = BTreeMap::new();
-        for object in &objects {
-            let Some(Name::Manifest(chain)) = Name::parse(&object.name) else { continue };
-            let manifest = match self.get(&object.name, MANIFEST_BYTES_MAX).await {
-                Ok(json) => Manifest::decode(&json),
-                Err(Error::Damaged { cause, .. }) => Err(cause),
-                Err(error) if error.is_not_found() => continue,
-                Err(error) => return Err(error),
-            };
-            manifests.insert(chain, manifest);
-        }
-        Ok(Catalog::new(&objects, &manifests))
-    }
-
-    /// Passes each piece of an object to `take`, with the size of the whole object.
+    /// Passes each piece of an object to `take`, with the size of the whole object, for as long as that returns true.
     async fn read(
         &self,
         name: &str,
-        mut take: impl FnMut(&[u8], u64) -> Result<(), Error>,
+        mut take: impl FnMut(Bytes, u64) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let failed = |cause| self.failed("read", name, cause);
         let mut offset = 0;
         loop {
-            let piece = self.backend.read(checked(name)?, offset).await.map_err(failed)?;
-            take(&piece.bytes, piece.size_bytes)?;
-            offset += piece.bytes.len() as u64;
-            if offset >= piece.size_bytes {
+            let read =
+                || async move { self.backend.read(checked(name)?, offset).await.map_err(failed) };
+            let piece = self.retry(read).await?;
+            let len = piece.bytes.len() as u64;
+            offset += len;
+            if !take(piece.bytes, piece.size_bytes)? || offset >= piece.size_bytes {
                 return Ok(());
             }
-            if piece.bytes.is_empty() {
+            if len == 0 {
                 return Err(failed(io::ErrorKind::UnexpectedEof.into()));
             }
         }
     }
 
-    async fn copy(
+    async fn retry<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        mut source: impl Read + Send + 'static,
-        upload: &mut Upload,
-    ) -> io::Result<()> {
-        let reader = Worker::new(self.timeout);
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let (start, mut delay) = (Instant::now(), RETRY_DELAY_MIN);
         loop {
-            let read = move || {
-                let mut piece = Vec::with_capacity(PIECE_BYTES);
-                source.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-                Ok((source, piece))
-            };
-            let (rest, piece) = reader.run(read).await.map_err(|error| {
-                io::Error::other(format!("read the snapshot: {}", gotext::system_error(&error)))
-            })?;
-            if piece.is_empty() {
-                return Ok(());
+            match attempt().await {
+                Err(error) if error.is_outage() && start.elapsed() < self.retry_timeout => {
+                    (self.on_retry)(&error)
+                }
+                result => return result,
             }
-            source = rest;
-            upload.append(piece.into()).await?;
+            tokio::time::sleep(delay).await;
+            delay = RETRY_DELAY_MAX.min(2 * delay);
         }
     }
 
-    fn failed(&self, action: &'static str, name: &str, cause: io::Error) -> Error {
+    pub(crate) fn failed(&self, action: &'static str, name: &str, cause: io::Error) -> Error {
         Error::Io { action, object: self.location.object(name), cause }
     }
 
-    fn damaged(&self, name: &str, cause: FormatError) -> Error {
+    pub(crate) fn damaged(&self, name: &str, cause: FormatError) -> Error {
         Error::Damaged { object: self.location.object(name), cause }
     }
 }

@@ -34,7 +34,13 @@ impl HistoryIds {
         self.0.is_empty()
     }
 
-    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().copied()
+    }
+
+    /// Returns true if the sets share an id.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
         !self.0.is_disjoint(&other.0)
     }
 }

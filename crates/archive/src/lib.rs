@@ -5,8 +5,10 @@
 //! joined, so writers need no locks. `docs/dev/archive-format.md` specifies the bytes.
 //!
 //! ```text
-//!  listing + manifests ──► Catalog ──► plan    which objects restore a target
-//!                                 └──► prune   which objects can be deleted
+//!  top level + manifests ──► Catalog ──► scope      which logs have to be listed too
+//!                                   ├──► timeline   which chains share a history
+//!                                   ├──► plan       which objects restore a target
+//!                                   └──► prune      which objects can be deleted
 //! ```
 //!
 //! This crate does no I/O; `archive-store` moves the bytes.
@@ -17,33 +19,44 @@
 //! - [`Catalog::prune`] returns only names of this format, and only chains that the verified backup supersedes.
 
 mod catalog;
+mod chain;
 mod history;
+mod lineage;
 mod manifest;
 mod name;
 mod plan;
 mod point;
 mod retention;
+mod scope;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod timeline;
 
-pub use catalog::{Catalog, Chain, Damage, Gap, Object, Problem};
+pub use catalog::{Catalog, Damage, Object, Problem};
+pub use chain::{Chain, LogSummary};
 pub use history::HistoryIds;
-pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck};
-pub use name::{ChainId, Name, SegmentName, TEMPORARY_SUFFIX};
-pub use plan::{Choice, Plan, PlanError, Target};
-pub use point::{Point, Time};
-pub use retention::Retention;
+pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent};
+pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck, Stored};
+pub use name::{ChainId, Encoding, Name, SegmentName, StoreId, TEMPORARY_SUFFIX};
+pub use plan::{Ambiguity, Choice, Nearest, Plan, PlanError, Target};
+pub use point::{CLOCK_SKEW_MAX, Point, Time};
+pub use retention::{Deletion, Part, Retention};
+pub use scope::Scope;
 pub use segment::{SEGMENT_BYTES_MAX, Segment, SegmentBuilder};
+pub use timeline::Gap;
 
-/// The format version that this crate writes, and the only one that it reads.
-pub const FORMAT: u32 = 1;
+/// The format version of plain chains, and of the content of every segment.
+const FORMAT: u32 = 1;
+
+/// The format version of compressed chains, which may be encrypted too.
+const FORMAT_ENCODED: u32 = 2;
 
 /// Reasons why an object cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Another release wrote the object.
-    #[error("it has archive format {0}, but this release reads format {FORMAT}; use a newer one")]
+    #[error("it has archive format {0}, but this release reads formats 1 and 2; use a newer one")]
     Version(u32),
     /// The content differs from its checksum.
     #[error("checksum mismatch")]

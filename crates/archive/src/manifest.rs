@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::{ChainId, FORMAT, FormatError, HistoryIds, Point, Time};
+use crate::{
+    Branch, ChainId, Encoding, FORMAT, FORMAT_ENCODED, FormatError, HistoryIds, Name, Origin,
+    Point, Time,
+};
 
 /// Largest manifest. Real ones have about 500 bytes.
 pub const MANIFEST_BYTES_MAX: usize = 64 * 1024;
@@ -37,6 +40,21 @@ pub struct Manifest {
     pub size_bytes: u64,
     /// SHA-256 of the snapshot without its trailer. The trailer has the same value.
     pub sha256: [u8; 32],
+    /// `None` in the manifests of earlier releases.
+    pub origin: Option<Origin>,
+    /// `None` in format 1, which stores the snapshot as it is.
+    pub stored: Option<Stored>,
+}
+
+/// Describes the object of a compressed snapshot, so that it can be verified without a private key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stored {
+    /// Its size.
+    pub size_bytes: u64,
+    /// Its SHA-256, in hexadecimal.
+    pub sha256: String,
+    /// The public keys for which the chain is encrypted, if it is.
+    pub recipients: Vec<String>,
 }
 
 /// The JSON form. Ids are hexadecimal strings, as in etcd's logs.
@@ -59,6 +77,12 @@ struct Document {
     size_bytes: u64,
     sha256: String,
     checksum: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<Origin>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stored: Option<Stored>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    extension_checksum: Option<u32>,
 }
 
 /// The field that manifests of all formats have.
@@ -72,7 +96,7 @@ impl Manifest {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let document = Document {
-            format: FORMAT,
+            format: self.format(),
             chain: self.chain.to_string(),
             cluster_id: format!("{:x}", self.cluster_id),
             member_id: format!("{:x}", self.member_id),
@@ -87,6 +111,9 @@ impl Manifest {
             size_bytes: self.size_bytes,
             sha256: self.sha256.iter().map(|byte| format!("{byte:02x}")).collect(),
             checksum: self.checksum(),
+            origin: self.origin.clone(),
+            stored: self.stored.clone(),
+            extension_checksum: self.extension_checksum(),
         };
         let mut json = serde_json::to_vec_pretty(&document).expect("strings and numbers are JSON");
         json.push(b'\n');
@@ -103,7 +130,7 @@ impl Manifest {
         }
         let malformed = |error: serde_json::Error| FormatError::Malformed(error.to_string());
         let Versioned { format } = serde_json::from_slice(json).map_err(malformed)?;
-        if format != FORMAT {
+        if !matches!(format, FORMAT | FORMAT_ENCODED) {
             return Err(FormatError::Version(format));
         }
         let document: Document = serde_json::from_slice(json).map_err(malformed)?;
@@ -123,14 +150,53 @@ impl Manifest {
             size_bytes,
             sha256: parse_hash(&document.sha256)
                 .ok_or_else(|| FormatError::malformed("invalid SHA-256"))?,
+            origin: document.origin,
+            stored: document.stored,
         };
-        if manifest.checksum() != document.checksum {
+        if manifest.checksum() != document.checksum
+            || manifest.extension_checksum() != document.extension_checksum
+            || manifest.format() != format
+        {
             return Err(FormatError::Checksum);
         }
         if revision < 0 || size_bytes < TRAILER_BYTES {
             return Err(FormatError::malformed("revision or size out of range"));
         }
         Ok(manifest)
+    }
+
+    /// Returns how the chain is stored.
+    #[must_use]
+    pub fn encoding(&self) -> Encoding {
+        match &self.stored {
+            None => Encoding::Plain,
+            Some(stored) if stored.recipients.is_empty() => Encoding::Zstd,
+            Some(_) => Encoding::ZstdAge,
+        }
+    }
+
+    /// Returns the public keys for which the chain is encrypted.
+    #[must_use]
+    pub fn recipients(&self) -> &[String] {
+        self.stored.as_ref().map_or(&[], |stored| &stored.recipients)
+    }
+
+    /// Returns the name of the snapshot's object.
+    #[must_use]
+    pub fn snapshot_name(&self) -> Name {
+        Name::Snapshot(self.chain, self.encoding())
+    }
+
+    /// Returns the size of the snapshot's object.
+    #[must_use]
+    pub fn stored_bytes(&self) -> u64 {
+        self.stored.as_ref().map_or(self.size_bytes, |stored| stored.size_bytes)
+    }
+
+    /// Returns the branch of the backup's timeline. Earlier releases know only the first one.
+    #[must_use]
+    pub fn branch(&self) -> Branch {
+        self.origin.as_ref().map(|origin| origin.lineage.branch).unwrap_or_default()
     }
 
     /// Starts to check a snapshot against this manifest.
@@ -143,6 +209,17 @@ impl Manifest {
             hasher: Sha256::new(),
             trailer: Vec::new(),
         }
+    }
+
+    fn format(&self) -> u32 {
+        if self.stored.is_some() { FORMAT_ENCODED } else { FORMAT }
+    }
+
+    /// Covers the fields that earlier releases ignore, and that their checksum therefore lacks.
+    fn extension_checksum(&self) -> Option<u32> {
+        let json = serde_json::to_vec(&(&self.origin, &self.stored))
+            .expect("strings and numbers are JSON");
+        (self.origin.is_some() || self.stored.is_some()).then(|| crc32c::crc32c(&json))
     }
 
     /// Covers the values that decide about restores and retention. It does not depend on the layout of the JSON.

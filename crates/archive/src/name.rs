@@ -6,7 +6,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::{FormatError, Point, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::{FormatError, LogSummary, Point, Time};
 
 /// Ends the name of a file in a folder while it is being written.
 pub const TEMPORARY_SUFFIX: &str = ".tmp";
@@ -15,7 +17,8 @@ pub const TEMPORARY_SUFFIX: &str = ".tmp";
 const SECONDS_MAX: u64 = 253_402_300_799;
 
 /// Identifies a chain. Ids sort by the second of their creation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
 pub struct ChainId {
     pub(crate) seconds: u64,
     pub(crate) random: u64,
@@ -59,6 +62,58 @@ impl FromStr for ChainId {
     }
 }
 
+impl From<ChainId> for String {
+    fn from(id: ChainId) -> Self {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for ChainId {
+    type Error = FormatError;
+
+    fn try_from(text: String) -> Result<Self, FormatError> {
+        text.parse()
+    }
+}
+
+/// The random id of a store. It is displayed as the name of the store's marker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StoreId(u64);
+
+impl StoreId {
+    /// The content of a marker, for a person who finds it.
+    pub const NOTICE: &str = "This file marks a store of etcd backups. Keep it.\n";
+
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let id = Self(u64::from_str_radix(name.strip_prefix("retcd-store-")?, 16).ok()?);
+        (id.to_string() == name).then_some(id)
+    }
+}
+
+/// A store gets the random bits of the chain with which it is marked.
+impl From<ChainId> for StoreId {
+    fn from(chain: ChainId) -> Self {
+        Self(chain.random)
+    }
+}
+
+impl fmt::Display for StoreId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "retcd-store-{:016x}", self.0)
+    }
+}
+
+/// How the snapshot and the segments of a chain are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Encoding {
+    /// As they are.
+    Plain,
+    /// Compressed with zstd.
+    Zstd,
+    /// Compressed with zstd, and then encrypted with age.
+    ZstdAge,
+}
+
 /// Identifies a segment and says which entries it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
@@ -71,15 +126,19 @@ pub struct SegmentName {
 }
 
 impl SegmentName {
-    fn parse(chain: ChainId, file: &str) -> Option<Self> {
-        let mut numbers = file.strip_suffix(".seg")?.split('-');
-        let first_index = numbers.next()?.parse().ok()?;
-        let index = numbers.next()?.parse().ok()?;
-        let revision = numbers.next()?.parse().ok()?;
-        let time = Time(numbers.next()?.parse().ok()?);
-        let end = Point { index, revision, time };
+    fn parse(chain: ChainId, stem: &str) -> Option<Self> {
+        let [first_index, index, revision, time] = numbers(stem)?;
+        let end = point([index, revision, time])?;
         (1..=index).contains(&first_index).then_some(Self { chain, first_index, end })
     }
+}
+
+fn numbers<const N: usize>(text: &str) -> Option<[u64; N]> {
+    text.split('-').map(|number| number.parse().ok()).collect::<Option<Vec<_>>>()?.try_into().ok()
+}
+
+fn point([index, revision, time]: [u64; 3]) -> Option<Point> {
+    Some(Point { index, revision: revision.try_into().ok()?, time: Time(time) })
 }
 
 impl fmt::Display for SegmentName {
@@ -93,11 +152,17 @@ impl fmt::Display for SegmentName {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Name {
     /// The full backup of a chain.
-    Snapshot(ChainId),
+    Snapshot(ChainId, Encoding),
     /// The manifest of a chain.
     Manifest(ChainId),
     /// A part of a chain's log.
     Segment(SegmentName),
+    /// An empty object: at this time, the cluster had committed no entry after this index.
+    Idle(ChainId, Point),
+    /// An empty object: the chain's time marks prove nothing between these times, because the writer lagged or its clock jumped.
+    Untimed(ChainId, Time, Time),
+    /// An empty object at the top level, which saves the listing of an old log.
+    Summary(ChainId, LogSummary),
 }
 
 impl Name {
@@ -107,24 +172,43 @@ impl Name {
         let (chain, rest) = text.split_once('.')?;
         let chain = ChainId::parse(chain)?;
         let name = match rest {
-            "db" => Self::Snapshot(chain),
+            "db" => Self::Snapshot(chain, Encoding::Plain),
+            "db.zst" => Self::Snapshot(chain, Encoding::Zstd),
+            "db.zst.age" => Self::Snapshot(chain, Encoding::ZstdAge),
             "json" => Self::Manifest(chain),
-            _ => Self::Segment(SegmentName::parse(chain, rest.strip_prefix("log/")?)?),
+            _ => match rest.trim_start_matches("log/").split_once('.')? {
+                (stem, "seg") => Self::Segment(SegmentName::parse(chain, stem)?),
+                (stem, "idle") => Self::Idle(chain, point(numbers(stem)?)?),
+                (stem, "untimed") => {
+                    let [from, to] = numbers(stem)?.map(Time);
+                    Self::Untimed(chain, from, to)
+                }
+                (stem, "summary") => {
+                    let [index, revision, time, segments, bytes] = numbers(stem)?;
+                    let end = point([index, revision, time])?;
+                    Self::Summary(chain, LogSummary { end, segments, bytes })
+                }
+                _ => return None,
+            },
         };
         (name.to_string() == text).then_some(name)
     }
 
-    /// Returns true if `folder` is the name of a chain's segment folder. A listing need not enter any other folder.
+    /// Returns the chain whose log is in this folder. A listing need not enter any other folder.
     #[must_use]
-    pub fn is_log_folder(folder: &str) -> bool {
-        folder.strip_suffix(".log").and_then(ChainId::parse).is_some()
+    pub fn log_folder_chain(folder: &str) -> Option<ChainId> {
+        folder.strip_suffix(".log").and_then(ChainId::parse)
     }
 
     /// Returns the chain that the object belongs to.
     #[must_use]
     pub fn chain(&self) -> ChainId {
         match self {
-            Self::Snapshot(chain) | Self::Manifest(chain) => *chain,
+            Self::Snapshot(chain, _)
+            | Self::Manifest(chain)
+            | Self::Idle(chain, _)
+            | Self::Untimed(chain, ..)
+            | Self::Summary(chain, _) => *chain,
             Self::Segment(segment) => segment.chain,
         }
     }
@@ -132,8 +216,10 @@ impl Name {
     /// Returns approximately when the object was written.
     pub(crate) fn time(&self) -> Time {
         match self {
-            Self::Snapshot(chain) | Self::Manifest(chain) => chain.created(),
-            Self::Segment(segment) => segment.end.time,
+            Self::Snapshot(..) | Self::Manifest(_) | Self::Untimed(..) => self.chain().created(),
+            Self::Segment(SegmentName { end, .. })
+            | Self::Idle(_, end)
+            | Self::Summary(_, LogSummary { end, .. }) => end.time,
         }
     }
 }
@@ -141,9 +227,19 @@ impl Name {
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Snapshot(chain) => write!(f, "{chain}.db"),
+            Self::Snapshot(chain, Encoding::Plain) => write!(f, "{chain}.db"),
+            Self::Snapshot(chain, Encoding::Zstd) => write!(f, "{chain}.db.zst"),
+            Self::Snapshot(chain, Encoding::ZstdAge) => write!(f, "{chain}.db.zst.age"),
             Self::Manifest(chain) => write!(f, "{chain}.json"),
             Self::Segment(segment) => segment.fmt(f),
+            Self::Idle(chain, Point { index, revision, time }) => {
+                write!(f, "{chain}.log/{index:020}-{revision}-{}.idle", time.0)
+            }
+            Self::Untimed(chain, from, to) => write!(f, "{chain}.log/{}-{}.untimed", from.0, to.0),
+            Self::Summary(chain, LogSummary { end, segments, bytes }) => {
+                let Point { index, revision, time } = end;
+                write!(f, "{chain}.{index}-{revision}-{}-{segments}-{bytes}.summary", time.0)
+            }
         }
     }
 }

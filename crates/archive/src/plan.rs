@@ -1,12 +1,24 @@
 //! Chooses the backup and the segments that restore a target.
 //!
-//! A plan uses one chain. It never silently falls short of the target because of damage, and never guesses between timelines.
+//! A plan uses one chain. It reaches exactly the target, or there is no plan: it never falls short, and never guesses between
+//! timelines.
 
+mod error;
+
+use std::cmp::Ordering;
 use std::fmt;
+use std::time::Duration;
 
 use raft::Entry;
 
-use crate::{Catalog, Chain, ChainId, Gap, Manifest, Point, Problem, Segment, SegmentName, Time};
+use crate::timeline::MEMBER_SKEW_MAX;
+use crate::{
+    Catalog, Chain, ChainId, Damage, Manifest, Point, Problem, Segment, SegmentName, Time,
+};
+pub use error::{Ambiguity, Choice, Nearest, PlanError};
+
+/// Longest time that two equal backups cover. Beyond it, a wrong clock is more likely than an idle cluster without backups.
+const UNCHANGED_MAX: Duration = Duration::from_secs(32 * 24 * 3600);
 
 /// The state to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,10 +27,22 @@ pub enum Target {
     Latest,
     /// The state with this revision.
     Revision(i64),
-    /// The last recorded state at or before this time.
+    /// The state at this time.
     Time(Time),
     /// The state after the entry with this index. Unlike a revision, it also fixes users and leases.
     Index(u64),
+}
+
+impl Target {
+    /// Returns where a point lies relative to this target.
+    pub(crate) fn compare(self, point: Point) -> Ordering {
+        match self {
+            Self::Latest => Ordering::Less,
+            Self::Revision(revision) => point.revision.cmp(&revision),
+            Self::Index(index) => point.index.cmp(&index),
+            Self::Time(time) => point.time.cmp(&time),
+        }
+    }
 }
 
 impl fmt::Display for Target {
@@ -41,95 +65,6 @@ pub struct Plan {
     pub segments: Vec<SegmentName>,
     /// The target.
     pub target: Target,
-    /// The gap in which the requested time lies. The plan then ends where the gap begins.
-    pub gap: Option<Gap>,
-}
-
-/// A chain that would restore an ambiguous target.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Choice {
-    /// The chain.
-    pub chain: ChainId,
-    /// The cluster that wrote it.
-    pub cluster_id: u64,
-    /// The state in its full backup.
-    pub start: Point,
-    /// Its last restorable point.
-    pub end: Point,
-}
-
-/// Reasons why a target cannot be restored.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PlanError {
-    /// The archive has no chain.
-    #[error("the archive has no backups")]
-    Empty,
-    /// The text identifies no chain, or several.
-    #[error("{0:?} does not identify exactly one chain of the archive")]
-    NoSuchChain(String),
-    /// The target lies outside the archive or in a gap.
-    #[error(
-        "the archive does not contain {target}{}{}",
-        mention("last restorable point before it", *earlier),
-        mention("first restorable point after it", *later)
-    )]
-    NotCovered {
-        /// The target.
-        target: Target,
-        /// The nearest restorable point before the target.
-        earlier: Option<Point>,
-        /// The nearest restorable point after the target.
-        later: Option<Point>,
-    },
-    /// Several timelines contain the target.
-    #[error(
-        "{target} is ambiguous, because the archive has backups of different clusters, or of a cluster that was restored or \
-         started empty; choose one of these chains:{}",
-        list(choices)
-    )]
-    Ambiguous {
-        /// The target.
-        target: Target,
-        /// A chain of each timeline.
-        choices: Vec<Choice>,
-    },
-    /// The revision lies in a gap of one timeline, and another timeline has a revision with that number.
-    #[error(
-        "{target} is ambiguous, because it lies in a gap of timeline {timeline}, and only a different history has it; to restore \
-         that history, choose one of these chains:{}",
-        list(choices)
-    )]
-    OnlyInOtherTimeline {
-        /// The target.
-        target: Target,
-        /// The timeline with the gap.
-        timeline: usize,
-        /// A chain of each timeline that has the target.
-        choices: Vec<Choice>,
-    },
-    /// An object that the target needs is missing or damaged.
-    #[error("cannot restore {target}: {reason}{}", mention("last restorable point", *last))]
-    Broken {
-        /// The target.
-        target: Target,
-        /// The object and its damage.
-        reason: String,
-        /// The last restorable point before the damage.
-        last: Option<Point>,
-        /// The chain that restores `last`.
-        chain: Option<ChainId>,
-    },
-}
-
-fn mention(label: &str, point: Option<Point>) -> String {
-    point.map_or_else(String::new, |point| format!("; the {label} is {point}"))
-}
-
-fn list(choices: &[Choice]) -> String {
-    let line = |Choice { chain, cluster_id, start, end }: &Choice| {
-        format!("\n  {chain}: cluster {cluster_id:x}, {start} to {end}")
-    };
-    choices.iter().map(line).collect()
 }
 
 impl Catalog {
@@ -138,14 +73,13 @@ impl Catalog {
     /// # Errors
     /// There is no such chain, or there are several.
     pub fn find(&self, text: &str) -> Result<ChainId, PlanError> {
-        let usable = self.chains.iter().map(|chain| chain.manifest.chain);
-        let ids = usable.chain(self.problems.iter().map(|problem| problem.chain));
+        let ids = self.listed.keys().copied();
         let mut matches = ids.filter(|id| !text.is_empty() && id.to_string().contains(text));
         let first = matches.next().filter(|first| matches.all(|other| other == *first));
         first.ok_or_else(|| PlanError::NoSuchChain(text.to_owned()))
     }
 
-    /// Plans a restore, from the chain `only` or from any chain.
+    /// Plans a restore, from the chain `only` or from any chain. List the logs of its [`Scope`](crate::Scope) first.
     ///
     /// # Errors
     /// The target is not in the archive, is ambiguous, or needs an object that is missing or damaged.
@@ -164,130 +98,212 @@ impl Catalog {
         }
         let best_of = |timeline| {
             let chains = chains.iter().copied().filter(|chain| chain.timeline == timeline);
-            best_chain(chains, target)
+            let containing = chains.filter(|chain| self.contains(chain, target));
+            // A later backup needs a shorter replay.
+            containing.max_by_key(|chain| match target {
+                Target::Latest => (chain.end().index, chain.start()),
+                Target::Time(time) => (chain.covers(time).into(), chain.start()),
+                Target::Revision(_) | Target::Index(_) => (0, chain.start()),
+            })
         };
         let candidates: Vec<_> = (1..=self.timeline_count()).filter_map(best_of).collect();
-        if candidates.is_empty() {
-            return Err(not_covered(&chains, &problems, target));
+        let chain = match (candidates.first(), only) {
+            (None, _) => return Err(self.not_covered(&chains, &problems, target)),
+            (Some(chain), Some(_)) => *chain,
+            (Some(_), None) => self.choose(&candidates, target).map_err(|cause| {
+                PlanError::Ambiguous { target, cause, choices: choices(&candidates) }
+            })?,
+        };
+        if problems.iter().any(|problem| self.is_of_unknown_history(problem, chain)) {
+            return Err(PlanError::Ambiguous {
+                target,
+                cause: Ambiguity::Timelines,
+                choices: choices(&candidates),
+            });
         }
-        if let (Target::Revision(revision), None) = (target, only)
-            && let Some(timeline) = (1..=self.timeline_count())
-                .find(|timeline| self.spans(*timeline, revision) && best_of(*timeline).is_none())
+        if let Some(problem) = problems
+            .iter()
+            .find(|problem| target == Target::Latest && self.may_be_later(problem, chain))
         {
-            let choices = choices(&candidates);
-            return Err(PlanError::OnlyInOtherTimeline { target, timeline, choices });
-        }
-        let chain = self.choose(&candidates, target)?;
-        if let Some(problem) = problems.iter().find(|problem| self.hides(problem, chain, target)) {
             return Err(broken(target, problem, Some(chain)));
         }
-        let is_beyond = |end: Point| match target {
-            Target::Latest => false,
-            Target::Revision(revision) => end.revision >= revision,
-            Target::Index(index) => end.index >= index,
-            Target::Time(time) => end.time > time,
+        // Several marks can have the same time.
+        let needs_more = |reached: Point| match target {
+            Target::Time(time) => reached.time <= time,
+            Target::Latest | Target::Revision(_) | Target::Index(_) => {
+                target.compare(reached).is_lt()
+            }
         };
-        let ends = [chain.start()].into_iter().chain(chain.segments.iter().map(|name| name.end));
-        let needed = chain.segments.iter().zip(ends).take_while(|(_, start)| !is_beyond(*start));
-        let gap = self.gaps().into_iter().find(|gap| {
-            matches!(target, Target::Time(time) if gap.after.time < time && time < gap.before.time)
-                && gap.timeline == chain.timeline
-        });
+        let needed =
+            chain.segments.iter().zip(chain.points()).take_while(|(_, start)| needs_more(*start));
         let segments = needed.map(|(name, _)| *name).collect();
-        Ok(Plan { manifest: chain.manifest.clone(), segments, target, gap })
+        Ok(Plan { manifest: chain.manifest.clone(), segments, target })
     }
 
-    /// Returns true if the timeline has passed through this revision since its first backup.
-    fn spans(&self, timeline: usize, revision: i64) -> bool {
-        self.timeline(timeline).any(|chain| chain.start().revision <= revision)
-            && self.timeline(timeline).any(|chain| revision <= chain.furthest().revision)
-    }
-
-    /// Chooses between the best chains of several timelines. A timeline wins only if it began after all others had ended, and at
-    /// no lower revision, as it does after a restore with a revision bump. A revision must be in exactly one timeline.
-    fn choose<'a>(&self, candidates: &[&'a Chain], target: Target) -> Result<&'a Chain, PlanError> {
-        let supersedes = |new: &Chain, old: &Chain| {
-            let start = self.timeline(new.timeline).next().unwrap_or(new).start();
-            let mut ends = self.timeline(old.timeline).map(Chain::furthest);
-            matches!(target, Target::Latest | Target::Time(_))
-                && ends.all(|end| end.time < start.time && end.revision <= start.revision)
-        };
-        let winner = candidates.iter().copied().find(|new| {
-            candidates.iter().all(|old| old.timeline == new.timeline || supersedes(new, old))
-        });
-        winner.ok_or_else(|| PlanError::Ambiguous { target, choices: choices(candidates) })
-    }
-
-    /// Returns true if the damaged chain may have come closer to the target than the chosen chain does.
-    fn hides(&self, problem: &Problem, chosen: &Chain, target: Target) -> bool {
-        let end = chosen.end();
-        let damaged = self.chains.iter().find(|chain| chain.manifest.chain == problem.chain);
-        let reaches_further = damaged.map_or(problem.until > end.time, |damaged| {
-            damaged.timeline == chosen.timeline && damaged.furthest().index > end.index
-        });
-        let started = damaged.map_or(problem.chain.created(), |damaged| damaged.start().time);
+    fn contains(&self, chain: &Chain, target: Target) -> bool {
+        let (start, end) = (chain.start(), chain.end());
+        if !self.is_listed(chain.id()) && end != start {
+            return false;
+        }
         match target {
-            Target::Latest => reaches_further,
-            Target::Revision(_) | Target::Index(_) => false,
-            Target::Time(time) => reaches_further && started <= time && end.time < time,
+            Target::Latest => true,
+            Target::Revision(_) | Target::Index(_) => {
+                target.compare(start).is_le() && target.compare(end).is_ge()
+            }
+            Target::Time(time) if end.time < time => self.is_unchanged_until(chain, time),
+            Target::Time(time) => chain.covers(time),
+        }
+    }
+
+    /// Returns true if the backups after this chain prove that no key has changed from its end until this time.
+    fn is_unchanged_until(&self, chain: &Chain, time: Time) -> bool {
+        let end = chain.end();
+        let starts =
+            self.chains.iter().filter(|other| other.timeline == chain.timeline).map(Chain::start);
+        let mut unchanged = starts
+            .filter(|start| start.time > end.time)
+            .take_while(|start| start.revision == end.revision);
+        let next = unchanged.find(|start| start.time >= time);
+        next.is_some_and(|next| {
+            next.time.since(end.time) <= UNCHANGED_MAX && !next.time.is_future(self.now)
+        })
+    }
+
+    /// Chooses between the best chains of the timelines that have the target. The other timelines count too: the operator may mean
+    /// one of them.
+    fn choose<'a>(&self, candidates: &[&'a Chain], target: Target) -> Result<&'a Chain, Ambiguity> {
+        let mut timelines = 1..=self.timeline_count();
+        let candidate =
+            |timeline| candidates.iter().copied().find(|chain| chain.timeline == timeline);
+        let chosen = match (target, candidates) {
+            (Target::Latest, _) => self.current_timeline().and_then(candidate),
+            (Target::Time(time), _) => {
+                // An unrelated cluster may have existed before its first backup.
+                let family =
+                    candidates.first().map(|chain| self.family(chain.timeline)).unwrap_or_default();
+                let begun: Vec<_> = timelines
+                    .filter(|other| self.began(*other) <= time || !family.contains(other))
+                    .collect();
+                let chosen = self.successor(&begun).and_then(candidate);
+                if let Some(other) = chosen.and_then(|chosen| self.contradiction(chosen, time)) {
+                    return Err(Ambiguity::Clock(other));
+                }
+                chosen
+            }
+            (Target::Revision(revision), [only]) => {
+                let lacks_it =
+                    |other: &usize| *other != only.timeline && self.spans(*other, revision);
+                if let Some(timeline) = timelines.find(lacks_it) {
+                    return Err(Ambiguity::Gap(timeline));
+                }
+                (self.family(only.timeline).len() == self.timeline_count()).then_some(*only)
+            }
+            (Target::Index(_), [only]) => (self.timeline_count() == 1).then_some(*only),
+            (Target::Revision(_) | Target::Index(_), _) => None,
+        };
+        chosen.ok_or(Ambiguity::Timelines)
+    }
+
+    /// Returns true if the timeline is known to have passed through this revision.
+    fn spans(&self, timeline: usize, revision: i64) -> bool {
+        let chains = self.timeline(timeline);
+        let was_below = self.parent(timeline).is_some_and(|parent| parent.new_revision < revision)
+            || chains.iter().any(|chain| chain.start().revision <= revision);
+        was_below && chains.iter().any(|chain| revision <= chain.furthest.revision)
+    }
+
+    /// Returns a backup that has an older state after this time, or a newer state before it, than the chosen chain has at it.
+    fn contradiction(&self, chosen: &Chain, time: Time) -> Option<ChainId> {
+        let next = chosen.points().find(|point| point.time > time).unwrap_or(chosen.end());
+        let contradicts = |other: Point| {
+            let is_later =
+                other.time.since(time) > MEMBER_SKEW_MAX && !other.time.is_future(self.now);
+            (is_later && other.revision < chosen.start().revision)
+                || (time.since(other.time) > MEMBER_SKEW_MAX && other.revision > next.revision)
+        };
+        self.timeline(chosen.timeline)
+            .into_iter()
+            .find(|other| contradicts(other.start()))
+            .map(Chain::id)
+    }
+
+    /// Returns true if the damaged chain is all that is left of another cluster.
+    fn is_of_unknown_history(&self, problem: &Problem, chosen: &Chain) -> bool {
+        let parent = self.parent(chosen.timeline).map(|parent| &parent.history_ids);
+        let mut known = self.chains.iter().map(|chain| &chain.manifest.history_ids).chain(parent);
+        let ids = self.manifest(problem.chain).map(|manifest| &manifest.history_ids);
+        ids.is_some_and(|ids| !ids.is_empty() && !known.any(|known| known.overlaps(ids)))
+    }
+
+    /// Returns true if the damaged chain may have a later state than the chosen one.
+    fn may_be_later(&self, problem: &Problem, chosen: &Chain) -> bool {
+        let end = chosen.end();
+        if let Some(damaged) = self.chain(problem.chain) {
+            let is_open_ended = matches!(problem.damage, Damage::Unreadable(_))
+                && damaged.start() >= chosen.start();
+            return damaged.timeline == chosen.timeline
+                && (is_open_ended || damaged.furthest.index > end.index);
+        }
+        let manifest = self.manifest(problem.chain);
+        let last_segment =
+            self.listed.get(&problem.chain).and_then(|listed| listed.segments.last());
+        let reached =
+            last_segment.map(|segment| segment.end).or(manifest.map(|manifest| manifest.point));
+        let is_same_history = manifest
+            .is_some_and(|manifest| manifest.history_ids.overlaps(&chosen.manifest.history_ids));
+        let is_misdated =
+            problem.chain.created().is_future(self.now) && !end.time.is_future(self.now);
+        let has_later_time = problem.until > end.time && !is_misdated;
+        match reached {
+            Some(reached) if is_same_history => reached.index > end.index,
+            Some(reached) if self.timeline_count() == 1 => {
+                has_later_time || reached.revision > end.revision
+            }
+            Some(_) | None => has_later_time,
+        }
+    }
+
+    /// Explains why no chain contains the target.
+    fn not_covered(&self, chains: &[&Chain], problems: &[&Problem], target: Target) -> PlanError {
+        let is_earlier = |point: Point| target.compare(point).is_lt();
+        let points = |timeline, earlier| {
+            let chains = chains.iter().filter(move |chain| chain.timeline == timeline);
+            let points = chains.flat_map(move |chain| {
+                chain.points().map(move |point| Nearest { chain: chain.id(), timeline, point })
+            });
+            points.filter(move |nearest| is_earlier(nearest.point) == earlier)
+        };
+        let (mut earlier, mut later) = (Vec::new(), Vec::new());
+        for timeline in 1..=self.timeline_count() {
+            earlier.extend(points(timeline, true).max_by_key(|nearest| nearest.point));
+            later.extend(points(timeline, false).min_by_key(|nearest| nearest.point));
+        }
+        let cause = problems.iter().find(|problem| match self.chain(problem.chain) {
+            Some(chain) => is_earlier(chain.end()) && !is_earlier(chain.furthest),
+            None => {
+                earlier.iter().all(|earlier| earlier.point.time < problem.until)
+                    && later.iter().all(|later| problem.chain.created() < later.point.time)
+            }
+        });
+        match (cause, &earlier[..]) {
+            (Some(problem), [before]) => {
+                let (last, chain) = (Some(before.point), Some(before.chain));
+                PlanError::Broken { target, reason: problem.to_string(), last, chain }
+            }
+            _ => PlanError::NotCovered { target, earlier, later },
         }
     }
 }
 
 fn choices(chains: &[&Chain]) -> Vec<Choice> {
     let choice = |chain: &&Chain| Choice {
-        chain: chain.manifest.chain,
+        chain: chain.id(),
+        timeline: chain.timeline,
         cluster_id: chain.manifest.cluster_id,
         start: chain.start(),
         end: chain.end(),
     };
     chains.iter().map(choice).collect()
-}
-
-/// Returns the chain of a timeline that comes closest to the target, with the shortest replay.
-fn best_chain<'a>(chains: impl Iterator<Item = &'a Chain>, target: Target) -> Option<&'a Chain> {
-    match target {
-        Target::Latest => chains.max_by_key(|chain| (chain.end().index, chain.start())),
-        Target::Revision(revision) => chains
-            .filter(|chain| (chain.start().revision..=chain.end().revision).contains(&revision))
-            .max_by_key(|chain| chain.start()),
-        Target::Index(index) => chains
-            .filter(|chain| (chain.start().index..=chain.end().index).contains(&index))
-            .max_by_key(|chain| chain.start()),
-        Target::Time(time) => {
-            chains.filter(|chain| chain.start().time <= time).max_by_key(|chain| {
-                let end = chain.end();
-                (if end.time >= time { u64::MAX } else { end.index }, chain.start())
-            })
-        }
-    }
-}
-
-/// Explains why no chain contains the target.
-fn not_covered(chains: &[&Chain], problems: &[&Problem], target: Target) -> PlanError {
-    let is_earlier = |point: &Point| match target {
-        Target::Latest => true,
-        Target::Revision(revision) => point.revision < revision,
-        Target::Index(index) => point.index < index,
-        Target::Time(time) => point.time < time,
-    };
-    let before = chains.iter().copied().filter(|chain| is_earlier(&chain.end()));
-    let before = before.max_by_key(|chain| (chain.end().revision, chain.end().time));
-    let earlier = before.map(Chain::end);
-    let starts = chains.iter().map(|chain| chain.start()).filter(|start| !is_earlier(start));
-    let later = starts.min_by_key(|start| start.time);
-    let cause = problems.iter().find(|problem| {
-        match chains.iter().find(|chain| chain.manifest.chain == problem.chain) {
-            Some(chain) => is_earlier(&chain.end()) && !is_earlier(&chain.furthest()),
-            None => {
-                earlier.is_none_or(|earlier| earlier.time < problem.until)
-                    && later.is_none_or(|later| problem.chain.created() < later.time)
-            }
-        }
-    });
-    cause.map_or(PlanError::NotCovered { target, earlier, later }, |problem| {
-        broken(target, problem, before)
-    })
 }
 
 fn broken(target: Target, problem: &Problem, usable: Option<&Chain>) -> PlanError {
@@ -311,12 +327,7 @@ impl Plan {
     /// Returns the last mark of a segment that is not beyond the target.
     #[must_use]
     pub fn reached(&self, segment: &Segment) -> Option<Point> {
-        segment.marks.iter().copied().rfind(|mark| match self.target {
-            Target::Latest => true,
-            Target::Revision(revision) => mark.revision <= revision,
-            Target::Index(index) => mark.index <= index,
-            Target::Time(time) => mark.time <= time,
-        })
+        segment.marks.iter().copied().rfind(|mark| self.target.compare(*mark).is_le())
     }
 
     /// Returns the error for a segment that cannot be downloaded, decoded or replayed.

@@ -3,8 +3,15 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+/// Two clocks that differ by more than this cannot both be right.
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
+
 /// Milliseconds since the Unix epoch, by the clock of the member that wrote the object.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Time(pub u64);
 
 impl Time {
@@ -18,6 +25,12 @@ impl Time {
     #[must_use]
     pub fn to_unix(self) -> Duration {
         Duration::from_millis(self.0)
+    }
+
+    /// Returns true if this is so far after `now` that one of the two clocks is wrong.
+    #[must_use]
+    pub fn is_future(self, now: Self) -> bool {
+        self.since(now) > CLOCK_SKEW_MAX
     }
 
     /// Returns the time that has passed since `earlier`, or zero if that is later.

@@ -1,58 +1,185 @@
 //! Decides which objects can be deleted after a new backup was verified.
 //!
-//! Only whole chains of the new backup's own timeline are deleted, and none that reaches beyond it. So a cluster that is empty,
+//! Only chains of the new backup's own timeline are deleted, and none that reaches beyond it. So a cluster that is empty,
 //! was restored to an earlier point, or merely shares the prefix, never displaces good backups. Chains with an unusable manifest
 //! or snapshot neither count nor are deleted. A backup with history ids deletes no chain without them: nothing proves that it
 //! continues such a chain.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::{Catalog, Chain, ChainId, Name, Time};
+use crate::catalog::Listed;
+use crate::{Catalog, Chain, ChainId, Name, TEMPORARY_SUFFIX, Time};
+
+/// Another member may still write a log that ended less than this long ago.
+const LIVE_LOG_AGE: Duration = Duration::from_secs(600);
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// Age at which an incomplete upload is taken to be abandoned. It leaves room for slow uploads and wrong clocks.
 const ORPHAN_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// How many chains to keep.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Retention {
     /// The newest chains of a timeline are kept, up to this number; at least one is.
     pub keep: usize,
     /// Chains that ended less than this long ago are kept too, so that a series of restarts does not displace the history.
     pub min_age: Duration,
+    /// Number of days (UTC) with backups whose last full backup is kept, without its log.
+    pub daily: usize,
+    /// The same for weeks, which begin on Monday.
+    pub weekly: usize,
+}
+
+/// Objects of one chain that are to be deleted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Deletion {
+    /// The chain.
+    pub chain: ChainId,
+    /// The part of it that goes.
+    pub part: Part,
+    /// Delete these in order, and stop at the first error: the chain then gets shorter, but never has a hole.
+    pub names: Vec<String>,
+}
+
+/// A part of a chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    /// The full backup and the log.
+    Whole,
+    /// The log of a daily or weekly backup.
+    Log,
+    /// The objects that an interrupted upload or deletion has left.
+    Leftovers,
 }
 
 impl Catalog {
-    /// Returns the names of the objects to delete. Delete them in this order, and stop at the first error: a chain then gets
-    /// shorter, but never has a hole. Returns nothing unless the chain `verified` is in the catalogue.
+    /// Returns the objects to delete, of the chains whose logs are listed. Returns nothing unless the chain `verified` is usable.
     #[must_use]
-    pub fn prune(&self, retention: &Retention, verified: ChainId, now: Time) -> Vec<String> {
-        let Some(new) = self.chains.iter().find(|chain| chain.manifest.chain == verified) else {
+    pub fn prune(&self, retention: &Retention, verified: ChainId) -> Vec<Deletion> {
+        if self.chain(verified).is_none() {
             return Vec::new();
+        }
+        let expired = self.expired(retention, verified).into_iter();
+        let expired = expired.filter_map(|(chain, part)| self.deletion(chain.id(), part));
+        expired
+            .chain(self.listed.keys().filter_map(|id| self.deletion(*id, Part::Leftovers)))
+            .collect()
+    }
+
+    /// Returns the objects of a part of a chain; `None` if there are none, or if its log is not listed.
+    #[must_use]
+    pub fn deletion(&self, chain: ChainId, part: Part) -> Option<Deletion> {
+        let listed = self.listed.get(&chain).filter(|listed| listed.is_complete())?;
+        let is_old = |time| self.now.since(time) >= ORPHAN_AGE;
+        // A snapshot with a log may be a good one, which can still be restored by hand.
+        let is_orphan = !listed.has_manifest
+            && (listed.snapshots.is_empty() || listed.segments.is_empty())
+            && is_old(listed.until);
+        let names: Vec<Name> = match part {
+            Part::Leftovers if !is_orphan => Vec::new(),
+            Part::Log => log_names(chain, listed).collect(),
+            Part::Whole | Part::Leftovers => log_names(chain, listed)
+                .chain(listed.has_manifest.then_some(Name::Manifest(chain)))
+                .chain(listed.snapshots.keys().map(|encoding| Name::Snapshot(chain, *encoding)))
+                .collect(),
         };
-        let chains: Vec<_> = self.timeline(new.timeline).collect();
-        // The first chain is the evidence that this timeline does not continue an earlier one of the same cluster. Without
-        // it, later backups with high enough revisions would join that timeline and delete its chains.
-        let has_branched = self.chains.iter().any(|chain| {
-            chain.timeline < new.timeline && chain.manifest.cluster_id == new.manifest.cluster_id
-        });
-        let is_superseded = |chain: &&&Chain| {
-            let end = chain.furthest();
-            chain.manifest.chain != verified
+        let temporary =
+            listed.temporary.iter().filter(|name| part != Part::Leftovers || is_old(name.time()));
+        let temporary = temporary.map(|name| format!("{name}{TEMPORARY_SUFFIX}"));
+        let names: Vec<_> = temporary.chain(names.iter().map(Name::to_string)).collect();
+        (!names.is_empty()).then_some(Deletion { chain, part, names })
+    }
+
+    /// Returns the chains that exceed the retention, oldest first. A chain's log may still speak against it, unless that is listed.
+    #[must_use]
+    pub fn expired(&self, retention: &Retention, verified: ChainId) -> Vec<(&Chain, Part)> {
+        let Some(new) = self.chain(verified) else { return Vec::new() };
+        let chains = self.timeline(new.timeline);
+        let last_log =
+            chains.iter().rfind(|chain| self.has_log(chain.id())).map(|chain| chain.id());
+        let is_superseded = |at: usize, chain: &Chain| {
+            let end = chain.furthest;
+            // A chain with a time in the future is as old as its successor.
+            let mut times = [end.time]
+                .into_iter()
+                .chain(chains[at + 1..].iter().map(|later| later.start().time));
+            let age =
+                self.now.since(times.find(|time| !time.is_future(self.now)).unwrap_or(self.now));
+            let may_be_live = last_log == Some(chain.id())
+                && chain.manifest.member_id != new.manifest.member_id
+                && age < LIVE_LOG_AGE;
+            chain.id() != verified
                 && chain.manifest.history_ids.is_empty() == new.manifest.history_ids.is_empty()
                 && end.index <= new.end().index
                 && end.revision <= new.end().revision
-                && now.since(end.time) >= retention.min_age
+                && age >= retention.min_age
+                && !may_be_live
+        };
+        // 1970-01-01 was a Thursday.
+        let weekly =
+            self.last_of_periods(&chains, retention.weekly, |time| (time.0 / DAY_MS + 3) / 7);
+        let periodic =
+            [weekly, self.last_of_periods(&chains, retention.daily, |time| time.0 / DAY_MS)]
+                .concat();
+        let part = |chain: &Chain| match periodic.contains(&chain.id()) {
+            true => self.has_log(chain.id()).then_some(Part::Log),
+            false => Some(Part::Whole),
         };
         let surplus = chains.len().saturating_sub(retention.keep.max(1));
-        let expired = chains.iter().take(surplus).skip(has_branched.into()).filter(is_superseded);
-        let orphans = self.orphans.iter().filter(|(_, time)| now.since(*time) >= ORPHAN_AGE);
-        let names = expired.flat_map(|chain| deletion_order(chain)).map(|name| name.to_string());
-        names.chain(orphans.map(|(name, _)| name.clone())).collect()
+        let surplus =
+            chains.iter().enumerate().take(surplus).skip(self.needs_first_chain(new).into());
+        surplus
+            .filter(|(at, chain)| is_superseded(*at, chain))
+            .filter_map(|(_, chain)| Some((*chain, part(chain)?)))
+            .collect()
+    }
+
+    /// Returns true if only its first chain shows how the timeline of `new` relates to an earlier one. Without that chain, later
+    /// backups would join the earlier timeline and delete its chains, or a restore would no longer know which one is current.
+    fn needs_first_chain(&self, new: &Chain) -> bool {
+        let own = &new.manifest;
+        let is_unrecorded = self
+            .timeline(new.timeline)
+            .first()
+            .is_some_and(|first| first.manifest.origin.is_none());
+        self.chains.iter().filter(|chain| chain.timeline < new.timeline).any(
+            |Chain { manifest: other, .. }| {
+                let is_alike = (other.cluster_id, other.branch()) == (own.cluster_id, own.branch())
+                    && (other.history_ids.is_empty()
+                        || other.history_ids.overlaps(&own.history_ids));
+                is_unrecorded || is_alike
+            },
+        )
+    }
+
+    /// Returns the last chain of each of the newest periods that have one. Counting periods instead of age keeps a wrong clock, or
+    /// a long pause, from deleting them all.
+    fn last_of_periods(
+        &self,
+        chains: &[&Chain],
+        count: usize,
+        period: fn(Time) -> u64,
+    ) -> Vec<ChainId> {
+        let last: BTreeMap<_, _> =
+            chains.iter().map(|chain| (period(chain.start().time), *chain)).collect();
+        let (future, past): (Vec<_>, Vec<_>) =
+            last.into_values().rev().partition(|chain| chain.start().time.is_future(self.now));
+        // Either this clock is behind, or that of the writer was ahead.
+        [future, past]
+            .into_iter()
+            .flat_map(|chains| chains.into_iter().take(count))
+            .map(Chain::id)
+            .collect()
     }
 }
 
-fn deletion_order(chain: &Chain) -> impl Iterator<Item = Name> {
-    let id = chain.manifest.chain;
-    let segments = chain.segments.iter().chain(&chain.stranded).rev();
-    segments.copied().map(Name::Segment).chain([Name::Manifest(id), Name::Snapshot(id)])
+/// Returns the objects of a log. Those that claim its extent come first, and those that limit its validity come last.
+fn log_names(chain: ChainId, listed: &Listed) -> impl Iterator<Item = Name> {
+    let summaries = listed.summaries.iter().map(move |summary| Name::Summary(chain, *summary));
+    summaries
+        .chain(listed.idle.iter().map(move |point| Name::Idle(chain, *point)))
+        .chain(listed.segments.iter().rev().copied().map(Name::Segment))
+        .chain(listed.untimed.iter().map(move |(from, to)| Name::Untimed(chain, *from, *to)))
 }

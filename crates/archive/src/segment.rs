@@ -79,7 +79,7 @@ impl SegmentBuilder {
     }
 
     /// Records the time and the revision after the last pushed entry. A mark for another index is ignored, and so is a second
-    /// mark for the same index: an idle cluster archives nothing.
+    /// mark for the same index.
     pub fn mark(&mut self, point: Point) {
         if point.index == self.last_index && point.index != self.marked.index {
             self.put_mark(point.time, point.revision);

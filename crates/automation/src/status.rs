@@ -1,6 +1,6 @@
 //! The jobs and the health of a member, as its peers see them (`GET /retcd/status` on the peer port).
 
-use archive::HistoryIds;
+use archive::{HistoryIds, Lineage};
 use backend::Provenance;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,9 @@ pub struct MemberStatus {
     /// The ids that the member puts into its backups; none if it takes no backups.
     #[serde(skip_serializing_if = "HistoryIds::is_empty")]
     pub history_ids: HistoryIds,
+    /// The origin of the timeline of its backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Box<Lineage>>,
     /// Scrubbing found that the member's data is damaged. It does not serve, lead or take backups.
     pub is_quarantined: bool,
     /// The member runs with `--learner-serve-reads`. If it is a learner, it is meant to stay one.

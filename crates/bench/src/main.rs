@@ -7,6 +7,7 @@
 //! bench degraded real ours                                         the same with slow disks, links and clients
 //! bench memory ours                                                a member under its memory limit
 //! bench defrag real ours                                           a defragmentation under load
+//! bench backup real ours                                           an encrypted backup under load, and its restore
 //! bench large real ours                                            much data, many connections and leases
 //! bench rate-limit ours                                            a client beside one that exceeds its rate limit
 //! ```
@@ -20,13 +21,15 @@
 //! - [`degraded`], [`memory`]: what a well-behaved client sees during faults and overload. They store a [`dataset`],
 //!   and run [`bad_clients`] in the [`background`];
 //! - [`defrag`]: the latency of puts and the size of the file when a database is defragmented;
+//! - [`backup`]: the size and cost of an encrypted backup of [`pods`], and the time of its restore;
 //! - [`large`]: a compaction, a new member and expiring leases in a large cluster;
-//! - [`rate_limit`]: what a refused client costs another. These three measure [`steady_puts`].
+//! - [`rate_limit`]: what a refused client costs another. These four measure [`steady_puts`].
 //!
 //! A workload runs on one thread, so that on a machine with two cores the server has a core to itself.
 
 mod access;
 mod background;
+mod backup;
 mod bad_clients;
 mod compare;
 mod dataset;
@@ -38,6 +41,7 @@ mod kubernetes;
 mod large;
 mod load;
 mod memory;
+mod pods;
 mod process;
 mod rate_limit;
 mod report;
@@ -85,6 +89,8 @@ enum Command {
     Memory(memory::Arguments),
     /// A half-free database is defragmented under a steady rate of puts, on two servers in turn.
     Defrag(defrag::Arguments),
+    /// A compressed and encrypted backup under a steady rate of puts, and its restore beside that of a plain file.
+    Backup(backup::Arguments),
     /// A compaction, a new member and expiring leases in a large cluster, on two servers in turn.
     Large(large::Arguments),
     /// The latency of a client beside one that far exceeds its rate limit.
@@ -196,6 +202,7 @@ fn run(command: Command) -> Result<()> {
         Command::RateLimit(arguments) => return rate_limit::run(&arguments),
         Command::Memory(arguments) => return memory::run(&arguments),
         Command::Defrag(arguments) => return defrag::run(&arguments),
+        Command::Backup(arguments) => return backup::run(&arguments),
         Command::Large(arguments) => return large::run(&arguments),
     };
     let outcome = in_runtime(workload, &arguments, true)?;

@@ -28,6 +28,7 @@ use std::time::Duration;
 use archive::{Plan, Point, Segment, Target};
 use backend::schema::lease;
 use machine::{Committed, Effect, Machine, Payload, Quota, Version};
+use proto::etcdserverpb::AlarmType;
 use proto::raftpb;
 use raft::EntryKind;
 use vfs::Dir;
@@ -46,6 +47,8 @@ pub struct Replay {
     machine: Machine,
     plan: Plan,
     point: Point,
+    /// Whether an entry was applied under a NOSPACE alarm.
+    was_full: bool,
 }
 
 /// The reason why a replay failed.
@@ -144,7 +147,7 @@ impl Replay {
         if (index, revision) != (point.index, point.revision) {
             return Err(ReplayError::Manifest { index, revision, expected: point });
         }
-        let mut replay = Self { machine, plan: plan.clone(), point };
+        let mut replay = Self { machine, plan: plan.clone(), point, was_full: false };
         if let Some(compaction) = compaction {
             replay.compact(compaction)?;
         }
@@ -180,6 +183,13 @@ impl Replay {
     #[must_use]
     pub fn point(&self) -> Point {
         self.point
+    }
+
+    /// Returns true if the cluster was at its quota during the replayed entries. A defragmentation is not an entry, so the
+    /// database is still as large as it was then.
+    #[must_use]
+    pub fn was_full(&self) -> bool {
+        self.was_full
     }
 
     /// Returns the state machine, to read from it.
@@ -219,6 +229,7 @@ impl Replay {
     }
 
     fn apply_entry(&mut self, entry: &raft::Entry) -> Result<(), ReplayError> {
+        self.was_full |= self.machine.alarms().stands(AlarmType::Nospace);
         let payload = match entry.kind {
             EntryKind::Normal if !entry.data.is_empty() => Payload::Raw(entry.data.clone()),
             EntryKind::Normal | EntryKind::ConfChange | EntryKind::ConfChangeV2 => Payload::Empty,

@@ -18,6 +18,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use archive::MemberState;
 use backend::Consistent;
 use backend::schema::{Revision, RowKey, members, meta};
 use bytes::Bytes;
@@ -48,6 +49,8 @@ pub struct RestoreOptions {
     pub version: Version,
     /// Options of the log.
     pub wal: wal::Options,
+    /// Tells the member's backups which archived backup it was restored from.
+    pub backup_state: Option<MemberState>,
 }
 
 impl RestoreOptions {
@@ -60,6 +63,7 @@ impl RestoreOptions {
             revision_bump: 0,
             version: Version::EMULATED[0],
             wal: wal::Options::default(),
+            backup_state: None,
         }
     }
 }
@@ -250,6 +254,12 @@ fn build(
     wal::snap::save(&dirs.snap, &founding_log.snapshot(&founding))?;
     let metadata = Metadata { node_id: member_id, cluster_id: founding.cluster_id };
     founding_log.write_log(&dirs.wal_parent, &dirs.wal_name, &metadata, &options.wal)?;
+    if let Some(state) = &options.backup_state {
+        let file = dirs.member.open(MemberState::FILE, OpenMode::Truncate);
+        let written =
+            file.and_then(|file| file.write_at(&state.encode(), 0).and_then(|()| file.sync_all()));
+        written.map_err(io_error("write", &dirs.member, MemberState::FILE))?;
+    }
     Ok(Restored { founding, member_id, revisions })
 }
 

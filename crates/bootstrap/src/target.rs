@@ -41,6 +41,8 @@ pub struct RestoreTarget {
 
 /// The directories of a member that is being built.
 pub(crate) struct Building {
+    /// The directory that becomes `member`.
+    pub(crate) member: Arc<dyn Dir>,
     /// The database and the raft snapshots.
     pub(crate) snap: Arc<dyn Dir>,
     /// Parent of the WAL directory.
@@ -177,6 +179,7 @@ impl RestoreTarget {
             clear_wal(wal).map_err(io_error("clear", wal, ""))?;
         }
         let built = build(&Building {
+            member: Arc::clone(&member),
             snap: create(&member, SNAP)?,
             wal_parent: Arc::clone(wal_parent.as_ref().unwrap_or(&member)),
             wal_name: wal_name.clone(),
@@ -213,6 +216,7 @@ impl RestoreTarget {
     }
 
     fn clear_member(&self, member: &Arc<dyn Dir>) -> io::Result<()> {
+        unless_missing(member.remove(archive::MemberState::FILE))?;
         let names = [SNAP, "wal", self.wal_name.as_str()];
         names.into_iter().try_for_each(|name| unless_missing(member.remove_subdir(name)))
     }

@@ -2,7 +2,7 @@
 //! `Unimplemented`.
 
 use rpc::operations::operations_client::OperationsClient;
-use rpc::operations::{FactsRequest, ReloadRequest, SettingsRequest, UsageRequest};
+use rpc::operations::{BackupRequest, FactsRequest, ReloadRequest, SettingsRequest, UsageRequest};
 
 use crate::client::Client;
 use crate::error::Result;
@@ -34,6 +34,15 @@ impl Client {
             OperationsClient::new(transport).settings(request).await
         };
         Ok(self.call(Policy::Repeatable, SettingsRequest {}, invoke).await?.json)
+    }
+
+    /// Makes the member take a full backup into its `--backup-url`, and waits until that is verified. With `new_store`, the member
+    /// accepts a store that lacks its earlier backups.
+    pub async fn backup(&self, new_store: bool) -> Result<String> {
+        let invoke = |transport, request| async move {
+            OperationsClient::new(transport).backup(request).await
+        };
+        Ok(self.call(Policy::NonRepeatable, BackupRequest { new_store }, invoke).await?.json)
     }
 
     /// Makes the member read its `--runtime-config-file` again, and returns the settings in force.

@@ -176,7 +176,7 @@ impl Certificate {
 }
 
 /// The state of a member's scheduled backups.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Backups {
     /// Time between two full backups.
@@ -189,4 +189,22 @@ pub struct Backups {
     pub failures: u64,
     /// How far the archived log is behind; `None` without `--backup-log`.
     pub log_lag_seconds: Option<f64>,
+    /// The evidence for each current problem, by the `kind` of `retcd_backup_problem`.
+    pub problems: BTreeMap<String, String>,
+    /// The URL and the flags with which `etcdutl` reaches the store.
+    pub store_arguments: Vec<String>,
+}
+
+/// A backup that an operator has asked for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SavedBackup {
+    /// ID of its chain.
+    pub chain: String,
+    /// Its revision.
+    pub revision: i64,
+    /// Its stored size.
+    pub bytes: u64,
+    /// Whether it is encrypted.
+    pub is_encrypted: bool,
 }

@@ -19,7 +19,7 @@ mod usage;
 pub use checks::{Check, Cluster, Diagnosis, Finding, Member, Severity, Unchecked, diagnose};
 pub use facts::{
     Backups, Certificate, Elections, Facts, Latency, Link, MemberInfo, QUOTA_SETTING,
-    SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
+    SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS, SavedBackup,
 };
 pub use settings::{Setting, Settings};
 pub use usage::{

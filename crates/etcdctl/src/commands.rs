@@ -21,6 +21,7 @@ mod move_leader;
 mod operations;
 mod revert;
 mod snapshot;
+mod snapshot_create;
 mod top;
 pub(crate) mod txn;
 mod watch;
@@ -90,6 +91,7 @@ pub(crate) fn dispatch(invocation: &Invocation<'_>) -> Outcome {
         Action::AlarmDisarm => alarm::disarm(invocation),
         Action::Defrag => defrag::defrag(invocation),
         Action::Downgrade(action) => downgrade::downgrade(invocation, action),
+        Action::SnapshotCreate => snapshot_create::create(invocation),
         Action::SnapshotSave => snapshot::save(invocation),
         Action::SnapshotStatus => snapshot::status(invocation),
         Action::SnapshotRestore => snapshot::restore(invocation),

@@ -67,6 +67,8 @@ pub enum Action {
     Defrag,
     /// `downgrade validate`, `enable` and `cancel`
     Downgrade(DowngradeAction),
+    /// `snapshot create`
+    SnapshotCreate,
     /// `snapshot save`
     SnapshotSave,
     /// `snapshot status`
@@ -630,11 +632,21 @@ fn downgrade() -> Command {
     )
 }
 
+const SNAPSHOT_CREATE: &[Flag] =
+    &[switch("new-store", "accept a store that was emptied or replaced on purpose")];
+
 fn snapshot() -> Command {
     group(
         "snapshot",
         "Saves, restores and examines snapshots",
         vec![
+            leaf(
+                "create",
+                "",
+                "Takes a backup into a member's --backup-url, and waits for it",
+                SNAPSHOT_CREATE,
+                Action::SnapshotCreate,
+            ),
             leaf("save", " <filename>", "Saves a snapshot to a file", &[], Action::SnapshotSave),
             leaf(
                 "restore",

@@ -1,19 +1,17 @@
 //! Reads backups that were compressed with gzip, zstd or zip. The first bytes tell the format, not the file's name.
 //!
-//! Data is decompressed as a stream. The largest buffer is the window of zstd, which `ruzstd` limits to 128 MiB, as `zstd` does.
+//! Data is decompressed as a stream. The largest buffer is the window of zstd, which the library limits to 128 MiB.
 //!
 //! Upstream: none.
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt as _;
 
 use flate2::bufread::MultiGzDecoder;
 use flate2::read::DeflateDecoder;
 use rawzip::{CompressionMethod, FileReader, ZipArchive, ZipArchiveEntryWayfinder};
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 /// The format of a compressed file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,10 +49,7 @@ impl Compression {
         let source = BufReader::new(file);
         match self {
             Self::Gzip => Ok(consume(&mut MultiGzDecoder::new(source))),
-            Self::Zstd => {
-                let decoder = FrameDecoder::new();
-                Ok(consume(&mut ZstdFrames { source, decoder, is_in_frame: false }))
-            }
+            Self::Zstd => Ok(consume(&mut zstd::Decoder::with_buffer(source)?)),
             Self::Zip => {
                 let mut buffer = vec![0; rawzip::RECOMMENDED_BUFFER_SIZE];
                 let archive = ZipArchive::from_file(file.try_clone()?, &mut buffer)
@@ -114,53 +109,6 @@ fn read_entry<T>(
         Err(invalid(format!(
             "compression method {method:?} is not supported: extract the file first"
         )))
-    }
-}
-
-/// Decodes all frames of a zstd file, and compares their checksums. `ruzstd`'s own reader stops after the first frame.
-struct ZstdFrames<R> {
-    source: R,
-    decoder: FrameDecoder,
-    is_in_frame: bool,
-}
-
-impl<R: BufRead> Read for ZstdFrames<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Self { source, decoder, is_in_frame } = self;
-        loop {
-            if *is_in_frame {
-                while decoder.can_collect() == 0 && !decoder.is_finished() {
-                    let one_block = BlockDecodingStrategy::UptoBlocks(1);
-                    let decoded = decoder.decode_blocks(&mut *source, one_block);
-                    decoded.map_err(|error| invalid(error.to_string()))?;
-                }
-                let count = decoder.read(buffer)?;
-                if count > 0 || buffer.is_empty() {
-                    return Ok(count);
-                }
-                let stored = decoder.get_checksum_from_data();
-                if stored.is_some() && stored != decoder.get_calculated_checksum() {
-                    return Err(invalid("a frame has a wrong checksum".to_owned()));
-                }
-                *is_in_frame = false;
-            }
-            if source.fill_buf()?.is_empty() {
-                return Ok(0);
-            }
-            match decoder.reset(&mut *source) {
-                Ok(()) => *is_in_frame = true,
-                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-                    length,
-                    ..
-                })) => {
-                    let length = u64::from(length);
-                    if io::copy(&mut source.by_ref().take(length), &mut io::sink())? < length {
-                        return Err(io::ErrorKind::UnexpectedEof.into());
-                    }
-                }
-                Err(error) => return Err(invalid(error.to_string())),
-            }
-        }
     }
 }
 

@@ -85,9 +85,11 @@ fn dispatch(arguments: &[OsString]) -> Outcome {
     if invocation.flags.bool("help") {
         return print(&help::usage(&invocation.path));
     }
+    let is_restore_plan =
+        command.action == Action::SnapshotRestore && invocation.flags.bool("dry-run");
     let required = command.action.required_flags().iter();
     let missing: Vec<String> = required
-        .filter(|name| !invocation.flags.is_given(name))
+        .filter(|name| !invocation.flags.is_given(name) && !is_restore_plan)
         .map(|name| format!("{name:?}"))
         .collect();
     if !missing.is_empty() {
@@ -113,6 +115,9 @@ fn dispatch(arguments: &[OsString]) -> Outcome {
         Action::Log => entries::log(&invocation),
         Action::Db => rows::db(&invocation),
         Action::SnapshotStatus => status(&invocation),
+        Action::SnapshotDelete => archived::delete(&invocation),
+        Action::SnapshotExport => archived::export(&invocation),
+        Action::SnapshotPrune => archived::prune(&invocation),
         Action::SnapshotList => archived::list(&invocation),
         Action::SnapshotRestore => archived::restore(&invocation),
         Action::Defrag => defrag::command(&invocation),

@@ -23,6 +23,12 @@ pub(crate) enum Action {
     Log,
     /// `db`
     Db,
+    /// `snapshot delete`
+    SnapshotDelete,
+    /// `snapshot export`
+    SnapshotExport,
+    /// `snapshot prune`
+    SnapshotPrune,
     /// `snapshot list`
     SnapshotList,
     /// `snapshot status`
@@ -187,11 +193,32 @@ const MIGRATE: &[Flag] = &[
 pub(crate) fn root() -> Command {
     let snapshot = vec![
         command(
+            "delete",
+            " <URL or folder> --chain <ID>",
+            "Deletes a backup with its log, or a whole timeline",
+            archived::DELETE_FLAGS,
+            Action::SnapshotDelete,
+        ),
+        command(
+            "export",
+            " <URL or folder> <filename>",
+            "Writes a point of the backups as an ordinary snapshot file",
+            archived::EXPORT_FLAGS,
+            Action::SnapshotExport,
+        ),
+        command(
             "list",
             " <URL or folder>",
             "Shows the backups that members have written, and the points that can be restored",
             archived::LIST_FLAGS,
             Action::SnapshotList,
+        ),
+        command(
+            "prune",
+            " <URL or folder> --keep <number>",
+            "Deletes old backups of the current timeline, or of the timeline of --chain",
+            archived::PRUNE_FLAGS,
+            Action::SnapshotPrune,
         ),
         Command {
             long: archived::RESTORE_HELP,

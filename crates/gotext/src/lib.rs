@@ -13,6 +13,7 @@
 //! | [`system_error()`] | `connection refused` | Go's `syscall` package |
 
 mod duration;
+mod shell;
 mod size;
 pub mod strconv;
 mod system_error;
@@ -20,6 +21,7 @@ mod table;
 mod time;
 
 pub use duration::{DurationError, format_ago, format_duration, parse_duration};
+pub use shell::shell_quote;
 pub use size::format_bytes;
 pub use system_error::system_error;
 pub use table::format_table;

@@ -43,6 +43,7 @@ pub fn parse_time(text: &str) -> Option<Duration> {
     let is_valid = (1970..=9999).contains(&year)
         && (1..=12).contains(&month)
         && (1..=31).contains(&day)
+        && date_exists(year, month, day)
         && (hour < 24 && minute < 60 && second < 60)
         && !fraction.is_empty()
         && fraction.bytes().all(|byte| byte.is_ascii_digit());
@@ -56,6 +57,10 @@ pub fn parse_time(text: &str) -> Option<Duration> {
         _ => return None,
     };
     Some(Duration::new(seconds, nanos))
+}
+
+fn date_exists(year: u64, month: u64, day: u64) -> bool {
+    days(year, month, day).map(date) == Some((year, month, day))
 }
 
 /// Parses a UTC offset; returns its absolute value in seconds.

@@ -6,16 +6,19 @@
 //! Checks
 //! - each chain replays, with the code of `etcdutl`, to the [`Model`]'s state at each of its indexes;
 //! - no time mark precedes an entry that it covers;
-//! - no chain has a hole, and the latest restorable point never moves back.
+//! - no chain has a hole, and the latest restorable point never moves back;
+//! - in `disasters`: every restore is right or refused, and the metric shows a stale backup.
 
+mod disasters;
 mod store;
 mod tests;
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{HistoryIds, Manifest, Name, Point, Time};
+use archive::{ChainId, HistoryIds, Manifest, MemberState, Name, Point, Scope, StoreId, Time};
 use backend::schema::meta;
 use bytes::Bytes;
 use proto::etcdserverpb::internal_raft_request::Request;
@@ -68,12 +71,28 @@ impl Clock for Now {
     }
 }
 
+/// The true time, and the error of a member's clock in milliseconds.
+#[derive(Debug, Clone, Copy)]
+struct MemberClock(Now, i64);
+
+impl Clock for MemberClock {
+    fn now(&self) -> Duration {
+        self.0.now()
+    }
+
+    fn time(&self) -> Time {
+        Time(self.0.time().0.saturating_add_signed(self.1))
+    }
+}
+
 /// The next step of a running action.
 #[derive(Debug)]
 enum Task {
     Begin(Action),
-    PutSnapshot(Manifest, Bytes),
-    PutManifest(Manifest),
+    /// The sync of a slow commit.
+    Commit(Box<backend::DigestCheck>),
+    PutSnapshot(Box<Manifest>, Bytes, Option<StoreId>),
+    PutManifest(Box<Manifest>),
     /// The remaining objects, last first.
     Delete(Vec<String>),
 }
@@ -92,6 +111,7 @@ struct Member {
     isolated_until: Option<Duration>,
     disk_heals_at: Duration,
     is_damaged: bool,
+    clock_error_ms: i64,
 }
 
 impl Member {
@@ -106,7 +126,16 @@ impl Member {
             isolated_until: None,
             disk_heals_at: now,
             is_damaged: false,
+            clock_error_ms: 0,
         }
+    }
+
+    /// Starts again with the content of the data directory.
+    fn restart(&mut self, now: Duration) {
+        let (history_ids, state) =
+            (self.backups.history_ids().clone(), self.backups.state().clone());
+        let settings = Settings { history_ids, state, ..self.settings.clone() };
+        *self = Self { clock_error_ms: self.clock_error_ms, ..Self::start(settings, now) };
     }
 }
 
@@ -123,7 +152,10 @@ struct World {
     write_percent: u64,
     /// Time to upload a snapshot.
     snapshot_time: Duration,
+    commit_time: Duration,
     outage_until: Duration,
+    /// Until then, the members see an empty folder instead of the store.
+    unmounted_until: Duration,
     is_store_read_only: bool,
     steps: u64,
     /// The steps that use a member's disk.
@@ -131,6 +163,8 @@ struct World {
     fault: Option<(u64, Fault)>,
     /// The members that have copied their database, in order.
     copies: Vec<u64>,
+    /// The true time of each backup of this cluster.
+    taken: BTreeMap<ChainId, Time>,
 }
 
 impl World {
@@ -144,6 +178,11 @@ impl World {
                 version: "3.5.30".to_owned(),
                 interval: Duration::from_secs(3),
                 retention: 1,
+                keep_daily: 0,
+                keep_weekly: 0,
+                state: MemberState::default(),
+                location: "store".to_owned(),
+                recipients: Vec::new(),
                 log_interval: Some(Duration::from_millis(600)),
                 log_bytes_max: 1 << 20,
                 password_hasher: None,
@@ -162,12 +201,15 @@ impl World {
             store: Store::default(),
             write_percent: 25,
             snapshot_time: Duration::from_millis(300),
+            commit_time: Duration::ZERO,
             outage_until: Duration::ZERO,
+            unmounted_until: Duration::ZERO,
             is_store_read_only: false,
             steps: 0,
             disk_steps: Vec::new(),
             fault: None,
             copies: Vec::new(),
+            taken: BTreeMap::new(),
         };
         world.lead();
         world
@@ -238,7 +280,7 @@ impl World {
     }
 
     fn crash(&mut self, at: usize) {
-        self.members[at] = Member::start(self.members[at].settings.clone(), self.now.0);
+        self.members[at].restart(self.now.0);
         self.disk.crash(&mut Seeded::new(self.random.bits()));
         self.solo = Solo::open(&self.disk.dir(), &crate::Settings::default()).unwrap();
         self.lead();
@@ -249,8 +291,12 @@ impl World {
         self.connect_taps();
     }
 
+    fn clock(&self, at: usize) -> MemberClock {
+        MemberClock(self.now, self.members[at].clock_error_ms)
+    }
+
     fn run_member(&mut self, at: usize) {
-        let now = self.now;
+        let (now, clock) = (self.now, self.clock(at));
         let member = &mut self.members[at];
         if member.disk_heals_at <= now.0 {
             member.disk.clear_faults();
@@ -265,7 +311,7 @@ impl World {
             let next = match self.step(at, task) {
                 Some(Progress::Next(task)) => Some(task),
                 Some(Progress::Done(event)) => {
-                    self.members[at].backups.handle(event, &now).map(Task::Begin)
+                    self.members[at].backups.handle(event, &clock).map(Task::Begin)
                 }
                 None => None,
             };
@@ -278,7 +324,7 @@ impl World {
             is_damaged: member.is_damaged,
             turn: backup::turn(member.settings.member_id, LEADER, 1..=3),
         };
-        for action in member.backups.poll(&now, standing) {
+        for action in member.backups.poll(&clock, standing) {
             self.schedule(at, Task::Begin(action));
         }
     }
@@ -286,7 +332,8 @@ impl World {
     fn schedule(&mut self, at: usize, task: Task) {
         let took = match task {
             Task::PutSnapshot(..) => self.snapshot_time,
-            Task::Begin(Action::Publish(_)) => Duration::ZERO,
+            Task::Commit(_) => self.commit_time,
+            Task::Begin(Action::Publish(..)) => Duration::ZERO,
             Task::Begin(_) | Task::PutManifest(_) | Task::Delete(_) => TICK,
         };
         self.members[at].tasks.push((self.now.0 + took, task));
@@ -294,8 +341,8 @@ impl World {
 
     /// Runs a step, with the fault that is placed there. Returns `None` after a crash.
     fn step(&mut self, at: usize, task: Task) -> Option<Progress> {
-        if let Task::Begin(Action::AskPeers) = task {
-            return Some(Progress::Done(Event::PeersAsked(self.peers(at))));
+        if let Task::Begin(Action::AskPeers | Action::Confirm) = task {
+            return self.carry_out(at, task).ok();
         }
         self.steps += 1;
         let fault = self.fault.take_if(|(step, _)| *step == self.steps).map(|(_, fault)| fault);
@@ -319,12 +366,16 @@ impl World {
             Some(Fault::Error | Fault::LostResponse) | None => {}
         }
         let failed: fn(String) -> Event = match task {
-            Task::Begin(Action::AskPeers | Action::Survey) => |error| Event::Surveyed(Err(error)),
-            Task::Begin(Action::Capture) => |error| Event::Captured(Err(error)),
-            Task::Begin(Action::Publish(_)) | Task::PutSnapshot(..) | Task::PutManifest(_) => {
+            Task::Begin(Action::AskPeers | Action::Confirm | Action::Survey) => {
+                |error| Event::Surveyed(Err(error))
+            }
+            Task::Begin(Action::Capture) | Task::Commit(_) => |error| Event::Captured(Err(error)),
+            Task::Begin(Action::Publish(..)) | Task::PutSnapshot(..) | Task::PutManifest(_) => {
                 |error| Event::Published(Err(error))
             }
-            Task::Begin(Action::Prune(..)) | Task::Delete(_) => |error| Event::Pruned(Err(error)),
+            Task::Begin(Action::Prune { .. }) | Task::Delete(_) => {
+                |error| Event::Pruned(Err(error))
+            }
             Task::Begin(Action::Upload(..)) => |error| Event::Uploaded(Err(error)),
         };
         let result = match fault {
@@ -336,7 +387,13 @@ impl World {
     }
 
     fn carry_out(&mut self, at: usize, task: Task) -> Result<Progress, String> {
-        let is_local = matches!(task, Task::Begin(Action::Capture | Action::Publish(_)));
+        let is_local = matches!(
+            task,
+            Task::Commit(_)
+                | Task::Begin(
+                    Action::AskPeers | Action::Confirm | Action::Capture | Action::Publish(..)
+                )
+        );
         let is_read = matches!(task, Task::Begin(Action::Survey));
         if !is_local && (self.now.0 < self.outage_until || (self.is_store_read_only && !is_read)) {
             return Err("the store fails".to_owned());
@@ -345,31 +402,63 @@ impl World {
         if needs_quorum && self.members[at].isolated_until.is_some() {
             return Err("no read index".to_owned());
         }
+        let (time, is_mounted) = (self.clock(at).time(), self.now.0 >= self.unmounted_until);
+        if !is_mounted && !is_local && !is_read {
+            let is_unguarded =
+                matches!(task, Task::PutSnapshot(.., None) | Task::Begin(Action::Upload(.., None)));
+            assert!(!is_unguarded, "a backup goes into the mount point");
+            return Err("the marker is missing".to_owned());
+        }
         let event = match task {
             Task::Begin(Action::AskPeers) => Event::PeersAsked(self.peers(at)),
+            Task::Begin(Action::Confirm) => {
+                Event::Confirmed(self.members[at].isolated_until.is_none().then(|| self.applied()))
+            }
             Task::Begin(Action::Survey) => {
                 let revision = self.solo.machine().revision();
-                let current = Point { index: self.applied(), revision, time: self.now.time() };
-                let (catalog, peers) = (self.store.catalog(), self.peers(at));
-                Event::Surveyed(Ok(Survey { catalog, current, peers }))
+                let current = Point { index: self.applied(), revision, time };
+                let store = if is_mounted { &self.store } else { &Store::default() };
+                let catalog = store.list(Scope::Survey(self.members[at].settings.cluster_id), time);
+                let random = u32::try_from(self.random.below(1 << 32)).unwrap();
+                Event::Surveyed(Ok(Survey { catalog, current, peers: self.peers(at), random }))
             }
-            Task::Begin(Action::Capture) => Event::Captured(Ok(Box::new(self.capture()))),
-            Task::Begin(Action::Publish(capture)) => return self.spool(at, *capture),
-            Task::PutSnapshot(manifest, bytes) => {
-                self.store.put(Name::Snapshot(manifest.chain), bytes);
+            Task::Begin(Action::Capture) => {
+                return Ok(Progress::Next(Task::Commit(Box::new(self.commit()))));
+            }
+            Task::Commit(commit) => Event::Captured(Ok(Box::new(
+                Capture::new(*commit, time, self.random.bits()).unwrap(),
+            ))),
+            Task::Begin(Action::Publish(capture, marker)) => {
+                return self.spool(at, *capture, marker);
+            }
+            Task::PutSnapshot(manifest, bytes, marker) => {
+                self.store
+                    .objects
+                    .insert(marker.unwrap_or(manifest.chain.into()).to_string(), Bytes::new());
+                self.store.put(manifest.snapshot_name(), bytes);
                 return Ok(Progress::Next(Task::PutManifest(manifest)));
             }
             Task::PutManifest(manifest) => {
                 self.store.put(Name::Manifest(manifest.chain), manifest.encode().into());
                 Event::Published(Ok(manifest))
             }
-            Task::Begin(Action::Upload(name, bytes)) => {
-                self.store.put(Name::Segment(name), bytes);
+            Task::Begin(Action::Upload(name, bytes, _)) => {
+                self.store.put(name, bytes);
                 Event::Uploaded(Ok(()))
             }
-            Task::Begin(Action::Prune(retention, verified)) => {
-                let names = self.store.catalog().prune(&retention, verified, self.now.time());
-                return Ok(Progress::Next(Task::Delete(names.into_iter().rev().collect())));
+            Task::Begin(Action::Prune { retention, newest, .. }) => {
+                let deletions = self
+                    .store
+                    .list(Scope::Prune(retention, newest), time)
+                    .prune(&retention, newest);
+                let is_own =
+                    |id| self.store.catalog().chain(id).is_none() || self.taken.contains_key(&id);
+                assert!(
+                    deletions.iter().all(|deletion| is_own(deletion.chain)),
+                    "another cluster's backup is deleted"
+                );
+                let names = deletions.into_iter().flat_map(|deletion| deletion.names);
+                return Ok(Progress::Next(Task::Delete(names.rev().collect())));
             }
             Task::Delete(mut names) => match names.pop() {
                 Some(name) => {
@@ -391,12 +480,18 @@ impl World {
         let peer = |member: &Member| {
             let backup::Status { is_backing_up, is_archiving, .. } = member.backups.status();
             let history_ids = member.backups.history_ids().clone();
-            Peer { id: member.settings.member_id, is_backing_up, is_archiving, history_ids }
+            Peer {
+                id: member.settings.member_id,
+                is_backing_up,
+                is_archiving,
+                history_ids,
+                lineage: member.backups.state().origin.lineage.clone(),
+            }
         };
         reachable.map(peer).collect()
     }
 
-    fn capture(&mut self) -> Capture {
+    fn commit(&mut self) -> backend::DigestCheck {
         let reader = self.solo.machine().writer().reader();
         self.solo.request_commit();
         while meta::consistent_index(&reader.view().committed()).unwrap() < self.applied() {
@@ -404,18 +499,24 @@ impl World {
         }
         // These writes are visible, but not in the copy.
         self.maybe_write();
-        Capture::new(reader.digest_check(), self.now.time(), self.random.bits()).unwrap()
+        reader.digest_check()
     }
 
-    fn spool(&mut self, at: usize, capture: Capture) -> Result<Progress, String> {
+    fn spool(
+        &mut self,
+        at: usize,
+        capture: Capture,
+        marker: Option<StoreId>,
+    ) -> Result<Progress, String> {
         let member = &self.members[at];
         self.disk_steps.push(self.steps);
         self.copies.push(member.settings.member_id);
         let spooled = capture.spool(&member.settings, &member.disk.dir(), &|| false);
         assert_eq!(member.disk.dir().list().unwrap(), [], "the copy has kept its name");
         let (manifest, mut spool) = spooled.map_err(|error| error.to_string())?;
+        self.taken.insert(manifest.chain, self.now.time());
         let mut bytes = Vec::new();
         spool.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-        Ok(Progress::Next(Task::PutSnapshot(manifest, bytes.into())))
+        Ok(Progress::Next(Task::PutSnapshot(Box::new(manifest), bytes.into(), marker)))
     }
 }

@@ -1,11 +1,12 @@
 //! Decides when a member takes a full backup, whether it archives its applied entries, and when it uploads them.
 //!
 //! [`Backups`] does no I/O. [`Backups::poll`] returns [`Action`]s; the caller runs them concurrently, and reports the end of each
-//! with an [`Event`]. At most one action of each of these three lines runs at a time:
+//! with an [`Event`]. At most one action of each of these lines runs at a time:
 //!
 //! ```text
 //!  full backup   Survey ──► Capture ──► Publish ──► Prune       `schedule` decides after a survey, `spool` makes the copy
 //!  log           apply stage ──► Feed ──► segments ──► Upload   `feed`, `secrets`, `chains`
+//!  time marks    Confirm                                        `coverage`
 //!  takeover      AskPeers
 //! ```
 //!
@@ -18,29 +19,38 @@
 //!
 //! Invariants
 //! - a chain has every entry from its full backup to its end, or it has ended;
-//! - older backups are deleted only after a new one was read back and verified;
+//! - older backups are deleted only after a newer one was read back and verified;
+//! - only backups with the cluster's own identity count, and only in the store that the member knows (`identity`);
 //! - a full backup is copied only after the store has responded, and after a read index has confirmed the member's state;
 //! - two members that back up or archive at once only waste space.
 
 mod chains;
+mod coverage;
 mod feed;
+mod identity;
+mod interface;
 mod retry;
 mod schedule;
 mod secrets;
 mod spool;
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Catalog, ChainId, HistoryIds, Manifest, Point, Retention, SegmentName, Time};
-use bytes::Bytes;
+use archive::{Chain, ChainId, HistoryIds, Manifest, MemberState, Time};
 
 use chains::Chains;
+pub use coverage::TIME_ERROR_MAX;
 pub use feed::{Feed, Tap};
+use identity::Identity;
+pub use interface::{Action, Clock, Event, Peer, Standing, Survey};
 use retry::Retry;
 pub use schedule::turn;
 use schedule::{Decision, Situation};
 pub use spool::{Capture, Spool, SpoolError, check_space};
+use status::Monitor;
+pub use status::{Problem, Problems, Status};
 
 /// Longest time between two surveys. A survey also finds deleted backups and holes in the log.
 const SURVEY_INTERVAL_MAX: Duration = Duration::from_secs(600);
@@ -69,122 +79,28 @@ pub struct Settings {
     pub member_name: String,
     /// The history ids in the member's data directory at its start.
     pub history_ids: HistoryIds,
+    /// The state in the member's data directory at its start.
+    pub state: MemberState,
+    /// URL or path of the store.
+    pub location: String,
+    /// The public keys for which the member encrypts.
+    pub recipients: Vec<String>,
     /// The etcd version that this member emulates.
     pub version: String,
     /// Time between two full backups.
     pub interval: Duration,
     /// Number of full backups to keep.
     pub retention: usize,
+    /// See [`archive::Retention::daily`].
+    pub keep_daily: usize,
+    /// See [`archive::Retention::weekly`].
+    pub keep_weekly: usize,
     /// Longest time that an applied entry waits for its upload; `None` if entries are not archived.
     pub log_interval: Option<Duration>,
     /// Memory for segments that wait for their upload.
     pub log_bytes_max: usize,
     /// Hashes the plain passwords in entries of etcd before 3.5, as the apply stage does.
     pub password_hasher: Option<machine::PasswordHasher>,
-}
-
-/// The clocks of the caller.
-pub trait Clock {
-    /// Returns the time since a fixed moment, on the monotonic clock.
-    fn now(&self) -> Duration;
-    /// Returns the time of day, which may jump.
-    fn time(&self) -> Time;
-}
-
-/// The member's place in its cluster at the time of a poll.
-#[derive(Debug, Clone, Copy)]
-pub struct Standing {
-    /// Whether the member knows a leader, and its disk is not stalled.
-    pub is_current: bool,
-    /// Whether the member's data is known to be damaged.
-    pub is_damaged: bool,
-    /// Number of members that go first; see [`turn`].
-    pub turn: u32,
-}
-
-/// The status of another member that responded.
-#[derive(Debug, Clone)]
-pub struct Peer {
-    /// Its id.
-    pub id: u64,
-    /// See [`Status::is_backing_up`].
-    pub is_backing_up: bool,
-    /// See [`Status::is_archiving`].
-    pub is_archiving: bool,
-    /// See [`Backups::history_ids`].
-    pub history_ids: HistoryIds,
-}
-
-/// The result of [`Action::Survey`].
-#[derive(Debug)]
-pub struct Survey {
-    /// The content of the store.
-    pub catalog: Catalog,
-    /// The member's state after the listing and a read index.
-    pub current: Point,
-    /// The other members.
-    pub peers: Vec<Peer>,
-}
-
-/// Work for the caller.
-#[derive(Debug)]
-pub enum Action {
-    /// Ask the other members for their status.
-    AskPeers,
-    /// List the store, confirm a read index, and ask the other members, in this order.
-    Survey,
-    /// Confirm a read index, commit the database, and call [`Capture::new`].
-    Capture,
-    /// Call [`Capture::spool`], upload the copy, read it back, and write its manifest.
-    Publish(Box<Capture>),
-    /// Delete the chains that this verified one supersedes.
-    Prune(Retention, ChainId),
-    /// Upload a segment.
-    Upload(SegmentName, Bytes),
-}
-
-/// The end of an [`Action`]. Errors are messages for the log.
-#[derive(Debug)]
-pub enum Event {
-    /// The end of [`Action::AskPeers`].
-    PeersAsked(Vec<Peer>),
-    /// The end of [`Action::Survey`].
-    Surveyed(Result<Survey, String>),
-    /// The end of [`Action::Capture`].
-    Captured(Result<Box<Capture>, String>),
-    /// The end of [`Action::Publish`].
-    Published(Result<Manifest, String>),
-    /// The end of [`Action::Prune`], with the number of deleted objects.
-    Pruned(Result<usize, String>),
-    /// The end of [`Action::Upload`].
-    Uploaded(Result<(), String>),
-}
-
-/// The state of a member's backups, for its peers and its metrics.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Status {
-    /// The member is taking a full backup.
-    pub is_backing_up: bool,
-    /// The member has a published chain, and keeps it current.
-    pub is_archiving: bool,
-    /// Time and size of the cluster's newest backup in the store, whichever member took it.
-    pub last_backup: Option<(Time, u64)>,
-    /// Number of full backups that this member has published.
-    pub backups: u64,
-    /// Number of failed surveys and full backups.
-    pub backup_failures: u64,
-    /// Number of failed deletions of old backups.
-    pub prune_failures: u64,
-    /// Number of failed uploads of segments.
-    pub upload_failures: u64,
-    /// Number of damaged chains that the last survey found.
-    pub damaged_chains: usize,
-    /// Number of chains that ended before their successor was published.
-    pub interruptions: u64,
-    /// Time on the monotonic clock since which applied entries wait for an upload, or no member archives them.
-    pub unarchived_since: Option<Duration>,
-    /// The last revision that this member has archived.
-    pub archived_revision: i64,
 }
 
 /// The progress of a full backup.
@@ -206,6 +122,14 @@ enum Step {
     /// Waits for the last segments of the previous chain, which would otherwise arrive after its deletion.
     Verified(ChainId),
     Pruning,
+}
+
+/// An operator's request for a backup.
+#[derive(Debug, Clone, Copy)]
+struct Request {
+    accepts_new_store: bool,
+    /// Whether the current survey or backup began after the request.
+    has_begun: bool,
 }
 
 /// The backups of one run of a member. See the [module's documentation](self).
@@ -233,7 +157,12 @@ pub struct Backups {
     current_at: Duration,
     /// See [`Manifest::empty_at`].
     empty_at: Option<Time>,
-    history_ids: HistoryIds,
+    identity: Identity,
+    monitor: Monitor,
+    /// The cluster's newest chain at the last survey, if it supersedes older ones.
+    prunable_by: Option<ChainId>,
+    request: Option<Request>,
+    response: Option<Result<Manifest, String>>,
     is_stopping: bool,
 }
 
@@ -255,7 +184,11 @@ impl Backups {
             vacant_since: settings.log_interval.map(|_| now),
             current_at: now,
             empty_at: None,
-            history_ids: settings.history_ids.clone(),
+            identity: Identity::new(&settings),
+            monitor: Monitor::default(),
+            prunable_by: None,
+            request: None,
+            response: None,
             is_stopping: false,
             settings,
         }
@@ -276,7 +209,29 @@ impl Backups {
     /// Returns the member's history ids, merged with those of its peers. The caller shows them to the peers, and saves them.
     #[must_use]
     pub fn history_ids(&self) -> &HistoryIds {
-        &self.history_ids
+        &self.identity.history_ids
+    }
+
+    /// Returns the state that the caller saves. It shows the lineage to the peers.
+    #[must_use]
+    pub fn state(&self) -> &MemberState {
+        &self.identity.state
+    }
+
+    /// Returns the current problems.
+    #[must_use]
+    pub fn problems(&self) -> &Problems {
+        &self.monitor.problems
+    }
+
+    /// Asks for a full backup that begins after this call. Wait for [`Backups::take_response`] before the next request.
+    pub fn request_backup(&mut self, accepts_new_store: bool) {
+        self.request = Some(Request { accepts_new_store, has_begun: false });
+    }
+
+    /// Returns the result of the requested backup, once it has ended.
+    pub fn take_response(&mut self) -> Option<Result<Manifest, String>> {
+        self.response.take()
     }
 
     /// Starts no more backups, and uploads the remaining entries at once. Call this after the apply stage has ended.
@@ -310,9 +265,31 @@ impl Backups {
         if was_archiving && self.chains.live().is_none() {
             self.vacant_since = Some(now);
         }
-        let mut actions = Vec::from_iter(self.chains.next_upload(now));
+        let time = clock.time();
+        self.monitor.check_clock(now, time);
+        self.status.last_backup.take_if(|(taken, _)| taken.is_future(time));
+        if self.chains.is_ahead_of(time) {
+            self.survey_at = self.survey_at.min(now);
+        }
+        let is_unfit = standing.is_damaged || now - self.current_at > TAKEOVER_GRACE;
+        if self.request.take_if(|request| is_unfit && !request.has_begun).is_some() {
+            self.response =
+                Some(Err("this member has no leader, a stalled disk or damaged data".to_owned()));
+        }
+        let upload = self.chains.next_upload(now);
+        let mut actions = Vec::from_iter(
+            upload.map(|(name, bytes)| Action::Upload(name, bytes, self.identity.marker)),
+        );
         if !self.is_stopping && !standing.is_damaged {
             actions.extend(self.next_step(now, standing));
+            if let Some(interval) = self
+                .settings
+                .log_interval
+                .filter(|_| standing.is_current && self.chains.wants_entries())
+                && self.chains.coverage.begin(clock, interval)
+            {
+                actions.push(Action::Confirm);
+            }
             if self.settings.log_interval.is_some() && self.ask_peers_at.is_some_and(|at| at <= now)
             {
                 self.ask_peers_at = None;
@@ -330,28 +307,31 @@ impl Backups {
             Event::PeersAsked(peers) => {
                 let interval = self.settings.log_interval.unwrap_or(PEER_INTERVAL_MAX);
                 self.ask_peers_at = Some(now + interval.min(PEER_INTERVAL_MAX));
-                self.note_peers(&peers, now);
+                self.merge_identities(&peers);
+                self.note_archiver(&peers, now);
             }
             Event::Surveyed(Ok(survey)) => return self.surveyed(&survey, now),
-            Event::Surveyed(Err(error)) => self.survey_failed(&error, now),
+            Event::Surveyed(Err(error)) => self.survey_failed(Problem::Backup, &error, now),
             Event::Captured(Ok(mut capture)) => {
                 capture.empty_at = self.empty_at;
-                capture.history_ids = self.history_ids.clone();
+                capture.history_ids = self.identity.history_ids.clone();
+                capture.origin = self.identity.begin_backup(capture.chain, capture.point.time);
                 let prunes = self.step == Step::Capturing { prunes: true };
                 self.step = Step::Publishing { chain: capture.chain, began: now, prunes };
                 self.chains.begin(capture.chain, capture.point, now);
-                return Some(Action::Publish(capture));
+                return Some(Action::Publish(capture, self.identity.marker));
             }
             Event::Captured(Err(error)) | Event::Published(Err(error)) => {
-                self.step = Step::Idle;
-                self.chains.abandon_unpublished();
-                self.status.backup_failures += 1;
-                self.not_before = self.backup_retry.failed("failed to take a backup", &error, now);
+                return self.backup_failed(error, now);
             }
+            Event::Confirmed(applied) => self.chains.coverage.end(applied),
             Event::Published(Ok(manifest)) => self.published(&manifest, now),
             Event::Pruned(result) => self.pruned(result),
             Event::Uploaded(result) => {
-                self.status.upload_failures += u64::from(result.is_err());
+                if let Err(error) = &result {
+                    self.status.upload_failures += 1;
+                    self.monitor.set(Problem::Log, Some(error.clone()));
+                }
                 self.chains.uploaded(result, now);
             }
         }
@@ -372,15 +352,13 @@ impl Backups {
                     None => standing.turn,
                 };
                 let at = due.max(self.not_before) + self.settings.turn_duration() * turn;
-                (standing.is_current && at <= now).then(|| {
+                (standing.is_current && (at <= now || self.request.is_some())).then(|| {
+                    self.request.iter_mut().for_each(|request| request.has_begun = true);
                     self.step = Step::Surveying { uploaded: self.chains.live() };
                     Action::Survey
                 })
             }
-            Step::Verified(chain) if !self.chains.is_finishing() => {
-                self.step = Step::Pruning;
-                Some(Action::Prune(self.settings.retention(), chain))
-            }
+            Step::Verified(chain) if !self.chains.is_finishing() => Some(self.prune(chain, true)),
             Step::Verified(_)
             | Step::Surveying { .. }
             | Step::Capturing { .. }
@@ -389,9 +367,16 @@ impl Backups {
         }
     }
 
-    /// Notes the peers' history ids, and whether a member archives. If two do, the one with the higher id stops.
-    fn note_peers(&mut self, peers: &[Peer], now: Duration) {
-        peers.iter().for_each(|peer| self.history_ids.merge(&peer.history_ids));
+    fn merge_identities(&mut self, peers: &[Peer]) {
+        let branch = self.state().origin.lineage.branch;
+        peers.iter().for_each(|peer| self.identity.merge(peer));
+        if branch != self.state().origin.lineage.branch {
+            self.chains.interrupt("another member has started a new timeline");
+        }
+    }
+
+    /// Notes whether a member archives. If two do, the one with the higher id stops.
+    fn note_archiver(&mut self, peers: &[Peer], now: Duration) {
         if self.settings.log_interval.is_none() {
             return;
         }
@@ -407,6 +392,18 @@ impl Backups {
     }
 
     fn surveyed(&mut self, survey: &Survey, now: Duration) -> Option<Action> {
+        self.merge_identities(&survey.peers);
+        let request = self.request.filter(|request| request.has_begun);
+        let accepts_new_store = request.is_some_and(|request| request.accepts_new_store);
+        if let Err(error) = self.identity.check_store(&survey.catalog, accepts_new_store) {
+            self.survey_failed(Problem::StoreMissing, &error, now);
+            return None;
+        }
+        self.monitor.set(Problem::StoreMissing, None);
+        if let Some(chain) = self.identity.branch_off_if_copied(survey) {
+            tracing::warn!(%chain, "the store has a backup of a copy of this cluster, or of a state that it has lost; starting a new timeline");
+            self.chains.interrupt("this member has started a new timeline");
+        }
         if let Step::Surveying { uploaded: Some((id, index)) } = self.step {
             let mut chains = survey.catalog.chains.iter();
             if !chains.any(|chain| chain.manifest.chain == id && chain.end().index >= index) {
@@ -414,14 +411,16 @@ impl Backups {
             }
         }
         self.step = Step::Idle;
-        self.note_peers(&survey.peers, now);
-        self.note_content(survey);
+        self.note_archiver(&survey.peers, now);
+        let own = self.identity.own_chains(&survey.catalog);
+        self.note_content(survey, &own, now);
         let situation = Situation {
             is_archiving: self.chains.live().is_some(),
             own_backup_age: self.backed_up_at.map(|at| now - at),
             deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
+            is_forced: request.is_some() || self.chains.is_ahead_of(survey.current.time),
         };
-        let decision = schedule::decide(&self.settings, situation, survey);
+        let decision = schedule::decide(&self.settings, situation, survey, &own);
         self.deferred_since =
             (decision == Decision::Defer).then(|| self.deferred_since.unwrap_or(now));
         match decision {
@@ -431,10 +430,13 @@ impl Backups {
                     "the cluster is empty, but the store has a backup at revision {stored_revision}: restore it with `etcdutl \
                      snapshot restore`, or use another --backup-url"
                 );
-                self.survey_failed(&error, now);
+                self.survey_failed(Problem::Backup, &error, now);
                 return None;
             }
-            Decision::Wait(time) => self.survey_at = now + time.min(SURVEY_INTERVAL_MAX),
+            Decision::Wait(time) => {
+                self.survey_at = now + time.min(SURVEY_INTERVAL_MAX);
+                self.monitor.set(Problem::Backup, None);
+            }
             Decision::Defer => self.not_before = now + self.settings.turn_duration(),
             Decision::HoldOff(time) => {
                 tracing::warn!(
@@ -445,7 +447,7 @@ impl Backups {
             }
             Decision::BackUp { with_log, prunes } if !self.is_stopping => {
                 if with_log {
-                    self.chains.prepare();
+                    self.chains.prepare(survey.current, now);
                 }
                 self.step = Step::Capturing { prunes };
                 // If the backup fails, it stays due.
@@ -457,17 +459,52 @@ impl Backups {
         matches!(self.step, Step::Capturing { .. }).then_some(Action::Capture)
     }
 
-    fn survey_failed(&mut self, error: &str, now: Duration) {
+    fn survey_failed(&mut self, problem: Problem, error: &str, now: Duration) {
+        self.monitor.set(problem, Some(error.to_owned()));
+        self.respond(Err(error.to_owned()));
         self.step = Step::Idle;
         self.status.backup_failures += 1;
         self.not_before = self.survey_retry.failed("cannot take backups", error, now);
     }
 
-    /// Notes the newest backup, and reports new damage.
-    fn note_content(&mut self, survey: &Survey) {
-        let Survey { catalog, current, peers } = survey;
-        let last = catalog.last_backup(self.settings.cluster_id, *current);
-        self.status.last_backup = last.map(|last| (last.point.time, last.size_bytes));
+    /// The store may be full, so the backups beyond the retention are deleted without waiting for a new one.
+    fn backup_failed(&mut self, error: String, now: Duration) -> Option<Action> {
+        let prunes = matches!(self.step, Step::Publishing { prunes: true, .. });
+        self.step = Step::Idle;
+        self.chains.abandon_unpublished();
+        self.status.backup_failures += 1;
+        self.not_before = self.backup_retry.failed("failed to take a backup", &error, now);
+        self.monitor.set(Problem::Backup, Some(error.clone()));
+        self.respond(Err(error));
+        self.prunable_by.filter(|_| prunes).map(|newest| self.prune(newest, false))
+    }
+
+    fn prune(&mut self, newest: ChainId, is_verified: bool) -> Action {
+        self.step = Step::Pruning;
+        Action::Prune { retention: self.settings.retention(), newest, is_verified }
+    }
+
+    fn respond(&mut self, result: Result<Manifest, String>) {
+        if self.request.take_if(|request| request.has_begun).is_some() {
+            self.response = Some(result);
+        }
+    }
+
+    /// Notes the newest backup, and the problems of the store.
+    fn note_content(&mut self, survey: &Survey, own: &[&Chain], now: Duration) {
+        let Survey { catalog, current, peers, .. } = survey;
+        let last = own.iter().rfind(|chain| !chain.start().time.is_future(current.time));
+        self.status.last_backup =
+            last.map(|last| (last.start().time, last.manifest.stored_bytes()));
+        let retention = self.settings.retention();
+        self.prunable_by = last
+            .map(|last| last.id())
+            .filter(|last| !catalog.expired(&retention, *last).is_empty());
+        if self.prunable_by.is_none() {
+            self.monitor.set(Problem::Prune, None);
+        }
+        let is_restored = self.state().origin.lineage.parent.is_some();
+        self.monitor.check_content(catalog, own, is_restored, (now, current.time));
         // A chain that is being written or deleted looks damaged.
         if peers.iter().any(|peer| peer.is_backing_up) {
             return;
@@ -482,12 +519,16 @@ impl Backups {
             );
         }
         self.status.damaged_chains = catalog.problems.len();
+        self.monitor.set(Problem::Damage, catalog.problems.last().map(ToString::to_string));
     }
 
     fn published(&mut self, manifest: &Manifest, now: Duration) {
         let Step::Publishing { chain, began, prunes } = self.step else { return };
         self.step = if prunes { Step::Verified(chain) } else { Step::Idle };
-        self.chains.published(chain);
+        self.chains.published(chain, now);
+        self.identity.published(manifest);
+        self.monitor.set(Problem::Backup, None);
+        self.respond(Ok(manifest.clone()));
         let is_archiving = self.chains.live().is_some();
         if is_archiving {
             self.vacant_since = None;
@@ -496,6 +537,7 @@ impl Backups {
             %chain,
             revision = manifest.point.revision,
             size_bytes = manifest.size_bytes,
+            stored_bytes = manifest.stored_bytes(),
             took = ?(now - began),
             archives_log = is_archiving,
             "saved and verified a backup"
@@ -504,11 +546,12 @@ impl Backups {
         self.backed_up_at = Some(began);
         self.survey_at = began + self.settings.interval.min(SURVEY_INTERVAL_MAX);
         self.status.backups += 1;
-        self.status.last_backup = Some((manifest.point.time, manifest.size_bytes));
+        self.status.last_backup = Some((manifest.point.time, manifest.stored_bytes()));
     }
 
     fn pruned(&mut self, result: Result<usize, String>) {
         self.step = Step::Idle;
+        self.monitor.set(Problem::Prune, result.clone().err());
         match result {
             Ok(0) => {}
             Ok(objects) => tracing::info!(objects, "deleted old backups"),
@@ -520,6 +563,9 @@ impl Backups {
     }
 
     fn update_status(&mut self, now: Duration) {
+        if !self.chains.is_failing() {
+            self.monitor.set(Problem::Log, None);
+        }
         let waiting_since = self.chains.waiting_since();
         let lag_max = self.settings.log_interval.unwrap_or_default() * 3 + TAKEOVER_GRACE;
         self.status.is_backing_up = !matches!(self.step, Step::Idle | Step::Surveying { .. });

@@ -45,6 +45,12 @@ ETCD_ROOT_PASSWORD_FILE: /authentication/password
 ETCD_BACKUP_URL: {{ $backups.url | default "file:///backups" | toJson }}
 ETCD_BACKUP_INTERVAL: {{ toJson $backups.interval }}
 ETCD_BACKUP_RETENTION: {{ toJson $backups.retention }}
+ETCD_BACKUP_KEEP_DAILY: {{ toJson $backups.keepDaily }}
+ETCD_BACKUP_KEEP_WEEKLY: {{ toJson $backups.keepWeekly }}
+ETCD_BACKUP_RECIPIENT: {{ join "," ($backups.recipients | default list) | toJson }}
+{{- if $backups.compress }}
+ETCD_BACKUP_COMPRESS: true
+{{- end }}
 ETCD_BACKUP_LOG: {{ dig "log" true $backups }}
 {{- if dig "log" true $backups }}
 ETCD_BACKUP_LOG_INTERVAL: {{ toJson $backups.logInterval }}
@@ -56,6 +62,9 @@ ETCD_RESTORE_URL: {{ $restore.url | default (clean (print $mount "/" ($restore.p
 ETCD_RESTORE_TO_TIME: {{ toJson $restore.toTime }}
 ETCD_RESTORE_TO_REVISION: {{ toJson $restore.toRevision }}
 ETCD_RESTORE_CHAIN: {{ toJson $restore.chain }}
+{{- if $restore.identitySecret }}
+ETCD_RESTORE_IDENTITY: /restore-identity/identity
+{{- end }}
 {{- end }}
 {{- range $prefix, $url := dict "ETCD_BACKUP" $backups.url "ETCD_RESTORE" $restore.url }}
 {{- if $url }}

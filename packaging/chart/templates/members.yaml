@@ -94,6 +94,9 @@ spec:
             {{- if $restoreVolume }}
             - { name: restore, mountPath: /restore, readOnly: true }
             {{- end }}
+            {{- if $restore.identitySecret }}
+            - { name: restore-identity, mountPath: /restore-identity, readOnly: true }
+            {{- end }}
             {{- if $s3.caSecret }}
             - { name: s3-ca, mountPath: /s3-ca, readOnly: true }
             {{- end }}
@@ -104,6 +107,9 @@ spec:
         {{- end }}
         {{- if $restoreVolume }}
         - { name: restore, persistentVolumeClaim: { claimName: {{ quote $restore.claim }}, readOnly: true } }
+        {{- end }}
+        {{- with $restore.identitySecret }}
+        - { name: restore-identity, secret: { secretName: {{ quote . }}, optional: true } }
         {{- end }}
         {{- with $s3.caSecret }}
         - { name: s3-ca, secret: { secretName: {{ quote . }} } }

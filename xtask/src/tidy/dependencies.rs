@@ -30,10 +30,13 @@ const DUPLICATES: &[(&str, &str)] = &[
     ("logos", "protox-parse and prost-reflect (code generation only) move apart"),
     ("logos-codegen", "as logos"),
     ("logos-derive", "as logos"),
+    ("nom", "x509-parser stays with 7, and age has 8"),
     ("pem", "jsonwebtoken is ahead of rcgen"),
     ("rand_core", "signature, under jsonwebtoken, stays with 0.6"),
     ("syn", "derive macros move to 3 one by one; build time only"),
     ("synstructure", "derive macros of asn1-rs stay with 0.13; build time only"),
+    ("thiserror", "i18n-embed, under age, stays with 1"),
+    ("thiserror-impl", "as thiserror"),
     ("untrusted", "aws-lc-rs and rustls-webpki move apart"),
     ("unicode-width", "miette (code generation only) stays with 0.1"),
 ];

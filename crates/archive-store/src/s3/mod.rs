@@ -1,24 +1,27 @@
 //! A store in an S3 bucket. `object_store` signs and retries the requests, and [`transport`] sends them.
 
 mod credentials;
+mod listing;
 mod transport;
+mod upload;
 
 use std::pin::Pin;
 use std::{fmt, io};
 
 use archive::Object;
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
-use object_store::{
-    GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
-};
+use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig};
 use url::Url;
 
 use crate::backend::{Level, Piece};
 use crate::{Environment, Error, OBJECTS_MAX, Options, PIECE_BYTES};
 use transport::Transport;
+pub(crate) use upload::Multipart;
+use upload::Uploader;
 
 /// Retries of a request. They cover a dropped connection or a busy server; the caller repeats the operation after an outage.
 const RETRIES_MAX: usize = 3;
@@ -31,6 +34,7 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 pub(crate) struct Bucket {
     client: AmazonS3,
+    uploader: Uploader,
     /// Empty, or ends with a slash.
     prefix: String,
 }
@@ -72,8 +76,12 @@ impl Bucket {
             .with_disable_bulk_delete(true)
             .with_http_connector(Transport::new(ca, options.timeout, env)?);
         let provider = credentials::provider(&builder, options.instance_credentials, env)?;
-        let client = builder.with_credentials(provider).build().map_err(invalid_settings)?;
-        Ok(Self { client, prefix: prefix.to_owned() })
+        let builder = builder.with_credentials(provider);
+        let client = builder.clone().build().map_err(invalid_settings)?;
+        let with_checksums =
+            builder.with_checksum_algorithm(Checksum::SHA256).build().map_err(invalid_settings)?;
+        let uploader = Uploader::new(client.clone(), with_checksums);
+        Ok(Self { client, uploader, prefix: prefix.to_owned() })
     }
 
     pub(crate) async fn list(&self, folder: &str) -> io::Result<Level> {
@@ -112,7 +120,10 @@ impl Bucket {
                 Ok(Piece { size_bytes, bytes: found.bytes().await.map_err(to_io)? })
             }
             Err(error)
-                if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::TimedOut) =>
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::TimedOut | io::ErrorKind::ResourceBusy
+                ) =>
             {
                 Err(error)
             }
@@ -125,11 +136,11 @@ impl Bucket {
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
-        self.client.put(&self.path(name)?, bytes.into()).await.map(drop).map_err(to_io)
+        self.uploader.put(&self.path(name)?, bytes).await
     }
 
     pub(crate) async fn create(&self, name: &str) -> io::Result<Multipart> {
-        self.client.put_multipart(&self.path(name)?).await.map(Multipart).map_err(to_io)
+        self.uploader.create(self.path(name)?).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> io::Result<()> {
@@ -148,23 +159,6 @@ impl Bucket {
 impl fmt::Debug for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Bucket").finish_non_exhaustive()
-    }
-}
-
-/// A multipart upload.
-pub(crate) struct Multipart(Box<dyn MultipartUpload>);
-
-impl Multipart {
-    pub(crate) async fn append(&mut self, piece: Bytes) -> io::Result<()> {
-        self.0.put_part(piece.into()).await.map_err(to_io)
-    }
-
-    pub(crate) async fn complete(&mut self) -> io::Result<()> {
-        self.0.complete().await.map(drop).map_err(to_io)
-    }
-
-    pub(crate) async fn abort(&mut self) -> io::Result<()> {
-        self.0.abort().await.map_err(to_io)
     }
 }
 
@@ -209,15 +203,29 @@ fn invalid_settings(error: object_store::Error) -> Error {
 /// Keeps only the root cause. The outer errors repeat the request, which the caller names more briefly.
 fn to_io(error: object_store::Error) -> io::Error {
     let mut root: &(dyn std::error::Error + 'static) = &error;
+    let mut is_network = false;
     while let Some(source) = root.source() {
+        let kind = source.downcast_ref::<HttpError>().map(HttpError::kind);
+        is_network |= matches!(
+            kind,
+            Some(HttpErrorKind::Connect | HttpErrorKind::Request | HttpErrorKind::Interrupted)
+        );
         root = source;
     }
+    // `object_store` shows the status only in this text.
+    let text = root.to_string().replace("Server returned non-2xx status code:", "status");
+    let has = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     let kind = match root.downcast_ref::<io::Error>() {
         Some(cause) if cause.kind() == io::ErrorKind::TimedOut => io::ErrorKind::TimedOut,
         _ if matches!(error, object_store::Error::NotFound { .. }) => io::ErrorKind::NotFound,
+        _ if has(&["status 507", "QuotaExceeded", "StorageFull"]) => io::ErrorKind::StorageFull,
+        _ if has(&["status 501", "certificate"]) => io::ErrorKind::Other,
+        _ if is_network || has(&["status 5", "status 429", "status 408", "RequestTimeout"]) => {
+            io::ErrorKind::ResourceBusy
+        }
+        _ if has(&["status 400"]) => io::ErrorKind::InvalidInput,
         _ => io::ErrorKind::Other,
     };
-    let text = root.to_string().replace("Server returned non-2xx status code:", "status");
     io::Error::new(kind, text.trim_end_matches([':', ' ']))
 }
 

@@ -20,7 +20,7 @@ use object_store::client::{
 };
 
 use super::BoxFuture;
-use crate::{Environment, Error, PIECE_BYTES};
+use crate::{Environment, Error, PIECE_BYTES, REQUESTS_MAX};
 
 /// Time to resolve a host and connect to it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,6 +34,7 @@ const HINTS: &[(&str, &str)] = &[
     ("AuthorizationHeaderMalformed", "check the region"),
     ("ExpiredToken", "renew the credentials"),
     ("InvalidAccessKeyId", "check the access key and the endpoint"),
+    ("InvalidObjectState", "restore the object from cold storage"),
     ("NoSuchBucket", "create the bucket"),
     ("RequestTimeTooSkewed", "check this machine's clock"),
     ("SignatureDoesNotMatch", "check the secret key"),
@@ -45,8 +46,8 @@ pub(super) struct Transport {
     tls: Result<tls::Connector, String>,
     proxies: Proxies,
     timeout: Duration,
-    /// The connection of the last request.
-    idle: Arc<Mutex<Option<Idle>>>,
+    /// The connections of the last requests.
+    idle: Arc<Mutex<Vec<Idle>>>,
 }
 
 struct Idle {
@@ -84,7 +85,7 @@ impl Transport {
             request.headers_mut().entry(http::header::CONTENT_LENGTH).or_insert(len.into());
         }
 
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let idle = idle.filter(|idle| {
             idle.origin == origin
                 && idle.since.elapsed() < IDLE_MAX
@@ -103,8 +104,10 @@ impl Transport {
         };
         let body = httpclient::read_body(body, 2 * PIECE_BYTES).await;
         let body = body.map_err(|error| failure(HttpErrorKind::Interrupted, error))?;
-        let idle = Idle { origin, since: Instant::now(), connection };
-        *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = Some(idle);
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain(|idle| idle.since.elapsed() < IDLE_MAX);
+        idle.truncate(REQUESTS_MAX - 1);
+        idle.push(Idle { origin, since: Instant::now(), connection });
         Ok(Response::from_parts(head, body))
     }
 
@@ -128,6 +131,7 @@ impl Transport {
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_post = request.method() == Method::POST;
+        let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type=2"));
         let path = request.uri().path();
         let is_word = path == "/latest/api/token" || path.ends_with("/iam/security-credentials/");
         let response = tokio::time::timeout(self.timeout, self.exchange(request)).await;
@@ -136,6 +140,9 @@ impl Transport {
         // Completing a multipart upload can fail with status 200.
         if !head.status.is_success() || (is_post && element(&body, "Code").is_some()) {
             body = summary(&body).into();
+        } else if is_listing {
+            let page = super::listing::checked_page(&body);
+            body = page.map_err(|reason| failure(HttpErrorKind::Decode, reason))?.into();
         } else if is_word && !is_metadata_word(&body) {
             return Err(failure(
                 HttpErrorKind::Decode,

@@ -1,6 +1,7 @@
 //! Stores that are slow, full, unreachable or hostile.
 
 use std::io::{self, Read as _};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use archive_store::{Options, Store};
@@ -32,9 +33,9 @@ async fn silent_or_stalled_server_times_out() {
         let store = open("s3://bucket", &short_timeout(), &mock.env()).unwrap();
         let (manifest, snapshot) = backup(1, 100);
         for error in [
-            failure(store.catalog().await),
+            failure(store.catalog(archive::Scope::All).await),
             failure(store.publish(&manifest, snapshot).await),
-            failure(store.download(&manifest, |_| Ok(())).await),
+            failure(store.verify(&manifest).await),
             failure(store.delete("x").await),
         ] {
             assert!(error.contains("timed out after 100ms"), "{error}");
@@ -49,7 +50,9 @@ async fn unreachable_server_is_named() {
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let address = socket.local_addr().unwrap().to_string();
     let env = static_env(&format!("http://{address}"));
-    let error = failure(open("s3://bucket", &Options::default(), &env).unwrap().list().await);
+    let listed = open("s3://bucket", &Options::default(), &env).unwrap().list().await;
+    assert!(listed.as_ref().unwrap_err().is_outage());
+    let error = failure(listed);
     assert!(error.contains(&address) && error.contains("connection refused"), "{error}");
 }
 
@@ -124,6 +127,16 @@ async fn endless_listing_huge_response_and_wrong_region_are_errors() {
     for (respond, expected) in [
         (endless, "more than 1000000 objects"),
         (|_| response(200, &"x".repeat(17 << 20)), "length limit exceeded"),
+        (|_| response(200, "<html></html>"), "not a listing"),
+        (
+            |_| {
+                response(
+                    200,
+                    "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
+                )
+            },
+            "ListObjectsV2",
+        ),
         (moved, "the bucket is in the region \"eu-west-1\""),
     ] {
         let error = failure(store(&Mock::start(respond).await).list().await);
@@ -164,4 +177,84 @@ async fn https_server_is_trusted_only_with_its_ca() {
     assert!(mock.heads().is_empty());
     trusting(Some(pair("server").certificate)).unwrap().list().await.unwrap();
     assert!(mock.heads()[0].contains("/eu-west-1/s3/aws4_request"));
+}
+
+fn listing(keys: &[&str]) -> String {
+    let rest = "<Size>1</Size><LastModified>2026-12-26T03:00:00Z</LastModified>";
+    let objects: String = keys
+        .iter()
+        .map(|key| format!("<Contents><Key>prefix/{key}</Key>{rest}</Contents>"))
+        .collect();
+    response(
+        200,
+        &format!(
+            "<ListBucketResult>{objects}<CommonPrefixes><Prefix>prefix//</Prefix></CommonPrefixes></ListBucketResult>"
+        ),
+    )
+}
+
+#[tokio::test]
+async fn keys_that_are_no_paths_are_skipped() {
+    let mock = Mock::start(|_| listing(&["..", "a&#x1;", "b\tc", "/d", "it&#39;s", "z"])).await;
+    let objects = store(&mock).list().await.unwrap();
+    assert!(objects.iter().map(|object| object.name.as_str()).eq(["it's", "z"]));
+}
+
+#[tokio::test]
+async fn unreadable_manifest_is_a_problem_of_its_chain() {
+    let mock = Mock::start(|head| match head {
+        _ if head.contains("list-type") => listing(&[
+            "20261226T030000Z-0000000000000001.json",
+            "20261226T030000Z-0000000000000002.json",
+        ]),
+        _ if head.contains("1.json") => response(500, ""),
+        _ => response(403, ""),
+    })
+    .await;
+    let problems = store(&mock).catalog(archive::Scope::All).await.unwrap().problems;
+    assert!(
+        problems.len() == 2
+            && problems
+                .iter()
+                .all(|problem| matches!(problem.damage, archive::Damage::Unreadable(_)))
+    );
+}
+
+#[tokio::test]
+async fn outage_is_outlasted_and_refusal_is_not_repeated() {
+    static REQUESTS: AtomicUsize = AtomicUsize::new(0);
+    let mock = Mock::start(|_| match REQUESTS.fetch_add(1, Ordering::Relaxed) {
+        0..6 => response(503, ""),
+        6 => listing(&[]),
+        _ => response(403, ""),
+    })
+    .await;
+    let store = store(&mock).with_retries(Duration::from_secs(60), |_| ());
+    store.list().await.unwrap();
+    assert!(!store.list().await.unwrap_err().is_outage() && mock.heads().len() == 8);
+}
+
+#[tokio::test]
+async fn locked_bucket_gets_checksums() {
+    let mock = Mock::start(|head| match head.split_once(' ').unwrap().0 {
+        "POST" => response(200, STARTED),
+        "PUT" if !head.contains("x-amz-checksum-sha256:") => {
+            response(400, "<Error><Code>InvalidRequest</Code></Error>")
+        }
+        _ => response(200, ""),
+    })
+    .await;
+    let single = store(&mock);
+    for name in ["a", "b"] {
+        single.put(name, "x".into()).await.unwrap();
+    }
+    assert_eq!(mock.heads().len(), 3);
+    // The mock keeps no objects, so the backup fails after its upload.
+    let (manifest, snapshot) = backup(1, 100);
+    assert!(!failure(store(&mock).publish(&manifest, snapshot).await).contains("InvalidRequest"));
+    assert!(
+        mock.heads()
+            .iter()
+            .any(|head| head.contains("partNumber=1") && head.contains("x-amz-checksum-sha256:"))
+    );
 }

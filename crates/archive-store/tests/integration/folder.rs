@@ -64,7 +64,12 @@ fn urls_are_parsed_and_invalid_ones_are_not_quoted() {
 async fn real_etcdutl_restores_a_published_backup() {
     let Some(real) = testkit::programs::real_or_skip() else { return };
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../archive/testdata/format-1");
-    let plan = open_folder(&golden).catalog().await.unwrap().plan(Target::Latest, None).unwrap();
+    let plan = open_folder(&golden)
+        .catalog(archive::Scope::All)
+        .await
+        .unwrap()
+        .plan(Target::Latest, None)
+        .unwrap();
     let name = format!("{}.db", plan.manifest.chain);
     let dir = tempfile::tempdir().unwrap();
     let snapshot = fs::File::open(golden.join(&name)).unwrap();

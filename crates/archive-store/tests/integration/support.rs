@@ -2,10 +2,9 @@
 
 use std::io::Cursor;
 use std::path::Path;
-use std::time::Duration;
 
 use archive::{ChainId, Manifest, Name, Point, Retention, SegmentBuilder, Target, Time};
-use archive_store::{BlockingStore, Error, Location, Options, Store};
+use archive_store::{BlockingStore, Error, Identities, Location, Options, Store};
 use bytes::Bytes;
 use raft::{Entry, LogIndex};
 use sha2::{Digest as _, Sha256};
@@ -15,7 +14,7 @@ pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
     let mut snapshot = b"0123456".repeat(len / 7);
     let sha256: [u8; 32] = Sha256::digest(&snapshot).into();
     snapshot.extend(sha256);
-    let time = Time(1_798_254_000_000 + number * 3_600_000);
+    let time = Time(1_698_254_000_000 + number * 3_600_000);
     let manifest = Manifest {
         chain: ChainId::new(time, number),
         cluster_id: 1,
@@ -25,6 +24,8 @@ pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
         term: 2,
         point: Point { index: number * 10, revision: number.cast_signed() * 10, time },
         empty_at: None,
+        origin: None,
+        stored: None,
         history_ids: archive::HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256,
@@ -53,20 +54,20 @@ pub(crate) fn failure<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
 /// Publishes a chain with one segment, and returns its manifest.
 pub(crate) async fn publish_chain(store: &Store, number: u64, len: usize) -> Manifest {
     let (manifest, snapshot) = backup(number, len);
-    store.publish(&manifest, snapshot).await.unwrap();
+    let manifest = store.publish(&manifest, snapshot).await.unwrap();
     let Point { index, revision, time } = manifest.point;
     let mut builder = SegmentBuilder::new(manifest.chain, manifest.point);
     builder.push(&Entry { index: LogIndex(index + 1), ..Entry::normal("put".into()) }).unwrap();
     let (name, bytes) = builder.finish(time, revision + 1).unwrap();
     for _attempt in 0..2 {
-        store.put_segment(&name, bytes.clone()).await.unwrap();
+        store.put_log(&Name::Segment(name), bytes.clone()).await.unwrap();
     }
     manifest
 }
 
 /// Fills an empty store, prunes it, and damages it.
 pub(crate) async fn check_life_cycle(store: &Store) {
-    assert!(store.catalog().await.unwrap().chains.is_empty());
+    assert!(store.catalog(archive::Scope::All).await.unwrap().chains.is_empty());
     let foreign = ["notes.txt", "other/20261226T040000Z-0000000000000001.db"];
     for name in foreign {
         store.put(name, "foreign".into()).await.unwrap();
@@ -74,28 +75,25 @@ pub(crate) async fn check_life_cycle(store: &Store) {
     publish_chain(store, 1, 100).await;
     // This snapshot has two pieces.
     let manifest = publish_chain(store, 2, 9 << 20).await;
-    assert_eq!(store.backups().await.unwrap().chains.len(), 2);
+    assert_eq!(store.catalog(archive::Scope::Backups).await.unwrap().chains.len(), 2);
 
-    let retention = Retention { keep: 1, min_age: Duration::ZERO };
-    let pruned = store.prune(&retention, manifest.chain, manifest.point.time).await.unwrap();
-    assert_eq!((pruned.objects, pruned.catalog.problems.len()), (3, 0));
+    let retention = Retention { keep: 1, ..Retention::default() };
+    assert_eq!(store.prune(&retention, manifest.chain, false).await.unwrap(), 3);
     assert_eq!(store.list().await.unwrap().len(), 3 + 1);
     for name in foreign {
         assert_eq!(store.get(name, 7).await.unwrap(), "foreign");
         assert!(failure(store.get(name, 6).await).contains("limit of 6 bytes"));
     }
 
-    let plan = store.catalog().await.unwrap().plan(Target::Latest, None).unwrap();
-    let (mut copy, mut largest) = (Vec::new(), 0);
-    let sink = |piece: &[u8]| {
-        largest = largest.max(piece.len());
-        copy.extend_from_slice(piece);
-        Ok(())
-    };
-    store.download(&plan.manifest, sink).await.unwrap();
-    assert!(copy == backup(2, 9 << 20).1.into_inner() && largest <= 8 << 20);
+    let plan =
+        store.catalog(archive::Scope::All).await.unwrap().plan(Target::Latest, None).unwrap();
     let segment = plan.segments[0];
-    assert_eq!(store.segment(&segment).await.unwrap().entries[0].data, "put");
+    let read_segment = move |store: &BlockingStore| store.segment(&manifest, &segment);
+    assert!(
+        blocking(store, move |store| download(store, &plan.manifest)).await.unwrap()
+            == backup(2, 9 << 20).1.into_inner()
+    );
+    assert_eq!(blocking(store, read_segment.clone()).await.unwrap().entries[0].data, "put");
 
     // A snapshot that reads back wrong gets no manifest, and is removed.
     let (bad, mut snapshot) = backup(3, 100);
@@ -104,22 +102,44 @@ pub(crate) async fn check_life_cycle(store: &Store) {
     assert_eq!(store.list().await.unwrap().len(), 3 + 1);
 
     store.put(&Name::Manifest(bad.chain).to_string(), Bytes::new()).await.unwrap();
-    assert_eq!(store.catalog().await.unwrap().problems.len(), 1);
-    store.put_segment(&segment, Bytes::new()).await.unwrap();
-    assert!(failure(store.segment(&segment).await).contains("not a log segment"));
+    assert_eq!(store.catalog(archive::Scope::All).await.unwrap().problems.len(), 1);
+    store.put_log(&Name::Segment(segment), Bytes::new()).await.unwrap();
+    assert!(failure(blocking(store, read_segment.clone()).await).contains("not a log segment"));
     for _attempt in 0..2 {
         store.delete(&segment.to_string()).await.unwrap();
     }
-    assert!(store.segment(&segment).await.unwrap_err().is_not_found());
+    assert!(blocking(store, read_segment.clone()).await.unwrap_err().is_not_found());
     assert!(failure(store.delete("../outside").await).contains("not a valid object name"));
 }
 
 /// Reads a store with one chain the way `etcdutl` does, and checks that writing is refused.
 pub(crate) fn check_read_only(store: Store) -> String {
-    let store = BlockingStore::new(store).unwrap();
-    let plan = store.catalog().unwrap().plan(Target::Latest, None).unwrap();
-    store.download(&plan.manifest, |_| Ok(())).unwrap();
-    assert_eq!(store.segment(&plan.segments[0]).unwrap().entries.len(), 1);
+    let store = BlockingStore::new(store, Identities::default()).unwrap();
+    let plan = store
+        .run(|store| store.catalog(archive::Scope::All))
+        .unwrap()
+        .plan(Target::Latest, None)
+        .unwrap();
+    download(&store, &plan.manifest).unwrap();
+    assert_eq!(store.segment(&plan.manifest, &plan.segments[0]).unwrap().entries.len(), 1);
     let (manifest, snapshot) = backup(9, 100);
-    failure(store.publish(&manifest, snapshot))
+    failure(store.run(|store| store.publish(&manifest, snapshot)))
+}
+
+pub(crate) fn download(store: &BlockingStore, manifest: &Manifest) -> Result<Vec<u8>, Error> {
+    let mut copy = Vec::new();
+    store.download(manifest, |piece| std::io::Write::write_all(&mut copy, piece))?;
+    Ok(copy)
+}
+
+async fn blocking<T: Send + 'static>(
+    store: &Store,
+    work: impl FnOnce(&BlockingStore) -> T + Send + 'static,
+) -> T {
+    let store = store.clone();
+    tokio::task::spawn_blocking(move || {
+        work(&BlockingStore::new(store, Identities::default()).unwrap())
+    })
+    .await
+    .unwrap()
 }

@@ -21,6 +21,8 @@ fn golden_archive_of_format_1_is_read_and_written_unchanged() {
         term: 2,
         point: point(5, 2, 0),
         empty_at: None,
+        origin: None,
+        stored: None,
         history_ids: HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256: *snapshot.last_chunk().unwrap(),
@@ -40,7 +42,7 @@ fn golden_archive_of_format_1_is_read_and_written_unchanged() {
     assert_eq!(name.to_string(), format!("{chain}.log/{file}"));
 
     let mut archive = Archive::default();
-    archive.put(Name::Snapshot(chain), snapshot.clone());
+    archive.put(Name::Snapshot(chain, Encoding::Plain), snapshot.clone());
     for (name, bytes) in
         [(format!("{chain}.json"), manifest.encode().into()), (name.to_string(), segment)]
     {
@@ -97,7 +99,12 @@ fn every_flipped_bit_and_truncation_of_a_segment_or_snapshot_is_detected() {
 #[test]
 fn flipped_bit_in_a_manifest_never_changes_a_number() {
     let (manifest, _) = backup(1, point(5, 2, 0));
+    let origin = Some(MemberState::restored_from(&manifest, 7).origin);
+    let stored =
+        Some(Stored { size_bytes: 9, sha256: "ab".into(), recipients: vec!["age1".into()] });
+    let manifest = Manifest { origin, stored, ..manifest };
     let json = manifest.encode();
+    assert_eq!(Manifest::decode(&json).as_ref(), Ok(&manifest));
     for found in (0..json.len() * 8).filter_map(|bit| Manifest::decode(&flipped(&json, bit)).ok()) {
         let (member_name, version) = (manifest.member_name.clone(), manifest.version.clone());
         assert_eq!(Manifest { member_name, version, ..found }, manifest);
@@ -130,7 +137,7 @@ fn damaged_or_surplus_history_ids_are_ignored() {
 
 #[test]
 fn newer_formats_and_oversized_manifests_are_refused_and_new_fields_are_ignored() {
-    assert_eq!(Manifest::decode(br#"{"format": 2}"#), Err(FormatError::Version(2)));
+    assert_eq!(Manifest::decode(br#"{"format": 3}"#), Err(FormatError::Version(3)));
     let large = vec![b' '; MANIFEST_BYTES_MAX + 1];
     assert_eq!(Manifest::decode(&large), Err(FormatError::TooLarge(MANIFEST_BYTES_MAX)));
     let (manifest, _) = backup(1, point(5, 2, 0));
@@ -188,7 +195,7 @@ proptest! {
         let chain = ChainId::new(Time(time >> (random % 40)), random);
         let end = Point { index: first_index + 1, revision, time: Time(time) };
         let segment = Name::Segment(SegmentName { chain, first_index, end });
-        for name in [Name::Snapshot(chain), Name::Manifest(chain), segment] {
+        for name in [Name::Snapshot(chain, Encoding::Plain), Name::Manifest(chain), segment] {
             prop_assert_eq!(Name::parse(&name.to_string()), Some(name));
         }
     }

@@ -3,6 +3,8 @@
 mod format;
 mod plan;
 mod retention;
+mod scope;
+mod timeline;
 
 use std::collections::BTreeMap;
 
@@ -41,6 +43,8 @@ fn backup(cluster_id: u64, point: Point) -> (Manifest, Vec<u8>) {
         term: 2,
         point,
         empty_at: None,
+        origin: None,
+        stored: None,
         history_ids: HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256,
@@ -56,7 +60,7 @@ impl Archive {
     fn chain(&mut self, cluster_id: u64, start: Point, segments: u64) -> ChainId {
         let (manifest, snapshot) = backup(cluster_id, start);
         let id = manifest.chain;
-        self.put(Name::Snapshot(id), snapshot);
+        self.put(Name::Snapshot(id, Encoding::Plain), snapshot);
         self.put(Name::Manifest(id), manifest.encode());
         let (mut builder, mut now) = (SegmentBuilder::new(id, start), start);
         for _ in 0..segments {
@@ -84,15 +88,49 @@ impl Archive {
         Segment::decode(name, self.0[&name.to_string()].clone()).unwrap()
     }
 
+    /// Gives a chain the identity that this release records.
+    fn record(&mut self, id: ChainId, history: u64, origin: &Origin) -> Manifest {
+        let old = Manifest::decode(&self.0[&Name::Manifest(id).to_string()]).unwrap();
+        let manifest =
+            Manifest { history_ids: HistoryIds::new(history), origin: Some(origin.clone()), ..old };
+        self.put(Name::Manifest(id), manifest.encode());
+        manifest
+    }
+
     fn catalog(&self) -> Catalog {
-        let (mut objects, mut manifests) = (Vec::new(), BTreeMap::new());
+        self.list(Scope::All, at(99 * HOUR)).0
+    }
+
+    /// Returns the catalogue, and the number of logs that were listed.
+    fn list(&self, scope: Scope, now: Time) -> (Catalog, usize) {
+        let (mut folders, mut manifests) =
+            (BTreeMap::<String, Vec<Object>>::new(), BTreeMap::new());
         for (name, bytes) in &self.0 {
-            objects.push(Object { name: name.clone(), size_bytes: bytes.len() as u64 });
+            let folder = name.split_once('/').unwrap_or_default().0.to_owned();
+            folders
+                .entry(folder)
+                .or_default()
+                .push(Object { name: name.clone(), size_bytes: bytes.len() as u64 });
             if let Some(Name::Manifest(chain)) = Name::parse(name) {
-                manifests.insert(chain, Manifest::decode(bytes));
+                manifests.insert(chain, Manifest::decode(bytes).map_err(Damage::Manifest));
             }
         }
-        Catalog::new(&objects, &manifests)
+        let top = folders.remove("").unwrap_or_default();
+        let names = Vec::from_iter(folders.keys().cloned());
+        let mut catalog = Catalog::new(&top, &names, manifests, now);
+        while !catalog.missing_logs(scope).is_empty() {
+            for id in catalog.missing_logs(scope) {
+                catalog.add_log(id, Ok(folders.remove(&format!("{id}.log")).unwrap()));
+            }
+            catalog.update();
+        }
+        (catalog, names.len() - folders.len())
+    }
+
+    fn prunable(&self, retention: &Retention, verified: ChainId, now: Time) -> Vec<String> {
+        let deletions =
+            self.list(Scope::Prune(*retention, verified), now).0.prune(retention, verified);
+        deletions.into_iter().flat_map(|deletion| deletion.names).collect()
     }
 
     fn ids(&self) -> Vec<ChainId> {

@@ -38,23 +38,55 @@ fn targets_use_only_the_segments_that_they_need() {
     assert_eq!(replay(&archive, Target::Revision(21)), Ok((first, 30)));
     assert_eq!(replay(&archive, Target::Index(23)), Ok((first, 23)));
     assert_eq!(replay(&archive, Target::Time(Time(at(25).0 + 999))), Ok((first, 25)));
-    assert_eq!(replay(&archive, Target::Time(at(9999))), Ok((second, 80)));
+    assert_eq!(replay(&archive, Target::Time(at(80))), Ok((second, 80)));
     assert_eq!(replay(&Archive::default(), Target::Latest), Err(PlanError::Empty));
 }
 
 #[test]
-fn gap_is_listed_refuses_a_revision_and_is_reported_for_a_time() {
-    let (archive, [first, _]) = with_gap();
+fn gap_is_listed_and_refused_with_its_ends_as_choices() {
+    let (archive, [first, second]) = with_gap();
     let gap = Gap { timeline: 1, after: point(40, 40, 40), before: point(60, 60, 60) };
     assert_eq!(archive.catalog().gaps(), [gap]);
     assert_eq!(
         replay(&archive, Target::Revision(50)).unwrap_err().to_string(),
-        "the archive does not contain revision 50; the last restorable point before it is revision 40 \
-         (2026-12-26T03:00:40Z); the first restorable point after it is revision 60 (2026-12-26T03:01:00Z)"
+        format!(
+            "the archive does not contain revision 50\n  \
+             in timeline 1, the last restorable point before it is revision 40 (2026-12-26T03:00:40Z): --chain {first} --to-index 40\n  \
+             in timeline 1, the first restorable point after it is revision 60 (2026-12-26T03:01:00Z): --chain {second} --to-index 60"
+        )
     );
-    assert_eq!(replay(&archive, Target::Time(at(50))), Ok((first, 40)));
-    assert_eq!(archive.catalog().plan(Target::Time(at(50)), None).unwrap().gap, Some(gap));
-    assert!(matches!(replay(&archive, Target::Time(at(9))), Err(PlanError::NotCovered { .. })));
+    for seconds in [9, 41, 50, 81] {
+        assert!(matches!(
+            replay(&archive, Target::Time(at(seconds))),
+            Err(PlanError::NotCovered { .. })
+        ));
+    }
+}
+
+#[test]
+fn idle_mark_or_equal_backup_covers_a_time_and_untimed_span_does_not() {
+    let (mut archive, [first, second]) = with_gap();
+    archive.put(Name::Untimed(first, at(20), at(30)), "");
+    archive.put(Name::Idle(first, point(40, 40, 50)), "");
+    archive.chain(1, point(82, 80, 100), 0);
+    let reached = [20, 21, 30, 31, 50, 51, 99, 101]
+        .map(|seconds| replay(&archive, Target::Time(at(seconds))).ok());
+    assert_eq!(
+        reached,
+        [
+            Some((first, 20)),
+            None,
+            None,
+            Some((first, 31)),
+            Some((first, 40)),
+            None,
+            Some((second, 80)),
+            None
+        ]
+    );
+    // The mark also shows that the last segment is lost.
+    archive.remove(archive.catalog().chains[0].segments[2]);
+    assert_eq!(last_restorable(&archive, Target::Time(at(45))), Some(30));
 }
 
 #[test]
@@ -79,7 +111,7 @@ fn missing_or_damaged_segment_names_the_last_restorable_point() {
 #[test]
 fn damaged_newest_backup_is_not_skipped_silently() {
     let (good, [first, second]) = with_gap();
-    for name in [Name::Manifest(second), Name::Snapshot(second)] {
+    for name in [Name::Manifest(second), Name::Snapshot(second, Encoding::Plain)] {
         let (mut missing, mut damaged) = (good.clone(), good.clone());
         missing.remove(name);
         damaged.put(name, "{");
@@ -95,7 +127,7 @@ fn damaged_newest_backup_is_not_skipped_silently() {
 #[test]
 fn unverified_upload_does_not_block_a_restore() {
     let (mut archive, [_, second]) = with_gap();
-    archive.put(Name::Snapshot(ChainId::new(at(100), 1)), "half");
+    archive.put(Name::Snapshot(ChainId::new(at(100), 1), Encoding::Plain), "half");
     assert_eq!(replay(&archive, Target::Latest), Ok((second, 80)));
 }
 
@@ -108,13 +140,18 @@ fn diverged_timelines_need_a_choice() {
         let other = archive.chain(cluster_id, point(index, revision, 200), 8);
         let catalog = archive.catalog();
         assert_eq!(catalog.timeline_count(), 2);
-        for target in [Target::Latest, Target::Revision(75), Target::Time(at(210))] {
+        for target in [Target::Latest, Target::Revision(75)] {
             let result = catalog.plan(target, None);
             let Err(PlanError::Ambiguous { choices, .. }) = result else { panic!("{result:?}") };
             assert!(choices.iter().map(|choice| choice.chain).eq([second, other]));
             assert_eq!(catalog.plan(target, Some(other)).unwrap().manifest.chain, other);
         }
-        assert_eq!(replay(&archive, Target::Time(at(70))), Ok((second, 70)));
+        for seconds in [70, 210] {
+            assert!(matches!(
+                replay(&archive, Target::Time(at(seconds))),
+                Err(PlanError::Ambiguous { .. })
+            ));
+        }
     }
 }
 
@@ -126,35 +163,31 @@ fn revision_in_a_gap_or_hole_is_not_taken_from_another_timeline_without_a_choice
     let catalog = archive.catalog();
     for target in [50, 65, 80].map(Target::Revision) {
         let result = catalog.plan(target, None);
-        let Err(PlanError::OnlyInOtherTimeline { timeline: 1, choices, .. }) = result else {
+        let Err(PlanError::Ambiguous { cause: Ambiguity::Gap(1), choices, .. }) = result else {
             panic!("{result:?}")
         };
         assert!(choices.iter().map(|choice| choice.chain).eq([other]));
         assert_eq!(catalog.plan(target, Some(other)).unwrap().manifest.chain, other);
     }
-    assert_eq!(replay(&archive, Target::Revision(85)), Ok((other, 85)));
+    assert!(matches!(replay(&archive, Target::Revision(85)), Err(PlanError::Ambiguous { .. })));
 }
 
 #[test]
-fn cluster_restored_with_a_revision_bump_is_the_latest() {
+fn cluster_that_an_earlier_release_restored_with_a_revision_bump_is_the_latest() {
     for cluster_id in [1, 2] {
         let (mut archive, _) = with_gap();
-        let restored = archive.chain(cluster_id, point(4, 1_000_000, 200), 1);
+        let restored = archive.chain(cluster_id, point(4, 1_000_000_080, 200), 1);
         assert_eq!(archive.catalog().timeline_count(), 2);
         assert_eq!(replay(&archive, Target::Latest), Ok((restored, 14)));
     }
 }
 
 #[test]
-fn chains_are_found_by_a_unique_part_and_backups_by_cluster_and_position() {
-    let (archive, [first, second]) = with_gap();
+fn chains_are_found_by_a_unique_part() {
+    let (archive, [first, _]) = with_gap();
     let catalog = archive.catalog();
     assert_eq!(catalog.find("T030010Z"), Ok(first));
     assert!(catalog.find("2026").is_err() && catalog.find("x").is_err());
-    let last = |cluster_id, now| catalog.last_backup(cluster_id, now).map(|found| found.chain);
-    assert_eq!(last(1, point(90, 90, 90)), Some(second));
-    assert_eq!(last(1, point(4, 1, 90)), None);
-    assert_eq!(last(2, point(90, 90, 90)), None);
 }
 
 proptest! {
@@ -180,7 +213,7 @@ proptest! {
         prop_assert_eq!(reached(Target::Revision(target.cast_signed())).is_some(), is_covered);
         let best = (0..=target).rfind(|index| spans.iter().any(|span| span.contains(index)));
         let by_time = reached(Target::Time(at(target)));
-        prop_assert!(by_time == best || (by_time.is_none() && !is_covered));
+        prop_assert_eq!(by_time, is_covered.then_some(target));
         let in_gap = |gap: &Gap| gap.after.index < target && target < gap.before.index;
         let is_inside = best.is_some() && spans.iter().any(|span| *span.end() >= target);
         prop_assert_eq!(archive.catalog().gaps().iter().any(in_gap), is_inside && !is_covered);

@@ -5,13 +5,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-const KEEP_TWO: Retention = Retention { keep: 2, min_age: Duration::ZERO };
+const KEEP_TWO: Retention = Retention { keep: 2, min_age: Duration::ZERO, daily: 0, weekly: 0 };
 
 /// Takes a backup with a log and prunes, as the server does. No step of the deletion may look like damage.
 fn back_up(archive: &mut Archive, retention: Retention, cluster_id: u64, start: Point) -> ChainId {
     let id = archive.chain(cluster_id, start, 2);
     let problems = archive.catalog().problems.len();
-    for name in archive.catalog().prune(&retention, id, start.time) {
+    for name in archive.prunable(&retention, id, start.time) {
         archive.remove(name);
         assert!(archive.catalog().problems.len() <= problems);
     }
@@ -33,8 +33,25 @@ fn old_chains_are_deleted_whole() {
 }
 
 #[test]
+fn daily_and_weekly_backups_are_kept_without_their_logs() {
+    let retention = Retention { daily: 3, weekly: 3, ..KEEP_TWO };
+    let mut archive = Archive::default();
+    for half_day in 1..=41 {
+        back_up(&mut archive, retention, 1, hourly(12 * half_day));
+    }
+    let describe =
+        |chain: &Chain| format!("{} {}", &chain.id().to_string()[4..11], chain.segments.len());
+    let kept: Vec<_> = archive.catalog().chains.iter().map(describe).collect();
+    // The first two are Sundays.
+    assert_eq!(
+        kept,
+        ["0103T15 0", "0110T15 0", "0113T15 0", "0114T15 0", "0115T03 2", "0115T15 2"]
+    );
+}
+
+#[test]
 fn young_chains_are_kept_beyond_the_count() {
-    let retention = Retention { keep: 1, min_age: Duration::from_secs(3 * HOUR) };
+    let retention = Retention { keep: 1, min_age: Duration::from_secs(3 * HOUR), ..KEEP_TWO };
     let mut archive = Archive::default();
     let ids: Vec<_> =
         (1..=6).map(|hour| back_up(&mut archive, retention, 1, hourly(hour))).collect();
@@ -63,7 +80,7 @@ fn back_up_with(archive: &mut Archive, history_ids: &HistoryIds, hour: u64) -> C
     let id = archive.chain(1, hourly(hour), 0);
     let manifest = Manifest { history_ids: history_ids.clone(), ..backup(1, hourly(hour)).0 };
     archive.put(Name::Manifest(id), manifest.encode());
-    for name in archive.catalog().prune(&KEEP_TWO, id, manifest.point.time) {
+    for name in archive.prunable(&KEEP_TWO, id, manifest.point.time) {
         archive.remove(name);
     }
     id
@@ -98,7 +115,7 @@ fn retention_continues_when_replaced_members_have_displaced_all_ids() {
 fn nothing_is_deleted_without_a_verified_backup_or_beyond_it() {
     let mut archive = Archive::default();
     let ids = [1, 2, 3, 4].map(|hour| archive.chain(1, hourly(hour), 0));
-    let prune = |verified| archive.catalog().prune(&KEEP_TWO, verified, at(99 * HOUR));
+    let prune = |verified| archive.prunable(&KEEP_TWO, verified, at(99 * HOUR));
     assert!(prune(ChainId::new(at(0), 0)).is_empty());
     assert!(prune(ids[0]).is_empty());
     assert_eq!(prune(ids[3]).len(), 4);
@@ -109,10 +126,10 @@ fn damaged_backups_do_not_count_and_are_not_deleted() {
     let mut archive = Archive::default();
     let ids = [1, 2, 3, 4].map(|hour| archive.chain(1, hourly(hour), 1));
     archive.put(Name::Manifest(ids[1]), r#"{"format": 2}"#);
-    archive.put(Name::Snapshot(ids[2]), "truncated");
+    archive.put(Name::Snapshot(ids[2], Encoding::Plain), "truncated");
     archive.remove(Name::Manifest(ids[3]));
     let new = archive.chain(1, hourly(99), 0);
-    assert!(archive.catalog().prune(&KEEP_TWO, new, at(99 * HOUR)).is_empty());
+    assert!(archive.prunable(&KEEP_TWO, new, at(99 * HOUR)).is_empty());
 }
 
 #[test]
@@ -141,7 +158,7 @@ proptest! {
         keep in 0..4_usize,
     ) {
         let mut archive = Archive::default();
-        let retention = Retention { keep, min_age: Duration::ZERO };
+        let retention = Retention { keep, ..KEEP_TWO };
         for (hour, (cluster_id, size)) in (1..).zip(backups) {
             let (before, start) = (archive.catalog(), Point { time: at(hour * HOUR), ..hourly(size) });
             let new = back_up(&mut archive, retention, cluster_id, start);

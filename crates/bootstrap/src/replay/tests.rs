@@ -47,6 +47,8 @@ impl Live {
             term: 2,
             point,
             empty_at: None,
+            origin: None,
+            stored: None,
             history_ids: archive::HistoryIds::default(),
             size_bytes: 0,
             sha256: [0; 32],
@@ -78,7 +80,7 @@ impl Live {
         let file = dir.open(backend::DB_FILE, OpenMode::Create).unwrap();
         file.write_at(&[&self.backup[..], &[7; 32]].concat(), 0).unwrap();
         let segments = self.segments.iter().map(|segment| segment.name).collect();
-        let plan = Plan { manifest: self.manifest.clone(), segments, target, gap: None };
+        let plan = Plan { manifest: self.manifest.clone(), segments, target };
         let mut replay = Replay::open(&dir, &plan)?;
         for segment in &self.segments {
             replay.apply(segment)?;
@@ -152,7 +154,7 @@ fn grant(id: i64, ttl: i64) -> Op {
 }
 
 fn no_space(action: pb::alarm_request::AlarmAction) -> Op {
-    let alarm = pb::AlarmType::Nospace.into();
+    let alarm = AlarmType::Nospace.into();
     Op::Alarm(pb::AlarmRequest { action: action.into(), member_id: 1, alarm })
 }
 
@@ -249,7 +251,7 @@ fn replay_commits_before_rows_fill_the_memory() {
     let dir = SimDisk::new().dir();
     dir.open(backend::DB_FILE, OpenMode::Create).unwrap().write_at(&live.backup, 0).unwrap();
     let (manifest, target) = (live.manifest, Target::Latest);
-    let plan = Plan { manifest, segments: Vec::new(), target, gap: None };
+    let plan = Plan { manifest, segments: Vec::new(), target };
     let mut replay = Replay::open(&dir, &plan).unwrap();
     let value = vec![0; 1 << 20].into();
     let data =

@@ -1,5 +1,6 @@
 //! The checks. Each finding has its evidence and the command that fixes it.
 
+mod backups;
 mod consensus;
 mod damage;
 mod setup;
@@ -102,6 +103,7 @@ pub enum Check {
     NoCompaction,
     Fragmentation,
     Certificate,
+    BackupProblem,
     StaleBackup,
     VersionMix,
     DifferentSettings,
@@ -126,6 +128,7 @@ impl Check {
             Self::NoCompaction => "no-compaction",
             Self::Fragmentation => "fragmentation",
             Self::Certificate => "certificate",
+            Self::BackupProblem => "backup-problem",
             Self::StaleBackup => "stale-backup",
             Self::VersionMix => "version-mix",
             Self::DifferentSettings => "different-settings",
@@ -221,6 +224,7 @@ pub fn diagnose(cluster: &Cluster) -> Diagnosis {
     consensus::check(cluster, &mut diagnosis);
     damage::check(cluster, &mut diagnosis);
     storage::check(cluster, &mut diagnosis);
+    backups::check(cluster, &mut diagnosis);
     setup::check(cluster, &mut diagnosis);
     diagnosis.findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.check));
     diagnosis

@@ -1,4 +1,4 @@
-//! Checks of disks, space, alarms and backups.
+//! Checks of disks, space and alarms.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,6 @@ const FREE_BYTES_MIN: u64 = 100 << 20;
 /// Fewer old revisions than this are not worth a compaction.
 const OLD_REVISIONS_MIN: i64 = 10_000;
 const COMPACTION_AGE_MAX_SECONDS: f64 = 86_400.0;
-/// Added to two intervals for the age of a backup. Also the limit on the lag of the archived log.
-const BACKUP_MARGIN_SECONDS: f64 = 600.0;
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     for (member, facts) in cluster.known() {
@@ -25,7 +23,6 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     }
     alarms(cluster, out);
     compaction(cluster, out);
-    backups(cluster, out);
 }
 
 fn disk(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosis) {
@@ -179,36 +176,4 @@ fn compaction(cluster: &Cluster, out: &mut Diagnosis) {
             ),
         );
     }
-}
-
-fn backups(cluster: &Cluster, out: &mut Diagnosis) {
-    let all = || cluster.known().filter_map(|(_, facts)| facts.backups);
-    let Some(interval) = all().map(|backups| backups.interval_seconds).reduce(f64::min) else {
-        return out.skipped(None, "backups: no member reports any (--backup-url)");
-    };
-    let failures = all().map(|backups| backups.failures).fold(0, u64::saturating_add);
-    let lag = all().filter_map(|backups| backups.log_lag_seconds).reduce(f64::min);
-    let evidence = match all().filter_map(|backups| backups.age_seconds).reduce(f64::min) {
-        None if failures > 0 => "there is no backup".to_owned(),
-        // Without failures, a backup may just take long.
-        Some(age)
-            if age > 2.0 * interval + if failures > 0 { 0.0 } else { BACKUP_MARGIN_SECONDS } =>
-        {
-            format!("the newest is {} old, and one is due every {}", span(age), span(interval))
-        }
-        None | Some(_) => match lag.filter(|lag| *lag > BACKUP_MARGIN_SECONDS) {
-            Some(lag) => format!("the archived log is {} behind", span(lag)),
-            None => return,
-        },
-    };
-    out.found(
-        (Check::StaleBackup, Warning),
-        None,
-        "the backups are out of date".to_owned(),
-        format!("{evidence}; {failures} attempts have failed"),
-        (
-            "Fix the backup error in the members' logs. To take a backup now",
-            "etcdctl snapshot save backup.db".to_owned(),
-        ),
-    );
 }

@@ -74,7 +74,7 @@ fn backup_is_stale_after_two_intervals_or_with_a_late_log() {
             log_lag_seconds,
             ..Backups::default()
         };
-        findings(|facts| facts.backups = Some(backups))
+        findings(|facts| facts.backups = Some(backups.clone()))
     };
     assert_eq!([with(None, None), with(Some(7300.0), Some(9.0))], [NONE; 2]);
     assert_eq!([with(Some(8000.0), None), with(Some(1.0), Some(700.0))], [["stale-backup -"]; 2]);

@@ -10,8 +10,9 @@ use super::{Member, variable_of};
 
 /// The beginning of the variables' names.
 const PREFIX: &str = "ETCD_RESTORE_";
-/// Flags of `etcdutl snapshot restore` that choose the point in time.
-const POINT_FLAGS: [&str; 3] = ["to-revision", "to-time", "chain"];
+/// Flags of `etcdutl snapshot restore` that choose the point in time, and the key for it.
+const POINT_FLAGS: [&str; 6] =
+    ["to-revision", "to-time", "to-index", "allow-earlier", "chain", "identity"];
 /// Its flags for S3. Their defaults are the member's `--backup-` flags.
 const S3_FLAGS: [&str; 3] = ["s3-endpoint", "s3-endpoint-ca", "s3-region"];
 /// For a snapshot file. A restore from a URL does this by default, so that clients notice it.

@@ -379,6 +379,7 @@ pub(super) fn build(
         auto_defrag: operations::auto_defrag(&get)?,
         auto_disalarm: get.boolean("auto-disalarm")?,
         backup: operations::backup(&get, notices)?,
+        backup_options: operations::backup_options(&get)?,
         scrub_interval: operations::optional_interval(&get, "scrub-interval")?,
         auto_repair: operations::auto_repair(&get)?,
         auto_join_replace_interval: operations::optional_interval(

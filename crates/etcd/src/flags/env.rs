@@ -61,7 +61,7 @@ pub(super) fn merge(
         }
         // etcd ignores this variable, so a deployment may have it for another purpose.
         if flag.is_retcd_only
-            && !is_safeguard(flag.name)
+            && !is_safeguard(flag.name, values)
             && let Err(why) = check(flag, value)
         {
             notices.push(Notice::Warning(format!("{variable} is ignored: {why}")));
@@ -80,8 +80,10 @@ pub(super) fn merge(
 }
 
 /// Whether an invalid value stops the start, because the operator would otherwise rely on a protection that is off.
-fn is_safeguard(name: &str) -> bool {
-    matches!(name, "scrub-interval" | "auto-repair")
+fn is_safeguard(name: &str, values: &Values) -> bool {
+    // The URL is the first of the backup flags.
+    let has_backups = values.get("backup-url").is_some_and(|url| !url.value.is_empty());
+    matches!(name, "scrub-interval" | "auto-repair") || (has_backups && name.starts_with("backup-"))
 }
 
 /// Calls `read` without those variables that the emulated version does not have and that cause an error. Returns `None` if the

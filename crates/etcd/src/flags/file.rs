@@ -259,6 +259,8 @@ pub(super) fn text_of(flag: &Flag, node: &Node) -> Option<String> {
                     | "memory-limit"
                     | "auto-defrag-min-bytes"
                     | "backup-retention"
+                    | "backup-keep-daily"
+                    | "backup-keep-weekly"
                     | "scrub-interval"
                     | "auto-join-replace-interval"
             ) =>
@@ -278,6 +280,7 @@ pub(super) fn text_of(flag: &Flag, node: &Node) -> Option<String> {
                 let items: Option<Vec<String>> = items.iter().map(text).collect();
                 Some(items?.join(","))
             }
+            Node::Scalar { .. } if flag.is_retcd_only => text(node),
             Node::Scalar { .. } | Node::Mapping(_) => None,
         },
     }

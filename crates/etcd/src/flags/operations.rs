@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use server::config::{AutoDefrag, Backup};
+use server::config::{AutoDefrag, Backup, BackupOptions};
 
 use super::config::Lookup;
 use super::parse::Source;
@@ -41,8 +41,7 @@ pub(super) fn auto_repair(get: &Lookup<'_>) -> Result<bool, String> {
 
 /// Returns the backup settings, or `None` without `--backup-url`.
 ///
-/// In that case other `ETCD_BACKUP_*` variables are ignored, as etcd ignores them: they may belong to a backup script. So
-/// may `ETCD_BACKUP_URL` itself, so wrong settings stop the start only if the URL comes from a flag or the file.
+/// In that case other `ETCD_BACKUP_*` variables are ignored, as etcd ignores them: they may belong to a backup script.
 pub(super) fn backup(
     get: &Lookup<'_>,
     notices: &mut Vec<Notice>,
@@ -61,26 +60,33 @@ pub(super) fn backup(
         }
         return Ok(None);
     };
-    let is_variable =
-        get.values.get("backup-url").is_some_and(|given| given.source == Source::Environment);
-    match backup_settings(get, url) {
-        // The member logs an unusable URL as an error, and shows it in its metrics.
-        Ok(backup) if is_variable => Ok(Some(backup)),
-        Ok(backup) => backup.check().map(|()| Some(backup)),
-        Err(problem) if is_variable => {
-            notices.push(Notice::Warning(format!("no backups are taken: {problem}")));
-            Ok(None)
-        }
-        Err(problem) => Err(problem),
+    let backup = backup_settings(get, url)?;
+    backup.check().map(|()| Some(backup))
+}
+
+pub(super) fn backup_options(get: &Lookup<'_>) -> Result<BackupOptions, String> {
+    let mut options = BackupOptions::default();
+    if get.optional("backup-url").is_some() {
+        let count = |name| {
+            get.text(name).parse().map_err(|_| {
+                format!("invalid value {:?} for --{name}: use a number", get.text(name))
+            })
+        };
+        (options.keep_daily, options.keep_weekly) =
+            (count("backup-keep-daily")?, count("backup-keep-weekly")?);
+        options.compress = get.boolean("backup-compress")?;
+        options.recipients = get.list("backup-recipient");
     }
+    options.check().map(|()| options)
 }
 
 /// Returns the value of a flag as logs and debug endpoints may show it. A store's URL is hidden if it may have credentials: an
-/// S3 secret can contain `/`, so the parts of such a URL cannot be told apart.
+/// S3 secret can contain `/`, so the parts of such a URL cannot be told apart. So is a private key that was given for a public one.
 #[must_use]
 pub fn without_store_credentials<'a>(name: &str, value: &'a str) -> &'a str {
     let is_url = matches!(name, "backup-url" | "backup-s3-endpoint");
-    if is_url && value.contains(['@', '?', '#']) { "***" } else { value }
+    let is_private_key = value.to_ascii_uppercase().contains("AGE-SECRET-KEY-");
+    if is_private_key || (is_url && value.contains(['@', '?', '#'])) { "***" } else { value }
 }
 
 fn backup_settings(get: &Lookup<'_>, url: String) -> Result<Backup, String> {

@@ -44,6 +44,10 @@ pub(super) type Values = BTreeMap<&'static str, Given>;
 /// `other`.
 pub(super) fn insert(values: &mut Values, flag: &'static Flag, mut given: Given) {
     if let Some(before) = values.get(flag.name) {
+        // As with `age -r`. Dropping a key would show only when it is needed.
+        if flag.name == "backup-recipient" && before.source == given.source {
+            given.value = format!("{},{}", before.value, given.value);
+        }
         given.other = match before.as_name != given.as_name {
             true => Some(before.as_name.clone()),
             false => before.other.clone(),

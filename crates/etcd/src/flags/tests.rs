@@ -644,19 +644,27 @@ fn variables_of_a_backup_script_do_not_stop_the_member() {
 }
 
 #[test]
-fn unusable_backup_url_stops_the_start_unless_it_is_a_variable() {
+fn invalid_backup_setting_stops_the_start() {
     assert!(refused(&["--backup-url=gs://bucket"]).contains("expected s3://BUCKET/PREFIX"));
     assert!(file("backup-url: gs://bucket").is_err());
     let endpoint = refused(&["--backup-url=s3://b", "--backup-s3-endpoint=http://u:secret@h"]);
     assert!(endpoint.contains("--backup-s3-endpoint") && !endpoint.contains("secret"));
 
-    let parsed = run_with(&[], &[("ETCD_BACKUP_URL", "s3://key:sec/ret@bucket")]).unwrap();
-    assert!(!format!("{:?}", parsed.notices).contains("sec/ret"));
-    assert!(parsed.config.backup.unwrap().check().is_err());
-    let variables = [("ETCD_BACKUP_URL", "/backups"), ("ETCD_BACKUP_RETENTION", "7d")];
-    let parsed = run_with(&[], &variables).unwrap();
-    assert!(format!("{:?}", parsed.notices).contains("no backups are taken"));
-    assert_eq!(parsed.config.backup, None);
+    for variable in [
+        ("ETCD_BACKUP_URL", "s3://key:sec/ret@bucket"),
+        ("ETCD_BACKUP_RETENTION", "7d"),
+        ("ETCD_BACKUP_INTERVAL", "daily"),
+        ("ETCD_BACKUP_LOG", "yes"),
+        ("ETCD_BACKUP_COMPRESS", "zstd"),
+        ("ETCD_BACKUP_KEEP_DAILY", "-1"),
+        ("ETCD_BACKUP_RECIPIENT", "AGE-SECRET-KEY-1sec/ret"),
+    ] {
+        let stop = run_with(&[], &[variable, ("ETCD_BACKUP_URL", "/backups")]).unwrap_err();
+        assert!(
+            matches!(stop, Stop::Refused { .. }) && !format!("{stop:?}").contains("sec/ret"),
+            "{stop:?}"
+        );
+    }
 }
 
 #[test]

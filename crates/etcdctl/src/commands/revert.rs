@@ -42,11 +42,15 @@ use crate::output::Format;
 use crate::{Exit, Failure};
 
 pub(super) fn revert(invocation: &Invocation<'_>) -> Outcome {
-    let settings = Settings::read(invocation)?;
-    run(invocation, async |globals| execute(invocation, &settings, &globals).await)
+    let mut settings = Settings::read(invocation)?;
+    run(invocation, async |globals| execute(invocation, &mut settings, &globals).await)
 }
 
-async fn execute(invocation: &Invocation<'_>, settings: &Settings, globals: &Globals) -> Outcome {
+async fn execute(
+    invocation: &Invocation<'_>,
+    settings: &mut Settings,
+    globals: &Globals,
+) -> Outcome {
     let is_json = match globals.style.format {
         Format::Simple => false,
         Format::Json => true,
@@ -56,13 +60,13 @@ async fn execute(invocation: &Invocation<'_>, settings: &Settings, globals: &Glo
     };
     let client = globals.quiet_client().await?.require_leader();
     let (mut cluster, start) = Cluster::open(client, settings).await?;
-    let rules = Rules::new(settings, start).map_err(Failure::error)?;
-    let backup = match &settings.backup {
+    let backup = match &settings.backup.clone() {
         Some(source) => {
             Some(Backup::open(source, &invocation.flags, settings, &cluster, start).await?)
         }
         None => None,
     };
+    let rules = Rules::new(settings, start).map_err(Failure::error)?;
     let compared = compare::compare(&cluster, backup, settings, &rules, start).await?;
 
     let summary = Summary::new(settings, rules.since, compared.revision, compared.unchanged);

@@ -33,12 +33,20 @@ const REVERT: &[Flag] = &[
     flag("keep-changes-after", Kind::Int, "0", "skip keys that changed after this revision"),
     flag("prefix", Kind::Text, "", "revert the keys with this prefix"),
     flag("to-revision", Kind::Int, "0", "the last revision before the mistake"),
+    flag(
+        "to-time",
+        Kind::Text,
+        "",
+        "a time before the mistake, such as '10 minutes ago'; needs a --from-backup URL",
+    ),
     switch("verbose", "list all keys that differ, not only skipped ones"),
     STORE_FLAGS[0],
     STORE_FLAGS[1],
     STORE_FLAGS[2],
     STORE_FLAGS[3],
     STORE_FLAGS[4],
+    STORE_FLAGS[5],
+    STORE_FLAGS[6],
 ];
 
 const LOAD: Flag = flag("load", Kind::Text, "s", "workload size: s, m, l or xl");

@@ -3,12 +3,12 @@
 use std::io::Read;
 use std::sync::Arc;
 
-use archive::Target;
+use archive::{Plan, PlanError, Target};
 use backend::schema::members;
 use pflag::{Failure, Flags};
 use vfs::{Dir, OpenMode};
 
-use super::{Archive, is_archive, temporary};
+use super::{Archive, RESTORE_RETRY_TIMEOUT, is_archive, temporary, time};
 use crate::files::failure;
 use crate::input::Input;
 
@@ -59,17 +59,39 @@ impl Database {
 /// Makes a temporary database from a URL or folder of backups, or from a snapshot file. `flags` has those of
 /// [`STORE_FLAGS`](crate::STORE_FLAGS).
 ///
-/// The database of a URL is exactly at `revision`. That of a file is as it was saved. Blocks, and must not be called from async code.
+/// The database of a URL is at `--to-time` if `flags` has that, or else at `revision`, or else it is the next full backup, whose history
+/// may have the revision. Backups of `cluster_id` are preferred. The database of a file is as it was saved.
+///
+/// Blocks, and must not be called from async code.
 ///
 /// # Errors
 /// The backup cannot be read, is damaged, or does not cover the revision.
-pub fn database_at(source: &[u8], revision: i64, flags: &Flags) -> Result<Database, Failure> {
+pub fn database_at(
+    source: &[u8],
+    revision: i64,
+    cluster_id: Option<u64>,
+    flags: &Flags,
+) -> Result<Database, Failure> {
     let dir = temporary::database_dir()?;
     let cluster_id = if is_archive(source) {
-        let archive = Archive::open(source, flags)?;
-        let plan = archive.plan(Target::Revision(revision))?;
-        archive.materialize_or_explain(&plan, &dir)?;
+        let target = if flags.is_given("to-time") {
+            Target::Time(time::to_time(flags)?)
+        } else {
+            Target::Revision(revision)
+        };
+        let mut archive = Archive::open(source, flags, RESTORE_RETRY_TIMEOUT)?;
+        if let (Some(cluster_id), None) = (cluster_id, archive.chain) {
+            archive.catalog.prefer_cluster(cluster_id);
+        }
+        let plan = plan(&mut archive, target)?;
+        let replay =
+            archive.replay(&plan, &dir).map_err(|error| archive.explain_read(&plan, error))?;
+        replay.finish().map_err(Failure::error)?;
         Some(plan.manifest.cluster_id)
+    } else if flags.is_given("to-time") {
+        return Err(Failure::arguments(
+            "--to-time needs the URL or the existing folder of --backup-url: a snapshot file has no times",
+        ));
     } else {
         let input = Input::open(source, "open")?;
         input.lock_or_warn();
@@ -78,6 +100,31 @@ pub fn database_at(source: &[u8], revision: i64, flags: &Flags) -> Result<Databa
     };
     let backend = bootstrap::open_saved(&dir).map_err(Failure::error)?.reader();
     Ok(Database { backend, cluster_id })
+}
+
+fn plan(archive: &mut Archive, target: Target) -> Result<Plan, Failure> {
+    let planned = archive.plan(target)?;
+    let Err(PlanError::NotCovered { earlier, later, .. }) = &planned else {
+        return planned.map_err(|error| archive.explain(&error));
+    };
+    if let (Target::Revision(_), [next]) = (target, &later[..])
+        && (archive.chain.is_some() || archive.catalog.timeline_count() == 1)
+    {
+        archive.chain = Some(next.chain);
+        return archive
+            .plan(Target::Index(next.point.index))?
+            .map_err(|error| archive.explain(&error));
+    }
+    let choices = earlier.iter().chain(later).map(|nearest| {
+        format!(
+            "\n  {} in timeline {}: --chain {} --to-revision {}",
+            nearest.point, nearest.timeline, nearest.chain, nearest.point.revision
+        )
+    });
+    Err(Failure::error(format!(
+        "the archive does not contain {target}; the nearest points are:{}",
+        choices.collect::<String>()
+    )))
 }
 
 /// Copies a snapshot into `dir`, and checks its hash if it has one.

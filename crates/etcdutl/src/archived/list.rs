@@ -2,11 +2,12 @@
 //!
 //! The catalogue needs only names and manifests. `--verify` also downloads and replays every chain, as a restore would.
 
-use archive::{Chain, Gap, Point, Target};
+use archive::{Catalog, Chain, Damage, Encoding, Gap, Point, Scope, Target};
 use pflag::{Exit, Failure, Flag, Kind, flag};
 use serde_json::{Value, json};
 
-use super::{Archive, ReadError, STORE_FLAGS, join, temporary};
+use super::read::ReadError;
+use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, join, temporary};
 use crate::output::Format;
 use crate::{Invocation, Outcome, only_argument, print};
 
@@ -17,10 +18,11 @@ const VERIFY: Flag = flag(
     "download and replay everything in $TMPDIR, and fail if anything is damaged or missing",
 );
 
-pub(crate) const LIST_FLAGS: &[Flag] = &join::<6>(&[VERIFY], &STORE_FLAGS);
+pub(crate) const LIST_FLAGS: &[Flag] = &join::<8>(&[VERIFY], &STORE_FLAGS);
 
 /// The result of the command.
 struct Listing<'a> {
+    catalog: &'a Catalog,
     chains: Vec<&'a Chain>,
     gaps: Vec<Gap>,
     problems: Vec<String>,
@@ -33,24 +35,40 @@ pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
     if format == Format::Fields {
         return Err(Failure::new(Exit::BadFeature, "fields not supported as output format"));
     }
-    let archive = Archive::open(url, &invocation.flags)?;
+    let mut archive = Archive::open(url, &invocation.flags, SHORT_RETRY_TIMEOUT)?;
+    let scope = if invocation.flags.bool("verify") { Scope::All } else { Scope::Overview };
+    archive.list_logs(archive.chain.map_or(scope, Scope::Chain))?;
     let catalog = &archive.catalog;
     let is_selected = |chain: &&Chain| archive.chain.is_none_or(|id| id == chain.manifest.chain);
+    let problems = catalog
+        .problems
+        .iter()
+        .filter(|problem| archive.chain.is_none_or(|id| id == problem.chain));
+    let mut has_damage =
+        problems.clone().any(|problem| !matches!(problem.damage, Damage::Unreadable(_)));
     let mut listing = Listing {
+        catalog,
         chains: catalog.chains.iter().filter(is_selected).collect(),
         gaps: if archive.chain.is_some() { Vec::new() } else { catalog.gaps() },
-        problems: catalog.problems.iter().map(ToString::to_string).collect(),
+        problems: problems.map(ToString::to_string).collect(),
         is_verified: invocation.flags.bool("verify"),
     };
     if listing.is_verified {
         for chain in &listing.chains {
-            listing.problems.extend(verify(&archive, chain)?);
+            if let Some((problem, is_damage)) = verify(&archive, chain)? {
+                listing.problems.push(problem);
+                has_damage |= is_damage;
+            }
         }
     }
     print(&if format == Format::Json { listing.json() } else { listing.text() })?;
     let location = &archive.location;
-    if listing.is_verified && !listing.problems.is_empty() {
+    if listing.is_verified && has_damage {
         Err(Failure::error(format!("the backups in {location} are damaged or incomplete")))
+    } else if listing.is_verified && !listing.problems.is_empty() {
+        Err(Failure::error(format!(
+            "some backups in {location} cannot be read, so they were not verified"
+        )))
     } else if listing.is_verified && listing.chains.is_empty() {
         Err(Failure::error(format!("{location} has no backups")))
     } else {
@@ -58,17 +76,17 @@ pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
     }
 }
 
-/// Replays a chain to its end. Returns the problem that it has, if any.
-fn verify(archive: &Archive, chain: &Chain) -> Result<Option<String>, Failure> {
+/// Replays a chain to its end. Returns the problem that it has, if any, and whether that is damage.
+fn verify(archive: &Archive, chain: &Chain) -> Result<Option<(String, bool)>, Failure> {
     let id = chain.manifest.chain;
     let plan = archive.catalog.plan(Target::Index(chain.end().index), Some(id));
-    match archive.materialize(&plan.map_err(Failure::error)?, &temporary::database_dir()?) {
-        Ok(_) => Ok(None),
-        Err(ReadError::Backup(reason)) => {
-            Ok(Some(format!("backup {id} cannot be restored: {reason}")))
+    match archive.replay(&plan.map_err(Failure::error)?, &temporary::database_dir()?) {
+        Ok(replay) => replay.finish().map(|_| None).map_err(Failure::error),
+        Err(ReadError::Backup { reason, is_damage }) => {
+            Ok(Some((format!("backup {id} cannot be restored: {reason}"), is_damage)))
         }
-        Err(ReadError::Log(error)) => Ok(Some(error.to_string())),
-        Err(ReadError::Local(failure)) => Err(failure),
+        Err(ReadError::Log { error, is_damage }) => Ok(Some((error.to_string(), is_damage))),
+        Err(ReadError::Other(failure)) => Err(failure),
     }
 }
 
@@ -91,6 +109,21 @@ impl Listing<'_> {
                 "The timelines are different histories, as after a restore. Choose one with 'snapshot restore --chain ID'.\n",
             );
         }
+        for timeline in 1..=self.catalog.timeline_count() {
+            if let Some(parent) = self.catalog.parent(timeline) {
+                text.push_str(&format!(
+                    "Timeline {timeline} was restored from chain {}.\n",
+                    parent.chain
+                ));
+            }
+        }
+        let (encrypted, plain): (Vec<&Chain>, _) =
+            self.chains.iter().partition(|chain| is_encrypted(chain));
+        if !encrypted.is_empty() {
+            let exceptions: String = plain.iter().map(|chain| format!(" {}", chain.id())).collect();
+            let except = if plain.is_empty() { "" } else { ", except" };
+            text.push_str(&format!("All of these are encrypted{except}{exceptions}.\n"));
+        }
         for problem in &self.problems {
             text.push_str(&format!("Problem: {problem}\n"));
         }
@@ -112,8 +145,12 @@ impl Listing<'_> {
                 "from": point_json(chain.start()),
                 "to": point_json(chain.end()),
                 "size": manifest.size_bytes,
-                "segments": chain.segments.len(),
-                "logSize": chain.log_bytes,
+                "segments": chain.log.segments,
+                "storedSize": manifest.stored_bytes(),
+                "encrypted": is_encrypted(chain),
+                "recipients": manifest.recipients(),
+                "restoredFrom": manifest.origin.as_ref().and_then(|origin| Some(origin.lineage.parent.as_ref()?.chain)),
+                "logSize": chain.log.bytes,
             })
         };
         let gap = |gap: &Gap| {
@@ -132,6 +169,10 @@ impl Listing<'_> {
     }
 }
 
+fn is_encrypted(chain: &Chain) -> bool {
+    chain.manifest.encoding() == Encoding::ZstdAge
+}
+
 fn row(chain: &Chain) -> Vec<String> {
     let (manifest, start, end) = (&chain.manifest, chain.start(), chain.end());
     let revisions = match start.revision == end.revision {
@@ -147,8 +188,8 @@ fn row(chain: &Chain) -> Vec<String> {
         revisions,
         start.time.to_string(),
         end.time.to_string(),
-        gotext::format_bytes(manifest.size_bytes),
-        gotext::format_bytes(chain.log_bytes),
+        gotext::format_bytes(manifest.stored_bytes()),
+        gotext::format_bytes(chain.log.bytes),
     ]
 }
 

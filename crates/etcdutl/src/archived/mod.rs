@@ -1,44 +1,65 @@
 //! Commands for the backups that members write to `--backup-url`.
 //!
 //! ```text
-//! URL ─► Archive: store and catalogue ─► plan ─► download ─► bootstrap::Replay ─► database ─┬─► new data directory (`restore`)
-//!                                                                                           └─► temporary file (`database`, `list --verify`)
+//! URL ─► Archive: store and catalogue ─┬─► `target` ─► plan ─► `read` ─┬─► new data directory (`restore`)
+//!                                      │                               ├─► snapshot file (`export`)
+//!                                      └─► `delete`                    └─► temporary file (`database`, `list --verify`)
 //! ```
 //!
-//! The crates `archive` and `archive_store` know the format and the stores. Nothing here writes to a store. Progress goes to
+//! The crates `archive` and `archive_store` know the format and the stores. Only `delete` changes a store. Progress goes to
 //! standard error, and results to standard output.
 
 mod database;
+mod delete;
+mod export;
 mod list;
+mod read;
 mod restore;
+mod target;
 mod temporary;
+mod time;
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use archive::{Catalog, ChainId, Plan, PlanError, Point, Target};
-use archive_store::{BlockingStore, Location, Options};
-use bootstrap::Replay;
+use archive::{Catalog, ChainId, Plan, PlanError, Scope, Target};
+use archive_store::{BlockingStore, Identities, Location, Options, Store};
+use gotext::shell_quote;
 use pflag::{Failure, Flag, Flags, Kind, flag};
-use vfs::{Dir, OpenMode};
 
 use crate::files::failure;
 use crate::log::{self, text};
 
 pub use database::{Database, database_at};
+pub(crate) use delete::{DELETE_FLAGS, PRUNE_FLAGS, delete, prune};
+pub(crate) use export::{EXPORT_FLAGS, export};
 pub(crate) use list::{LIST_FLAGS, list};
 pub(crate) use restore::{RESTORE_FLAGS, RESTORE_HELP, restore};
 
 /// Names this module in log lines.
 const CALLER: &str = "etcdutl/archived";
-/// Shortest time between two lines of progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Defaults of `--retry-timeout`. A restore would lose its work so far; the other commands are quickly repeated.
+const RESTORE_RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags of all commands that read backups from a URL.
-pub const STORE_FLAGS: [Flag; 5] = [
+pub const STORE_FLAGS: [Flag; 7] = [
+    flag(
+        "identity",
+        Kind::List,
+        "",
+        "file with the private key of age for encrypted backups; can be repeated",
+    ),
+    flag(
+        "retry-timeout",
+        Kind::Duration,
+        "0s",
+        "how long to wait for an unavailable store (default: 10m; 10s to list or delete)",
+    ),
     flag("s3-endpoint", Kind::Text, "", "URL of the S3 server (default: AWS_ENDPOINT_URL, or AWS)"),
     flag("s3-endpoint-ca", Kind::Text, "", "CA certificates for the S3 server, as a PEM file"),
     flag("s3-region", Kind::Text, "", "region of the S3 bucket (default: AWS_REGION)"),
@@ -81,11 +102,13 @@ struct Archive {
     catalog: Catalog,
     /// The chain that `--chain` selects.
     chain: Option<ChainId>,
+    /// The command that lists this store.
+    list_command: String,
 }
 
 impl Archive {
-    /// Lists the store at `url`, with the flags of [`STORE_FLAGS`].
-    fn open(url: &[u8], flags: &Flags) -> Result<Self, Failure> {
+    /// Lists the full backups at `url`, with the flags of [`STORE_FLAGS`].
+    fn open(url: &[u8], flags: &Flags, retry_timeout: Duration) -> Result<Self, Failure> {
         let url = str::from_utf8(url).map_err(|_| Failure::arguments("the URL is not UTF-8"))?;
         let location = Location::parse(url).map_err(Failure::arguments)?;
         // A store takes a missing folder for an empty one, which would hide a typing error.
@@ -100,136 +123,105 @@ impl Archive {
             instance_credentials: flags.bool("s3-instance-credentials"),
             ..Options::default()
         };
-        let store = BlockingStore::open(&location, &options).map_err(Failure::error)?;
-        let catalog = store.catalog().map_err(Failure::error)?;
+        let retry_timeout = if flags.is_given("retry-timeout") {
+            flags.duration("retry-timeout")
+        } else {
+            retry_timeout
+        };
+        let store = Store::open(&location, &options).map_err(Failure::error)?.with_retries(
+            retry_timeout,
+            |error| {
+                log::warn(
+                    CALLER,
+                    "the store is unavailable; retrying",
+                    &[("error", text(&error.to_string()))],
+                );
+            },
+        );
+        let store = BlockingStore::new(store, identities(flags)?).map_err(Failure::error)?;
+        let catalog = store.run(|store| store.catalog(Scope::Backups)).map_err(store_failure)?;
         let chain = optional("chain").map(|part| catalog.find(&part)).transpose();
-        let archive = Self { location, store, catalog, chain: None };
+        let archive =
+            Self { location, store, catalog, chain: None, list_command: list_command(url, flags) };
         Ok(Self { chain: chain.map_err(|error| archive.explain(&error))?, ..archive })
     }
 
-    /// Chooses the backup and the segments for a target.
-    fn plan(&self, target: Target) -> Result<Plan, Failure> {
-        self.catalog.plan(target, self.chain).map_err(|error| self.explain(&error))
+    /// Adds the logs of a scope to the catalogue.
+    fn list_logs(&mut self, scope: Scope) -> Result<(), Failure> {
+        self.store.run(|store| store.list_logs(&mut self.catalog, scope)).map_err(store_failure)
     }
 
-    /// Writes the database as of the plan's target into `dir`, and returns its point.
-    fn materialize(&self, plan: &Plan, dir: &Arc<dyn Dir>) -> Result<Point, ReadError> {
-        self.download(plan, dir)?;
-        let mut replay = Replay::open(dir, plan).map_err(|error| match error.is_in_archive() {
-            true => ReadError::Backup(error.to_string()),
-            false => ReadError::Local(Failure::error(error)),
-        })?;
-        let mut progress = Progress::start("replaying log", "segments", plan.segments.len() as u64);
-        for (name, done) in plan.segments.iter().zip(1..) {
-            let broken = |reason: String| ReadError::Log(Box::new(plan.broken(name, reason)));
-            let segment = self.store.segment(name).map_err(|error| broken(error.to_string()))?;
-            replay.apply(&segment).map_err(|error| match error.is_in_archive() {
-                true => broken(error.to_string()),
-                false => ReadError::Local(Failure::error(error)),
-            })?;
-            progress.report(done);
+    /// Chooses the backup and the segments for a target. The outer error is one of the store.
+    fn plan(&mut self, target: Target) -> Result<Result<Plan, PlanError>, Failure> {
+        self.list_logs(self.chain.map_or(Scope::Restore(target), Scope::Chain))?;
+        for problem in &self.catalog.problems {
+            log::warn(
+                CALLER,
+                "some backups are unusable",
+                &[("error", text(&problem.to_string()))],
+            );
         }
-        replay.finish().map_err(|error| ReadError::Local(Failure::error(error)))
-    }
-
-    /// Like [`Archive::materialize`], with an error that says what to do.
-    fn materialize_or_explain(&self, plan: &Plan, dir: &Arc<dyn Dir>) -> Result<Point, Failure> {
-        self.materialize(plan, dir).map_err(|error| match error {
-            ReadError::Local(failure) => failure,
-            ReadError::Log(error) => self.explain(&error),
-            ReadError::Backup(reason) => Failure::error(format!(
-                "backup {} cannot be restored: {reason}\nTo restore another one, choose it with --chain; \
-                 'etcdutl snapshot list {} --verify' checks them all.",
-                plan.manifest.chain, self.location
-            )),
-        })
+        Ok(self.catalog.plan(target, self.chain))
     }
 
     /// Adds the next step to an error.
     fn explain(&self, error: &PlanError) -> Failure {
-        let location = &self.location;
-        let list = format!("'etcdutl snapshot list {location}'");
         let advice = match error {
             PlanError::Empty => {
                 return Failure::error(format!(
-                    "{location} has no backups: compare it with --backup-url"
+                    "{} has no backups: compare it with --backup-url",
+                    self.location
                 ));
             }
-            PlanError::Ambiguous { .. } | PlanError::OnlyInOtherTimeline { .. } => {
-                format!("Pass one of them as --chain; {list} shows all.")
+            PlanError::Broken { last: Some(last), chain: Some(chain), .. } => {
+                format!(
+                    "'etcdutl snapshot restore' reaches that point with: --chain {chain} --to-index {}",
+                    last.index
+                )
             }
-            PlanError::Broken { last: Some(last), chain: Some(chain), .. } => format!(
-                "If the store was only unreachable, try again. Otherwise 'etcdutl snapshot restore' reaches that point with: \
-                 --chain {chain} --to-index {}",
-                last.index
-            ),
-            PlanError::Broken { .. } | PlanError::NoSuchChain(_) | PlanError::NotCovered { .. } => {
-                format!("{list} shows what can be restored.")
+            PlanError::Ambiguous { .. }
+            | PlanError::Broken { .. }
+            | PlanError::NoSuchChain(_)
+            | PlanError::NotCovered { .. } => {
+                format!("To see all backups: {}", self.list_command)
             }
         };
         Failure::error(format!("{error}\n{advice}"))
     }
-
-    fn download(&self, plan: &Plan, dir: &Arc<dyn Dir>) -> Result<(), ReadError> {
-        let manifest = &plan.manifest;
-        let local = |error: &std::io::Error| {
-            ReadError::Local(failure("write the database in", dir.path().display(), error))
-        };
-        let file = dir.open(backend::DB_FILE, OpenMode::Truncate).map_err(|error| local(&error))?;
-        let fields = [
-            ("url", text(&self.location.to_string())),
-            ("chain", text(&manifest.chain.to_string())),
-            ("revision", manifest.point.revision.to_string()),
-            ("segments", plan.segments.len().to_string()),
-        ];
-        log::info(CALLER, "reading backup", &fields);
-        let mut progress = Progress::start("downloading backup", "bytes", manifest.size_bytes);
-        let (mut offset, mut write_error) = (0, None);
-        let downloaded = self.store.download(manifest, |piece: &[u8]| {
-            file.write_at(piece, offset).inspect_err(|error| write_error = Some(local(error)))?;
-            offset += piece.len() as u64;
-            progress.report(offset);
-            Ok(())
-        });
-        downloaded
-            .map_err(|error| write_error.unwrap_or_else(|| ReadError::Backup(error.to_string())))
-    }
 }
 
-/// The reason why a point cannot be read.
-enum ReadError {
-    /// The full backup is damaged, or cannot be downloaded.
-    Backup(String),
-    /// A segment is damaged, or cannot be downloaded.
-    Log(Box<PlanError>),
-    /// The problem is on this machine, such as a full disk.
-    Local(Failure),
-}
-
-/// Logs the progress of a step now and then, and its end.
-struct Progress {
-    message: &'static str,
-    unit: &'static str,
-    total: u64,
-    reported: Instant,
-}
-
-impl Progress {
-    fn start(message: &'static str, unit: &'static str, total: u64) -> Self {
-        Self { message, unit, total, reported: Instant::now() }
-    }
-
-    fn report(&mut self, done: u64) {
-        if done < self.total && self.reported.elapsed() < PROGRESS_INTERVAL {
-            return;
+fn identities(flags: &Flags) -> Result<Identities, Failure> {
+    let mut identities = Identities::default();
+    for path in flags.list("identity") {
+        if path.contains("AGE-SECRET-KEY-") {
+            return Err(Failure::arguments(
+                "--identity takes the name of a file, not the key itself",
+            ));
         }
-        self.reported = Instant::now();
-        let percent = done.saturating_mul(100).checked_div(self.total).unwrap_or(100);
-        let fields = [
-            ("progress", text(&format!("{percent}%"))),
-            (self.unit, done.to_string()),
-            ("total", self.total.to_string()),
-        ];
-        log::info(CALLER, self.message, &fields);
+        let read = File::open(&path).and_then(|file| identities.read(file));
+        read.map_err(|error| failure("read the --identity file", &path, &error))?;
+    }
+    Ok(identities)
+}
+
+fn list_command(url: &str, flags: &Flags) -> String {
+    let given = STORE_FLAGS.iter().filter(|flag| flags.is_given(flag.name));
+    let arguments = given.filter_map(|flag| match flag.name {
+        "chain" | "retry-timeout" => None,
+        "identity" => {
+            Some(format!(" --identity={}", shell_quote(&flags.list(flag.name).join(","))))
+        }
+        name if flag.kind == Kind::Bool => Some(format!(" --{name}={}", flags.bool(name))),
+        name => Some(format!(" --{name}={}", shell_quote(&flags.text(name)))),
+    });
+    format!("etcdutl snapshot list {}{}", shell_quote(url), arguments.collect::<String>())
+}
+
+fn store_failure(error: archive_store::Error) -> Failure {
+    match error.is_outage() {
+        true => Failure::error(format!(
+            "{error}\nThe store is unavailable: try again, or wait longer with --retry-timeout."
+        )),
+        false => Failure::error(error),
     }
 }

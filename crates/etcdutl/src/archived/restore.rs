@@ -5,15 +5,13 @@
 //!
 //! The database is downloaded and replayed in `member.restore`, so a failed or killed restore is like that of a file.
 
-use std::time::Duration;
-
-use archive::{Catalog, Plan, Point, Target, Time};
+use archive::{Catalog, MemberState, Plan, Point};
 use bootstrap::{FoundingOptions, RestoreOptions};
-use pflag::{Failure, Flag, Flags, Kind, flag};
+use pflag::{Failure, Flag, Flags};
 use serde_json::json;
 
-use super::{Archive, CALLER, STORE_FLAGS, is_archive, join, list::point_json};
-use crate::log::{self, text};
+use super::target::{POINT_FLAGS, describe, open_and_plan};
+use super::{is_archive, join, list::point_json};
 use crate::output::Format;
 use crate::restore::{REVISION_BUMP, founding, free_places, log_changes};
 use crate::{Invocation, Outcome, RESTORE, print};
@@ -25,33 +23,14 @@ From a URL or folder, it restores the latest state unless a --to flag chooses an
 it compacted, so that clients notice the restore; --bump-revision=0 turns that off. It prints the flags that restore the same point
 on the other members. Members that were restored to different points refuse each other.";
 
-const TARGET_FLAGS: [Flag; 3] = [
-    flag(
-        "to-index",
-        Kind::Uint,
-        "0",
-        "restore up to this raft index, as an earlier restore printed it; needs --chain",
-    ),
-    flag("to-revision", Kind::Uint, "0", "restore the state at this revision"),
-    flag(
-        "to-time",
-        Kind::Text,
-        "",
-        "restore the last state known before this time, such as 2026-01-31T14:05:00Z",
-    ),
-];
-
-/// Flags that only a URL or folder takes.
-const ARCHIVE_FLAGS: [Flag; 8] = join(&TARGET_FLAGS, &STORE_FLAGS);
-
 pub(crate) const RESTORE_FLAGS: &[Flag] =
-    &join::<{ RESTORE.len() + ARCHIVE_FLAGS.len() }>(RESTORE, &ARCHIVE_FLAGS);
+    &join::<{ RESTORE.len() + POINT_FLAGS.len() }>(RESTORE, &POINT_FLAGS);
 
 /// `snapshot restore`, of a file or of a URL.
 pub(crate) fn restore(invocation: &Invocation<'_>) -> Outcome {
     match invocation.arguments.as_slice() {
         [url] if is_archive(url) => restore_archive(invocation, url),
-        _ => match ARCHIVE_FLAGS.iter().find(|flag| invocation.flags.is_given(flag.name)) {
+        _ => match POINT_FLAGS.iter().find(|flag| invocation.flags.is_given(flag.name)) {
             Some(flag) => Err(Failure::arguments(format!(
                 "--{} needs the URL or the existing folder of --backup-url, not a snapshot file",
                 flag.name
@@ -63,7 +42,7 @@ pub(crate) fn restore(invocation: &Invocation<'_>) -> Outcome {
 
 fn restore_archive(invocation: &Invocation<'_>, url: &[u8]) -> Outcome {
     let flags = &invocation.flags;
-    let (format, target, asked_bump) = (Format::of(invocation)?, target(flags)?, bump(flags)?);
+    let (format, asked_bump) = (Format::of(invocation)?, bump(flags)?);
     if flags.bool("skip-hash-check") {
         return Err(Failure::arguments(
             "--skip-hash-check needs a file; that of a member is DATA_DIR/member/snap/db",
@@ -71,23 +50,17 @@ fn restore_archive(invocation: &Invocation<'_>, url: &[u8]) -> Outcome {
     }
     let founding = founding(flags)?;
     let member_count = founding.members.len();
+    if flags.bool("dry-run") {
+        let (archive, plan) = open_and_plan(url, flags)?;
+        return print(&describe(&archive, &plan, format));
+    }
     let places = free_places(flags)?;
-    let archive = Archive::open(url, flags)?;
-    for problem in &archive.catalog.problems {
-        log::warn(CALLER, "some backups are damaged", &[("error", text(&problem.to_string()))]);
-    }
-    let plan = archive.plan(target)?;
-    if let Some(gap) = &plan.gap {
-        let message = "the requested time lies in a gap of the archive: restoring the last state before the gap";
-        let fields =
-            [("from", text(&gap.after.to_string())), ("to", text(&gap.before.to_string()))];
-        log::warn(CALLER, message, &fields);
-    }
+    let (archive, plan) = open_and_plan(url, flags)?;
 
     let (mut point, mut revision_bump) = (plan.manifest.point, 0);
     let restored = places.create(|target| {
         let write = |dir: &_| {
-            point = archive.materialize_or_explain(&plan, dir)?;
+            point = archive.write_database(&plan, dir)?;
             revision_bump = asked_bump.unwrap_or_else(|| {
                 default_bump(point.revision, highest_revision(&archive.catalog))
             });
@@ -97,6 +70,10 @@ fn restore_archive(invocation: &Invocation<'_>, url: &[u8]) -> Outcome {
             );
             Ok(RestoreOptions {
                 revision_bump,
+                backup_state: Some(MemberState::restored_from(
+                    &plan.manifest,
+                    point.revision.saturating_add(revision_bump),
+                )),
                 version: crate::version::emulated(),
                 ..RestoreOptions::new(FoundingOptions { cluster_token, ..founding })
             })
@@ -115,34 +92,6 @@ fn restore_archive(invocation: &Invocation<'_>, url: &[u8]) -> Outcome {
     match format {
         Format::Json => print(&report.json()),
         Format::Simple | Format::Fields | Format::Table => print(&report.text(member_count)),
-    }
-}
-
-/// Reads the flags that choose the point.
-fn target(flags: &Flags) -> Result<Target, Failure> {
-    let given: Vec<&str> =
-        TARGET_FLAGS.iter().map(|flag| flag.name).filter(|name| flags.is_given(name)).collect();
-    match given[..] {
-        [] => Ok(Target::Latest),
-        ["to-revision"] => Ok(Target::Revision(flags.int("to-revision"))),
-        ["to-index"] if flags.text("chain").is_empty() => {
-            Err(Failure::arguments("--to-index needs --chain"))
-        }
-        ["to-index"] => Ok(Target::Index(flags.int("to-index").unsigned_abs())),
-        [_] => {
-            let given = flags.text("to-time");
-            let milliseconds = |time: Duration| u64::try_from(time.as_millis()).ok();
-            let time = gotext::parse_time(&given).and_then(milliseconds).ok_or_else(|| {
-                Failure::arguments(format!(
-                    "invalid value {given:?} for --to-time: use a time with its zone, such as 2026-01-31T14:05:00Z or \
-                     2026-01-31T15:05:00+01:00"
-                ))
-            })?;
-            Ok(Target::Time(Time(time)))
-        }
-        [first, second, ..] => {
-            Err(Failure::arguments(format!("--{first} and --{second} exclude each other")))
-        }
     }
 }
 

@@ -93,6 +93,7 @@ impl Config {
             auto_defrag: None,
             auto_disalarm: false,
             backup: None,
+            backup_options: super::BackupOptions::default(),
             scrub_interval: None,
             auto_repair: false,
             auto_join_replace_interval: Some(Duration::from_secs(60)),

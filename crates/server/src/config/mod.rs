@@ -17,7 +17,9 @@ use machine::Version;
 
 pub use address::{Url, UrlError, parse_initial_cluster};
 pub use auto_join::{AutoJoin, JoinPassword};
-pub use operations::{AuditLog, AuditOutput, AuditOutputs, AutoDefrag, Backup, Reloaded, Reloader};
+pub use operations::{
+    AuditLog, AuditOutput, AuditOutputs, AutoDefrag, Backup, BackupOptions, Reloaded, Reloader,
+};
 pub use otlp::PER_MILLION_MAX as TRACES_PER_MILLION_MAX;
 pub use peer::Timeouts as PeerTimeouts;
 pub use rate_limit::{RateLimit, RateLimitScope};
@@ -256,6 +258,8 @@ pub struct Config {
     pub auto_disalarm: bool,
     /// Scheduled backups; `None` if they are off.
     pub backup: Option<Backup>,
+    /// Compression, encryption and long-term retention of those backups.
+    pub backup_options: BackupOptions,
     /// Time between two scrubs of the database and the WAL; `None` if scrubbing is off.
     pub scrub_interval: Option<Duration>,
     /// Whether a damaged database is replaced with the leader's. It has no effect without scrubbing.

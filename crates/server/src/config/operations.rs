@@ -49,6 +49,25 @@ impl Backup {
         self.store_options().check().map_err(|error| format!("--backup-s3-endpoint: {error}"))
     }
 
+    /// Returns the arguments with which `etcdutl` reaches the store. Invalid ones are left out, because they may contain credentials.
+    pub(crate) fn tool_arguments(&self) -> Vec<String> {
+        if self.check().is_err() {
+            return Vec::new();
+        }
+        let flags = [
+            ("endpoint", self.s3_endpoint.clone()),
+            ("endpoint-ca", self.s3_endpoint_ca.as_ref().map(|path| path.display().to_string())),
+            ("region", self.s3_region.clone()),
+            ("instance-credentials", self.s3_instance_credentials.then(|| "true".to_owned())),
+        ];
+        let flags =
+            flags.into_iter().filter_map(|(name, value)| Some(format!("--s3-{name}={}", value?)));
+        [self.url.clone()]
+            .into_iter()
+            .chain(flags.filter(|_| self.url.starts_with("s3://")))
+            .collect()
+    }
+
     pub(crate) fn store_options(&self) -> archive_store::Options {
         archive_store::Options {
             endpoint: self.s3_endpoint.clone(),
@@ -68,6 +87,35 @@ impl fmt::Debug for Backup {
             .field("retention", &self.retention)
             .field("log_interval", &self.log_interval)
             .finish_non_exhaustive()
+    }
+}
+
+/// Further settings of [`Backup`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupOptions {
+    /// Whether backups are compressed with zstd.
+    pub compress: bool,
+    /// Public keys of age for which backups are compressed and encrypted.
+    pub recipients: Vec<String>,
+    /// Number of days whose last full backup is kept too.
+    pub keep_daily: usize,
+    /// Number of weeks whose last full backup is kept too.
+    pub keep_weekly: usize,
+}
+
+impl BackupOptions {
+    /// Checks the public keys.
+    ///
+    /// # Errors
+    /// One is invalid. The message omits it.
+    pub fn check(&self) -> Result<(), String> {
+        self.codec().map(drop)
+    }
+
+    pub(crate) fn codec(&self) -> Result<archive_store::Codec, String> {
+        archive_store::Codec::new(self.compress, &self.recipients)
+            .map_err(|error| format!("--backup-recipient: {error}"))
     }
 }
 
@@ -115,6 +163,12 @@ impl fmt::Debug for Reloader {
 }
 
 impl Config {
+    pub(crate) fn check_backup(&self) -> Result<(), String> {
+        self.backup
+            .iter()
+            .try_for_each(|backup| backup.check().and_then(|()| self.backup_options.check()))
+    }
+
     /// Returns this configuration with the fields of `new` that can change while a member runs.
     #[must_use]
     pub fn with_reloaded(&self, new: Self) -> Self {
@@ -126,6 +180,7 @@ impl Config {
             rate_limits: new.rate_limits,
             audit: new.audit,
             backup: new.backup,
+            backup_options: new.backup_options,
             settings: new.settings,
             ..self.clone()
         }

@@ -316,10 +316,11 @@ impl Environment for MemberEnvironment {
 
     fn batch_applied(&mut self, machine: &Machine) {
         self.response_memory.end_batch();
+        // In this order: an archived entry beyond the applied index means that the member has lost data.
+        self.share_progress(machine);
         if let Some(archive) = &mut self.archive {
             archive.batch_applied();
         }
-        self.share_progress(machine);
     }
 
     fn over_quota(&mut self) {

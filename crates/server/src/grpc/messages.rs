@@ -360,7 +360,7 @@ requests! {
     pb::LeaseLeasesRequest, pb::MemberListRequest,
     pb::StatusRequest, pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest,
     pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
-    operations::FactsRequest, operations::UsageRequest, operations::SettingsRequest, operations::ReloadRequest,
+    operations::FactsRequest, operations::UsageRequest, operations::SettingsRequest, operations::ReloadRequest, operations::BackupRequest,
     health::HealthCheckRequest, health::HealthListRequest,
     // Stands for a stream of requests, which is admitted before its first message.
     ()

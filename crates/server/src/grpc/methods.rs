@@ -254,6 +254,7 @@ pub(super) static METHODS: &[Method] = methods! {
         Usage                Unary         Always        Operator       operations::usage, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
         Settings             Unary         Always        Operator       operations::settings, is_on_peer_port: false, in_quarantine: true, class: Class::Read;
         Reload               Unary         Always        Operator       operations::reload, is_on_peer_port: false, in_quarantine: true;
+        Backup               Unary         Always        Operator       operations::backup, is_on_peer_port: false;
     }
     "grpc.health.v1.Health" {
         Check                Unary         WithFlag      Anyone         health::check, in_quarantine: true, class: Class::Routine;

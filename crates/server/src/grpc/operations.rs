@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use rpc::operations::{Document, FactsRequest, ReloadRequest, SettingsRequest, UsageRequest};
+use rpc::operations::{
+    BackupRequest, Document, FactsRequest, ReloadRequest, SettingsRequest, UsageRequest,
+};
 use tonic::Status;
 
 use super::call::Call;
@@ -45,6 +47,17 @@ pub(super) async fn settings(call: &Call, _: SettingsRequest) -> Result<Document
 pub(super) async fn reload(call: &Call, _: ReloadRequest) -> Result<Document, Status> {
     ops::reload::reload(call.server()).await.map_err(Status::failed_precondition)?;
     document(&ops::reload::settings(call.server()))
+}
+
+pub(super) async fn backup(call: &Call, request: BackupRequest) -> Result<Document, Status> {
+    let saved = call.server().backup_requests.back_up(request.new_store).await;
+    let manifest = saved.map_err(Status::failed_precondition)?;
+    document(&diagnosis::SavedBackup {
+        chain: manifest.chain.to_string(),
+        revision: manifest.point.revision,
+        bytes: manifest.stored_bytes(),
+        is_encrypted: !manifest.recipients().is_empty(),
+    })
 }
 
 fn document(content: &impl serde::Serialize) -> Result<Document, Status> {

@@ -170,6 +170,7 @@ impl Member {
             memory: memory.clone(),
             metrics: Arc::clone(&metrics),
             traces,
+            backup_requests: Default::default(),
             forwarded_promotions: Default::default(),
             jobs: watch::Sender::new(MemberStatus {
                 learner_serves_reads: config.learner_serve_reads,

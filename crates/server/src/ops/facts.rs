@@ -82,6 +82,14 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
                 .map(|(time, _)| (unix_now - time.0 as f64 / 1e3).max(0.0)),
             bytes: backup.last_backup.map_or(0, |(_, bytes)| bytes),
             failures: backup.backup_failures,
+            problems: server
+                .metrics
+                .backup
+                .problems()
+                .into_iter()
+                .map(|(kind, evidence)| (kind.name().to_owned(), evidence))
+                .collect(),
+            store_arguments: settings.tool_arguments(),
             log_lag_seconds: settings
                 .log_interval
                 .map(|_| server.metrics.backup.lag().as_secs_f64()),
@@ -117,6 +125,13 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
         AutoCompaction::Periodic(period) => gotext::format_duration(period),
         AutoCompaction::Revision(count) => format!("{count} revisions"),
     };
+    let options = &config.backup_options;
+    let recipients = options.codec().map(|codec| codec.recipients().join(",")).unwrap_or_default();
+    let backups = [
+        ("backup-recipient", if recipients.is_empty() { "none".to_owned() } else { recipients }),
+        ("backup-keep-daily", options.keep_daily.to_string()),
+        ("backup-keep-weekly", options.keep_weekly.to_string()),
+    ];
     [
         (QUOTA_SETTING, config.quota_bytes().unwrap_or(0).to_string()),
         ("auto-compaction-retention", compaction),
@@ -128,8 +143,10 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
         ("max-request-bytes", config.max_request_bytes.to_string()),
         ("max-txn-ops", config.max_txn_ops.to_string()),
     ]
+    .into_iter()
+    .chain(backups.into_iter().filter(|_| config.backup.is_some()))
     .map(|(name, value)| (name.to_owned(), value))
-    .into()
+    .collect()
 }
 
 /// Reads the certificate files. A file that cannot be read in time is left out: the member goes on with its last content.

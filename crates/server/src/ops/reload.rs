@@ -60,9 +60,7 @@ fn prepare(server: &Server, Reloader(read): &Reloader) -> Result<Prepared, Strin
     let Reloaded { config, commit } = read()?;
     let new = old.with_reloaded(config);
     check_quota(server, &old, &new)?;
-    if let Some(backup) = new.backup.as_ref().filter(|_| new.backup != old.backup) {
-        backup.check()?;
-    }
+    new.check_backup()?;
     let tokens = Tokens::of_config(&new)
         .and_then(|tokens| tokens.check_version(server.local.version).map(|()| tokens));
     let tokens = tokens.map_err(|error| match std::error::Error::source(&error) {

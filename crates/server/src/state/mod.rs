@@ -3,6 +3,7 @@
 //! [`Server`] is etcd's `EtcdServer`. Each of its parts has one job: [`RaftNode`] for proposals and linearizable reads,
 //! [`Access`] for authentication, [`Storage`] for reading the data, [`Leases`] for the lessor.
 
+pub(crate) mod backup_requests;
 pub(crate) mod forwarded_promotions;
 pub(crate) mod inspection;
 pub(crate) mod leases;
@@ -92,6 +93,7 @@ pub(crate) struct Server {
     pub(crate) forwarded_promotions: forwarded_promotions::ForwardedPromotions,
     /// The fields of [`Server::status`] that tasks set. Change a field with `send_modify`.
     pub(crate) jobs: watch::Sender<MemberStatus>,
+    pub(crate) backup_requests: backup_requests::BackupRequests,
     pub(crate) quarantine: quarantine::Quarantine,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }

@@ -13,14 +13,16 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use archive::Time;
 use archive_store::Location;
 use proto::etcdserverpb::AlarmType;
-use stages::backup::{self, Backups, Clock, Feed, Settings, Standing, Status};
-use tokio::sync::oneshot;
+use stages::backup::{self, Backups, Clock, Feed, Problem, Settings, Standing, Status};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::access::Passwords;
 use crate::config::{self, Config};
 use crate::state::Server;
+use crate::state::backup_requests::BackupRequest;
 use actions::Actions;
+use history_file::HistoryFiles;
 
 /// Longest wait for the last upload at a shutdown. With the other waits, it fits into Docker's ten seconds.
 const LAST_UPLOAD_LIMIT: Duration = Duration::from_secs(2);
@@ -58,14 +60,14 @@ impl BackupTask {
     ) -> Self {
         let server = Arc::clone(server);
         let (stop, mut stopped) = oneshot::channel();
-        let mut settings = server.runtime.get().backup.clone();
+        let mut settings = server.runtime.get();
         let mut thread =
-            BackupThread::start(&server, settings.as_ref(), feed.clone(), Arc::clone(&snap_dir));
+            BackupThread::start(&server, &settings, feed.clone(), Arc::clone(&snap_dir));
         let task = tokio::spawn(async move {
             loop {
                 let order = tokio::select! {
                     order = &mut stopped => Some(order == Ok(true)),
-                    () = server.runtime.wait_for(|config| config.backup != settings) => None,
+                    () = server.runtime.wait_for(|config| config.backup != settings.backup || config.backup_options != settings.backup_options) => None,
                 };
                 if let Some(thread) = thread {
                     thread.stop(order.unwrap_or(true)).await;
@@ -74,18 +76,14 @@ impl BackupTask {
                     return;
                 }
                 feed.as_ref().inspect(|feed| feed.close());
-                settings = server.runtime.get().backup.clone();
-                if settings.is_none() {
+                settings = server.runtime.get();
+                if settings.backup.is_none() {
                     server
                         .jobs
                         .send_modify(|jobs| jobs.history_ids = archive::HistoryIds::default());
                 }
-                thread = BackupThread::start(
-                    &server,
-                    settings.as_ref(),
-                    feed.clone(),
-                    Arc::clone(&snap_dir),
-                );
+                thread =
+                    BackupThread::start(&server, &settings, feed.clone(), Arc::clone(&snap_dir));
             }
         });
         Self { stop, task }
@@ -111,15 +109,19 @@ impl BackupThread {
     /// Starts the thread if backups are configured. A failure is only logged: the member runs without backups.
     fn start(
         server: &Arc<Server>,
-        config: Option<&config::Backup>,
+        config: &Config,
         feed: Option<Arc<Feed>>,
         snap_dir: Arc<dyn vfs::Dir>,
     ) -> Option<Self> {
-        let config = config?;
-        let started = Self::spawn(server, config, feed, snap_dir);
-        let failed = |error: &_| {
+        let started =
+            Self::spawn(server, config.backup.as_ref()?, &config.backup_options, feed, snap_dir);
+        let failed = |error: &String| {
             tracing::error!(error, "no backups are taken: correct the settings and restart");
-            server.metrics.backup.set(Status { backup_failures: 1, ..Status::default() }, None);
+            server.metrics.backup.set(
+                Status { backup_failures: 1, ..Status::default() },
+                &[(Problem::Backup, error.clone())].into(),
+                None,
+            );
         };
         started.map_err(|error| error.to_string()).inspect_err(failed).ok()
     }
@@ -127,25 +129,34 @@ impl BackupThread {
     fn spawn(
         server: &Arc<Server>,
         config: &config::Backup,
+        options: &config::BackupOptions,
         feed: Option<Arc<Feed>>,
         snap_dir: Arc<dyn vfs::Dir>,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         config.check()?;
+        let codec = options.codec()?;
         let location = Location::parse(&config.url)?;
         tracing::info!(
             url = %location,
             interval = gotext::format_duration(config.interval),
             retention = config.retention,
             log_interval = config.log_interval.map(gotext::format_duration),
+            encrypted = !options.recipients.is_empty(),
             "backups are enabled"
         );
-        let history_ids = history_file::load(&server.config);
+        let files = Arc::new(HistoryFiles::load(&server.config));
+        let (history_ids, state) = files.content.borrow().clone();
         server.jobs.send_modify(|jobs| jobs.history_ids = history_ids.clone());
         let settings = Settings {
             cluster_id: server.local.cluster_id,
             member_id: server.local.member_id,
             member_name: server.config.name.clone(),
             history_ids,
+            state,
+            location: location.to_string(),
+            recipients: codec.recipients(),
+            keep_daily: options.keep_daily,
+            keep_weekly: options.keep_weekly,
             version: server.local.version.to_string(),
             interval: config.interval,
             retention: config.retention,
@@ -155,7 +166,14 @@ impl BackupThread {
         };
         let feed = feed.unwrap_or_else(|| Arc::new(Feed::new(0)));
         let backups = Backups::new(settings.clone(), feed, Duration::ZERO);
-        let actions = Actions::new(server, settings, (location, config.store_options()), snap_dir);
+        let actions = Actions::new(
+            server,
+            settings,
+            (location, config.store_options(), codec),
+            files,
+            snap_dir,
+        );
+        let requests = server.backup_requests.open();
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
@@ -164,7 +182,7 @@ impl BackupThread {
             runtime.enable_all().thread_name("backup-io").max_blocking_threads(FILE_THREADS_MAX);
             match runtime.build() {
                 Ok(runtime) => {
-                    runtime.block_on(run(backups, Arc::new(actions), stopped));
+                    runtime.block_on(run(backups, Arc::new(actions), requests, stopped));
                     runtime.shutdown_timeout(FILE_IO_LIMIT);
                 }
                 Err(error) => {
@@ -207,23 +225,32 @@ fn time_of_day() -> Time {
     Time(u64::try_from(unix.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
 }
 
-async fn run(mut backups: Backups, actions: Arc<Actions>, mut stopped: oneshot::Receiver<()>) {
+async fn run(
+    mut backups: Backups,
+    actions: Arc<Actions>,
+    mut requests: mpsc::Receiver<BackupRequest>,
+    mut stopped: oneshot::Receiver<()>,
+) {
     let clocks = Clocks(Instant::now());
     let mut running = JoinSet::new();
     let mut deadline = None;
-    let saved = backups.history_ids().clone();
+    let mut request: Option<BackupRequest> = None;
+    let mut next = None;
     // It ends with this thread's runtime.
-    tokio::spawn(history_file::keep_saved(Arc::clone(&actions.server), saved));
+    tokio::spawn(Arc::clone(&actions.files).keep_saved());
     loop {
-        for action in backups.poll(&clocks, standing(&actions.server)) {
+        let due = backups.poll(&clocks, standing(&actions.server));
+        // Before the actions start, because a backup saves this state first.
+        share_identity(&actions, &backups);
+        share(&actions.server, backups.status(), &backups, &clocks);
+        for action in next.take().into_iter().chain(due) {
             running.spawn(Arc::clone(&actions).run(action));
         }
-        share(&actions.server, backups.status(), &clocks);
-        if actions.server.jobs.borrow().history_ids != *backups.history_ids() {
-            actions
-                .server
-                .jobs
-                .send_modify(|jobs| jobs.history_ids = backups.history_ids().clone());
+        if let Some(result) = backups.take_response()
+            && let Some(request) = request.take()
+        {
+            // The client may have left.
+            let _ = request.response.send(result);
         }
         if let Some(deadline) = deadline {
             if !backups.has_unarchived_entries() {
@@ -238,16 +265,16 @@ async fn run(mut backups: Backups, actions: Arc<Actions>, mut stopped: oneshot::
         }
         tokio::select! {
             Some(ended) = running.join_next() => match ended {
-                Ok(event) => {
-                    if let Some(next) = backups.handle(event, &clocks) {
-                        running.spawn(Arc::clone(&actions).run(next));
-                    }
-                }
+                Ok(event) => next = backups.handle(event, &clocks),
                 Err(error) => {
                     tracing::error!(%error, "no more backups are taken: restart the member");
                     break;
                 }
             },
+            Some(new) = requests.recv(), if request.is_none() => {
+                request = Some(new).filter(|new| !new.response.is_closed());
+                request.iter().for_each(|new| backups.request_backup(new.accepts_new_store));
+            }
             order = &mut stopped, if deadline.is_none() => {
                 if order.is_err() {
                     break;
@@ -260,7 +287,7 @@ async fn run(mut backups: Backups, actions: Arc<Actions>, mut stopped: oneshot::
     }
     actions.is_stopped.store(true, Ordering::Relaxed);
     let status = Status { is_backing_up: false, is_archiving: false, ..backups.status() };
-    share(&actions.server, status, &clocks);
+    share(&actions.server, status, &backups, &clocks);
 }
 
 fn standing(server: &Server) -> Standing {
@@ -281,11 +308,26 @@ fn is_damaged(server: &Server) -> bool {
 }
 
 /// Shows the status to the peers and on the metrics page.
-fn share(server: &Server, status: Status, clocks: &Clocks) {
-    server.metrics.backup.set(status, status.unarchived_since.map(|since| clocks.0 + since));
+fn share(server: &Server, status: Status, backups: &Backups, clocks: &Clocks) {
+    server.metrics.backup.set(
+        status,
+        backups.problems(),
+        status.unarchived_since.map(|since| clocks.0 + since),
+    );
     server.jobs.send_if_modified(|jobs| {
         let before = (jobs.is_backing_up, jobs.is_archiving);
         (jobs.is_backing_up, jobs.is_archiving) = (status.is_backing_up, status.is_archiving);
         before != (status.is_backing_up, status.is_archiving)
     });
+}
+
+/// Passes the member's identity to its files and its peers.
+fn share_identity(actions: &Actions, backups: &Backups) {
+    let new = (backups.history_ids().clone(), backups.state().clone());
+    let jobs = &actions.server.jobs;
+    if *actions.files.content.borrow() != new || jobs.borrow().lineage.is_none() {
+        let lineage = Box::new(new.1.origin.lineage.clone());
+        jobs.send_modify(|jobs| (jobs.history_ids, jobs.lineage) = (new.0.clone(), Some(lineage)));
+        actions.files.content.send_replace(new);
+    }
 }

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use archive::{Catalog, Chain, ChainId, Manifest, Name, Object, Plan, Segment, Target, Time};
+use archive::{
+    Catalog, Chain, ChainId, Damage, Manifest, Name, Object, Plan, Point, Scope, Segment, Target,
+    Time,
+};
 use bootstrap::Replay;
 use bytes::Bytes;
 use machine::Machine;
@@ -16,18 +19,68 @@ use crate::solo::lock;
 #[derive(Debug, Default)]
 pub(super) struct Store {
     pub(super) objects: BTreeMap<String, Bytes>,
-    manifests: BTreeMap<ChainId, Result<Manifest, archive::FormatError>>,
+    manifests: BTreeMap<ChainId, Result<Manifest, Damage>>,
     /// Chains that were replayed before their deletion began.
     replayed: BTreeSet<ChainId>,
+    /// Whether a test damages objects or sets clocks, so that chains need not be intact when they are deleted.
+    pub(super) has_faults: bool,
 }
 
 impl Store {
     pub(super) fn catalog(&self) -> Catalog {
-        let object = |(name, bytes): (&String, &Bytes)| Object {
-            name: name.clone(),
-            size_bytes: bytes.len() as u64,
-        };
-        Catalog::new(&self.objects.iter().map(object).collect::<Vec<_>>(), &self.manifests)
+        self.list(Scope::All, Time(u64::MAX))
+    }
+
+    pub(super) fn list(&self, scope: Scope, now: Time) -> Catalog {
+        let mut folders = BTreeMap::<String, Vec<Object>>::new();
+        for (name, bytes) in &self.objects {
+            let folder = name.split_once('/').unwrap_or_default().0.to_owned();
+            folders
+                .entry(folder)
+                .or_default()
+                .push(Object { name: name.clone(), size_bytes: bytes.len() as u64 });
+        }
+        let top = folders.remove("").unwrap_or_default();
+        let mut catalog = Catalog::new(
+            &top,
+            &Vec::from_iter(folders.keys().cloned()),
+            self.manifests.clone(),
+            now,
+        );
+        while let Some(id) = catalog.missing_logs(scope).first() {
+            catalog.add_log(*id, Ok(folders.remove(&format!("{id}.log")).unwrap()));
+            catalog.update();
+        }
+        catalog
+    }
+
+    /// Restores like `etcdutl`, and compares the result with the model. Returns `None` if an object is damaged.
+    pub(super) fn restore(&self, plan: &Plan, history: &[(Model, Time)]) -> Option<Point> {
+        let mut replay = self.open(plan)?;
+        for name in &plan.segments {
+            replay
+                .apply(&Segment::decode(name, self.objects[&name.to_string()].clone()).ok()?)
+                .unwrap();
+        }
+        compare(replay.machine(), &history[usize::try_from(replay.point().index).unwrap()].0);
+        Some(replay.finish().unwrap())
+    }
+
+    fn open(&self, plan: &Plan) -> Option<Replay> {
+        let snapshot = &self.objects[&plan.manifest.snapshot_name().to_string()];
+        let mut check = plan.manifest.check();
+        check.update(snapshot);
+        check.finish().ok()?;
+        let dir = SimDisk::new().dir();
+        dir.open(backend::DB_FILE, OpenMode::Create).unwrap().write_at(snapshot, 0).unwrap();
+        Some(Replay::open(&dir, plan).unwrap())
+    }
+
+    pub(super) fn remove(&mut self, name: &str) {
+        if let Some(Name::Manifest(id)) = Name::parse(name) {
+            self.manifests.remove(&id);
+        }
+        self.objects.remove(name);
     }
 
     /// Returns the index of the latest restorable point.
@@ -37,12 +90,15 @@ impl Store {
 
     pub(super) fn put(&mut self, name: Name, bytes: Bytes) {
         if let Name::Manifest(id) = name {
-            self.manifests.insert(id, Manifest::decode(&bytes));
+            self.manifests.insert(id, Manifest::decode(&bytes).map_err(Damage::Manifest));
         }
         self.objects.insert(name.to_string(), bytes);
     }
 
     pub(super) fn delete(&mut self, name: &str, history: &[(Model, Time)]) {
+        if self.has_faults {
+            return self.remove(name);
+        }
         let (catalog, latest) = (self.catalog(), self.latest());
         let id = Name::parse(name).unwrap().chain();
         if let Some(chain) = catalog.chains.iter().find(|chain| chain.manifest.chain == id)
@@ -50,7 +106,7 @@ impl Store {
         {
             self.replay(chain, history);
         }
-        self.objects.remove(name);
+        self.remove(name);
         assert_eq!(self.latest(), latest, "deleting {name} has lost the latest state");
     }
 
@@ -61,14 +117,8 @@ impl Store {
     fn replay(&self, chain: &Chain, history: &[(Model, Time)]) {
         assert_eq!(chain.stranded, [], "the chain has a hole");
         let manifest = chain.manifest.clone();
-        let snapshot = &self.objects[&Name::Snapshot(manifest.chain).to_string()];
-        let mut check = manifest.check();
-        check.update(snapshot);
-        check.finish().unwrap();
-        let dir = SimDisk::new().dir();
-        dir.open(backend::DB_FILE, OpenMode::Create).unwrap().write_at(snapshot, 0).unwrap();
         let segments = chain.segments.clone();
-        let plan = Plan { manifest, segments, target: Target::Latest, gap: None };
+        let plan = Plan { manifest, segments, target: Target::Latest };
         let at = |index: u64| &history[usize::try_from(index).unwrap()];
         let check_state = |replay: &Replay| {
             let point = replay.point();
@@ -76,7 +126,7 @@ impl Store {
             compare(replay.machine(), state);
             assert!(*applied_at <= point.time, "{point} precedes its entry");
         };
-        let mut replay = Replay::open(&dir, &plan).unwrap();
+        let mut replay = self.open(&plan).unwrap();
         check_state(&replay);
         for name in &plan.segments {
             let segment = Segment::decode(name, self.objects[&name.to_string()].clone()).unwrap();

@@ -2,7 +2,7 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn seconds(count: u64) -> Duration {
+pub(super) fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
@@ -181,7 +181,7 @@ fn log_larger_than_the_buffer_survives_a_slow_first_backup() {
     world.run_for(seconds(22));
     world.check_recovery();
     assert_eq!(world.copies.len(), 1);
-    assert!(world.store.catalog().chains[0].log_bytes > 2 * 4096);
+    assert!(world.store.catalog().chains[0].log.bytes > 2 * 4096);
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn repeated_restarts_start_few_chains_and_displace_no_history() {
     world.write_percent = 2;
     for _ in 0..50 {
         for member in &mut world.members {
-            *member = Member::start(member.settings.clone(), world.now.0);
+            member.restart(world.now.0);
         }
         world.connect_taps();
         world.run_for(seconds(3));
@@ -256,7 +256,11 @@ fn retention_continues_if_all_members_are_replaced_between_two_backups() {
     world.run_for(seconds(1));
     for at in 0..3 {
         let history_ids = HistoryIds::new(100 + at as u64);
-        let settings = Settings { history_ids, ..world.members[at].settings.clone() };
+        let settings = Settings {
+            history_ids,
+            member_id: 11 + at as u64,
+            ..world.members[at].settings.clone()
+        };
         world.members[at] = Member::start(settings, world.now.0);
         world.run_for(seconds(10));
     }
@@ -318,9 +322,46 @@ fn copy_that_would_use_the_disk_reserve_is_refused() {
     let mut world = World::new(1, |_| ());
     let settings = world.members[0].settings.clone();
     let disk = SimDisk::new();
-    let (manifest, _) = world.capture().spool(&settings, &disk.dir(), &|| false).unwrap();
+    let (manifest, _) = Capture::new(world.commit(), Time(0), 1)
+        .unwrap()
+        .spool(&settings, &disk.dir(), &|| false)
+        .unwrap();
     let disk = SimDisk::new();
     disk.set_capacity(Some(manifest.size_bytes * 3 / 2));
-    let error = world.capture().spool(&settings, &disk.dir(), &|| false).unwrap_err();
+    let error = Capture::new(world.commit(), Time(0), 1)
+        .unwrap()
+        .spool(&settings, &disk.dir(), &|| false)
+        .unwrap_err();
     assert!(matches!(error, backup::SpoolError::NoSpace { .. }), "{error}");
+}
+
+#[test]
+fn requested_backup_has_all_earlier_writes_or_names_the_failure() {
+    let (mut world, _) = World::archiving(|settings| settings.retention = 9);
+    for at in 0..3 {
+        let applied = world.applied();
+        world.members[at].backups.request_backup(false);
+        world.run_for(seconds(1));
+        assert!(world.members[at].backups.take_response().unwrap().unwrap().point.index >= applied);
+    }
+    world.check_recovery();
+    world.is_store_read_only = true;
+    world.members[0].backups.request_backup(false);
+    world.run_for(seconds(1));
+    assert_eq!(world.members[0].backups.take_response(), Some(Err("the store fails".to_owned())));
+}
+
+#[test]
+fn lowered_retention_applies_although_the_new_backup_fails() {
+    let mut world =
+        World::new(1, |settings| (settings.retention, settings.log_interval) = (9, None));
+    world.run_for(seconds(14));
+    for member in &mut world.members {
+        member.settings.retention = 2;
+        member.restart(world.now.0);
+        member.disk.set_capacity(Some(4096));
+        member.disk_heals_at = HOUR;
+    }
+    world.run_for(seconds(6));
+    assert_eq!(world.store.catalog().chains.len(), 2);
 }

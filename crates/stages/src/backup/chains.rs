@@ -13,20 +13,21 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{ChainId, FormatError, Point, SegmentBuilder, SegmentName, Time};
+use archive::{ChainId, FormatError, Name, Point, SegmentBuilder, Time};
 use bytes::Bytes;
 
+use super::coverage::{Coverage, TIME_ERROR_MAX};
 use super::feed::{AppliedEntry, Feed};
 use super::retry::Retry;
-use super::{Action, Clock, Settings, secrets};
+use super::{Clock, Settings, secrets};
 
 /// Longest delay after a failed upload.
 const UPLOAD_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// A segment that waits for its upload.
+/// A segment or mark that waits for its upload.
 #[derive(Debug)]
 struct Waiting {
-    name: SegmentName,
+    name: Name,
     bytes: Bytes,
     /// When its first entry was taken from the feed.
     since: Duration,
@@ -43,6 +44,10 @@ struct Chain {
     /// When the builder got its first entry.
     building_since: Duration,
     waiting: VecDeque<Waiting>,
+    /// The latest time in the backup, or in a segment or idle mark that was queued.
+    timed_until: Time,
+    /// The span to record as untimed, before the next object that reaches into it.
+    untimed: Option<(Time, Time)>,
     /// The end of the last uploaded segment, or the full backup.
     uploaded: Point,
     retry: Retry,
@@ -80,8 +85,34 @@ impl Chain {
     fn cut(&mut self) {
         let Point { time, revision, .. } = self.last;
         let segment = self.builder.as_mut().and_then(|builder| builder.finish(time, revision));
-        let since = self.building_since;
-        self.waiting.extend(segment.map(|(name, bytes)| Waiting { name, bytes, since }));
+        if let Some((name, bytes)) = segment {
+            self.queue(
+                Waiting { name: Name::Segment(name), bytes, since: self.building_since },
+                name.end.time,
+            );
+        }
+    }
+
+    fn queue(&mut self, object: Waiting, until: Time) {
+        let untimed = self.untimed.take().map(|(from, to)| Name::Untimed(self.id, from, to));
+        self.waiting.extend(untimed.map(|name| Waiting {
+            name,
+            bytes: Bytes::new(),
+            since: object.since,
+        }));
+        self.waiting.push_back(object);
+        self.timed_until = self.timed_until.max(until);
+    }
+
+    /// Queues an idle mark, if that extends the chain by more than `step`.
+    fn mark_idle(&mut self, coverage: &Coverage, step: Duration, now: Duration) {
+        if self.builder.as_ref().is_some_and(SegmentBuilder::is_empty)
+            && let Some(time) = coverage.idle_time(self.last.index)
+            && time.since(self.timed_until) > step
+        {
+            let name = Name::Idle(self.id, Point { time, ..self.last });
+            self.queue(Waiting { name, bytes: Bytes::new(), since: now }, time);
+        }
     }
 
     fn end(&mut self) {
@@ -124,6 +155,7 @@ pub(super) struct Chains {
     uploading: Option<(ChainId, Duration)>,
     /// Duration of the last successful upload.
     upload_took: Duration,
+    pub(super) coverage: Coverage,
     pub(super) interruptions: u64,
     pub(super) archived_revision: i64,
 }
@@ -137,6 +169,7 @@ impl Chains {
             chains: Vec::new(),
             uploading: None,
             upload_took: Duration::ZERO,
+            coverage: Coverage::default(),
             interruptions: 0,
             archived_revision: 0,
         }
@@ -146,6 +179,18 @@ impl Chains {
     pub(super) fn live(&self) -> Option<(ChainId, u64)> {
         let live = self.chains.iter().find(|chain| chain.is_live());
         live.map(|chain| (chain.id, chain.uploaded.index))
+    }
+
+    /// Returns true if the clock was set back far behind the live chain, whose times cannot decrease.
+    pub(super) fn is_ahead_of(&self, time: Time) -> bool {
+        self.chains
+            .iter()
+            .any(|chain| chain.is_live() && chain.timed_until.since(time) > 10 * TIME_ERROR_MAX)
+    }
+
+    /// Returns true if a segment or mark waits after a failed upload.
+    pub(super) fn is_failing(&self) -> bool {
+        self.chains.iter().any(|chain| chain.retry.is_failing())
     }
 
     /// Returns since when the oldest entry of the newest published chain waits for its upload.
@@ -168,10 +213,11 @@ impl Chains {
     }
 
     /// Holds the entries from now on, for a chain whose full backup is about to be captured.
-    pub(super) fn prepare(&mut self) {
+    pub(super) fn prepare(&mut self, confirmed: Point, now: Duration) {
         if !self.wants_entries() {
             // A batch that was being applied when the feed closed may have left entries or an interruption.
             drop(self.feed.take());
+            self.coverage.reset(now, confirmed.time, confirmed.index);
         }
         self.held = Some(Held::default());
         self.feed.set_open(true);
@@ -187,6 +233,8 @@ impl Chains {
             last: start,
             building_since: now,
             waiting: VecDeque::new(),
+            timed_until: start.time,
+            untimed: None,
             uploaded: start,
             retry: Retry::new(UPLOAD_DELAY_MAX.min(self.log_interval())),
             retry_at: now,
@@ -200,14 +248,17 @@ impl Chains {
     }
 
     /// Makes this chain the live one, if it has a log.
-    pub(super) fn published(&mut self, id: ChainId) {
+    pub(super) fn published(&mut self, id: ChainId, now: Duration) {
         let Some((new, older)) = self.chains.split_last_mut().filter(|(new, _)| new.id == id)
         else {
             return;
         };
         new.is_published = true;
         self.archived_revision = new.uploaded.revision;
-        older.iter_mut().for_each(Chain::end);
+        for chain in older {
+            chain.mark_idle(&self.coverage, Duration::ZERO, now);
+            chain.end();
+        }
     }
 
     pub(super) fn abandon_unpublished(&mut self) {
@@ -237,6 +288,15 @@ impl Chains {
         for applied in &mut taken.entries {
             secrets::remove(&mut applied.entry, self.settings.password_hasher);
         }
+        if let Some((from, to)) = self.coverage.check(now, time) {
+            for chain in &mut self.chains {
+                chain.untimed = Some(
+                    chain
+                        .untimed
+                        .map_or((from, to), |(first, last)| (from.min(first), to.max(last))),
+                );
+            }
+        }
         let segment_bytes = self.segment_bytes();
         let append = |chain: &mut Chain| chain.append(&taken.entries, (now, time), segment_bytes);
         if let Err(error) = self.chains.iter_mut().try_for_each(append) {
@@ -260,13 +320,20 @@ impl Chains {
             if is_due || is_stopping {
                 chain.cut();
             }
+            if chain.waiting.is_empty() {
+                chain.mark_idle(
+                    &self.coverage,
+                    if is_stopping { Duration::ZERO } else { interval },
+                    now,
+                );
+            }
         }
         self.chains.retain(|chain| chain.builder.is_some() || !chain.waiting.is_empty());
         self.feed.set_open(self.wants_entries());
     }
 
     /// Returns the next upload. A published chain goes before older ones, which may be refused forever.
-    pub(super) fn next_upload(&mut self, now: Duration) -> Option<Action> {
+    pub(super) fn next_upload(&mut self, now: Duration) -> Option<(Name, Bytes)> {
         if self.uploading.is_some() {
             return None;
         }
@@ -280,7 +347,7 @@ impl Chains {
         let chain = ready.max_by_key(|chain| chain.is_published)?;
         let segment = chain.waiting.front()?;
         self.uploading = Some((chain.id, now));
-        Some(Action::Upload(segment.name, segment.bytes.clone()))
+        Some((segment.name, segment.bytes.clone()))
     }
 
     pub(super) fn uploaded(&mut self, result: Result<(), String>, now: Duration) {
@@ -292,8 +359,8 @@ impl Chains {
         }
         chain.retry.succeeded("log segments are uploaded again");
         self.upload_took = now - began;
-        if let Some(segment) = chain.waiting.pop_front() {
-            chain.uploaded = segment.name.end;
+        if let Some(Waiting { name: Name::Segment(segment), .. }) = chain.waiting.pop_front() {
+            chain.uploaded = segment.end;
         }
         if chain.is_published {
             self.archived_revision = self.archived_revision.max(chain.uploaded.revision);
@@ -315,7 +382,7 @@ impl Chains {
         }
     }
 
-    fn wants_entries(&self) -> bool {
+    pub(super) fn wants_entries(&self) -> bool {
         self.held.is_some() || self.chains.iter().any(|chain| chain.builder.is_some())
     }
 

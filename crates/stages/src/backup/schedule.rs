@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use archive::{Retention, Time};
+use archive::{Chain, Retention, Time};
 
 use super::{Settings, Survey};
 
@@ -15,9 +15,6 @@ const TICK_MAX: Duration = Duration::from_secs(1);
 
 /// Longest time that a member leaves a due backup to a peer, which may hang.
 const DEFERRAL_MAX: Duration = Duration::from_secs(1800);
-
-/// A backup that is further in the future than this comes from a wrong clock, and does not count as recent.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
 /// Number of chains that may start in one backup interval without a delay: enough for a rolling restart of five members.
 const FREE_CHAINS: usize = 6;
@@ -50,7 +47,12 @@ impl Settings {
         let intervals = u32::try_from(self.retention.saturating_sub(1)).unwrap_or(u32::MAX);
         let history = self.interval.saturating_mul(intervals).saturating_sub(self.interval / 2);
         let min_age = history.max(2 * self.log_interval.unwrap_or_default());
-        Retention { keep: self.retention, min_age }
+        Retention {
+            keep: self.retention,
+            min_age,
+            daily: self.keep_daily,
+            weekly: self.keep_weekly,
+        }
     }
 }
 
@@ -63,6 +65,8 @@ pub(super) struct Situation {
     pub(super) own_backup_age: Option<Duration>,
     /// Time for which the member has left the backup to a peer.
     pub(super) deferred_for: Duration,
+    /// Whether an operator has asked for a backup, or the live chain must be replaced.
+    pub(super) is_forced: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,9 +87,15 @@ pub(super) enum Decision {
     },
 }
 
-pub(super) fn decide(settings: &Settings, situation: Situation, survey: &Survey) -> Decision {
-    let Survey { catalog, current, peers } = survey;
-    let Situation { is_archiving, own_backup_age, deferred_for } = situation;
+/// `own` are the cluster's chains in order of time.
+pub(super) fn decide(
+    settings: &Settings,
+    situation: Situation,
+    survey: &Survey,
+    own: &[&Chain],
+) -> Decision {
+    let Survey { catalog, current, peers, .. } = survey;
+    let Situation { is_archiving, own_backup_age, deferred_for, is_forced } = situation;
     let stored_revision = catalog.chains.iter().map(|chain| chain.end().revision).max();
     if current.revision <= mvcc::FIRST_REVISION
         && !is_archiving
@@ -93,18 +103,25 @@ pub(super) fn decide(settings: &Settings, situation: Situation, survey: &Survey)
     {
         return Decision::Refuse { stored_revision };
     }
-    let age_of =
-        |time: Time| (time.since(current.time) <= CLOCK_SKEW_MAX).then(|| current.time.since(time));
-    let last = catalog.last_backup(settings.cluster_id, *current);
+    let age_of = |time: Time| (!time.is_future(current.time)).then(|| current.time.since(time));
+    // A backup that this member's recipients cannot decrypt, or that anybody can read, is no substitute for its own.
+    let last = own.iter().map(|chain| &chain.manifest).rfind(|manifest| {
+        age_of(manifest.point.time).is_some()
+            && settings.recipients.iter().all(|key| manifest.recipients().contains(key))
+    });
+    // A restored copy runs beside this cluster. A new backup keeps a restore from taking that copy for the successor.
+    let seems_replaced = catalog
+        .current_timeline()
+        .is_some_and(|timeline| own.iter().all(|chain| chain.timeline != timeline));
     let age = match last {
+        _ if is_forced || seems_replaced => None,
         // The backups of other members do not limit the length of this member's chain.
         _ if is_archiving => own_backup_age,
         Some(last) => age_of(last.point.time).into_iter().chain(own_backup_age).min(),
         None => None,
     };
     let peer_archives = peers.iter().any(|peer| peer.is_archiving);
-    // In a shared store, the member that archives goes first. It also does the deleting: to others, its chain looks finished while
-    // the cluster is idle.
+    // In a shared store, the member that archives goes first. It also does the deleting.
     let is_standby = !is_archiving
         && peer_archives
         && last.is_some_and(|last| last.member_id != settings.member_id);
@@ -116,16 +133,19 @@ pub(super) fn decide(settings: &Settings, situation: Situation, survey: &Survey)
             return Decision::Wait(due_in);
         }
         // The store remembers what a member that restarts has forgotten.
-        let recent = catalog.chains.iter().filter(|chain| {
-            chain.manifest.cluster_id == settings.cluster_id
-                && age_of(chain.start().time).is_some_and(|age| age < settings.interval)
-        });
+        let recent = own
+            .iter()
+            .filter(|chain| age_of(chain.start().time).is_some_and(|age| age < settings.interval));
         let delay = hold_off(recent.count()).saturating_sub(age.unwrap_or_default());
         if !delay.is_zero() {
             return Decision::HoldOff(delay.min(due_in));
         }
     }
-    if !is_archiving && deferred_for < DEFERRAL_MAX && peers.iter().any(|peer| peer.is_backing_up) {
+    if !is_archiving
+        && !is_forced
+        && deferred_for < DEFERRAL_MAX
+        && peers.iter().any(|peer| peer.is_backing_up)
+    {
         return Decision::Defer;
     }
     Decision::BackUp { with_log, prunes: !is_standby }

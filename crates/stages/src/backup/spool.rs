@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use archive::{ChainId, HistoryIds, Manifest, Point, Time};
+use archive::{ChainId, HistoryIds, Manifest, Origin, Point, Time};
 use backend::schema::meta;
 use sha2::{Digest as _, Sha256};
 use vfs::{Dir, File, OpenMode};
@@ -65,6 +65,7 @@ pub struct Capture {
     /// See [`Manifest::empty_at`].
     pub(super) empty_at: Option<Time>,
     pub(super) history_ids: HistoryIds,
+    pub(super) origin: Origin,
     term: u64,
     database: backend::Snapshot,
 }
@@ -90,6 +91,7 @@ impl Capture {
             point: Point { index: meta::consistent_index(view)?, revision, time },
             empty_at: None,
             history_ids: HistoryIds::default(),
+            origin: Origin::default(),
             term: meta::term(view)?,
             database: commit.into_snapshot(),
         })
@@ -106,7 +108,7 @@ impl Capture {
         dir: &Arc<dyn Dir>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<(Manifest, Spool), SpoolError> {
-        let Self { chain, point, empty_at, history_ids, term, database } = self;
+        let Self { chain, point, empty_at, history_ids, origin, term, database } = self;
         let digest = database.verify()?;
         // Both retcd and etcd remove files with this prefix when they start.
         let name = format!("db.tmp.backup-{chain}");
@@ -134,6 +136,8 @@ impl Capture {
             history_ids,
             size_bytes: len_bytes + sha256.len() as u64,
             sha256,
+            origin: Some(origin),
+            stored: None,
         };
         Ok((manifest, Spool { file, offset: 0 }))
     }

@@ -373,11 +373,95 @@ fn folder_that_becomes_unwritable_fails_only_backups_and_uploads() {
 }
 
 #[test]
-fn unusable_url_in_a_variable_is_only_logged() {
-    let mut site = Site::new();
-    site.url = format!("s3://key:{SECRET}@bucket");
+fn emptied_store_is_reported_until_the_operator_accepts_it() {
+    const MISSING: &str = "retcd_backup_problem{kind=\"store_missing\"}";
+    let site = Site::new();
     let member = site.start("data", &[]);
-    site.etcdctl(&member, "put k v");
-    assert_eq!((metric(&member, FAILURES), metric(&member, LAST_SUCCESS)), (1.0, 0.0));
-    assert!(stop(member).contains("it must not contain credentials"));
+    site.etcdctl(&member, "snapshot create");
+    stop(member);
+    fs::remove_dir_all(&site.url).unwrap();
+    let member = site.start("data", &[]);
+    reach(&member, MISSING, 1.0);
+    for line in ["doctor", "snapshot create"] {
+        let output = Command::new(&site.ours.etcdctl)
+            .args(["--endpoints", &member.url()])
+            .args(line.split(' '))
+            .timed_output()
+            .unwrap();
+        assert!(
+            !output.status.success() && format!("{output:?}").contains("--new-store"),
+            "{output:?}"
+        );
+    }
+    assert!(!Path::new(&site.url).exists());
+    site.etcdctl(&member, "snapshot create --new-store");
+    assert_eq!((metric(&member, MISSING), site.snapshots().len()), (0.0, 1));
+}
+
+#[test]
+fn revert_reaches_an_idle_time_in_an_encrypted_log() {
+    let site = Site::new();
+    let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../archive/testdata/format-2.key");
+    let text = fs::read_to_string(&keys).unwrap();
+    let recipient = format!(
+        "--backup-recipient={}",
+        text.split_whitespace().find(|word| word.starts_with("age1")).unwrap()
+    );
+    let member = site.start("data", &["--backup-log", "--backup-log-interval=200ms", &recipient]);
+    reach(&member, ACTIVE, 1.0);
+    site.etcdctl(&member, "put k right-value");
+    let mut time = String::new();
+    let store = format!("{} --identity {}", site.url, keys.display());
+    // The end of the chain moves on although the cluster is idle.
+    let list = || {
+        site.run(site.ours.etcdutl.as_deref().unwrap(), &format!("snapshot list {store} -w json"))
+    };
+    let end = || {
+        serde_json::from_str::<serde_json::Value>(&list()).unwrap()["chains"][0]["to"]["time"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    reach(&member, ARCHIVED, 2.0);
+    for _ in 0..2 {
+        until(&member, || end() != time);
+        time = end();
+    }
+    site.etcdctl(&member, "put k wrong-value");
+    site.etcdctl(&member, &format!("revert --prefix k --to-time {time} --from-backup {store}"));
+    assert_eq!(site.etcdctl(&member, "get k"), "k\nright-value\n");
+    stop(member);
+    let stored: Vec<u8> = site.files().iter().flat_map(|path| fs::read(path).unwrap()).collect();
+    assert!(!String::from_utf8_lossy(&stored).contains("-value"));
+}
+
+#[test]
+fn golden_archive_of_format_2_is_restored() {
+    let (site, folder) =
+        (Site::new(), concat!(env!("CARGO_MANIFEST_DIR"), "/../archive/testdata/format-2"));
+    let restored = site.restore(&format!("{folder} --identity {folder}.key"), &site.ours.etcd);
+    assert_eq!(site.etcdctl(&restored, "get a z"), "a\n1\nb\n2\n");
+}
+
+#[test]
+fn restore_after_a_full_quota_and_a_defragmentation_is_small() {
+    let site = Site::new();
+    let member = site.start("data", &["--backup-log", "--quota-backend-bytes=1000000"]);
+    let value = "v".repeat(100_000);
+    let put = || {
+        Command::new(&site.ours.etcdctl)
+            .args(["--endpoints", &member.url(), "put", "k", &value])
+            .timed_output()
+            .unwrap()
+    };
+    until(&member, || !put().status.success());
+    let saved: serde_json::Value =
+        serde_json::from_str(&site.etcdctl(&member, "snapshot create -w json")).unwrap();
+    for line in [&format!("compaction --physical {}", saved["revision"]), "defrag", "alarm disarm"]
+    {
+        site.etcdctl(&member, line);
+    }
+    stop(member);
+    let restored = site.restore(&site.url, &site.ours.etcd);
+    assert!(metric(&restored, "etcd_mvcc_db_total_size_in_bytes") < 700_000.0);
 }

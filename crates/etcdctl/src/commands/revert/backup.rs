@@ -6,7 +6,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::cluster::{Cluster, explain};
 use super::settings::Settings;
-use crate::Failure;
+use crate::{Failure, terminal};
 
 type Read = dyn Fn(&RangeRequest) -> Result<RangeResponse, Failure>;
 
@@ -26,18 +26,27 @@ struct Origin {
 }
 
 impl Backup {
-    /// `start` is the cluster's revision at the start of the command.
+    /// `start` is the cluster's revision at the start of the command. With `--to-time`, this sets the target of `settings`.
     pub(super) async fn open(
         source: &str,
         flags: &Flags,
-        settings: &Settings,
+        settings: &mut Settings,
         cluster: &Cluster,
         start: i64,
     ) -> Result<Self, Failure> {
-        let target = settings.target;
-        let load = || etcdutl::database_at(source.as_bytes(), target, flags);
+        let cluster_id = (!settings.allows_other_cluster).then_some(cluster.id);
+        let load = || etcdutl::database_at(source.as_bytes(), settings.target, cluster_id, flags);
         let database = tokio::task::block_in_place(load)?;
         let reader = database.reader()?;
+        if flags.is_given("to-time") {
+            settings.target = reader.current_revision();
+            settings.check_revisions()?;
+            terminal::error_line(&format!(
+                "--to-time is revision {0}. To repeat this command, use --to-revision {0} instead.",
+                settings.target
+            ));
+        }
+        let target = settings.target;
         check_revision(target, reader.compact_revision(), reader.current_revision())
             .map_err(Failure::error)?;
         if !settings.allows_other_cluster {

@@ -10,7 +10,7 @@ use crate::command_line::Invocation;
 pub(super) struct Settings {
     /// Empty for `--all-keys`.
     pub(super) prefix: String,
-    /// `--to-revision`.
+    /// `--to-revision`. With `--to-time`, it is 0 until the backup is open.
     pub(super) target: i64,
     pub(super) keep_changes_after: Option<i64>,
     /// A snapshot file or a backup URL.
@@ -51,25 +51,38 @@ impl Settings {
         if settings.prefix.contains(char::REPLACEMENT_CHARACTER) {
             return refuse("--prefix must be valid UTF-8");
         }
-        if settings.target < 1 {
-            return refuse("--to-revision must be 1 or more: the last revision before the mistake");
-        }
-        // The revisions of another cluster are unrelated to those of this one.
-        let floor = if settings.allows_other_cluster { 1 } else { settings.target };
-        if settings.keep_changes_after.is_some_and(|revision| revision < floor) {
-            return refuse(&format!("--keep-changes-after must be {floor} or more"));
+        if !flags.is_given("to-time") {
+            settings.check_revisions()?;
+        } else if flags.is_given("to-revision") {
+            return refuse("--to-revision and --to-time exclude each other");
         }
         if settings.backup.as_ref().is_some_and(String::is_empty) {
             return refuse("--from-backup needs a snapshot file or a backup URL");
         }
         let store_flags = etcdutl::STORE_FLAGS.map(|flag| flag.name);
-        let mut backup_flags = store_flags.into_iter().chain(["allow-other-cluster"]);
+        let mut backup_flags = store_flags.into_iter().chain(["allow-other-cluster", "to-time"]);
         if settings.backup.is_none()
             && let Some(name) = backup_flags.find(|name| flags.is_given(name))
         {
             return refuse(&format!("--{name} needs --from-backup"));
         }
         Ok(settings)
+    }
+
+    pub(super) fn check_revisions(&self) -> Result<(), Failure> {
+        if self.target < 1 {
+            return Err(Failure::arguments(
+                "--to-revision must be 1 or more: the last revision before the mistake",
+            ));
+        }
+        // The revisions of another cluster are unrelated to those of this one.
+        let floor = if self.allows_other_cluster { 1 } else { self.target };
+        if self.keep_changes_after.is_some_and(|revision| revision < floor) {
+            return Err(Failure::arguments(format!(
+                "--keep-changes-after must be {floor} or more"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns the request for all selected keys at a revision; 0 is the newest.

@@ -52,6 +52,8 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
         term: 2,
         point: point(start),
         empty_at: None,
+        origin: None,
+        stored: None,
         history_ids: archive::HistoryIds::default(),
         size_bytes: backup.len() as u64,
         sha256,
@@ -63,7 +65,7 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
         path
     };
     write(Name::Manifest(chain), &manifest.encode());
-    let mut files = vec![write(Name::Snapshot(chain), &backup)];
+    let mut files = vec![write(Name::Snapshot(chain, archive::Encoding::Plain), &backup)];
     let mut builder = SegmentBuilder::new(chain, point(start));
     for index in start + 1..=start + 10 * segments {
         builder.push(&entry(index)).unwrap();
@@ -213,10 +215,11 @@ fn list_shows_spans_and_gaps_and_leaves_no_temporary_file() {
     assert_eq!(listed["gaps"][0]["before"]["revision"], 31);
 
     assert!(refusal(&folder, "b --to-revision 20").contains("before it is revision 16"));
-    let in_gap = "snapshot restore b --data-dir d --to-time 2026-01-01T00:00:20Z";
+    assert!(refusal(&folder, "b --to-time 2026-01-01T00:00:20Z").contains("--to-index 15"));
+    let in_gap = "snapshot restore b --data-dir d --to-time 2026-01-01T00:00:20Z --allow-earlier";
     let (_, out, errors) = etcdutl(&folder, in_gap);
     assert!(
-        out.starts_with("Restored revision 16 ") && errors.contains("lies in a gap"),
+        out.starts_with("Restored revision 16 ") && errors.contains("taking the last state before"),
         "{errors}"
     );
 }
@@ -251,7 +254,7 @@ fn database_at_reads_a_folder_or_a_file() {
     write_chain(&folder, 7, 5, 1);
     let read = |name: &str| {
         let path = folder.path().join(name).display().to_string();
-        let database = etcdutl::database_at(path.as_bytes(), 9, &pflag::Flags::default())?;
+        let database = etcdutl::database_at(path.as_bytes(), 9, None, &pflag::Flags::default())?;
         let revision = database.reader()?.current_revision();
         Ok::<_, pflag::Failure>((
             revision,
@@ -260,7 +263,55 @@ fn database_at_reads_a_folder_or_a_file() {
         ))
     };
     assert_eq!(read("b").unwrap(), (9, Some(7), true));
+    fs::remove_dir_all(folder.path().join("b")).unwrap();
+    write_chain(&folder, 7, 30, 0);
+    assert_eq!(read("b").unwrap().0, 31, "the next backup has the revision in its history");
     assert_eq!(read("backup").unwrap(), (101, None, false));
     flip_a_byte(&folder.path().join("backup"));
     assert!(read("backup").unwrap_err().line().unwrap().contains("expected sha256"));
+}
+
+#[test]
+fn dry_run_prints_the_plan_and_export_writes_a_snapshot() {
+    let folder = folder();
+    write_chain(&folder, 1, 5, 3);
+    let files = || fs::read_dir(folder.path()).unwrap().count();
+    let before = files();
+    let (code, out, _) = etcdutl(&folder, "snapshot restore b --to-revision 20 --dry-run");
+    assert!(code == 0 && out.contains("2 segments") && files() == before, "{out}");
+    assert_eq!(
+        (etcdutl(&folder, "snapshot export b x.db --to-revision 20").0, files()),
+        (0, before + 1)
+    );
+    assert!(etcdutl(&folder, "snapshot export b x.db").2.contains("x.db exists"));
+    assert_eq!(etcdutl(&folder, "snapshot restore x.db --data-dir d").0, 0);
+    let path = folder.path().join("d/member");
+    assert_eq!(open(&path, &path, "wal").machine.revision(), 20);
+}
+
+#[test]
+fn prune_and_delete_keep_a_verified_backup_unless_forced() {
+    let folder = folder();
+    let [first, second, third] =
+        [5, 20, 40].map(|start| write_chain(&folder, 0xa, start, 1).remove(0));
+    let other = write_chain(&folder, 0xb, 8, 1).remove(0);
+    let check = |arguments: &str, code, left: [bool; 4]| {
+        let (found, out, errors) = etcdutl(&folder, &format!("snapshot {arguments}"));
+        assert_eq!(
+            (found, [&first, &second, &third, &other].map(|path| path.exists())),
+            (code, left),
+            "{arguments}: {out}{errors}"
+        );
+    };
+    check("prune b --keep 2", 1, [true; 4]);
+    check("delete b --chain 000b --timeline", 1, [true; 4]);
+    check("delete b --chain 000b --timeline --force --dry-run", 0, [true; 4]);
+    check("delete b --chain 000b --timeline --force", 0, [true, true, true, false]);
+    check("prune b --keep 2 --dry-run", 0, [true, true, true, false]);
+    flip_a_byte(&third);
+    check("prune b --keep 2", 1, [true, true, true, false]);
+    flip_a_byte(&third);
+    check("prune b --keep 2", 0, [false, true, true, false]);
+    check("delete b --chain T000040Z", 1, [false, true, true, false]);
+    check("delete b --chain T000020Z", 0, [false, false, true, false]);
 }

@@ -6,7 +6,6 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder};
 use rawzip::{CompressionMethod, ZipArchiveWriter};
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
 use super::{etcdutl, folder};
 
@@ -23,7 +22,12 @@ fn gzip(data: &[u8]) -> Vec<u8> {
 /// Compresses in two frames after a skippable one, as `pzstd` does.
 fn zstd(data: &[u8]) -> Vec<u8> {
     let skippable = vec![0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, 7, 7];
-    let frame = |part: &[u8]| compress_to_vec(part, CompressionLevel::Fastest);
+    let frame = |part: &[u8]| {
+        let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
+        encoder.include_checksum(true).unwrap();
+        encoder.write_all(part).unwrap();
+        encoder.finish().unwrap()
+    };
     [skippable, frame(&data[..5000]), frame(&data[5000..])].concat()
 }
 
@@ -88,7 +92,7 @@ fn damaged_and_unsupported_compressed_files_are_named() {
     for (content, check_code, expected) in [
         (cut(gzip(&backup)), 16, "decompress file (gzip): "),
         (cut(zstd(&backup)), 16, "decompress file (zstd): "),
-        (wrong_checksum(zstd(&backup)), 16, "(zstd): a frame has a wrong checksum"),
+        (wrong_checksum(zstd(&backup)), 16, "(zstd): Restored data doesn't match checksum"),
         (huge_window, 16, "decompress file (zstd): "),
         (cut(zip(&[&backup])), 16, "decompress file (zip): "),
         (zip(&[b"text"]), 16, "(zip): the archive has no etcd snapshot"),

@@ -17,7 +17,7 @@ fn every_rpc_of_the_descriptors_has_one_row_of_its_kind() {
     let health = health.map(|(name, kind)| (format!("/grpc.health.v1.Health/{name}"), kind));
     let mut expected = BTreeMap::from(health);
     expected.extend(
-        ["Facts", "Usage", "Settings", "Reload"]
+        ["Facts", "Usage", "Settings", "Reload", "Backup"]
             .map(|name| (format!("/retcd.v1.Operations/{name}"), Kind::Unary)),
     );
     for service in pool.services() {

@@ -1,6 +1,6 @@
 //! Metrics of scheduled backups and log archiving.
 
-use stages::backup::Status;
+use stages::backup::{Problem, Status};
 
 use super::Scrape;
 use super::metric::{Metric, family, flag};
@@ -20,7 +20,7 @@ pub(super) const BACKUPS: &[Metric] = &[
         },
     )
     .appears(&[WITH_BACKUPS]),
-    family(Kind::Gauge, "retcd_backup_last_size_bytes", &[], "Size of that backup.", |s, out| {
+    family(Kind::Gauge, "retcd_backup_last_size_bytes", &[], "Stored size of that backup.", |s, out| {
         out.optional(backups(s).map(|b| b.last_backup.map_or(0.0, |(_, bytes)| bytes as f64)));
     })
     .appears(&[WITH_BACKUPS]),
@@ -46,6 +46,19 @@ pub(super) const BACKUPS: &[Metric] = &[
                 out.value(&["backup"], b.backup_failures as f64);
                 out.value(&["log"], b.upload_failures as f64);
                 out.value(&["prune"], b.prune_failures as f64);
+            }
+        },
+    )
+    .appears(&[WITH_BACKUPS]),
+    family(
+        Kind::Gauge,
+        "retcd_backup_problem",
+        &["kind"],
+        "1 while the backups have this problem: `backup`, `clock`, `damage`, `log`, `other_cluster`, `prune` or `store_missing`.",
+        |s, out| {
+            let Some(problems) = backups(s).map(|_| s.metrics.backup.problems()) else { return };
+            for kind in Problem::ALL {
+                out.value(&[kind.name()], flag(problems.contains_key(&kind)));
             }
         },
     )

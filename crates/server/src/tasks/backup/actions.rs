@@ -5,20 +5,20 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use archive::{Manifest, Point};
-use archive_store::{Location, Options, Store};
+use archive::{MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
+use archive_store::{Codec, Location, Options, Store};
 use automation::PeerStatus;
 use stages::backup::{Action, Capture, Event, Peer, Settings, SpoolError, Survey, check_space};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
 
-use super::{is_damaged, time_of_day};
+use super::{HistoryFiles, is_damaged, time_of_day};
 use crate::pipeline::reads::ReadError;
 use crate::state::{Refusal, Server};
 use crate::tasks::peer_status;
 
-/// Errors end up in the log, and nowhere else.
+/// Errors end up as text for the operator.
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) struct Actions {
@@ -28,6 +28,8 @@ pub(super) struct Actions {
     settings: Settings,
     location: Location,
     options: Options,
+    codec: Codec,
+    pub(super) files: Arc<HistoryFiles>,
     /// Opened at first use, and again after a failure: a credentials file or a CA may be mounted late.
     store: OnceLock<Store>,
     snap_dir: Arc<dyn vfs::Dir>,
@@ -39,7 +41,8 @@ impl Actions {
     pub(super) fn new(
         server: &Arc<Server>,
         settings: Settings,
-        (location, options): (Location, Options),
+        (location, options, codec): (Location, Options, Codec),
+        files: Arc<HistoryFiles>,
         snap_dir: Arc<dyn vfs::Dir>,
     ) -> Self {
         Self {
@@ -48,6 +51,8 @@ impl Actions {
             settings,
             location,
             options,
+            codec,
+            files,
             store: OnceLock::new(),
             snap_dir,
             runtime: Handle::current(),
@@ -55,22 +60,36 @@ impl Actions {
     }
 
     pub(super) async fn run(self: Arc<Self>, action: Action) -> Event {
-        let text = |error: Error| error.to_string();
+        let text = |error: Error| match error
+            .downcast_ref()
+            .is_some_and(archive_store::Error::is_full)
+        {
+            true => format!(
+                "{error}; enlarge the store, lower --backup-retention, or delete backups with `etcdutl snapshot prune`"
+            ),
+            false => error.to_string(),
+        };
         match action {
             Action::AskPeers => Event::PeersAsked(self.peers().await),
             Action::Survey => Event::Surveyed(self.survey().await.map_err(text)),
             Action::Capture => Event::Captured(self.capture().await.map_err(text)),
-            Action::Publish(capture) => Event::Published(self.publish(capture).await.map_err(text)),
-            Action::Prune(retention, verified) => {
-                let pruned = async {
-                    Ok(self.store()?.prune(&retention, verified, time_of_day()).await?.objects)
-                };
+            Action::Confirm => {
+                let confirmed = self.confirm_state().await.ok();
+                Event::Confirmed(confirmed.map(|()| self.server.raft.status.applied().0))
+            }
+            Action::Publish(capture, marker) => {
+                Event::Published(self.publish(capture, marker).await.map(Box::new).map_err(text))
+            }
+            Action::Prune { retention, newest, is_verified } => {
+                let pruned =
+                    async { Ok(self.store()?.prune(&retention, newest, is_verified).await?) };
                 Event::Pruned(pruned.await.map_err(text))
             }
-            Action::Upload(name, bytes) => {
+            Action::Upload(name, bytes, marker) => {
                 let uploaded = async {
+                    self.check_mounted(marker).await?;
                     self.check_folder_space(bytes.len() as u64).await?;
-                    Ok(self.store()?.put_segment(&name, bytes).await?)
+                    Ok(self.store()?.put_log(&name, bytes).await?)
                 };
                 Event::Uploaded(uploaded.await.map_err(text))
             }
@@ -81,7 +100,7 @@ impl Actions {
         if let Some(store) = self.store.get() {
             return Ok(store);
         }
-        let store = Store::open(&self.location, &self.options)?;
+        let store = Store::open(&self.location, &self.options)?.with_codec(self.codec.clone());
         Ok(self.store.get_or_init(|| store))
     }
 
@@ -96,6 +115,7 @@ impl Actions {
                 is_backing_up: jobs.is_backing_up,
                 is_archiving: jobs.is_archiving,
                 history_ids: jobs.history_ids,
+                lineage: *jobs.lineage.unwrap_or_default(),
             }),
             PeerStatus::Unsupported | PeerStatus::Unreachable => None,
         });
@@ -103,14 +123,14 @@ impl Actions {
     }
 
     async fn survey(&self) -> Result<Survey, Error> {
-        let catalog = self.store()?.catalog().await?;
+        let catalog = self.store()?.catalog(Scope::Survey(self.settings.cluster_id)).await?;
         self.confirm_state().await?;
         let current = Point {
             index: self.server.raft.status.applied().0,
             revision: self.server.storage.store.current_revision(),
             time: time_of_day(),
         };
-        Ok(Survey { catalog, current, peers: self.peers().await })
+        Ok(Survey { catalog, current, peers: self.peers().await, random: rand::random() })
     }
 
     /// Waits until the member has applied everything that the cluster has committed. An isolated member fails here.
@@ -134,27 +154,52 @@ impl Actions {
         Ok(Box::new(Capture::new(commit, time_of_day(), rand::random())?))
     }
 
-    async fn publish(self: &Arc<Self>, capture: Box<Capture>) -> Result<Manifest, Error> {
+    async fn publish(
+        self: &Arc<Self>,
+        capture: Box<Capture>,
+        marker: Option<StoreId>,
+    ) -> Result<Manifest, Error> {
         let this = Arc::clone(self);
-        let spooling = spawn_blocking(move || {
+        let spooling = spawn_blocking(move || -> Result<_, Error> {
+            this.files.save()?;
             let is_cancelled = || this.is_stopped.load(Ordering::Relaxed);
-            capture.spool(&this.settings, &this.snap_dir, &is_cancelled)
+            Ok(capture.spool(&this.settings, &this.snap_dir, &is_cancelled)?)
         });
-        let (manifest, spool) = spooling.await??;
+        let (mut manifest, spool) = spooling.await??;
+        self.check_mounted(marker).await?;
         self.check_folder_space(manifest.size_bytes).await?;
+        let store = self.store()?;
+        if marker.is_none() {
+            store.put(&StoreId::from(manifest.chain).to_string(), StoreId::NOTICE.into()).await?;
+        }
         let mut jobs = self.server.jobs.subscribe();
         let quarantined = async { jobs.wait_for(|jobs| jobs.is_quarantined).await.is_ok() };
         if !is_damaged(&self.server) {
-            let publishing = self.store()?.publish(&manifest, spool);
             tokio::select! {
-                published = publishing => published?,
-                _ = quarantined => {}
+                published = store.publish(&manifest, spool) => manifest = published?,
+                _ = quarantined => return Err("this member is quarantined".into()),
             }
         }
         if is_damaged(&self.server) {
             return Err("this member's data is damaged".into());
         }
         Ok(manifest)
+    }
+
+    /// Checks that a share was not unmounted since the last survey.
+    async fn check_mounted(&self, marker: Option<StoreId>) -> Result<(), Error> {
+        let Some(marker) = marker.filter(|_| self.location.folder().is_some()) else {
+            return Ok(());
+        };
+        match self.store()?.get(&marker.to_string(), MANIFEST_BYTES_MAX).await {
+            Err(error) if error.is_not_found() => {
+                Err(format!("{} has lost its marker {marker}: mount the share", self.location)
+                    .into())
+            }
+            Err(error) if error.is_outage() => Err(error.into()),
+            // The marker of another member may be unreadable. The write reports all other failures.
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Keeps a backup folder on the member's own disk from filling it, which would stop the member.

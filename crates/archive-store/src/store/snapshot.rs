@@ -1,0 +1,153 @@
+//! Uploads a full backup, and verifies it by reading it back.
+
+use std::io::{self, Read};
+
+use archive::{Encoding, FormatError, MANIFEST_BYTES_MAX, Manifest, Name, Stored};
+use bytes::{Bytes, BytesMut};
+use sha2::{Digest as _, Sha256};
+
+use super::Store;
+use crate::backend::Upload;
+use crate::worker::Worker;
+use crate::{Error, PIECE_BYTES};
+
+/// S3 allows 10,000 parts. The rest is for data that grows when it is encoded.
+const PARTS_MAX: u64 = 9_000;
+
+/// Bytes of the snapshot that are read and encoded in one step.
+const STEP_BYTES: usize = 1 << 20;
+
+impl Store {
+    /// Encodes and uploads a snapshot with its trailer, reads it back and verifies it, and then writes its manifest, which it returns.
+    ///
+    /// # Errors
+    /// The store fails, or the snapshot does not match the manifest. The objects are then deleted, if that is possible.
+    pub async fn publish(
+        &self,
+        manifest: &Manifest,
+        snapshot: impl Read + Send + 'static,
+    ) -> Result<Manifest, Error> {
+        let snapshot_name = Name::Snapshot(manifest.chain, self.codec.encoding()).to_string();
+        let manifest_name = Name::Manifest(manifest.chain).to_string();
+        let failed = |cause| self.failed("write", &snapshot_name, cause);
+        let mut upload = self.backend.upload(&snapshot_name).await.map_err(failed)?;
+        let mut manifest = manifest.clone();
+        let written = self.copy(&manifest, snapshot, &mut upload).await;
+        upload.end(written.map(|stored| manifest.stored = stored)).await.map_err(failed)?;
+
+        let committing = async {
+            self.verify(&manifest).await?;
+            let json = Bytes::from(manifest.encode());
+            self.put(&manifest_name, json.clone()).await?;
+            if self.get(&manifest_name, MANIFEST_BYTES_MAX).await? != json {
+                return Err(self.damaged(&manifest_name, FormatError::Checksum));
+            }
+            Ok(())
+        };
+        let result = committing.await;
+        // A write that timed out may have succeeded, so the manifest goes first. Only the first error is reported.
+        if result.is_err() && self.delete(&manifest_name).await.is_ok() {
+            let _ = self.delete(&snapshot_name).await;
+        }
+        result.map(|()| manifest)
+    }
+
+    /// Downloads a snapshot's object and compares its hash. This needs no private key.
+    ///
+    /// # Errors
+    /// The store fails, or the object does not match the manifest.
+    pub async fn verify(&self, manifest: &Manifest) -> Result<(), Error> {
+        let (mut plain, mut encoded) = (manifest.check(), Sha256::new());
+        let hash = |piece: Bytes| {
+            match manifest.stored {
+                None => plain.update(&piece),
+                Some(_) => encoded.update(&piece),
+            }
+            true
+        };
+        self.read_snapshot(manifest, hash).await?;
+        let checked = match &manifest.stored {
+            None => plain.finish(),
+            Some(stored) if stored.sha256 == hexadecimal(encoded) => Ok(()),
+            Some(_) => Err(FormatError::Checksum),
+        };
+        checked.map_err(|cause| self.damaged(&manifest.snapshot_name().to_string(), cause))
+    }
+
+    /// Passes the pieces of a snapshot's object to `take`, for as long as that returns true.
+    pub(crate) async fn read_snapshot(
+        &self,
+        manifest: &Manifest,
+        mut take: impl FnMut(Bytes) -> bool,
+    ) -> Result<(), Error> {
+        let (name, expected) = (manifest.snapshot_name().to_string(), manifest.stored_bytes());
+        let take = |piece, found| match found == expected {
+            true => Ok(take(piece)),
+            false => Err(self.damaged(&name, FormatError::Size { expected, found })),
+        };
+        self.read(&name, take).await
+    }
+
+    async fn copy(
+        &self,
+        manifest: &Manifest,
+        source: impl Read + Send + 'static,
+        upload: &mut Upload,
+    ) -> io::Result<Option<Stored>> {
+        let (worker, part_bytes) = (Worker::new(self.timeout), part_bytes(manifest.size_bytes));
+        let is_encoded = self.codec.encoding() != Encoding::Plain;
+        let (encoder, output) = self.codec.encoder()?;
+        // The read-back of an encoded snapshot does not see its content, so that is checked here.
+        let mut input = Some((source, encoder, is_encoded.then(|| manifest.check())));
+        let (mut pending, mut hash, mut size_bytes) =
+            (BytesMut::new(), is_encoded.then(Sha256::new), 0);
+        while let Some((mut source, mut encoder, mut check)) = input {
+            let step = move || {
+                let mut piece = Vec::with_capacity(STEP_BYTES);
+                if source.by_ref().take(STEP_BYTES as u64).read_to_end(&mut piece)? == 0 {
+                    check.map_or(Ok(()), |check| check.finish()).map_err(io::Error::other)?;
+                    return encoder.finish().map(|()| None);
+                }
+                check.iter_mut().for_each(|check| check.update(&piece));
+                encoder.write_all(&piece)?;
+                Ok(Some((source, encoder, check)))
+            };
+            input = worker.run(step).await.map_err(|error| {
+                io::Error::other(format!("read the snapshot: {}", gotext::system_error(&error)))
+            })?;
+            for piece in output.try_iter() {
+                hash.iter_mut().for_each(|hash| hash.update(&piece));
+                size_bytes += piece.len() as u64;
+                pending.extend_from_slice(&piece);
+            }
+            // Some servers need all parts but the last to have the same size.
+            while pending.len() >= part_bytes || (input.is_none() && !pending.is_empty()) {
+                upload.append(pending.split_to(part_bytes.min(pending.len())).freeze()).await?;
+            }
+        }
+        Ok(hash.map(|hash| Stored {
+            size_bytes,
+            sha256: hexadecimal(hash),
+            recipients: self.codec.recipients(),
+        }))
+    }
+}
+
+fn part_bytes(snapshot_bytes: u64) -> usize {
+    usize::try_from(snapshot_bytes.div_ceil(PARTS_MAX)).unwrap_or(usize::MAX).max(PIECE_BYTES)
+}
+
+fn hexadecimal(hash: Sha256) -> String {
+    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn parts_stay_within_the_limits_of_s3() {
+        for bytes in [1, 30 << 30, 100 << 30, 1_u64 << 40] {
+            let part = super::part_bytes(bytes) as u64;
+            assert!(part >= 5 << 20 && (bytes + bytes / 100).div_ceil(part) <= 10_000);
+        }
+    }
+}

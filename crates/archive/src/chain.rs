@@ -1,0 +1,94 @@
+//! A chain, as the names of its objects describe it.
+
+use crate::catalog::{Listed, Log};
+use crate::{ChainId, Damage, Manifest, Point, SegmentName, Time};
+
+/// A full backup and the log after it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chain {
+    /// The full backup.
+    pub manifest: Manifest,
+    /// Number of the timeline, from 1 in order of appearance. It can change when chains are deleted.
+    pub timeline: usize,
+    /// The segments that follow the backup without a hole; none unless the log [was listed](crate::Scope).
+    pub segments: Vec<SegmentName>,
+    /// The segments after a hole, which cannot be restored.
+    pub stranded: Vec<SegmentName>,
+    /// The extent of the log: from its listing, or else from its summary in the store, or else empty.
+    pub log: LogSummary,
+    /// The last point that the chain has reached, even if it lies after a hole.
+    pub(crate) furthest: Point,
+    untimed: Vec<(Time, Time)>,
+}
+
+/// The extent of a chain's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogSummary {
+    /// The last restorable state, with the last time at which the cluster is known to have had it.
+    pub end: Point,
+    /// Number of restorable segments.
+    pub segments: u64,
+    /// Size of all segments.
+    pub bytes: u64,
+}
+
+impl Chain {
+    pub(crate) fn new(manifest: Manifest, listed: &Listed) -> Self {
+        let (mut segments, mut stranded, mut end) = (Vec::new(), Vec::new(), manifest.point);
+        for segment in &listed.segments {
+            let follows = end.index.checked_add(1) == Some(segment.first_index)
+                && end.revision <= segment.end.revision
+                && end.time <= segment.end.time;
+            if follows {
+                end = segment.end;
+                segments.push(*segment);
+            } else {
+                stranded.push(*segment);
+            }
+        }
+        let idle = listed.idle.iter().filter(|mark| mark.index == end.index);
+        end.time = idle.map(|mark| mark.time).fold(end.time, Time::max);
+        let reached = stranded.iter().map(|segment| segment.end).chain(listed.idle.iter().copied());
+        let summary = listed.summaries.iter().max().copied();
+        let furthest = reached.chain(summary.map(|summary| summary.end)).fold(end, Point::max);
+        let found = LogSummary { end, segments: segments.len() as u64, bytes: listed.log_bytes };
+        let log = summary.filter(|_| listed.log == Log::Unlisted).unwrap_or(found);
+        let untimed = listed.untimed.clone();
+        Self { manifest, timeline: 0, segments, stranded, log, furthest, untimed }
+    }
+
+    /// Returns the chain's id.
+    #[must_use]
+    pub fn id(&self) -> ChainId {
+        self.manifest.chain
+    }
+
+    /// Returns the state in the full backup.
+    #[must_use]
+    pub fn start(&self) -> Point {
+        self.manifest.point
+    }
+
+    /// Returns the last restorable point.
+    #[must_use]
+    pub fn end(&self) -> Point {
+        self.log.end
+    }
+
+    /// Returns the restorable points that the names show, in order.
+    pub(crate) fn points(&self) -> impl Iterator<Item = Point> {
+        let ends = self.segments.iter().map(|segment| segment.end);
+        [self.start()].into_iter().chain(ends).chain([self.end()])
+    }
+
+    /// Returns true if the chain shows the cluster's state at this time.
+    pub(crate) fn covers(&self, time: Time) -> bool {
+        (self.start().time..=self.end().time).contains(&time)
+            && !self.untimed.iter().any(|(from, to)| *from < time && time <= *to)
+    }
+
+    pub(crate) fn hole(&self) -> Option<Damage> {
+        let after = self.end();
+        (self.furthest.index > after.index).then_some(Damage::SegmentMissing { after })
+    }
+}

@@ -1,0 +1,131 @@
+//! Decides which logs a task has to list. A year of archiving leaves millions of segments, and most tasks need few chains.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::catalog::Log;
+use crate::{Catalog, Chain, ChainId, Name, Retention, Target};
+
+/// Number of recent chains whose logs are checked for holes. It covers the default retention and a few restarts.
+const RECENT_CHAINS: usize = 8;
+
+/// Most logs that are deleted, and most that are summarised, after one backup. It bounds a member's memory.
+const LOGS_PER_PRUNE: usize = 8;
+
+/// The purpose of a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Only the full backups.
+    Backups,
+    /// Every log.
+    All,
+    /// The extent of every chain: from its summary, if it has one.
+    Overview,
+    /// The log of this chain.
+    Chain(ChainId),
+    /// The timeline of this chain.
+    Timeline(ChainId),
+    /// [`Catalog::plan`] for this target.
+    Restore(Target),
+    /// The recent chains of the cluster with this id.
+    Survey(u64),
+    /// [`Catalog::prune`] and [`Catalog::new_summaries`] with this verified backup.
+    Prune(Retention, ChainId),
+}
+
+impl Catalog {
+    /// Returns the chains whose logs are still to be [added](Catalog::add_log). Repeat this until there are none.
+    #[must_use]
+    pub fn missing_logs(&self, scope: Scope) -> BTreeSet<ChainId> {
+        let all = self.listed.keys().copied();
+        let usable: BTreeSet<_> = self.chains.iter().map(Chain::id).collect();
+        let unusable = all.clone().filter(|id| !usable.contains(id) && self.has_log(*id));
+        let needed: Vec<ChainId> = match scope {
+            Scope::Backups => Vec::new(),
+            Scope::All => all.collect(),
+            Scope::Overview => {
+                all.filter(|id| !self.has_summary(*id) || !usable.contains(id)).collect()
+            }
+            Scope::Chain(id) => vec![id],
+            Scope::Timeline(id) => self.timeline_of(id).into_iter().map(Chain::id).collect(),
+            Scope::Restore(target) => {
+                let nearest =
+                    self.newest_of_each_writer(|chain| target.compare(chain.start()).is_le());
+                [
+                    nearest,
+                    self.newest_of_each_writer(|_| true),
+                    unusable.rev().take(RECENT_CHAINS).collect(),
+                ]
+                .concat()
+            }
+            Scope::Survey(cluster_id) => {
+                let is_own = |chain: &Chain| chain.manifest.cluster_id == cluster_id;
+                let recent =
+                    self.chains.iter().rev().filter(|chain| is_own(chain)).take(RECENT_CHAINS);
+                let unusable = unusable.rev().take(RECENT_CHAINS);
+                recent
+                    .map(Chain::id)
+                    .chain(self.newest_of_each_writer(is_own))
+                    .chain(unusable)
+                    .collect()
+            }
+            Scope::Prune(retention, verified) => {
+                let expired =
+                    self.expired(&retention, verified).into_iter().map(|(chain, _)| chain.id());
+                let expired = expired.filter(|id| self.has_log(*id)).take(LOGS_PER_PRUNE);
+                let old = self.unsummarised(verified).map(Chain::id);
+                expired.chain(old).chain(unusable.take(LOGS_PER_PRUNE)).chain([verified]).collect()
+            }
+        };
+        let is_unlisted =
+            |id: &ChainId| self.listed.get(id).is_some_and(|found| found.log == Log::Unlisted);
+        needed.into_iter().filter(is_unlisted).collect()
+    }
+
+    /// Returns the summaries to write for the old, intact logs in the timeline of `verified`.
+    #[must_use]
+    pub fn new_summaries(&self, verified: ChainId) -> Vec<Name> {
+        let is_intact = |chain: &&Chain| self.is_listed(chain.id()) && chain.hole().is_none();
+        self.unsummarised(verified)
+            .filter(is_intact)
+            .map(|chain| Name::Summary(chain.id(), chain.log))
+            .collect()
+    }
+
+    /// Returns the chains of the timeline that this chain is in, oldest first.
+    #[must_use]
+    pub fn timeline_of(&self, id: ChainId) -> Vec<&Chain> {
+        self.chain(id).map(|chain| self.timeline(chain.timeline)).unwrap_or_default()
+    }
+
+    pub(crate) fn has_log(&self, id: ChainId) -> bool {
+        self.listed.get(&id).is_some_and(|found| found.log != Log::Absent)
+    }
+
+    pub(crate) fn is_listed(&self, id: ChainId) -> bool {
+        self.listed.get(&id).is_some_and(|found| found.is_complete())
+    }
+
+    fn has_summary(&self, id: ChainId) -> bool {
+        self.listed.get(&id).is_some_and(|found| !found.summaries.is_empty())
+    }
+
+    fn unsummarised(&self, verified: ChainId) -> impl Iterator<Item = &Chain> {
+        let logs =
+            self.timeline_of(verified).into_iter().rev().filter(|chain| self.has_log(chain.id()));
+        logs.skip(RECENT_CHAINS).filter(|chain| !self.has_summary(chain.id())).take(LOGS_PER_PRUNE)
+    }
+
+    /// Returns each member's last two logs in each timeline. No earlier log reaches further, because a member writes at most two at once.
+    fn newest_of_each_writer(&self, is_wanted: impl Fn(&Chain) -> bool) -> Vec<ChainId> {
+        let mut writers = BTreeMap::<_, Vec<ChainId>>::new();
+        for chain in (1..=self.timeline_count()).flat_map(|timeline| self.timeline(timeline)) {
+            if is_wanted(chain) && self.has_log(chain.id()) {
+                writers
+                    .entry((chain.timeline, chain.manifest.member_id))
+                    .or_default()
+                    .push(chain.id());
+            }
+        }
+        writers.into_values().flat_map(|ids| ids.into_iter().rev().take(2)).collect()
+    }
+}

@@ -1,0 +1,29 @@
+use super::*;
+
+#[test]
+fn number_of_listed_logs_does_not_grow_with_the_archive() {
+    let (mut archive, now) = (Archive::default(), at(99 * HOUR));
+    let retention = Retention { keep: 1000, ..Retention::default() };
+    for number in 1..=60_u64 {
+        let id = archive.chain(1, point(30 * number, 30 * number.cast_signed(), 30 * number), 2);
+        let (catalog, listed) = archive.list(Scope::Prune(retention, id), now);
+        assert!(listed <= 2);
+        catalog.new_summaries(id).into_iter().for_each(|name| archive.put(name, ""));
+    }
+    let all = archive.catalog();
+    for target in
+        [Target::Latest, Target::Revision(315), Target::Revision(325), Target::Time(at(315))]
+    {
+        let (catalog, listed) = archive.list(Scope::Restore(target), now);
+        assert!(listed <= 4);
+        assert_eq!(catalog.plan(target, None), all.plan(target, None));
+    }
+    let (overview, listed) = archive.list(Scope::Overview, now);
+    assert_eq!(
+        (listed, archive.list(Scope::Survey(1), now).1, overview.gaps()),
+        (8, 8, all.gaps())
+    );
+    assert!(
+        overview.chains.iter().map(|chain| chain.log).eq(all.chains.iter().map(|chain| chain.log))
+    );
+}

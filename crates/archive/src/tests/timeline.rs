@@ -1,0 +1,71 @@
+use super::*;
+
+const YEAR: u64 = 365 * 24 * HOUR;
+
+impl Archive {
+    fn recorded(&mut self, history: u64, origin: &Origin, start: Point, segments: u64) -> Manifest {
+        let id = self.chain(1, start, segments);
+        self.record(id, history, origin)
+    }
+
+    fn chosen(&self, target: Target) -> Option<ChainId> {
+        self.catalog().plan(target, None).ok().map(|plan| plan.manifest.chain)
+    }
+}
+
+#[test]
+fn slow_commit_and_future_date_split_no_timeline_and_block_no_retention() {
+    let (mut archive, origin) = (Archive::default(), Origin::default());
+    let first = archive.recorded(1, &origin, point(10, 10, 10), 3);
+    archive.recorded(1, &origin, point(15, 15, 35), 0);
+    archive.recorded(1, &origin, point(50, 50, YEAR), 1);
+    archive.recorded(1, &origin, point(70, 70, 70), 0);
+    let last = archive.recorded(1, &origin, point(90, 90, 90), 0);
+    let misdated = ChainId::new(at(2 * YEAR), 1);
+    archive.put(Name::Manifest(misdated), "{");
+    assert_eq!(archive.chosen(Target::Latest), Some(last.chain));
+    assert_eq!(archive.chosen(Target::Time(at(20))), Some(first.chain));
+    let retention =
+        Retention { keep: 1, min_age: std::time::Duration::from_secs(10), ..Retention::default() };
+    archive
+        .prunable(&retention, last.chain, at(90))
+        .into_iter()
+        .for_each(|name| archive.remove(name));
+    assert_eq!(archive.ids(), [last.chain]);
+}
+
+#[test]
+fn only_a_restored_cluster_succeeds_one_that_has_ended() {
+    let mut old = Archive::default();
+    let parent = old.recorded(1, &Origin::default(), point(10, 10, 10), 3);
+    let start = point(5, 1_000_000_050, 200);
+    let mut unrelated = old.clone();
+    unrelated.recorded(2, &Origin::default(), start, 1);
+    assert_eq!(unrelated.chosen(Target::Latest), None);
+
+    // Retention has deleted the new timeline's backups from before 200.
+    let mut origin = MemberState::restored_from(&parent, 1_000_000_040).origin;
+    origin.lineage.began = Some(at(100));
+    let child = old.recorded(2, &origin, start, 1);
+    assert_eq!(old.chosen(Target::Latest), Some(child.chain));
+    assert_eq!(old.chosen(Target::Revision(20)), Some(parent.chain));
+    assert_eq!(
+        [20, 150, 205].map(|seconds| old.chosen(Target::Time(at(seconds)))),
+        [Some(parent.chain), None, Some(child.chain)]
+    );
+
+    // The original ran on beside the restored cluster.
+    old.put(Name::Idle(parent.chain, point(40, 40, 160)), "");
+    assert_eq!([Target::Latest, Target::Time(at(150))].map(|target| old.chosen(target)), [None; 2]);
+}
+
+#[test]
+fn time_is_refused_if_two_backups_contradict_each_other() {
+    let (mut archive, origin) = (Archive::default(), Origin::default());
+    archive.recorded(1, &origin, point(10, 10, HOUR), 3);
+    let later = archive.recorded(1, &origin, point(100, 100, 100), 0);
+    let refusal = archive.catalog().plan(Target::Time(at(HOUR + 5)), None);
+    assert!(
+        matches!(refusal, Err(PlanError::Ambiguous { cause, .. }) if cause == Ambiguity::Clock(later.chain))
+    );
+}

@@ -1,0 +1,193 @@
+//! Groups chains into timelines, and decides whether one timeline has replaced another.
+//!
+//! A timeline is a set of chains with one history. The cluster id is not enough to tell: a cluster that was restored, or started
+//! empty by accident, often has its old id. So each manifest records [`HistoryIds`](crate::HistoryIds) and a
+//! [`Lineage`]. Clocks separate only the chains of earlier releases, which recorded less.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::{Catalog, Chain, Lineage, Manifest, Parent, Point, Time};
+
+/// How much older than its time a backup's state usually is, at most.
+const BACKUP_LAG_MAX: Duration = Duration::from_secs(2);
+
+/// The same for points of two members, whose clocks differ.
+pub(crate) const MEMBER_SKEW_MAX: Duration = Duration::from_secs(10);
+
+/// Half of a restore's default revision bump, which is the only trace of a restore by an earlier release.
+const RESTORE_JUMP_MIN: i64 = 500_000_000;
+
+/// A part of a timeline that no chain covers. Both ends can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Gap {
+    /// Number of the timeline.
+    pub timeline: usize,
+    /// The last restorable point before the gap.
+    pub after: Point,
+    /// The first restorable point after the gap.
+    pub before: Point,
+}
+
+impl Catalog {
+    /// Returns the number of timelines.
+    #[must_use]
+    pub fn timeline_count(&self) -> usize {
+        self.chains.iter().map(|chain| chain.timeline).max().unwrap_or(0)
+    }
+
+    /// Returns the chains of a timeline, oldest first. They are ordered by index, so a wrong clock does not matter.
+    #[must_use]
+    pub fn timeline(&self, timeline: usize) -> Vec<&Chain> {
+        let mut chains: Vec<_> =
+            self.chains.iter().filter(|chain| chain.timeline == timeline).collect();
+        chains.sort_by_key(|chain| (chain.start().index, !chain.start().time.is_future(self.now)));
+        chains
+    }
+
+    /// Returns the parts of each timeline in which the revision changed and that no chain covers.
+    #[must_use]
+    pub fn gaps(&self) -> Vec<Gap> {
+        let mut gaps = Vec::new();
+        for timeline in 1..=self.timeline_count() {
+            let mut covered: Option<Point> = None;
+            for chain in self.timeline(timeline) {
+                let before = chain.start();
+                let after = covered.filter(|after| after.revision < before.revision);
+                gaps.extend(after.map(|after| Gap { timeline, after, before }));
+                covered = covered.max(Some(chain.end()));
+            }
+        }
+        gaps
+    }
+
+    /// Returns the backup from which a timeline was restored.
+    #[must_use]
+    pub fn parent(&self, timeline: usize) -> Option<&Parent> {
+        self.lineages(timeline).find_map(|lineage| lineage.parent.as_ref())
+    }
+
+    /// Returns the timeline that has replaced all others.
+    #[must_use]
+    pub fn current_timeline(&self) -> Option<usize> {
+        self.successor(&Vec::from_iter(1..=self.timeline_count()))
+    }
+
+    /// Returns the one of these timelines that a restore created from the others, after they had ended.
+    pub(crate) fn successor(&self, timelines: &[usize]) -> Option<usize> {
+        let new = timelines.iter().copied().max_by_key(|timeline| self.began(*timeline))?;
+        let family = self.family(new);
+        let is_restored = family.iter().any(|old| self.is_child(new, *old));
+        let is_replaced =
+            |old: &usize| is_restored && family.contains(old) && self.ended(*old) < self.began(new);
+        timelines.iter().filter(|old| **old != new).all(is_replaced).then_some(new)
+    }
+
+    /// Returns the timelines that restores connect with this one, including itself.
+    pub(crate) fn family(&self, timeline: usize) -> BTreeSet<usize> {
+        let (mut family, mut unvisited) = (BTreeSet::from([timeline]), vec![timeline]);
+        while let Some(known) = unvisited.pop() {
+            let is_related =
+                |other: &usize| self.is_child(known, *other) || self.is_child(*other, known);
+            let related = (1..=self.timeline_count()).filter(is_related);
+            unvisited.extend(related.filter(|other| family.insert(*other)));
+        }
+        family
+    }
+
+    pub(crate) fn began(&self, timeline: usize) -> Time {
+        let starts = self.timeline(timeline).into_iter().map(|chain| chain.start().time);
+        starts
+            .chain(self.lineages(timeline).filter_map(|lineage| lineage.began))
+            .min()
+            .unwrap_or_default()
+    }
+
+    /// Returns the last time at which a timeline is known to have been in use.
+    fn ended(&self, timeline: usize) -> Time {
+        let points = self
+            .timeline(timeline)
+            .into_iter()
+            .flat_map(|chain| chain.points().chain([chain.furthest]));
+        let times = points.map(|point| point.time);
+        times.max_by_key(|time| (!time.is_future(self.now), *time)).unwrap_or_default()
+    }
+
+    fn lineages(&self, timeline: usize) -> impl Iterator<Item = &Lineage> {
+        let origins =
+            self.timeline(timeline).into_iter().filter_map(|chain| chain.manifest.origin.as_ref());
+        origins.map(|origin| &origin.lineage)
+    }
+
+    fn is_child(&self, new: usize, old: usize) -> bool {
+        let mut old = self.timeline(old).into_iter();
+        match (self.parent(new), self.timeline(new).first()) {
+            (Some(parent), _) => old.any(|chain| {
+                chain.id() == parent.chain
+                    || chain.manifest.history_ids.overlaps(&parent.history_ids)
+            }),
+            (None, Some(first)) if first.manifest.origin.is_none() => old.all(|chain| {
+                first.start().revision.saturating_sub(chain.furthest.revision) >= RESTORE_JUMP_MIN
+            }),
+            (None, _) => false,
+        }
+    }
+
+    /// Puts each chain into the most recently used timeline that it can continue, or into a new timeline.
+    pub(crate) fn assign_timelines(&mut self) {
+        let histories = histories(&self.chains);
+        // Timelines with the positions of their chains; the most recently used one is last.
+        let mut timelines: Vec<(usize, Vec<usize>)> = Vec::new();
+        for at in 0..self.chains.len() {
+            let continues = |&earlier: &usize| {
+                histories[earlier].zip(histories[at]).is_none_or(|(old, new)| old == new)
+                    && agree(&self.chains[earlier], &self.chains[at].manifest)
+            };
+            let continued =
+                timelines.iter().rposition(|(_, earlier)| earlier.iter().rev().all(continues));
+            let (number, mut members) = match continued {
+                Some(position) => timelines.remove(position),
+                None => (timelines.len() + 1, Vec::new()),
+            };
+            self.chains[at].timeline = number;
+            members.push(at);
+            timelines.push((number, members));
+        }
+    }
+}
+
+/// Returns a label for each chain that has history ids. Labels are equal if shared ids connect the chains, even through others.
+fn histories(chains: &[Chain]) -> Vec<Option<usize>> {
+    let mut labels = BTreeMap::new();
+    for (label, chain) in chains.iter().enumerate() {
+        let ids = chain.manifest.history_ids.iter();
+        let joined: Vec<usize> = ids.filter_map(|id| labels.insert(id, label)).collect();
+        labels.values_mut().filter(|old| joined.contains(old)).for_each(|old| *old = label);
+    }
+    chains
+        .iter()
+        .map(|chain| labels.get(&chain.manifest.history_ids.iter().next()?).copied())
+        .collect()
+}
+
+/// Returns true if a backup with a later time than this chain's can belong to the same history.
+fn agree(chain: &Chain, backup: &Manifest) -> bool {
+    let (earlier, new) = (&chain.manifest, backup.point);
+    let is_recorded = [earlier, backup].iter().any(|manifest| manifest.origin.is_some())
+        && [earlier, backup].iter().all(|manifest| !manifest.history_ids.is_empty());
+    let tolerance =
+        if backup.member_id == earlier.member_id { BACKUP_LAG_MAX } else { MEMBER_SKEW_MAX };
+    let contradicts = |old: Point| {
+        let by_clock = (old.index > new.index && new.time.since(old.time) > tolerance)
+            || (old.revision > 1 && backup.empty_at.is_some_and(|time| old.time < time));
+        (old.index <= new.index && old.revision > new.revision)
+            || (old.index >= new.index && old.revision < new.revision)
+            || (by_clock && !is_recorded)
+    };
+    // The segments are in order, so the nearest ones decide.
+    let next = chain.segments.partition_point(|segment| segment.end.index <= new.index);
+    let nearest =
+        chain.segments[next.saturating_sub(1)..].iter().take(2).map(|segment| segment.end);
+    (backup.cluster_id, backup.branch()) == (earlier.cluster_id, earlier.branch())
+        && !nearest.chain([chain.start(), chain.end()]).any(contradicts)
+}

@@ -1,0 +1,110 @@
+//! Checks of the scheduled backups.
+
+use std::collections::BTreeMap;
+
+use gotext::shell_quote;
+
+use super::Severity::Warning;
+use super::{Check, Cluster, Diagnosis, labels, span};
+
+/// Added to two intervals for the age of a backup. Also the limit on the lag of the archived log.
+const BACKUP_MARGIN_SECONDS: f64 = 600.0;
+
+pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
+    problems(cluster, out);
+    age(cluster, out);
+}
+
+/// Reports each kind of problem once, with the evidence of the first member that has it.
+fn problems(cluster: &Cluster, out: &mut Diagnosis) {
+    let mut kinds = BTreeMap::new();
+    for (member, backups) in
+        cluster.known().filter_map(|(member, facts)| Some((member, facts.backups.as_ref()?)))
+    {
+        for (kind, evidence) in &backups.problems {
+            kinds
+                .entry(kind.as_str())
+                .or_insert((member, backups, evidence, Vec::new()))
+                .3
+                .push(member);
+        }
+    }
+    for (kind, (member, backups, evidence, members)) in kinds {
+        let store: Vec<_> =
+            backups.store_arguments.iter().map(|argument| shell_quote(argument)).collect();
+        let list = format!("etcdutl snapshot list {}", store.join(" "));
+        let create = format!("{} snapshot create", member.etcdctl());
+        let (summary, fix) = match kind {
+            "store_missing" => {
+                ("the backup store is missing", ("Bring the store back, and take a backup", create))
+            }
+            "other_cluster" => (
+                "the backup store has another cluster's backups",
+                (
+                    "Give each cluster its own --backup-url. Then delete the other timeline with `etcdutl snapshot delete`. To see both",
+                    list,
+                ),
+            ),
+            "clock" => (
+                "a wrong clock affects the backups",
+                ("Correct the clocks of the members. To see the times of the backups", list),
+            ),
+            "damage" => (
+                "a backup is damaged or unreadable",
+                (
+                    "Take a new backup, and delete the damaged one with `etcdutl snapshot delete`. To see all backups",
+                    list,
+                ),
+            ),
+            "prune" => (
+                "old backups cannot be deleted",
+                (
+                    "Allow the members to delete from the store; the next backup tries again. To see all backups",
+                    list,
+                ),
+            ),
+            "log" => ("the log cannot be archived", ("Fix this error, and take a backup", create)),
+            _ => ("backups fail", ("Fix this error, and take a backup", create)),
+        };
+        let only = (members.len() == 1).then_some(member);
+        out.found(
+            (Check::BackupProblem, Warning),
+            only,
+            summary.to_owned(),
+            format!("{}: {evidence}", labels(members)),
+            fix,
+        );
+    }
+}
+
+fn age(cluster: &Cluster, out: &mut Diagnosis) {
+    let all = || cluster.known().filter_map(|(_, facts)| facts.backups.as_ref());
+    let Some(interval) = all().map(|backups| backups.interval_seconds).reduce(f64::min) else {
+        return out.skipped(None, "backups: no member reports any (--backup-url)");
+    };
+    let failures = all().map(|backups| backups.failures).fold(0, u64::saturating_add);
+    let lag = all().filter_map(|backups| backups.log_lag_seconds).reduce(f64::min);
+    let evidence = match all().filter_map(|backups| backups.age_seconds).reduce(f64::min) {
+        None if failures > 0 => "there is no backup".to_owned(),
+        // Without failures, a backup may just take long.
+        Some(age)
+            if age > 2.0 * interval + if failures > 0 { 0.0 } else { BACKUP_MARGIN_SECONDS } =>
+        {
+            format!("the newest is {} old, and one is due every {}", span(age), span(interval))
+        }
+        None | Some(_) => match lag.filter(|lag| *lag > BACKUP_MARGIN_SECONDS) {
+            Some(lag) => format!("the archived log is {} behind", span(lag)),
+            None => return,
+        },
+    };
+    out.found(
+        (Check::StaleBackup, Warning),
+        None,
+        "the backups are out of date".to_owned(),
+        format!("{evidence}; {failures} attempts have failed"),
+        (
+            "Fix the backup error in the members' logs. To take a backup now",
+            format!("{} snapshot save backup.db", cluster.etcdctl(None)),
+        ),
+    );
+}

@@ -1,0 +1,162 @@
+//! Downloads a backup and replays its log.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use archive::{Plan, PlanError, Point};
+use archive_store::Error;
+use bootstrap::Replay;
+use pflag::Failure;
+use vfs::{Dir, OpenMode};
+
+use super::{Archive, CALLER, store_failure};
+use crate::files::failure;
+use crate::log::{self, text};
+
+/// Shortest time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The reason why a point cannot be read.
+pub(super) enum ReadError {
+    /// The full backup is damaged, or the store refuses to return it.
+    Backup { reason: String, is_damage: bool },
+    /// The same for a segment.
+    Log { error: Box<PlanError>, is_damage: bool },
+    /// The problem is not in this chain: an outage of the store, a missing key, or a full disk here.
+    Other(Failure),
+}
+
+impl Archive {
+    /// Writes the database as of the plan's target into `dir`, for a new cluster, and returns its point.
+    pub(super) fn write_database(&self, plan: &Plan, dir: &Arc<dyn Dir>) -> Result<Point, Failure> {
+        let replay = self.replay(plan, dir).map_err(|error| self.explain_read(plan, error))?;
+        let was_full = replay.was_full();
+        let point = replay.finish().map_err(Failure::error)?;
+        if was_full && let Err(error) = defragment(dir) {
+            let message =
+                "the cluster had reached its quota; run 'etcdctl defrag' before the first write";
+            log::warn(CALLER, message, &[("error", text(&error))]);
+        }
+        Ok(point)
+    }
+
+    /// Downloads the plan's backup into `dir`, and applies its segments.
+    pub(super) fn replay(&self, plan: &Plan, dir: &Arc<dyn Dir>) -> Result<Replay, ReadError> {
+        self.check_key(plan).map_err(ReadError::Other)?;
+        self.download(plan, dir)?;
+        let mut replay = Replay::open(dir, plan).map_err(|error| match error.is_in_archive() {
+            true => ReadError::Backup { reason: error.to_string(), is_damage: true },
+            false => ReadError::Other(Failure::error(error)),
+        })?;
+        let mut progress = Progress::start("replaying log", "segments", plan.segments.len() as u64);
+        for (name, done) in plan.segments.iter().zip(1..) {
+            let broken = |reason: String, is_damage| ReadError::Log {
+                error: Box::new(plan.broken(name, reason)),
+                is_damage,
+            };
+            let segment = self
+                .store
+                .segment(&plan.manifest, name)
+                .map_err(|error| classify(error, broken))?;
+            replay.apply(&segment).map_err(|error| match error.is_in_archive() {
+                true => broken(error.to_string(), true),
+                false => ReadError::Other(Failure::error(error)),
+            })?;
+            progress.report(done);
+        }
+        Ok(replay)
+    }
+
+    /// Checks that the plan's chain can be decrypted.
+    pub(super) fn check_key(&self, plan: &Plan) -> Result<(), Failure> {
+        self.store.check_key(&plan.manifest).map_err(|error| {
+            let recipients = plan.manifest.recipients().join(" or ");
+            Failure::error(format!(
+                "{error}\nPass --identity FILE with the private key of {}.",
+                recipients.escape_debug()
+            ))
+        })
+    }
+
+    /// Adds the next step to an error.
+    pub(super) fn explain_read(&self, plan: &Plan, error: ReadError) -> Failure {
+        match error {
+            ReadError::Other(failure) => failure,
+            ReadError::Log { error, .. } => self.explain(&error),
+            ReadError::Backup { reason, .. } => Failure::error(format!(
+                "backup {} cannot be restored: {reason}\nTo restore another one, choose it with --chain. To check them all: {} --verify",
+                plan.manifest.chain, self.list_command
+            )),
+        }
+    }
+
+    fn download(&self, plan: &Plan, dir: &Arc<dyn Dir>) -> Result<(), ReadError> {
+        let manifest = &plan.manifest;
+        let local = |error: &std::io::Error| {
+            ReadError::Other(failure("write the database in", dir.path().display(), error))
+        };
+        let file = dir.open(backend::DB_FILE, OpenMode::Truncate).map_err(|error| local(&error))?;
+        let fields = [
+            ("url", text(&self.location.to_string())),
+            ("chain", text(&manifest.chain.to_string())),
+            ("revision", manifest.point.revision.to_string()),
+            ("segments", plan.segments.len().to_string()),
+        ];
+        log::info(CALLER, "reading backup", &fields);
+        let mut progress = Progress::start("downloading backup", "bytes", manifest.size_bytes);
+        let (mut offset, mut write_error) = (0, None);
+        let downloaded = self.store.download(manifest, |piece: &[u8]| {
+            file.write_at(piece, offset).inspect_err(|error| write_error = Some(local(error)))?;
+            offset += piece.len() as u64;
+            progress.report(offset);
+            Ok(())
+        });
+        downloaded.map_err(|error| {
+            write_error.unwrap_or_else(|| {
+                classify(error, |reason, is_damage| ReadError::Backup { reason, is_damage })
+            })
+        })
+    }
+}
+
+fn classify(error: Error, in_chain: impl FnOnce(String, bool) -> ReadError) -> ReadError {
+    if error.is_outage() {
+        return ReadError::Other(store_failure(error));
+    }
+    in_chain(error.to_string(), error.is_not_found() || matches!(error, Error::Damaged { .. }))
+}
+
+fn defragment(dir: &Arc<dyn Dir>) -> Result<(), String> {
+    log::info(CALLER, "defragmenting, because the cluster had reached its quota", &[]);
+    let mut writer = bootstrap::open_saved(dir).map_err(|error| error.to_string())?;
+    let job = writer.take_defrag().expect("no other job was taken from this writer");
+    job.run().map(drop).map_err(|error| error.to_string())
+}
+
+/// Logs the progress of a step now and then, and its end.
+struct Progress {
+    message: &'static str,
+    unit: &'static str,
+    total: u64,
+    reported: Instant,
+}
+
+impl Progress {
+    fn start(message: &'static str, unit: &'static str, total: u64) -> Self {
+        Self { message, unit, total, reported: Instant::now() }
+    }
+
+    fn report(&mut self, done: u64) {
+        if done < self.total && self.reported.elapsed() < PROGRESS_INTERVAL {
+            return;
+        }
+        self.reported = Instant::now();
+        let percent = done.saturating_mul(100).checked_div(self.total).unwrap_or(100);
+        let fields = [
+            ("progress", text(&format!("{percent}%"))),
+            (self.unit, done.to_string()),
+            ("total", self.total.to_string()),
+        ];
+        log::info(CALLER, self.message, &fields);
+    }
+}

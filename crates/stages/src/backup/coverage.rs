@@ -1,0 +1,72 @@
+//! Collects the evidence that the time marks of a log show the cluster's state, and not only that of a lagging member.
+//!
+//! While a member archives, it confirms a read index every second. A confirmation without new entries becomes an idle mark. Any
+//! time without a recent confirmation, and any jump of the clock, is recorded as untimed, so that a restore refuses it.
+
+use std::time::Duration;
+
+use archive::Time;
+
+use super::Clock;
+
+/// Longest time between two confirmations.
+const CONFIRM_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// Age at which a confirmation no longer counts. It bounds the error of a restore to a time.
+pub const TIME_ERROR_MAX: Duration = Duration::from_secs(3);
+
+/// A reading of both clocks.
+#[derive(Debug, Clone, Copy, Default)]
+struct Moment {
+    now: Duration,
+    time: Time,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Coverage {
+    /// The start of the last request.
+    requested: Moment,
+    is_pending: bool,
+    /// The start of the last successful request, and an index that covers all entries that were committed then.
+    confirmed: (Moment, u64),
+    /// The time of the last check.
+    checked: Time,
+}
+
+impl Coverage {
+    /// Starts again from a survey's confirmation.
+    pub(super) fn reset(&mut self, now: Duration, time: Time, index: u64) {
+        (self.confirmed, self.checked) = ((Moment { now, time }, index), time);
+    }
+
+    /// Returns true if a confirmation is due, and notes its start.
+    pub(super) fn begin(&mut self, clock: &impl Clock, log_interval: Duration) -> bool {
+        let now = clock.now();
+        let is_due =
+            !self.is_pending && now >= self.requested.now + CONFIRM_INTERVAL_MAX.min(log_interval);
+        if is_due {
+            (self.requested, self.is_pending) = (Moment { now, time: clock.time() }, true);
+        }
+        is_due
+    }
+
+    pub(super) fn end(&mut self, applied: Option<u64>) {
+        self.is_pending = false;
+        if let Some(index) = applied.filter(|_| self.requested.now > self.confirmed.0.now) {
+            self.confirmed = (self.requested, index);
+        }
+    }
+
+    /// Returns a time at which the cluster had no entry after this index.
+    pub(super) fn idle_time(&self, index: u64) -> Option<Time> {
+        (self.confirmed.1 <= index).then_some(self.confirmed.0.time)
+    }
+
+    /// Returns the span that is untimed at this moment, if there is one.
+    pub(super) fn check(&mut self, now: Duration, time: Time) -> Option<(Time, Time)> {
+        let (confirmed, checked) = (self.confirmed.0, std::mem::replace(&mut self.checked, time));
+        let (from, to) =
+            (time.min(confirmed.time).min(checked), time.max(confirmed.time).max(checked));
+        (to.since(from).max(now - confirmed.now) > TIME_ERROR_MAX).then_some((from, to))
+    }
+}

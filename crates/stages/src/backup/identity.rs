@@ -1,0 +1,111 @@
+//! Tells the cluster's own backups from those of other clusters, and its store from other places.
+
+use archive::{
+    Catalog, Chain, ChainId, HistoryIds, KnownStore, Manifest, MemberState, Origin, StoreId, Time,
+};
+
+use super::{Peer, Settings, Survey};
+
+#[derive(Debug)]
+pub(super) struct Identity {
+    cluster_id: u64,
+    member_id: u64,
+    location: String,
+    pub(super) history_ids: HistoryIds,
+    pub(super) state: MemberState,
+    /// The marker that the store had at the last survey or backup.
+    pub(super) marker: Option<StoreId>,
+}
+
+impl Identity {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let Settings { cluster_id, member_id, location, history_ids, state, .. } = settings.clone();
+        Self { cluster_id, member_id, location, history_ids, state, marker: None }
+    }
+
+    pub(super) fn merge(&mut self, peer: &Peer) {
+        self.history_ids.merge(&peer.history_ids);
+        self.state.origin.lineage.merge(&peer.lineage);
+    }
+
+    /// Returns the chains of this cluster's timeline, in order of time.
+    pub(super) fn own_chains<'c>(&self, catalog: &'c Catalog) -> Vec<&'c Chain> {
+        let branch = self.state.origin.lineage.branch;
+        catalog
+            .chains
+            .iter()
+            .filter(|chain| self.shares_history(chain) && chain.manifest.branch() == branch)
+            .collect()
+    }
+
+    /// Checks that this is the store that the member has used: it has the marker, or the newest backup that the member knows.
+    pub(super) fn check_store(
+        &mut self,
+        catalog: &Catalog,
+        accepts_new: bool,
+    ) -> Result<(), String> {
+        let own = catalog.chains.iter().filter(|chain| self.shares_history(chain));
+        let newest = own.map(|chain| chain.start().index).max();
+        let known = self
+            .state
+            .store
+            .as_ref()
+            .filter(|known| known.location == self.location && !accepts_new);
+        let marker = known.and_then(|known| known.id).filter(|id| catalog.markers.contains(id));
+        let remembered = known.map(|known| known.index);
+        if marker.is_none() && newest < remembered {
+            return Err(format!(
+                "{} lacks the marker and the backups that this member has seen there: mount the share, or correct the endpoint. If \
+                 the store was emptied on purpose, run `etcdctl snapshot create --new-store`",
+                self.location
+            ));
+        }
+        self.marker = marker.or(catalog.markers.first().copied());
+        self.remember_store(newest.max(remembered));
+        Ok(())
+    }
+
+    /// Starts a new timeline if a copy of this cluster has written to the current one. Returns the chain that shows it.
+    pub(super) fn branch_off_if_copied(&mut self, survey: &Survey) -> Option<ChainId> {
+        let last = self.state.origin.sequence;
+        let is_foreign = |chain: &&Chain| {
+            let sequence = chain.manifest.origin.as_ref().map(|origin| origin.sequence);
+            let is_by_clone = chain.manifest.member_id == self.member_id
+                && sequence >= Some(last)
+                && Some(chain.id()) != self.state.last_chain;
+            is_by_clone
+                || chain.end().index > survey.current.index
+                || chain.end().revision > survey.current.revision
+        };
+        let evidence = self.own_chains(&survey.catalog).into_iter().find(is_foreign)?.id();
+        self.state.origin.lineage.branch_off(survey.random);
+        Some(evidence)
+    }
+
+    /// Notes a new backup, and returns its origin.
+    pub(super) fn begin_backup(&mut self, chain: ChainId, time: Time) -> Origin {
+        self.state.last_chain = Some(chain);
+        let origin = &mut self.state.origin;
+        origin.sequence = origin.sequence.saturating_add(1);
+        origin.lineage.began = Some(origin.lineage.began.map_or(time, |began| began.min(time)));
+        origin.clone()
+    }
+
+    pub(super) fn published(&mut self, manifest: &Manifest) {
+        self.marker.get_or_insert(manifest.chain.into());
+        self.remember_store(Some(manifest.point.index));
+    }
+
+    fn remember_store(&mut self, newest: Option<u64>) {
+        self.state.store = newest.map(|index| KnownStore {
+            location: self.location.clone(),
+            id: self.marker,
+            index,
+        });
+    }
+
+    fn shares_history(&self, chain: &Chain) -> bool {
+        chain.manifest.cluster_id == self.cluster_id
+            && chain.manifest.history_ids.overlaps(&self.history_ids)
+    }
+}
