@@ -118,7 +118,15 @@ fn member_whose_revision_is_ahead_is_outvoted_only_by_members_that_applied_the_w
             .iter_mut()
             .for_each(|witness| witness.status = PeerStatus::Known(status.clone()));
         assert_eq!(verdict(&round), expected);
+        assert!(round.has_rival(Log), "it must not lead or be copied");
     }
+}
+
+#[test]
+fn one_voter_whose_revision_is_ahead_does_not_displace_a_verified_leader() {
+    let lacking = Revisions { current: 8, ..AT };
+    let round = Round { hashed: lacking, after: (20, lacking), ..round(&[1, 0]) };
+    assert_eq!([Log, Confirmed, Unverified].map(|own| round.has_rival(own)), [false, false, true]);
 }
 
 fn scrubber(repairs: bool) -> Scrubber {

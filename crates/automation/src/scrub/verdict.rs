@@ -145,14 +145,24 @@ impl Round {
         others().next().is_some() && others().all(|witness| self.agrees(witness))
     }
 
-    /// Returns whether a voter that differs is more likely to be right than this member.
+    /// Returns whether the voters that differ are more likely to be right than this member. Between two verified members, even a
+    /// higher revision proves nothing, so it takes a majority.
     pub(super) fn has_rival(&self, own: Provenance) -> bool {
-        let is_rival = |voter: &Witness| match self.testimony(voter) {
-            Some(Testimony::Ahead) => true,
-            Some(Testimony::Other(_)) => own == Provenance::Unverified && voter.provenance() > own,
-            Some(Testimony::Same | Testimony::Behind) | None => false,
+        let intact = self.voters().filter(|voter| !voter.has_wrong_data());
+        let differing: Vec<_> = intact
+            .filter_map(|voter| {
+                Some((self.testimony(voter)?, voter.provenance() >= Provenance::Confirmed))
+            })
+            .filter(|(testimony, _)| *testimony != Testimony::Same)
+            .collect();
+        let is_rival = |rival @ &(testimony, is_verified): &(Testimony, bool)| match own {
+            Provenance::Unverified => is_verified || testimony == Testimony::Ahead,
+            Provenance::Confirmed | Provenance::Log => {
+                is_verified
+                    && differing.iter().filter(|other| *other == rival).count() >= self.majority()
+            }
         };
-        !self.has_majority() && self.voters().filter(|voter| !voter.has_wrong_data()).any(is_rival)
+        !self.has_majority() && differing.iter().any(is_rival)
     }
 
     pub(super) fn verdict(&self, own: Integrity) -> Verdict {

@@ -105,7 +105,7 @@ fn advice(server: &Server) -> String {
     format!(
         "This member serves no clients, but still votes.{repair} {} To serve its data in spite of the damage, delete {} and the file digest beside it, and restart it \
          without --scrub-interval{flags}.",
-        replacement_advice(server),
+        replacement_steps(&server.config, server.local.member_id),
         marker_path(&server.config).display(),
     )
 }
