@@ -140,6 +140,14 @@ impl Catalog {
         Ok(Plan { manifest: chain.manifest.clone(), segments, target })
     }
 
+    /// Returns the furthest point up to the target that another chain of the damaged chain's timeline has.
+    #[must_use]
+    pub fn alternative(&self, damaged: ChainId, target: Target) -> Option<(Point, ChainId)> {
+        let others = self.timeline_of(damaged).into_iter().filter(|chain| chain.id() != damaged);
+        let points = others.flat_map(|chain| chain.points().map(|point| (point, chain.id())));
+        points.filter(|(point, _)| target.compare(*point).is_le()).max()
+    }
+
     fn contains(&self, chain: &Chain, target: Target) -> bool {
         let (start, end) = (chain.start(), chain.end());
         if !self.is_listed(chain.id()) && end != start {
@@ -221,9 +229,23 @@ impl Catalog {
             (is_later && other.revision < chosen.start().revision)
                 || (time.since(other.time) > MEMBER_SKEW_MAX && other.revision > next.revision)
         };
+        // After the clock was set back, an earlier log has later times for the entries in the chosen backup.
+        let start = chosen.start();
+        let repeats_time = |other: &Chain| {
+            let is_same_clock = other.manifest.member_id == chosen.manifest.member_id;
+            let mut ends = other.segments.iter().map(|segment| segment.end);
+            other.start().time <= time
+                && ends.any(|end| {
+                    end.index <= start.index
+                        && end.time > time
+                        && end.time.since(start.time) > MEMBER_SKEW_MAX
+                        && !end.time.is_future(self.now)
+                        && (is_same_clock || other.covers(end.time))
+                })
+        };
         self.timeline(chosen.timeline)
             .into_iter()
-            .find(|other| contradicts(other.start()))
+            .find(|other| contradicts(other.start()) || repeats_time(other))
             .map(Chain::id)
     }
 

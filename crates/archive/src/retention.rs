@@ -97,8 +97,7 @@ impl Catalog {
     pub fn expired(&self, retention: &Retention, verified: ChainId) -> Vec<(&Chain, Part)> {
         let Some(new) = self.chain(verified) else { return Vec::new() };
         let chains = self.timeline(new.timeline);
-        let last_log =
-            chains.iter().rfind(|chain| self.has_log(chain.id())).map(|chain| chain.id());
+        let live = self.live_logs(new.timeline);
         let is_superseded = |at: usize, chain: &Chain| {
             let end = chain.furthest;
             // A chain with a time in the future is as old as its successor.
@@ -107,9 +106,8 @@ impl Catalog {
                 .chain(chains[at + 1..].iter().map(|later| later.start().time));
             let age =
                 self.now.since(times.find(|time| !time.is_future(self.now)).unwrap_or(self.now));
-            let may_be_live = last_log == Some(chain.id())
-                && chain.manifest.member_id != new.manifest.member_id
-                && age < LIVE_LOG_AGE;
+            let is_replaced = chain.manifest.member_id == new.manifest.member_id;
+            let may_be_live = live.contains(&chain.id()) && !is_replaced && age < LIVE_LOG_AGE;
             chain.id() != verified
                 && chain.manifest.history_ids.is_empty() == new.manifest.history_ids.is_empty()
                 && end.index <= new.end().index
@@ -133,6 +131,18 @@ impl Catalog {
         surplus
             .filter(|(at, chain)| is_superseded(*at, chain))
             .filter_map(|(_, chain)| Some((*chain, part(chain)?)))
+            .collect()
+    }
+
+    /// Returns the logs that a member may still write: the one that began last, and the one that ended last. They differ if a member
+    /// has resumed its log after a pause.
+    #[must_use]
+    pub fn live_logs(&self, timeline: usize) -> Vec<ChainId> {
+        let mut logs = self.timeline(timeline);
+        logs.retain(|chain| self.has_log(chain.id()));
+        let last = logs.last().into_iter().chain(logs.iter().max_by_key(|chain| chain.furthest));
+        last.filter(|chain| self.now.since(chain.furthest.time) < LIVE_LOG_AGE)
+            .map(|chain| chain.id())
             .collect()
     }
 

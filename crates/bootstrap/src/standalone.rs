@@ -30,6 +30,8 @@ pub struct Forced {
     pub commit_index: u64,
     /// Number of entries that were discarded, because they may not have been committed.
     pub discarded: usize,
+    /// False if the member was alone already. Otherwise the others may have committed entries that it lacks.
+    pub has_changed_members: bool,
 }
 
 /// Changes the log to that of a one-member cluster, in memory, and stages the records; the caller syncs them. `entries` and
@@ -63,8 +65,9 @@ pub(crate) fn rewrite_log(
     hard_state.commit = last + appended.len() as u64;
     // A single write for entries and commit index: after a crash, the log is either that of a one-member cluster or unchanged.
     wal.stage(&Batch { entries: &appended, hard_state: Some(*hard_state) });
+    let has_changed_members = !appended.is_empty();
     entries.extend(appended);
-    Ok(Forced { commit_before, commit_index: hard_state.commit, discarded })
+    Ok(Forced { commit_before, commit_index: hard_state.commit, discarded, has_changed_members })
 }
 
 /// Returns how many of a member's entries are certainly committed, and the members after them. `conf_state` is that before the entries,

@@ -193,6 +193,8 @@ pub struct Backups {
     pub problems: BTreeMap<String, String>,
     /// The URL and the flags with which `etcdutl` reaches the store.
     pub store_arguments: Vec<String>,
+    /// The cluster's backups share one of these ids.
+    pub history_ids: Vec<String>,
 }
 
 /// A backup that an operator has asked for.

@@ -55,7 +55,10 @@ mod tests {
             usage(&[&root, snapshot]),
             "Usage:\n  etcdutl snapshot [command]\n\n\
              Available Commands:\n\
+             \x20 delete      Deletes a backup with its log, or a whole timeline\n\
+             \x20 export      Writes a point of the backups as an ordinary snapshot file\n\
              \x20 list        Shows the backups that members have written, and the points that can be restored\n\
+             \x20 prune       Deletes old backups of the current timeline, or of the timeline of --chain\n\
              \x20 restore     Restores a snapshot into a new data directory\n\
              \x20 status      Shows hash, revision and size of a snapshot\n\n\
              Flags:\n  -h, --help   help for this command\n\n\

@@ -171,3 +171,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn log_that_was_resumed_after_a_takeover_is_kept() {
+    let mut archive = Archive::default();
+    let resumed = archive.chain(1, point(10, 10, 0), 5);
+    archive.chain(1, point(20, 20, 10), 1);
+    let newest = archive.chain(1, point(60, 60, 51), 0);
+    let manifest = Manifest { member_id: 2, ..backup(1, point(60, 60, 51)).0 };
+    archive.put(Name::Manifest(newest), manifest.encode());
+    let retention = Retention { keep: 2, ..Retention::default() };
+    let is_deleted = |now| {
+        archive.prunable(&retention, newest, at(now)).contains(&Name::Manifest(resumed).to_string())
+    };
+    assert_eq!([52, HOUR].map(is_deleted), [false, true]);
+}

@@ -20,7 +20,10 @@ fn force_new_cluster_keeps_committed_entries_only() {
     let own = write_log(&disk, "b", 8, 6);
     let member = crate::open(dirs(&disk), &options(true)).unwrap();
     assert_eq!((member.member_id, member.cluster_id), (own, founding().cluster_id));
-    assert_eq!(forced(&member), Forced { commit_before: 6, commit_index: 8, discarded: 2 });
+    assert_eq!(
+        forced(&member),
+        Forced { commit_before: 6, commit_index: 8, discarded: 2, has_changed_members: true }
+    );
     // After a power loss, the next start does not need the flag.
     drop(member);
     disk.crash(&mut LoseAll);
@@ -39,7 +42,10 @@ fn force_new_cluster_with_single_member_loses_nothing() {
     let member = crate::open(dirs(&disk), &options(true)).unwrap();
     // The log has the new leader's own entry, but not its commit index. The entry is committed, since there is only one voter.
     let commit_index = member.wal.last_index();
-    assert_eq!(forced(&member), Forced { commit_before: 6, commit_index, discarded: 0 });
+    assert_eq!(
+        forced(&member),
+        Forced { commit_before: 6, commit_index, discarded: 0, has_changed_members: false }
+    );
     assert_eq!(commit_index, 7);
     assert_eq!(ids(&run_until_leader(member)), [own]);
 }

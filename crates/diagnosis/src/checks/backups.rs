@@ -41,7 +41,7 @@ fn problems(cluster: &Cluster, out: &mut Diagnosis) {
             "other_cluster" => (
                 "the backup store has another cluster's backups",
                 (
-                    "Give each cluster its own --backup-url. Then delete the other timeline with `etcdutl snapshot delete`. To see both",
+                    "If both clusters run, give each its own --backup-url. Then delete the other timeline with `etcdutl snapshot delete`. To see both",
                     list,
                 ),
             ),

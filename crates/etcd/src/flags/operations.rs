@@ -76,6 +76,12 @@ pub(super) fn backup_options(get: &Lookup<'_>) -> Result<BackupOptions, String> 
             (count("backup-keep-daily")?, count("backup-keep-weekly")?);
         options.compress = get.boolean("backup-compress")?;
         options.recipients = get.list("backup-recipient");
+        if options.recipients.is_empty() && !get.text("backup-recipient").is_empty() {
+            return Err(
+                "--backup-recipient has no public key; remove it to take unencrypted backups"
+                    .to_owned(),
+            );
+        }
     }
     options.check().map(|()| options)
 }

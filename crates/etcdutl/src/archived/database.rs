@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::sync::Arc;
 
-use archive::{Plan, PlanError, Target};
+use archive::{Manifest, Plan, PlanError, Target};
 use backend::schema::members;
 use pflag::{Failure, Flags};
 use vfs::{Dir, OpenMode};
@@ -19,7 +19,7 @@ const PIECE_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct Database {
     backend: backend::Reader,
-    cluster_id: Option<u64>,
+    manifest: Option<Manifest>,
 }
 
 impl Database {
@@ -52,7 +52,16 @@ impl Database {
     /// Returns the id of the cluster that wrote the backup. A snapshot file does not have it.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
-        self.cluster_id
+        self.manifest.as_ref().map(|manifest| manifest.cluster_id)
+    }
+
+    /// Returns the backup's [`archive::HistoryIds`]. A snapshot file has none.
+    #[must_use]
+    pub fn history_ids(&self) -> Vec<String> {
+        self.manifest
+            .as_ref()
+            .map(|manifest| manifest.history_ids.clone().into())
+            .unwrap_or_default()
     }
 }
 
@@ -73,7 +82,7 @@ pub fn database_at(
     flags: &Flags,
 ) -> Result<Database, Failure> {
     let dir = temporary::database_dir()?;
-    let cluster_id = if is_archive(source) {
+    let manifest = if is_archive(source) {
         let target = if flags.is_given("to-time") {
             Target::Time(time::to_time(flags)?)
         } else {
@@ -87,7 +96,7 @@ pub fn database_at(
         let replay =
             archive.replay(&plan, &dir).map_err(|error| archive.explain_read(&plan, error))?;
         replay.finish().map_err(Failure::error)?;
-        Some(plan.manifest.cluster_id)
+        Some(plan.manifest)
     } else if flags.is_given("to-time") {
         return Err(Failure::arguments(
             "--to-time needs the URL or the existing folder of --backup-url: a snapshot file has no times",
@@ -99,7 +108,7 @@ pub fn database_at(
         None
     };
     let backend = bootstrap::open_saved(&dir).map_err(Failure::error)?.reader();
-    Ok(Database { backend, cluster_id })
+    Ok(Database { backend, manifest })
 }
 
 fn plan(archive: &mut Archive, target: Target) -> Result<Plan, Failure> {

@@ -93,16 +93,23 @@ pub(crate) fn delete(invocation: &Invocation<'_>) -> Outcome {
     // The newest backup of the same timeline replaces them, or else that of a timeline that was restored from it.
     let current =
         catalog.current_timeline().map(|current| catalog.timeline(current)).unwrap_or_default();
+    // Only its snapshot is verified, so an older backup with a longer log does not count.
     let latest = |chains: &[&Chain]| {
-        chains.iter().max_by_key(|chain| chain.end().index).map(|chain| chain.id())
+        let furthest = chains.iter().max_by_key(|chain| chain.end().index)?;
+        chains.last().filter(|_| !ids.contains(&furthest.id())).map(|chain| chain.id())
     };
     let is_older = |kept: &ChainId| timeline.is_empty() && *kept < chain;
     let replacement = [latest(&timeline), latest(&current)]
         .into_iter()
         .flatten()
         .find(|kept| !ids.contains(kept) && !is_older(kept));
-    if replacement.is_none() && !flags.bool("force") {
-        let refusal = "this deletes the latest backup of a cluster, and no other backup replaces it; add --force if that is intended";
+    let is_live = !flags.bool("timeline")
+        && timeline.first().is_some_and(|first| catalog.live_logs(first.timeline).contains(&chain));
+    let refusal = match replacement {
+        None => Some("this deletes the latest backup of a cluster, and no other backup replaces it; add --force if that is intended"),
+        Some(_) => is_live.then_some("a member may still write the log of this backup; wait until a newer backup has a log, or add --force"),
+    };
+    if let Some(refusal) = refusal.filter(|_| !flags.bool("force")) {
         if !flags.bool("dry-run") {
             return Err(Failure::error(refusal));
         }

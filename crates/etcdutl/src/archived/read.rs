@@ -82,7 +82,15 @@ impl Archive {
     pub(super) fn explain_read(&self, plan: &Plan, error: ReadError) -> Failure {
         match error {
             ReadError::Other(failure) => failure,
-            ReadError::Log { error, .. } => self.explain(&error),
+            ReadError::Log { mut error, .. } => {
+                if let PlanError::Broken { last: Some(last), chain: Some(chain), .. } = &mut *error
+                    && let Some(other) = self.catalog.alternative(*chain, plan.target)
+                    && other.0.index > last.index
+                {
+                    (*last, *chain) = other;
+                }
+                self.explain(&error)
+            }
             ReadError::Backup { reason, .. } => Failure::error(format!(
                 "backup {} cannot be restored: {reason}\nTo restore another one, choose it with --chain. To check them all: {} --verify",
                 plan.manifest.chain, self.list_command

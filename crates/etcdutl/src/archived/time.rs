@@ -26,9 +26,16 @@ pub(super) fn to_time(flags: &Flags) -> Result<Time, Failure> {
 
 fn parse(text: &str, now: Timestamp, local: &TimeZone) -> Result<Timestamp, String> {
     if let Some(seconds) = text.strip_prefix('@') {
-        return strtime::parse("%s%.f", seconds)
-            .and_then(|parsed| parsed.to_timestamp())
-            .map_err(|_| FORMS.to_owned());
+        let is_number = seconds.chars().all(|c| c.is_ascii_digit() || c == '.');
+        let since_epoch = format!("PT{seconds}S").parse().ok().filter(|_| is_number);
+        return since_epoch
+            .and_then(|since| Timestamp::from_duration(since).ok())
+            .ok_or_else(|| FORMS.to_owned());
+    }
+    if text == "now" {
+        return Err(
+            "no backup covers the present; leave out the flag to get the latest state".to_owned()
+        );
     }
     if text.ends_with(" ago") {
         let span: Span = text.parse().map_err(|_| FORMS)?;

@@ -88,12 +88,9 @@ impl Member {
             backend,
             origin,
         } = parts;
-        if let ::bootstrap::Origin::New = origin {
-            backup::history_file::remove(&config).map_err(|source| StartError::Directory {
-                path: backup::history_file::path(&config),
-                source,
-            })?;
-        }
+        backup::history_file::prepare(&config, &origin).map_err(|source| {
+            StartError::Directory { path: backup::history_file::path(&config), source }
+        })?;
         let config = Arc::new(config);
         let memory = memory::Budget::new(config.memory_limit);
         let limits = memory::Limits::new(config.memory_limit);

@@ -89,6 +89,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
                 .into_iter()
                 .map(|(kind, evidence)| (kind.name().to_owned(), evidence))
                 .collect(),
+            history_ids: server.jobs.borrow().history_ids.clone().into(),
             store_arguments: settings.tool_arguments(),
             log_lag_seconds: settings
                 .log_interval

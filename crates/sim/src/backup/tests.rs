@@ -287,7 +287,8 @@ fn stopping_member_uploads_its_last_entries_at_once() {
     world.write_percent = 0;
     assert!(world.members[archiver].backups.has_unarchived_entries());
     world.members[archiver].backups.stop();
-    world.run_for(2 * TICK);
+    // The time marks are uploads too.
+    world.run_for(6 * TICK);
     assert!(!world.members[archiver].backups.has_unarchived_entries());
     assert_eq!(world.store.latest(), world.applied());
 }

@@ -217,6 +217,8 @@ impl Chains {
         if !self.wants_entries() {
             // A batch that was being applied when the feed closed may have left entries or an interruption.
             drop(self.feed.take());
+        }
+        if !self.wants_entries() || self.is_ahead_of(confirmed.time) {
             self.coverage.reset(now, confirmed.time, confirmed.index);
         }
         self.held = Some(Held::default());

@@ -365,6 +365,7 @@ fn table(minor: u32, is_ours: bool) -> Vec<Row> {
         row("retcd.v1.Operations/Usage", (), extension),
         row("retcd.v1.Operations/Settings", (), extension),
         row("retcd.v1.Operations/Reload", (), extension),
+        row("retcd.v1.Operations/Backup", (), extension),
         // This row must be last: afterwards every call is allowed.
         row("etcdserverpb.Auth/AuthDisable", pb::AuthDisableRequest {}, ADMIN),
     ]

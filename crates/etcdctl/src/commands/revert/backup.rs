@@ -6,6 +6,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::cluster::{Cluster, explain};
 use super::settings::Settings;
+use crate::commands::errors::may_pass;
 use crate::{Failure, terminal};
 
 type Read = dyn Fn(&RangeRequest) -> Result<RangeResponse, Failure>;
@@ -62,6 +63,13 @@ impl Backup {
             if let Some(difference) = theirs.difference_from(&ours) {
                 return Err(other_cluster(&difference));
             }
+            let (ours, theirs) = (history_ids(cluster).await?, database.history_ids());
+            if !ours.is_empty() && !theirs.is_empty() && !theirs.iter().any(|id| ours.contains(id))
+            {
+                return Err(other_cluster(
+                    "it has the same cluster id, but other data directories wrote it",
+                ));
+            }
         }
         let read = move |request: &RangeRequest| {
             let page = reader.range_page(request).map_err(unreadable)?;
@@ -90,6 +98,18 @@ impl Origin {
         (self.revision > cluster.revision).then(|| {
             format!("it has revision {}, and the cluster is at {}", self.revision, cluster.revision)
         })
+    }
+}
+
+/// Returns no ids if the member runs etcd or takes no backups, or if the user is not root.
+async fn history_ids(cluster: &Cluster) -> Result<Vec<String>, Failure> {
+    match cluster.read(async |client| client.facts().await).await {
+        Ok(json) => {
+            let facts: diagnosis::Facts = serde_json::from_str(&json).map_err(Failure::error)?;
+            Ok(facts.backups.map(|backups| backups.history_ids).unwrap_or_default())
+        }
+        Err(error) if may_pass(&error) => Err(Failure::error(explain(&error))),
+        Err(_) => Ok(Vec::new()),
     }
 }
 

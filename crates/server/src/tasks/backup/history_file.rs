@@ -23,8 +23,21 @@ pub(crate) fn path(config: &Config) -> PathBuf {
     config.member_dir().join(NAME)
 }
 
-/// Removes the files, which remain if only the WAL and the database were deleted. Call it before a new member's threads start.
-pub(crate) fn remove(config: &Config) -> io::Result<()> {
+/// Starts a new timeline if this start does not continue the old one. Call it before the member's threads start.
+pub(crate) fn prepare(config: &Config, origin: &bootstrap::Origin) -> io::Result<()> {
+    let bootstrap::Origin::Restart(restart) = origin else { return remove(config) };
+    if restart.forced.is_some_and(|forced| forced.has_changed_members)
+        && path(config).try_exists()?
+    {
+        let files = HistoryFiles::load(config);
+        files.content.send_modify(|(_, state)| state.origin.lineage.branch_off(rand::random()));
+        files.save().map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// Removes the files, which remain if only the WAL and the database were deleted.
+fn remove(config: &Config) -> io::Result<()> {
     for name in [NAME, MemberState::FILE] {
         if config.member_dir().join(name).try_exists()? {
             let dir = RealDir::open(config.member_dir())?;

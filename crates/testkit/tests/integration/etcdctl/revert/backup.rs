@@ -77,6 +77,14 @@ fn revert_reads_a_compacted_revision_from_the_archived_log() {
     assert_eq!(server.content(), "a/1 good");
     check(server.revert(revision + 100, &backup), 1, &["revision"]);
 
+    let own_store = tempfile::tempdir().unwrap();
+    let twin = Server::ours(&[&format!("--backup-url=file://{}", own_store.path().display())]);
+    while twin.revision() <= revision {
+        twin.run("put a/1 twin");
+    }
+    twin.run("snapshot create");
+    check(twin.revert(revision, &backup), 1, &["other data directories", "--allow-other-cluster"]);
+
     let other = Server::ours(&["--initial-cluster-token=other"]);
     check(other.revert(revision, &backup), 1, &["its cluster id is", "--allow-other-cluster"]);
 }
