@@ -107,6 +107,7 @@ step_tools() {
     installed fish || missing+=(fish)
     # For the client libraries.
     python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
+    installed javac || missing+=(default-jdk-headless)
     installed node || missing+=(nodejs)
     installed npm || missing+=(npm)
     installed protoc || missing+=(protobuf-compiler)

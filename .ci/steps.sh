@@ -16,7 +16,7 @@ step_scripts() {
     conda_install ruff ruff
     local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml)
     "${ruff[@]}" tests/kubernetes/{run,*.py}
-    "${ruff[@]}" --ignore ANN tests/chart/run
+    "${ruff[@]}" --ignore ANN tests/{chart,pki}/run
 }
 
 step_lint() {
@@ -213,6 +213,12 @@ step_h2spec() {
 # Client libraries in Go, Python, JavaScript and Rust, against members that emulate the oldest and the newest version.
 step_clients() {
     CI=true tests/clients/run all --etcd "$bin/etcd" --emulate 3.5 --emulate 3.7 --folder "$tmpfs"
+}
+
+# The certificates of `etcdutl pki` with other programs and under load. `tests` compares the verifier with Go's.
+step_certificates() {
+    PATH="$PATH:/usr/local/go/bin" go vet -C tests/embed -modfile v3.7.mod ./chains
+    tests/pki/run "$bin" "$CARGO_TARGET_DIR/embed-etcd/3.7"
 }
 
 # The linter and the type checker on the status page's script, and the page in Chromium.

@@ -78,3 +78,19 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has refused its runtime configuration, and may not start with it. Run etcdctl config show."
+      # Generated certificates renew themselves. A bundle often keeps a CA that expired long ago.
+      - alert: RetcdCertificateExpiring
+        expr: |
+          (retcd_tls_expiry_timestamp_seconds{job!="", flag!~".*auto-tls"} - time()
+            < clamp_max((retcd_tls_expiry_timestamp_seconds{job!=""} - retcd_tls_start_timestamp_seconds{job!=""}) / 4, 30 * 86400))
+          unless retcd_tls_expiry_timestamp_seconds{job!="", flag=~".*trusted-ca-file"} < time() - 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} expires soon, or has expired. Renew it."
+      - alert: RetcdTLSFileUnusable
+        expr: retcd_tls_file_unusable{job!=""} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its --{{ $labels.flag }}, and may not start with it. Run etcdctl doctor."

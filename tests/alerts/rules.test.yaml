@@ -30,6 +30,18 @@ tests:
       - { series: 'retcd_rate_limited_total{job="bad", instance="m1", limit="user:a"}', values: 0+1x180 }
       - { series: 'retcd_config_last_reload_successful{job="good", instance="m1"}', values: 1+0x180 }
       - { series: 'retcd_config_last_reload_successful{job="bad", instance="m1"}', values: 0+0x180 }
+      - { series: 'retcd_tls_start_timestamp_seconds{job="good", instance="m1", flag="cert-file"}', values: 0+0x180 }
+      - { series: 'retcd_tls_expiry_timestamp_seconds{job="good", instance="m1", flag="cert-file"}', values: 86400+0x180 }
+      - { series: 'retcd_tls_start_timestamp_seconds{job="good", instance="m1", flag="auto-tls"}', values: 0+0x180 }
+      - { series: 'retcd_tls_expiry_timestamp_seconds{job="good", instance="m1", flag="auto-tls"}', values: 12000+0x180 }
+      - { series: 'retcd_tls_start_timestamp_seconds{job="good", instance="m1", flag="trusted-ca-file"}', values: -900000+0x180 }
+      - { series: 'retcd_tls_expiry_timestamp_seconds{job="good", instance="m1", flag="trusted-ca-file"}', values: -100000+0x180 }
+      - { series: 'retcd_tls_start_timestamp_seconds{job="good", instance="m1", flag="peer-cert-file"}', values: -90000000+0x180 }
+      - { series: 'retcd_tls_expiry_timestamp_seconds{job="good", instance="m1", flag="peer-cert-file"}', values: 3000000+0x180 }
+      - { series: 'retcd_tls_start_timestamp_seconds{job="bad", instance="m1", flag="cert-file"}', values: 0+0x180 }
+      - { series: 'retcd_tls_expiry_timestamp_seconds{job="bad", instance="m1", flag="cert-file"}', values: 12000+0x180 }
+      - { series: 'retcd_tls_file_unusable{job="good", instance="m1", flag="cert-file"}', values: 0+0x180 }
+      - { series: 'retcd_tls_file_unusable{job="bad", instance="m1", flag="cert-file"}', values: 1+0x180 }
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 3h
@@ -47,6 +59,8 @@ tests:
           - { labels: '{alertname="RetcdAuditRecordsDropped", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdRateLimitExceeded", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdReloadFailed", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdCertificateExpiring", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdTLSFileUnusable", job="bad"}', value: 1 }
       # A member that has just started has not seen a backup yet.
       - expr: ALERTS{alertname="RetcdBackupStale", alertstate="firing"}
         eval_time: 20m

@@ -81,6 +81,8 @@ const LAYERS: &[Layer] = &[
     Layer { name: "memory", uses: &[], kind: Kind::Shell },
     // TLS connections for servers and clients.
     Layer { name: "tls", uses: &["dial", "gotext"], kind: Kind::Shell },
+    // Issues, renews and checks the certificates of a cluster.
+    Layer { name: "pki", uses: &["address", "tls", "gotext"], kind: Kind::Shell },
     // The HTTP/1.1 client. It does not know gRPC or the server, so that every binary can use it.
     Layer { name: "httpclient", uses: &["dial", "tls", "gotext"], kind: Kind::Shell },
     // The format of the backup archive, and the decisions about its content.
@@ -229,6 +231,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcdutl",
         uses: &[
+            "pki",
             "archive",
             "archive-store",
             "bootstrap",

@@ -66,6 +66,10 @@ pub struct Facts {
     pub links: Vec<Link>,
     /// Its certificates. Of etcd, only that of the client port is known.
     pub certificates: Vec<Certificate>,
+    /// The reason why each TLS file that it cannot load is unusable, by flag.
+    pub unusable_tls_files: BTreeMap<String, String>,
+    /// The subject of a CA whose client certificates also open its peer port.
+    pub shared_ca: Option<String>,
     /// Its scheduled backups; `None` if it takes none.
     pub backups: Option<Backups>,
     /// The settings that should be equal on all members, by flag.

@@ -11,6 +11,7 @@
 mod archived;
 mod backup;
 mod bbolt;
+mod certificates;
 mod check;
 mod check_v2store;
 mod compressed;
@@ -123,6 +124,7 @@ fn dispatch(arguments: &[OsString]) -> Outcome {
         Action::Defrag => defrag::command(&invocation),
         Action::HashKv => hashkv::hashkv(&invocation),
         Action::Bbolt(action) => bbolt::run(&invocation, action),
+        Action::Pki(action) => certificates::run(&invocation, action),
         Action::Recover => recover::recover(&invocation),
         Action::Backup => backup::backup(&invocation),
         Action::CheckV2Store => check_v2store::check_v2store(&invocation),

@@ -3,7 +3,7 @@
 use pflag::completion::{Shell, completion};
 use pflag::{Flag, Kind, flag, group, leaf as command};
 
-use crate::{archived, bbolt, version};
+use crate::{archived, bbolt, certificates, version};
 
 /// Selects the function that runs a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +49,8 @@ pub(crate) enum Action {
     Backup,
     /// A command of the group `bbolt`.
     Bbolt(bbolt::Action),
+    /// A command of the group `pki`, or `check tls`.
+    Pki(certificates::Action),
     /// `check v2store`
     CheckV2Store,
 }
@@ -249,6 +251,7 @@ pub(crate) fn root() -> Command {
                 Action::CheckData,
             )
         },
+        certificates::check_command("tls"),
         command(
             "v2store",
             "",
@@ -311,6 +314,7 @@ pub(crate) fn root() -> Command {
             crate::migrate_v2::FLAGS,
             Action::MigrateV2,
         ),
+        certificates::commands(),
         Command {
             long: crate::recover::HELP,
             ..command(

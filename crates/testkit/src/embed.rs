@@ -97,6 +97,10 @@ fn build_version(go: &str, version: &str, folder: &Path) -> Result<PathBuf> {
             TOOLS.iter().map(|name| format!("go.etcd.io/etcd/{name}/v3")).collect();
         build_packages(go, version, &folder, &packages)?;
     }
+    if VERSIONS.last() == Some(&version) {
+        // For the differential test of the crate `tls`.
+        build_packages(go, version, &folder.join("chains"), &["./chains".to_owned()])?;
+    }
     Ok(program)
 }
 

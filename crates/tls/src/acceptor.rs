@@ -10,12 +10,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
-use crate::file_backed::FileBacked;
+use crate::files::Files;
 use crate::go_errors::ClientHelloInfo;
-use crate::pair::Current;
-use crate::verify::ClientVerifier;
+use crate::pair::LoadedPair;
+use crate::rules::Rules;
+use crate::x509::Purpose;
 use crate::{
-    Error, HANDSHAKE_LIMIT, Refused, Settings, Socket, Stream, go_errors, origin, provider_with,
+    Error, FileStatus, HANDSHAKE_LIMIT, Refused, Settings, Socket, Stream, go_errors, origin,
+    provider_with,
 };
 
 /// Time for a client to read why its handshake failed.
@@ -24,10 +26,8 @@ const ALERT_LIMIT: Duration = Duration::from_millis(500);
 /// Accepts TLS connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Acceptor {
-    settings: Arc<Settings>,
+    files: Arc<Files>,
     protocols: Arc<[Vec<u8>]>,
-    /// Rebuilt when the trusted CA file changes.
-    config: Arc<FileBacked<Arc<ServerConfig>>>,
 }
 
 impl std::fmt::Debug for Acceptor {
@@ -44,15 +44,21 @@ impl Acceptor {
     pub fn new(settings: &Settings, protocols: &[&str]) -> Result<Self, Error> {
         // Also check the client certificate now, instead of at the first dial.
         if let Some(pair) = &settings.client_pair {
-            Current::new(pair.clone())?;
+            LoadedPair::load(pair, None)?;
         }
         settings.ciphers.check(protocols.iter().map(|name| name.as_bytes()))?;
-        let settings = Arc::new(settings.clone());
+        settings.pair.as_ref().ok_or(Error::NoPair)?;
         let protocols: Arc<[Vec<u8>]> =
             protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let files = settings.trusted_ca.iter().cloned().collect();
-        let config = FileBacked::new(files, || config(&settings, &protocols))?;
-        Ok(Self { settings, protocols, config: Arc::new(config) })
+        let files = Arc::new(Files::load(settings, Purpose::Client, Rules::new(settings))?);
+        config(&files, &protocols)?;
+        Ok(Self { files, protocols })
+    }
+
+    /// Reloads the files that have changed, and describes all. Blocks.
+    #[must_use]
+    pub fn files(&self) -> Vec<FileStatus> {
+        self.files.status()
     }
 
     /// Performs the handshake.
@@ -82,7 +88,7 @@ impl Acceptor {
         let hello_info = ClientHelloInfo::of(&begun.client_hello());
         let about =
             || Refused { server_name: hello_info.server_name.clone(), ..Refused::default() };
-        let config = self.config.get_or_last(|| config(&self.settings, &self.protocols));
+        let config = config(&self.files, &self.protocols).map_err(io::Error::other)?;
         let stream = match begun.into_stream(config).into_fallible().await {
             Ok(stream) => stream,
             Err((error, socket)) => {
@@ -91,7 +97,7 @@ impl Acceptor {
                 return Err(about().because(&error));
             }
         };
-        if self.settings.check_origin
+        if self.files.settings.check_origin
             && let Some(address) = origin
             && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
             && let Err(error) = origin::check(leaf, address).await
@@ -114,19 +120,16 @@ async fn deliver_alert(mut socket: Socket) {
     let _ = timeout(ALERT_LIMIT, closed).await;
 }
 
-/// Builds the rustls configuration for the settings.
-fn config(settings: &Settings, protocols: &[Vec<u8>]) -> Result<Arc<ServerConfig>, Error> {
-    let pair = settings.pair.clone().ok_or(Error::NoPair)?;
-    let provider = provider_with(&settings.ciphers);
-    let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+/// Builds the rustls configuration for one handshake.
+fn config(files: &Files, protocols: &[Vec<u8>]) -> Result<Arc<ServerConfig>, Error> {
+    let settings = &files.settings;
+    let config = ServerConfig::builder_with_provider(provider_with(&settings.ciphers))
         .with_protocol_versions(&settings.versions.list())?;
     let config = match settings.asks_for_certificates() {
-        true => {
-            config.with_client_cert_verifier(Arc::new(ClientVerifier::new(settings, provider)?))
-        }
+        true => config.with_client_cert_verifier(files.verifier(None)?),
         false => config.with_no_client_auth(),
     };
-    let mut config = config.with_cert_resolver(Arc::new(Current::new(pair)?));
+    let mut config = config.with_cert_resolver(files.resolver()?.ok_or(Error::NoPair)?);
     config.alpn_protocols = protocols.to_vec();
     // A resumed session would skip the check of certificates that have been revoked or replaced. Connections are
     // long-lived, so resumption would save little.

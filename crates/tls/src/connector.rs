@@ -1,6 +1,7 @@
 //! The client side of the handshake.
 
 use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use rustls::ClientConfig;
@@ -9,22 +10,20 @@ use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::file_backed::FileBacked;
-use crate::pair::Current;
+use crate::files::Files;
 use crate::rules::{self, Rules};
-use crate::verify::ServerVerifier;
-use crate::{Error, HANDSHAKE_LIMIT, Settings, Socket, Stream, go_errors, provider_with};
+use crate::x509::Purpose;
+use crate::{
+    Certificate, Error, FileStatus, HANDSHAKE_LIMIT, Settings, Socket, Stream, go_errors,
+    provider_with,
+};
 
 /// Adds TLS to dialled connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Connector {
-    settings: Arc<Settings>,
+    files: Arc<Files>,
     protocols: Arc<[Vec<u8>]>,
-    /// The rules for server certificates.
-    rules: Arc<Rules>,
     skips_names: bool,
-    /// Rebuilt when the trusted CA file changes.
-    config: Arc<FileBacked<Arc<ClientConfig>>>,
 }
 
 impl std::fmt::Debug for Connector {
@@ -68,24 +67,25 @@ impl Connector {
     pub fn has_allowed_name(&self, stream: &Stream) -> bool {
         let Stream::Dialled(stream) = stream else { return false };
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        !self.settings.skip_server_check
-            && leaf.is_some_and(|leaf| rules::check_names(&self.settings.names, leaf).is_ok())
+        !self.files.settings.skip_server_check
+            && leaf.is_some_and(|leaf| {
+                Certificate::parse(leaf).is_ok_and(|leaf| self.files.settings.names.allow(&leaf))
+            })
     }
 
     fn with_rules(settings: &Settings, protocols: &[&str], rules: Rules) -> Result<Self, Error> {
         settings.ciphers.check(std::iter::empty())?;
-        let settings = Arc::new(settings.clone());
         let protocols: Arc<[Vec<u8>]> =
             protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let files = settings.trusted_ca.iter().cloned().collect();
-        let config = FileBacked::new(files, || config(&settings, &protocols, &rules))?;
-        Ok(Self {
-            settings,
-            protocols,
-            rules: Arc::new(rules),
-            skips_names: false,
-            config: Arc::new(config),
-        })
+        let files = Arc::new(Files::load(settings, Purpose::Server, rules)?);
+        config(&files, &protocols, "")?;
+        Ok(Self { files, protocols, skips_names: false })
+    }
+
+    /// Reloads the files that have changed, and describes all. Blocks.
+    #[must_use]
+    pub fn files(&self) -> Vec<FileStatus> {
+        self.files.status()
     }
 
     /// Performs the handshake with a server of this name, which is a host name or an IP address.
@@ -94,17 +94,13 @@ impl Connector {
     /// The server sends nothing for too long, does not use TLS, or has a certificate that is not trusted, not allowed, or
     /// for another host.
     pub async fn connect(&self, socket: impl Into<Socket>, name: &str) -> io::Result<Stream> {
-        let name = self.settings.server_name.as_deref().unwrap_or(name);
+        let name = self.files.settings.server_name.as_deref().unwrap_or(name);
         // The zone of an IPv6 address is not part of a certificate.
         let name = name.split_once('%').map_or(name, |(address, _)| address);
-        let name = ServerName::try_from(name.to_owned()).map_err(|_| {
-            io::Error::new(
-                io::ErrorKind::InvalidInput,
-                format!("{name:?} is not a valid host name"),
-            )
-        })?;
-        let config =
-            self.config.get_or_last(|| config(&self.settings, &self.protocols, &self.rules));
+        let config = config(&self.files, &self.protocols, name).map_err(io::Error::other)?;
+        // rustls needs the name only for SNI, and sends none for an address.
+        let name = ServerName::try_from(name.to_owned())
+            .unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
         let connecting = TlsConnector::from(config).connect(name, socket.into());
         match timeout(HANDSHAKE_LIMIT, connecting).await {
             Ok(stream) => Ok(Stream::Dialled(Box::new(stream.map_err(go_errors::as_go)?))),
@@ -113,23 +109,14 @@ impl Connector {
     }
 }
 
-/// Builds the rustls configuration for the settings.
-fn config(
-    settings: &Settings,
-    protocols: &[Vec<u8>],
-    rules: &Rules,
-) -> Result<Arc<ClientConfig>, Error> {
-    let provider = provider_with(&settings.ciphers);
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&settings.versions.list())?
+/// Builds the rustls configuration for one handshake.
+fn config(files: &Files, protocols: &[Vec<u8>], host: &str) -> Result<Arc<ClientConfig>, Error> {
+    let config = ClientConfig::builder_with_provider(provider_with(&files.settings.ciphers))
+        .with_protocol_versions(&files.settings.versions.list())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(
-            settings,
-            rules.clone(),
-            provider,
-        )?));
-    let mut config = match settings.client_pair.as_ref().or(settings.pair.as_ref()) {
-        Some(pair) => config.with_client_cert_resolver(Arc::new(Current::new(pair.clone())?)),
+        .with_custom_certificate_verifier(files.verifier(Some(host))?);
+    let mut config = match files.resolver()? {
+        Some(pair) => config.with_client_cert_resolver(pair),
         None => config.with_no_client_auth(),
     };
     config.alpn_protocols = protocols.to_vec();

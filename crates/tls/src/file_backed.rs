@@ -1,66 +1,106 @@
 //! A value that is built from files, and rebuilt when they change.
 //!
 //! Operators and their tools replace files while the member runs. Whenever the value is requested, the files'
-//! metadata is checked. If it has changed, the files are read again.
+//! metadata is checked. If it has changed, the files are read again. While they are unusable, the last good value stays in use.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::Error;
+use crate::{Error, pem};
 
-/// Identifies a version of a file: inode, size, and time of modification.
+/// Identifies a version of a file: inode, size, and time of its last change.
 type Stamp = (u64, u64, i64, i64);
+
+/// Builds the value. It gets the previous one.
+type Load<T> = dyn Fn(Option<&T>) -> Result<T, Error> + Send + Sync;
 
 /// A value, and the files that it is built from.
 pub(crate) struct FileBacked<T> {
     files: Vec<PathBuf>,
-    /// The value, and the versions of the files that it was built from. Held while the files are checked and read.
-    made: Mutex<(Vec<Stamp>, T)>,
+    load: Box<Load<T>>,
+    /// Held while the files are checked and read.
+    state: Mutex<State<T>>,
 }
 
-impl<T: Clone> FileBacked<T> {
-    /// Builds the value for the first time.
-    ///
-    /// # Errors
-    /// A file is missing, or `make` failed.
+struct State<T> {
+    /// The value, and the versions of the files that it was built from.
+    loaded: Option<(Arc<T>, Vec<Stamp>)>,
+    /// Why the current files are not in use.
+    error: Option<String>,
+}
+
+impl<T> FileBacked<T> {
+    /// Reads nothing yet.
     pub(crate) fn new(
         files: Vec<PathBuf>,
-        make: impl FnOnce() -> Result<T, Error>,
-    ) -> Result<Self, Error> {
-        let stamps = stamps(&files)?;
-        let value = make()?;
-        Ok(Self { files, made: Mutex::new((stamps, value)) })
+        load: impl Fn(Option<&T>) -> Result<T, Error> + Send + Sync + 'static,
+    ) -> Self {
+        Self { files, load: Box::new(load), state: Mutex::new(State { loaded: None, error: None }) }
     }
 
-    /// Returns the value for the current content of the files. Calls `make` if they have changed.
+    /// Returns the value for the current files, or else the last good one.
     ///
     /// # Errors
-    /// A file is missing, or `make` failed. The next call tries again.
-    pub(crate) fn get(&self, make: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamps = stamps(&self.files)?;
-        if made.0 != stamps {
-            *made = (stamps, make()?);
+    /// The files have never been usable.
+    pub(crate) fn get(&self) -> Result<Arc<T>, Error> {
+        let mut state = self.lock();
+        let result = self.reload(&mut state);
+        let text = result.as_ref().err().map(Error::to_string);
+        if text.is_some() && text != state.error && state.loaded.is_some() {
+            tracing::warn!(
+                error = text,
+                "failed to reload a TLS file; its previous content stays in use"
+            );
         }
-        Ok(made.1.clone())
+        state.error = text;
+        result
+            .or_else(|error| state.loaded.as_ref().map(|(value, _)| Arc::clone(value)).ok_or(error))
     }
 
-    /// Like [`Self::get`], but if the value cannot be rebuilt, the previous one stays in use, with a warning.
-    /// Otherwise all clients would be rejected while a CA file is being replaced.
-    pub(crate) fn get_or_last(&self, make: impl FnOnce() -> Result<T, Error>) -> T {
-        self.get(make).unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to reload trusted CA file, the previous one stays in use");
-            self.made.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
-        })
+    /// Returns why the last [`FileBacked::get`] could not use the current files.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.lock().error.clone()
+    }
+
+    fn reload(&self, state: &mut State<T>) -> Result<Arc<T>, Error> {
+        let stamps = self.stamps()?;
+        let previous = state.loaded.as_ref();
+        if let Some((value, _)) = previous.filter(|(_, old)| *old == stamps) {
+            return Ok(Arc::clone(value));
+        }
+        let value = Arc::new((self.load)(previous.map(|(value, _)| &**value))?);
+        // At the start, the complete blocks of a file count, as in etcd. Later, the rest is probably still being written.
+        for (path, before) in self.files.iter().zip(&stamps).filter(|_| previous.is_some()) {
+            if pem::is_incomplete(path)? || stamp(path)? != *before {
+                return Err(Error::content(path, "the file is incomplete"));
+            }
+        }
+        state.loaded = Some((Arc::clone(&value), stamps));
+        Ok(value)
+    }
+
+    fn stamps(&self) -> Result<Vec<Stamp>, Error> {
+        self.files.iter().map(|path| stamp(path)).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn stamps(files: &[PathBuf]) -> Result<Vec<Stamp>, Error> {
-    let of = |path: &Path| {
-        std::fs::metadata(path)
-            .map(|m| (m.ino(), m.size(), m.mtime(), m.mtime_nsec()))
-            .map_err(|source| Error::file(path, source))
-    };
-    files.iter().map(|path| of(path)).collect()
+impl<T> std::fmt::Debug for FileBacked<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("FileBacked").field(&self.files).finish()
+    }
+}
+
+fn stamp(path: &Path) -> Result<Stamp, Error> {
+    let metadata = std::fs::metadata(path).map_err(|source| Error::file(path, source))?;
+    // A pipe, as in `--cert <(command)`, can be read only once.
+    Ok(if metadata.is_file() {
+        (metadata.ino(), metadata.size(), metadata.ctime(), metadata.ctime_nsec())
+    } else {
+        Stamp::default()
+    })
 }

@@ -12,13 +12,17 @@
 //! | generated | missing | both |
 //! | not generated | missing | nothing, and returns an error: the user put the certificate there |
 //!
-//! Upstream: `transport.SelfCert` (3.5.30). Differs: it generates both files if one does not exist, and checks no content.
+//! A certificate is renewed with its key on its last day. Not earlier, because a client that trusts a copy of it needs the new one.
+//!
+//! Upstream: `transport.SelfCert` (3.5.30). Differs: it generates both files if one does not exist, checks no content, and renews nothing.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::time::SystemTime;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
 use rcgen::{
     CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
@@ -26,10 +30,16 @@ use rcgen::{
 };
 use x509_parser::pem::parse_x509_pem;
 
-use crate::{Error, Pair};
+use crate::validity::unix_now;
+use crate::{Certificate, Error, Pair, Validity, pem};
 
 /// The organization in the subject of generated certificates, which has no other part.
 const ORGANIZATION: &str = "etcd";
+
+const DAY_SECONDS: i64 = 24 * 3600;
+
+/// Time between two attempts to renew.
+const RENEWAL_DELAY: Duration = Duration::from_secs(60);
 
 /// A generated certificate with its key.
 #[derive(Debug)]
@@ -40,6 +50,13 @@ pub struct Generated {
     pub is_new: bool,
     /// Whether this call created the key.
     pub has_new_key: bool,
+}
+
+/// The certificates that [`generate`] has returned. No other file is ever rewritten, even if it looks generated.
+static OWNED: Mutex<BTreeSet<std::path::PathBuf>> = Mutex::new(BTreeSet::new());
+
+pub(crate) fn is_owned(pair: &Pair) -> bool {
+    OWNED.lock().unwrap_or_else(PoisonError::into_inner).contains(&pair.certificate)
 }
 
 /// Returns the certificate in a folder. If there is none, generates one for the hosts, which is valid for this many years.
@@ -54,6 +71,7 @@ pub fn generate(folder: &Path, hosts: &[String], years: u32) -> Result<Generated
     }
     let pair = Pair { certificate: folder.join("cert.pem"), key: folder.join("key.pem") };
     let (certificate, key) = (read_complete(&pair.certificate)?, read_complete(&pair.key)?);
+    OWNED.lock().unwrap_or_else(PoisonError::into_inner).insert(pair.certificate.clone());
     let has_new_key = key.is_none();
     let signer = match (certificate, key) {
         (Some(_), Some(_)) => return Ok(Generated { pair, is_new: false, has_new_key }),
@@ -99,6 +117,49 @@ pub fn generate(folder: &Path, hosts: &[String], years: u32) -> Result<Generated
     Ok(Generated { pair, is_new: true, has_new_key })
 }
 
+/// Replaces a generated certificate that is about to expire, or is from a time when the clock was ahead. Returns true if the file
+/// may have changed.
+pub(crate) fn renew_if_due(pair: &Pair, current: &Certificate) -> bool {
+    /// The time of the last failure. It is held during a renewal, because listeners and connectors share the files.
+    static FAILED: Mutex<Option<Instant>> = Mutex::new(None);
+    if !is_due(current) {
+        return false;
+    }
+    let mut failed = FAILED.lock().unwrap_or_else(PoisonError::into_inner);
+    if failed.is_none_or(|at| at.elapsed() >= RENEWAL_DELAY)
+        && let Err(error) = renew(pair)
+    {
+        tracing::warn!(%error, "failed to renew a generated certificate");
+        *failed = Some(Instant::now());
+    }
+    true
+}
+
+fn is_due(certificate: &Certificate) -> bool {
+    !certificate.validity.contains(unix_now() + DAY_SECONDS)
+}
+
+fn renew(pair: &Pair) -> Result<(), Error> {
+    let old = Certificate::read_all(&pair.certificate)?.remove(0);
+    if !is_due(&old) || !is_generated(&pem::read(&pair.certificate)?) {
+        return Ok(());
+    }
+    let Validity { not_before, not_after } = old.validity;
+    let years =
+        u32::try_from((not_after - not_before) / DAY_SECONDS / 365).unwrap_or_default().max(1);
+    let new = KeyPair::try_from(&pem::private_key(&pair.key)?)
+        .and_then(|key| make(&old.hosts(), years, &key));
+    let folder = pair.certificate.parent().unwrap_or(Path::new("."));
+    write(
+        folder,
+        &pair.certificate,
+        &new.map_err(|error| Error::Generate(error.to_string()))?,
+        0o644,
+    )?;
+    tracing::warn!(path = %pair.certificate.display(), years, "renewed a generated certificate; clients that trust a copy of it need the new one");
+    Ok(())
+}
+
 /// Returns a new certificate for a key, in PEM.
 fn make(hosts: &[String], years: u32, key: &KeyPair) -> Result<String, rcgen::Error> {
     let mut params = CertificateParams::new(hosts.to_vec())?;
@@ -107,7 +168,7 @@ fn make(hosts: &[String], years: u32, key: &KeyPair) -> Result<String, rcgen::Er
     params.distinguished_name = name;
     let now = SystemTime::now();
     params.not_before = now.into();
-    let validity = std::time::Duration::from_secs(u64::from(years) * 365 * 24 * 3600);
+    let validity = Duration::from_secs(u64::from(years) * 365 * 24 * 3600);
     let end = validity.try_into().ok().and_then(|validity| params.not_before.checked_add(validity));
     // The latest date that a certificate can contain.
     params.not_after = end.unwrap_or_else(|| rcgen::date_time_ymd(9999, 12, 31));

@@ -129,20 +129,9 @@ fn certificate(error: &CertificateError) -> Option<String> {
         CertificateError::NotValidYetContext { time, not_before } => {
             outside_validity(*time, "before", *not_before)
         }
-        CertificateError::NotValidForNameContext { expected, presented } => {
-            format!(
-                "certificate is valid for {}, not {}",
-                presented.iter().map(|name| bare(name)).collect::<Vec<_>>().join(", "),
-                expected.to_str()
-            )
-        }
+        // See `x509::bad_certificate`.
+        CertificateError::NotValidForNameContext { presented, .. } => presented.concat(),
         CertificateError::UnhandledCriticalExtension => "unhandled critical extension".to_owned(),
-        // rustls has no variant for this error of webpki.
-        CertificateError::Other(other)
-            if format!("{:?}", other.0) == "UnsupportedCriticalExtension" =>
-        {
-            "unhandled critical extension".to_owned()
-        }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "certificate specifies an incompatible key usage".to_owned()
         }
@@ -158,12 +147,6 @@ fn outside_validity(now: UnixTime, relation: &str, limit: UnixTime) -> String {
         text(now),
         text(limit)
     )
-}
-
-/// Removes the type that rustls writes around a name: `DnsName("x")`.
-fn bare(name: &str) -> &str {
-    let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
-    inner.trim_matches('"')
 }
 
 /// Go's name of an alert (`crypto/tls/alert.go`).

@@ -7,10 +7,10 @@
 //!
 //! rustls does the cryptography. This crate adds etcd's rules:
 //!
-//! - The certificate, its key and the trusted CA file are reloaded when their files change, and the revocation list (CRL)
-//!   is read at each handshake, so rotating them needs no restart (`file_backed`, `pair`, `rules`). etcd reads the CA file once.
+//! - The certificate, its key, the trusted CA file and the revocation list (CRL) are reloaded when their files change, so rotating
+//!   them needs no restart. While a file is unusable, its last good content stays in use (`files`). etcd reads the CA file once.
 //! - A trusted CA file can also contain certificates in OpenSSL's own form, with trust settings (`pem`).
-//! - Some certificates that Go accepts and rustls rejects are checked a second time (`direct`).
+//! - Chains and host names are verified by Go's rules (`x509`).
 //! - A listener with a trusted CA file or `client_cert_auth` requires a client certificate; there is no optional mode.
 //! - The names in client certificates can be restricted, and a member's certificate can be checked against its
 //!   address (`origin`).
@@ -28,14 +28,15 @@
 mod acceptor;
 mod ciphers;
 mod connector;
-mod direct;
+mod crl;
 mod file_backed;
+mod files;
 pub mod fuzz;
 mod generated;
 mod go_errors;
 mod origin;
 mod pair;
-mod pem;
+pub mod pem;
 mod reader;
 mod refused;
 mod rules;
@@ -45,6 +46,7 @@ mod stream;
 mod subject;
 mod validity;
 mod verify;
+mod x509;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -55,15 +57,18 @@ use rustls::crypto::CryptoProvider;
 pub use acceptor::Acceptor;
 pub use ciphers::{Ciphers, Version, Versions};
 pub use connector::Connector;
+pub use files::{FileKind, FileStatus, InUse};
 pub use generated::{Generated, generate};
 pub use pem::{ENCRYPTED_KEY, is_encrypted_key, public_key};
 pub use reader::Reader;
 pub use refused::Refused;
+pub use rules::shared_ca;
 pub use settings::{Names, Pair, Settings};
 pub use socket::{Socket, unmapped};
 pub use stream::Stream;
 pub use subject::common_name;
 pub use validity::Validity;
+pub use x509::{Certificate, der_elements};
 
 /// Timeout for a handshake. On a listener it includes the wait for the first byte.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);

@@ -14,8 +14,8 @@ use std::io;
 use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
-use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use crate::Certificate;
 
 /// The hosts that a certificate names.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,36 +25,19 @@ struct Hosts {
 }
 
 impl Hosts {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only hosts are compared with addresses")]
     fn of(certificate: &CertificateDer<'_>) -> io::Result<Self> {
         let unreadable =
             || io::Error::new(io::ErrorKind::InvalidData, "the certificate's names cannot be read");
-        let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| unreadable())?;
-        let Some(named) = parsed.subject_alternative_name().map_err(|_| unreadable())? else {
-            return Ok(Self::default());
-        };
-        let mut hosts = Self::default();
-        for name in &named.value.general_names {
-            match name {
-                GeneralName::DNSName(name) => hosts.names.push((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => hosts.addresses.extend(address(bytes)),
-                _ => {}
-            }
-        }
-        Ok(hosts)
+        let names = Certificate::parse(certificate).map_err(|_| unreadable())?.extensions.names;
+        Ok(Self {
+            addresses: names.addresses.iter().map(IpAddr::to_canonical).collect(),
+            names: names.dns,
+        })
     }
 
     /// Whether the certificate contains one of these host names.
     fn name_any(&self, found: &[String]) -> bool {
         found.iter().any(|host| self.names.iter().any(|name| matches_host_name(name, host)))
-    }
-}
-
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    match bytes.len() {
-        4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-        16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
-        _ => None,
     }
 }
 

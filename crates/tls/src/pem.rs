@@ -1,23 +1,92 @@
 //! Reads certificates and private keys from PEM files.
 //!
 //! A certificate can also be in the form of `openssl x509 -trustout`: a `TRUSTED CERTIFICATE` block, in which trust
-//! settings follow the certificate. Bundles in this form also contain certificates that are not trusted, so [`authorities`]
+//! settings follow the certificate. Bundles in this form also contain certificates that are not trusted, so `authorities`
 //! leaves them out.
 
+use std::io::Read as _;
+use std::ops::Range;
 use std::path::Path;
 
-use rustls::pki_types::pem::{Error as PemError, PemObject as _};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::asn1_rs::{Any, Class, Tag, oid};
 use x509_parser::oid_registry::Oid;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::Error;
-use crate::direct::Purpose;
+use crate::x509::Purpose;
 
 /// The error text for an encrypted private key. It says what to do.
 pub const ENCRYPTED_KEY: &str = "the private key is encrypted, which is not supported; store it without a passphrase: \
      openssl pkey -in FILE -out NEW_FILE";
+
+/// Largest file. CRLs of large CAs have tens of megabytes.
+const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// A block of a PEM file.
+#[derive(Debug)]
+pub struct Block {
+    /// The text after `BEGIN`.
+    pub label: String,
+    /// The decoded content.
+    pub der: Vec<u8>,
+    /// Its lines in the file.
+    pub place: Range<usize>,
+}
+
+/// Returns the well-formed blocks of a PEM text. Like Go, it skips all other text.
+#[must_use]
+pub fn blocks(pem: &[u8]) -> Vec<Block> {
+    let (mut found, mut open, mut body, mut end) = (Vec::new(), None, Vec::new(), 0);
+    for line in pem.split_inclusive(|byte| *byte == b'\n') {
+        let start = end;
+        end += line.len();
+        let label =
+            |prefix: &[u8]| line.trim_ascii_end().strip_prefix(prefix)?.strip_suffix(b"-----");
+        if let Some(label) = label(b"-----BEGIN ") {
+            (open, body) = (Some((label, start)), Vec::new());
+        } else if let Some(rest) = line.strip_prefix(b"-----END ") {
+            if let (Some((label, start)), Ok(der)) =
+                (open.take(), STANDARD_NO_PAD.decode(std::mem::take(&mut body)))
+                && rest.strip_prefix(label).is_some_and(|rest| rest.starts_with(b"-----"))
+            {
+                found.push(Block {
+                    label: String::from_utf8_lossy(label).into_owned(),
+                    der,
+                    place: start..end,
+                });
+            }
+        } else if !line.contains(&b':') {
+            body.extend(line.iter().filter(|byte| !byte.is_ascii_whitespace() && **byte != b'='));
+        }
+    }
+    found
+}
+
+/// Reads a file of limited size.
+///
+/// # Errors
+/// The file cannot be read, or is too large.
+pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    if read.map_err(|source| Error::file(path, source))? as u64 == FILE_BYTES_MAX {
+        return Err(Error::content(path, "the file is too large"));
+    }
+    Ok(bytes)
+}
+
+/// Returns true if another block begins after the last complete one.
+pub(crate) fn is_incomplete(path: &Path) -> Result<bool, Error> {
+    const BEGIN: &[u8] = b"-----BEGIN ";
+    let bytes = read(path)?;
+    let Some(last) = blocks(&bytes).pop() else { return Ok(false) };
+    let mut lines = bytes[last.place.end..].split_inclusive(|byte| *byte == b'\n');
+    Ok(lines.any(|line| line.starts_with(BEGIN) || BEGIN.starts_with(line)))
+}
 
 /// A certificate, and OpenSSL's trust settings for it in DER; empty if there are none.
 type WithSettings = (CertificateDer<'static>, Vec<u8>);
@@ -54,25 +123,24 @@ pub(crate) fn authorities(
 }
 
 fn certificates_with_settings(path: &Path) -> Result<Vec<WithSettings>, Error> {
-    let bytes = std::fs::read(path).map_err(|source| Error::file(path, source))?;
-    let all = parse_certificates(&bytes).map_err(|error| pem_error(path, &error))?;
+    let all = parse_certificates(&read(path)?);
     match all.is_empty() {
         true => Err(Error::content(path, "it contains no PEM certificate")),
         false => Ok(all),
     }
 }
 
-fn parse_certificates(pem: &[u8]) -> Result<Vec<WithSettings>, PemError> {
-    let usual = String::from_utf8_lossy(pem)
-        .replace("-----BEGIN TRUSTED CERTIFICATE-----", "-----BEGIN CERTIFICATE-----")
-        .replace("-----END TRUSTED CERTIFICATE-----", "-----END CERTIFICATE-----");
-    let split = |whole: CertificateDer<'static>| {
+fn parse_certificates(pem: &[u8]) -> Vec<WithSettings> {
+    let split = |Block { der: whole, .. }| {
         // Damaged data stay together: whoever parses the certificate reports them.
         let len = Any::from_der(&whole).map_or(whole.len(), |(rest, _)| whole.len() - rest.len());
         let (certificate, settings) = whole.split_at(len);
         (CertificateDer::from(certificate.to_vec()), settings.to_vec())
     };
-    CertificateDer::pem_slice_iter(usual.as_bytes()).map(|read| read.map(split)).collect()
+    let is_certificate = |block: &Block| {
+        ["CERTIFICATE", "TRUSTED CERTIFICATE", "X509 CERTIFICATE"].contains(&block.label.as_str())
+    };
+    blocks(pem).into_iter().filter(is_certificate).map(split).collect()
 }
 
 /// Whether OpenSSL's trust settings allow a purpose; `None` if they are damaged.
@@ -111,12 +179,18 @@ fn contains(mut usages: &[u8], purpose: Purpose) -> Option<bool> {
     Some(is_contained)
 }
 
-/// Returns the first private key of a PEM file.
-pub(crate) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    let bytes = std::fs::read(path).map_err(|source| Error::file(path, source))?;
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| match is_encrypted_key(&bytes) {
-        true => Error::content(path, ENCRYPTED_KEY),
-        false => pem_error(path, &error),
+/// Returns the first private key of a PEM file. As in Go, the content decides its format, not the label.
+///
+/// # Errors
+/// The file cannot be read, or has no unencrypted key.
+pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    let bytes = read(path)?;
+    let mut keys = blocks(&bytes).into_iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
+    keys.find_map(|block| PrivateKeyDer::try_from(block.der).ok()).ok_or_else(|| {
+        match is_encrypted_key(&bytes) {
+            true => Error::content(path, ENCRYPTED_KEY),
+            false => Error::content(path, "it contains no PEM block of the expected type"),
+        }
     })
 }
 
@@ -134,17 +208,7 @@ pub fn is_encrypted_key(pem: &[u8]) -> bool {
 /// certificate.
 #[must_use]
 pub fn public_key(pem: &[u8]) -> Option<Vec<u8>> {
-    let (certificate, _) = parse_certificates(pem).ok()?.into_iter().next()?;
+    let (certificate, _) = parse_certificates(pem).into_iter().next()?;
     let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
     Some(parsed.public_key().raw.to_vec())
-}
-
-#[expect(clippy::wildcard_enum_match_arm, reason = "the rest differs in its text alone")]
-fn pem_error(path: &Path, error: &PemError) -> Error {
-    match error {
-        PemError::NoItemsFound => {
-            Error::content(path, "it contains no PEM block of the expected type")
-        }
-        other => Error::content(path, other.to_string()),
-    }
 }

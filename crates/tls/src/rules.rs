@@ -1,19 +1,18 @@
 //! etcd's rules for certificates that a trusted CA has signed: they must not be revoked, and must have an allowed name.
 
-use std::path::{Path, PathBuf};
-
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, Error as TlsError};
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
-use crate::subject::common_name_of;
-use crate::{Error, Names, Settings, pem};
+use crate::crl::Crl;
+use crate::file_backed::FileBacked;
+use crate::files::read_trusted;
+use crate::x509::{self, Purpose};
+use crate::{Certificate, Error, FileKind, FileStatus, Names, Settings, pem};
 
 /// The rules for the certificate at the other end of a connection. `Default` accepts every certificate.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Rules {
-    revoked: Option<PathBuf>,
+    revoked: Option<FileBacked<Vec<Crl>>>,
     /// Whether the CRL applies only to certificates of its own issuer. etcd's listeners compare only serial numbers.
     compares_issuer: bool,
     names: Names,
@@ -22,7 +21,10 @@ pub(crate) struct Rules {
 impl Rules {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
-            revoked: settings.revoked.clone(),
+            revoked: settings
+                .revoked
+                .clone()
+                .map(|path| FileBacked::new(vec![path.clone()], move |_| Crl::read_all(&path))),
             compares_issuer: false,
             names: settings.names.clone(),
         }
@@ -40,15 +42,35 @@ impl Rules {
 
     /// Checks a certificate and its intermediate certificates. A name that is not allowed gives
     /// [`CertificateError::NotValidForName`].
-    pub(crate) fn check(
-        &self,
-        leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-    ) -> Result<(), TlsError> {
-        if let Some(path) = &self.revoked {
-            check_revoked(path, self.compares_issuer, std::iter::once(leaf).chain(others))?;
+    pub(crate) fn check(&self, leaf: &Certificate, others: &[Certificate]) -> Result<(), TlsError> {
+        if let Some(file) = &self.revoked {
+            let lists = file.get().map_err(|error| TlsError::General(error.to_string()))?;
+            // etcd reads only the first list.
+            let is_revoked = |found: &&Certificate| {
+                lists
+                    .iter()
+                    .zip(0..)
+                    .any(|(list, at)| list.revokes(found, self.compares_issuer || at > 0))
+            };
+            if let Some(Certificate { serial, .. }) =
+                [leaf].into_iter().chain(others).find(is_revoked)
+            {
+                return Err(TlsError::General(format!(
+                    "transport: certificate serial {serial} revoked"
+                )));
+            }
         }
-        check_names(&self.names, leaf)
+        // The client gets the alert "bad certificate".
+        self.names.allow(leaf).then_some(()).ok_or(CertificateError::NotValidForName.into())
+    }
+
+    pub(crate) fn crl_status(&self) -> Option<FileStatus> {
+        let file = self.revoked.as_ref()?;
+        let in_use = file
+            .get()
+            .map(|lists| lists.iter().filter_map(Crl::in_use).collect())
+            .unwrap_or_default();
+        Some(FileStatus { kind: FileKind::Crl, in_use, error: file.error() })
     }
 }
 
@@ -57,63 +79,34 @@ impl Rules {
 pub(crate) fn names_only_clients(settings: &Settings) -> Result<bool, Error> {
     let (Some(server), Some(_)) = (&settings.pair, &settings.client_pair) else { return Ok(false) };
     let chain = pem::certificates(&server.certificate)?;
-    Ok(chain.first().is_some_and(|leaf| check_names(&settings.names, leaf).is_err()))
+    Ok(!settings.names.allow(&Certificate::parse_in(&server.certificate, &chain[0])?))
 }
 
-/// Reads the revocation list at each call, since it can be replaced while the member runs.
-fn check_revoked<'a>(
-    path: &Path,
-    compares_issuer: bool,
-    presented: impl Iterator<Item = &'a CertificateDer<'a>>,
-) -> Result<(), TlsError> {
-    let refuse = |text: String| TlsError::General(text);
-    let bytes =
-        std::fs::read(path).map_err(|error| refuse(format!("open {}: {error}", path.display())))?;
-    let der = match x509_parser::pem::parse_x509_pem(&bytes) {
-        Ok((_, pem)) => pem.contents,
-        Err(_) => bytes,
+/// Returns the subject of a CA whose client certificates also open the peer port, where no users and roles apply.
+///
+/// # Errors
+/// A CA file is unusable.
+pub fn shared_ca(clients: &Settings, peers: &Settings) -> Result<Option<String>, Error> {
+    let (Some(of_clients), Some(of_peers), Names::Any) =
+        (&clients.trusted_ca, &peers.trusted_ca, &peers.names)
+    else {
+        return Ok(None);
     };
-    let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| {
-        refuse(format!("{}: it is not a certificate revocation list (CRL)", path.display()))
-    })?;
-    for certificate in presented {
-        let (_, parsed) = X509Certificate::from_der(certificate)
-            .map_err(|_| TlsError::InvalidCertificate(CertificateError::BadEncoding))?;
-        // Names are compared as text, because the same name has several encodings.
-        if compares_issuer && parsed.issuer().to_string() != list.issuer().to_string() {
-            continue;
-        }
-        let serial = &parsed.tbs_certificate.serial;
-        if list.iter_revoked_certificates().any(|revoked| &revoked.user_certificate == serial) {
-            return Err(refuse(format!("transport: certificate serial {serial:x} revoked")));
-        }
-    }
-    Ok(())
+    let read = |path| read_trusted(Some(path), Purpose::Client).map(|trusted| trusted.certificates);
+    let (of_clients, of_peers) = (read(of_clients)?, read(of_peers)?);
+    let opens = |ca: &&Certificate| {
+        of_peers.iter().any(|other| other.is_same_holder(ca))
+            || x509::verify(ca, &of_clients, &of_peers, Purpose::Client, UnixTime::now()).is_ok()
+    };
+    Ok(of_clients.iter().find(opens).map(|ca| ca.subject.clone()))
 }
 
-pub(crate) fn check_names(names: &Names, leaf: &CertificateDer<'_>) -> Result<(), TlsError> {
-    let is_accepted = match names {
-        Names::Any => true,
-        Names::Common(allowed) => {
-            let (_, parsed) = X509Certificate::from_der(leaf)
-                .map_err(|_| TlsError::InvalidCertificate(CertificateError::BadEncoding))?;
-            allowed.contains(&common_name_of(&parsed))
+impl Names {
+    pub(crate) fn allow(&self, leaf: &Certificate) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Common(allowed) => allowed.contains(&leaf.common_name),
+            Self::Hosts(hosts) => hosts.iter().any(|host| leaf.check_host(host).is_ok()),
         }
-        Names::Hosts(hosts) => {
-            // A certificate that rustls cannot read (X.509 v1) has no host names.
-            let parsed = ParsedCertificate::try_from(leaf);
-            parsed.is_ok_and(|parsed| {
-                hosts.iter().any(|host| {
-                    ServerName::try_from(host.as_str()).is_ok_and(|name| {
-                        rustls::client::verify_server_name(&parsed, &name).is_ok()
-                    })
-                })
-            })
-        }
-    };
-    match is_accepted {
-        true => Ok(()),
-        // The client gets the alert "bad certificate". For host names, rustls itself uses a variant that contains the names.
-        false => Err(TlsError::InvalidCertificate(CertificateError::NotValidForName)),
     }
 }

@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
-
 use crate::pem::certificates;
-use crate::{Error, Stream};
+use crate::{Certificate, Error, Stream};
 
 /// The validity of a certificate, in Unix seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +15,12 @@ pub struct Validity {
 }
 
 impl Validity {
+    /// Returns true if the certificate is valid at this Unix time.
+    #[must_use]
+    pub fn contains(self, time: i64) -> bool {
+        (self.not_before..=self.not_after).contains(&time)
+    }
+
     /// Returns that of each certificate in a PEM file, in order.
     ///
     /// # Errors
@@ -29,16 +33,11 @@ impl Validity {
     /// During a rotation, a bundle has an old and a new CA.
     #[must_use]
     pub fn of_ca(bundle: &Path, own: Option<&Path>) -> Option<Self> {
-        let chain = own.and_then(|path| certificates(path).ok()).unwrap_or_default();
-        let rank = |ca: &[u8]| {
-            Some((chain.iter().any(|own| is_issuer(ca, own) == Some(true)), Self::of(ca)?))
+        let chain = own.and_then(|path| Certificate::read_all(path).ok()).unwrap_or_default();
+        let rank = |ca: &Certificate| {
+            (chain.iter().any(|own| own.is_signed_by(ca)), ca.validity.not_after)
         };
-        let all = certificates(bundle).ok()?;
-        let best = all
-            .iter()
-            .filter_map(|ca| rank(ca))
-            .max_by_key(|(is_issuer, found)| (*is_issuer, found.not_after));
-        best.map(|(_, found)| found)
+        Certificate::read_all(bundle).ok()?.into_iter().max_by_key(rank).map(|ca| ca.validity)
     }
 
     /// Returns that of the server's certificate on a dialled connection.
@@ -49,32 +48,10 @@ impl Validity {
     }
 
     fn of(der: &[u8]) -> Option<Self> {
-        let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let validity = certificate.validity();
-        Some(Self {
-            not_before: validity.not_before.timestamp(),
-            not_after: validity.not_after.timestamp(),
-        })
+        Some(Certificate::parse(der).ok()?.validity)
     }
 }
 
-/// Compares names and key identifiers. It verifies no signature.
-fn is_issuer(ca: &[u8], certificate: &[u8]) -> Option<bool> {
-    let (ca, certificate) =
-        (X509Certificate::from_der(ca).ok()?.1, X509Certificate::from_der(certificate).ok()?.1);
-    let (mut own_key, mut wanted_key) = (None, None);
-    for extension in ca.extensions() {
-        if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
-            own_key = Some(id.0);
-        }
-    }
-    for extension in certificate.extensions() {
-        if let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() {
-            wanted_key = id.key_identifier.as_ref().map(|id| id.0);
-        }
-    }
-    Some(
-        ca.subject().as_raw() == certificate.issuer().as_raw()
-            && own_key.zip(wanted_key).is_none_or(|(a, b)| a == b),
-    )
+pub(crate) fn unix_now() -> i64 {
+    rustls::pki_types::UnixTime::now().as_secs().cast_signed()
 }

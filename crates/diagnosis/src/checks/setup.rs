@@ -16,6 +16,19 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
         for found in &facts.certificates {
             certificate(member, found, out);
         }
+        for (flag, error) in &facts.unusable_tls_files {
+            let fix = (
+                "Correct it before the member restarts. To see its path",
+                format!("{} config show {flag}", member.etcdctl()),
+            );
+            out.found(
+                (Check::TlsFile, Warning),
+                Some(member),
+                format!("{} cannot load its --{flag}", member.label()),
+                error.clone(),
+                fix,
+            );
+        }
         if !facts.is_retcd {
             for reason in [
                 "peer and CA certificates, stalled disks, and settings other than the quota: etcd does not expose them",
@@ -25,8 +38,27 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
             }
         }
     }
+    shared_ca(cluster, out);
     versions(cluster, out);
     settings(cluster, out);
+}
+
+fn shared_ca(cluster: &Cluster, out: &mut Diagnosis) {
+    let (members, cas): (Vec<_>, Vec<_>) = cluster
+        .known()
+        .filter_map(|(member, facts)| Some((member, facts.shared_ca.as_ref()?)))
+        .unzip();
+    let Some(ca) = cas.first() else { return };
+    out.found(
+        (Check::SharedCa, Warning),
+        None,
+        "client certificates also open the peer port, where no users and roles apply".to_owned(),
+        format!("both ports of {} trust {ca:?}, with any name", labels(members)),
+        (
+            "Use a separate CA for peers, or list the common names of all peer certificates in --peer-cert-allowed-cn. To see the files",
+            format!("{} config show --cluster peer-cert-file peer-trusted-ca-file", cluster.etcdctl(None)),
+        ),
+    );
 }
 
 fn certificate(member: &Member, certificate: &Certificate, out: &mut Diagnosis) {

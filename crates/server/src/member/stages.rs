@@ -167,6 +167,7 @@ impl Member {
             memory: memory.clone(),
             metrics: Arc::clone(&metrics),
             traces,
+            certificates: Arc::default(),
             backup_requests: Default::default(),
             forwarded_promotions: Default::default(),
             jobs: watch::Sender::new(MemberStatus {

@@ -113,6 +113,14 @@ impl BoundMember {
         member
             .tasks
             .spawn(auto_join::watch_initial_cluster(Arc::clone(&member.server), configured));
+        if tls.clients.is_some() || tls.connector.is_some() {
+            member
+                .server
+                .certificates
+                .users
+                .get_or_init(|| (tls.clients.clone(), tls.peers.clone(), tls.connector.clone()));
+            member.tasks.spawn(crate::tasks::certificates::run(Arc::clone(&member.server)));
+        }
         member.serve(listeners, tls, watching);
         Ok(member)
     }

@@ -28,6 +28,8 @@ pub(crate) struct MemberTls {
     pub(crate) peers: Option<Acceptor>,
     /// For connections to other members.
     pub(crate) dialler: Dialler,
+    /// The connector of `dialler`.
+    pub(crate) connector: Option<Connector>,
 }
 
 /// The two groups of listeners, each with its own TLS settings.
@@ -76,6 +78,7 @@ impl MemberTls {
         Ok(Self {
             clients: acceptor(Side::Clients, &client_urls(config), &clients, CLIENT_PROTOCOLS)?,
             peers: acceptor(Side::Peers, &config.listen_peer_urls, &peers, PEER_PROTOCOLS)?,
+            connector: connector.clone(),
             dialler: Dialler::new(config.peer_dial_limit(), connector)
                 .with_timeouts(config.peer_timeouts)
                 .coming_from(config.local_address()),

@@ -10,7 +10,7 @@ use diagnosis::{
 };
 use peer::Question;
 use proto::etcdserverpb::AlarmType;
-use tls::Validity;
+use tls::{FileKind, FileStatus, Validity};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
@@ -30,7 +30,7 @@ const PROBE_REUSE: Duration = Duration::from_millis(500);
 pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     let links = links(server).await;
     let config = server.runtime.get();
-    let certificates = certificates(Arc::clone(&config)).await;
+    let certificates = certificates(server).await;
     let (raft, store, known) = (&server.raft.status, &server.storage.store, server.cluster.get());
     let (now, unix_now) = (sample(server), UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64());
     let alarms = known.alarms.list(AlarmType::None.into());
@@ -46,6 +46,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     let quarantined = server.quarantine.is_active().then_some("quarantine");
     let uptime = server.leases.now().as_secs_f64();
     let backup = server.metrics.backup.status();
+    let tls = server.certificates.last().clone();
     Facts {
         id: format!("{:x}", server.local.member_id),
         cluster_id: format!("{:x}", server.local.cluster_id),
@@ -75,6 +76,12 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         elections: server.history.elections(&now),
         links,
         certificates,
+        unusable_tls_files: tls
+            .files
+            .into_iter()
+            .filter_map(|(flag, file)| Some((flag, file.error?)))
+            .collect(),
+        shared_ca: tls.shared_ca,
         backups: config.backup.as_ref().map(|settings| Backups {
             interval_seconds: settings.interval.as_secs_f64(),
             age_seconds: backup
@@ -150,36 +157,35 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
     .collect()
 }
 
-/// Reads the certificate files. A file that cannot be read in time is left out: the member goes on with its last content.
-async fn certificates(config: Arc<Config>) -> Vec<Certificate> {
+/// Reloads the TLS files, and returns the certificate of each that matters most. If that takes too long, there are none.
+async fn certificates(server: &Server) -> Vec<Certificate> {
     /// Admits one reader at a time, so that a hung file system takes one thread.
     static READING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
+    let (config, state) = (Arc::clone(&server.config), Arc::clone(&server.certificates));
     let read = move || {
         let now =
             i64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
-        let mut found = Vec::new();
-        for (side, settings) in [("", &config.client_tls), ("peer-", &config.peer_tls)] {
-            let of_file = |path: Option<&std::path::PathBuf>| {
-                path.and_then(|path| Validity::of_file(path).ok()).unwrap_or_default()
+        let describe = |(flag, file): (String, FileStatus)| {
+            let settings =
+                if flag.starts_with("peer-") { &config.peer_tls } else { &config.client_tls };
+            let first = file
+                .in_use
+                .iter()
+                .map(|one| one.validity)
+                .min_by_key(|validity| validity.not_after);
+            let Validity { not_before, not_after } = match file.kind {
+                FileKind::TrustedCa => Validity::of_ca(
+                    settings.trusted_ca.as_ref()?,
+                    settings.pair.as_ref().map(|pair| pair.certificate.as_path()),
+                )?,
+                FileKind::Generated => first.filter(|validity| !validity.contains(now))?,
+                FileKind::Pair | FileKind::ClientPair => first?,
+                // An overdue CRL stays in force.
+                FileKind::Crl => return None,
             };
-            let of_pair = |pair: &Option<tls::Pair>| {
-                of_file(pair.as_ref().map(|pair| &pair.certificate))
-                    .into_iter()
-                    .min_by_key(|validity| validity.not_after)
-            };
-            let own = settings.pair.as_ref().map(|pair| pair.certificate.as_path());
-            let ca = settings.trusted_ca.as_ref().and_then(|bundle| Validity::of_ca(bundle, own));
-            let all = [
-                ("cert-file", of_pair(&settings.pair)),
-                ("client-cert-file", of_pair(&settings.client_pair)),
-                ("trusted-ca-file", ca),
-            ];
-            found.extend(all.into_iter().filter_map(|(flag, validity)| {
-                let Validity { not_before, not_after } = validity?;
-                Some(Certificate::new(format!("{side}{flag}"), not_before..not_after, now))
-            }));
-        }
-        found
+            Some(Certificate::new(flag, not_before..not_after, now))
+        };
+        state.refresh(&config).files.into_iter().filter_map(describe).collect()
     };
     let reading = async {
         let permit = READING.acquire().await.ok()?;

@@ -4,6 +4,7 @@
 //! [`Access`] for authentication, [`Storage`] for reading the data, [`Leases`] for the lessor.
 
 pub(crate) mod backup_requests;
+pub(crate) mod certificates;
 pub(crate) mod forwarded_promotions;
 pub(crate) mod inspection;
 pub(crate) mod leases;
@@ -94,6 +95,7 @@ pub(crate) struct Server {
     /// The fields of [`Server::status`] that tasks set. Change a field with `send_modify`.
     pub(crate) jobs: watch::Sender<MemberStatus>,
     pub(crate) backup_requests: backup_requests::BackupRequests,
+    pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) quarantine: quarantine::Quarantine,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }

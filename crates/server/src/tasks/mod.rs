@@ -6,6 +6,7 @@
 
 pub(crate) mod auto_defrag;
 pub(crate) mod backup;
+pub(crate) mod certificates;
 pub(crate) mod cluster_version;
 pub(crate) mod compactor;
 pub(crate) mod corruption;

@@ -146,7 +146,7 @@ async fn tls_server_certificate_needs_a_trusted_ca_and_the_right_name() {
     let (_, refused) = meet(&server, &client(ours.ca()), "elsewhere").await;
     assert_eq!(
         refused.unwrap_err(),
-        "tls: failed to verify certificate: x509: certificate is valid for 127.0.0.1, localhost, not elsewhere"
+        "tls: failed to verify certificate: x509: certificate is valid for localhost, not elsewhere"
     );
     let (_, refused) = meet(&server, &client(other.ca()), "localhost").await;
     let unknown =
@@ -248,7 +248,12 @@ async fn tls_crl_file_is_read_at_each_handshake() {
         let (refused, _) = meet(&server, &client, "127.0.0.1").await;
         assert!(refused.unwrap_err().contains("transport: certificate serial 20 revoked"));
     }
+    // A running listener keeps the last list. One that never had any refuses all clients.
+    let running = Acceptor::new(&server, &[]).unwrap();
+    let before = running.files().pop().unwrap();
     fs::write(&list, "not a list").unwrap();
+    let after = running.files().pop().unwrap();
+    assert!(after.error.is_some() && after.in_use == before.in_use && before.in_use.len() == 1);
     assert!(!is_let_in(&server, &client).await);
 }
 
@@ -272,8 +277,14 @@ async fn tls_certificate_is_reloaded_for_the_next_handshake() {
     assert!(shows(old.ca()).await);
     let replacement = new.sign("server", &["127.0.0.1"]);
     fs::rename(replacement.key, &pair.key).unwrap();
-    // In between, the key does not belong to the certificate, and every handshake fails.
-    assert!(!shows(old.ca()).await);
+    // In between, the key does not belong to the certificate, so the old pair stays in use.
+    assert!(shows(old.ca()).await);
+    assert!(acceptor.files()[0].error.as_ref().unwrap().contains("KeyMismatch"));
+    let whole = fs::read_to_string(&replacement.certificate).unwrap();
+    for incomplete in [String::new(), format!("{whole}---"), format!("{whole}{}", &whole[..90])] {
+        fs::write(&pair.certificate, incomplete).unwrap();
+        assert!(shows(old.ca()).await);
+    }
     fs::rename(replacement.certificate, &pair.certificate).unwrap();
     assert!(shows(new.ca()).await);
     assert!(!shows(old.ca()).await);
@@ -415,7 +426,7 @@ async fn tls_self_signed_ca_certificate_is_accepted_if_it_is_trusted() {
     };
     assert!(is_let_in(&all, &all).await);
     let (_, refused) = meet(&all, &all, "elsewhere").await;
-    assert!(refused.unwrap_err().ends_with("not elsewhere"));
+    assert!(refused.unwrap_err().ends_with("wanted to match elsewhere"));
     let other = Authority::new(folder.path(), "other");
     let strangers = Settings { trusted_ca: other.ca(), ..Settings::default() };
     let (_, refused) = meet(&all, &strangers, "127.0.0.1").await;
@@ -522,7 +533,7 @@ async fn tls_x509_v1_client_certificate_is_accepted_if_a_trusted_ca_signed_it() 
     let careless = Settings { skip_server_check: true, ..Settings::default() };
     assert!(is_let_in(&server, &careless).await);
     let careful = Settings { trusted_ca: ours.ca(), ..Settings::default() };
-    let (_, refused) = meet(&server, &careful, "127.0.0.1").await;
+    let (_, refused) = meet(&server, &careful, "client").await;
     assert!(refused.unwrap_err().contains("legacy Common Name"));
 }
 
@@ -935,5 +946,52 @@ async fn tls_crl_of_another_ca_does_not_revoke_a_dialled_peer() {
         let (near, far) = tokio::net::UnixStream::pair().unwrap();
         let (dialled, _) = tokio::join!(connector.connect(near, "peer"), acceptor.accept(far));
         assert_eq!(dialled.is_ok(), connects);
+    }
+}
+
+#[test]
+fn tls_only_a_generated_certificate_is_renewed_and_keeps_its_key_and_hosts() {
+    for (organization, is_renewed) in [("etcd", true), ("company", false)] {
+        let folder = tempfile::tempdir().unwrap();
+        let pair = tls::generate(folder.path(), &["a".to_owned()], 1).unwrap().pair;
+        let acceptor =
+            Acceptor::new(&Settings { pair: Some(pair.clone()), ..Settings::default() }, &[])
+                .unwrap();
+        let key = KeyPair::from_pem(&fs::read_to_string(&pair.key).unwrap()).unwrap();
+        let mut params = CertificateParams::new(["b".to_owned()]).unwrap();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, organization);
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        fs::write(&pair.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
+        let status = acceptor.files().remove(0);
+        assert_eq!(
+            (status.in_use[0].validity.not_after > 1_600_000_000, status.error),
+            (is_renewed, None)
+        );
+        assert_eq!(tls::Certificate::read_all(&pair.certificate).unwrap()[0].hosts(), ["b"]);
+    }
+}
+
+#[test]
+fn tls_client_ca_opens_the_peer_port_unless_it_is_separate_or_names_are_restricted() {
+    let folder = tempfile::tempdir().unwrap();
+    let [ours, other] = ["ours", "other"].map(|name| Authority::new(folder.path(), name));
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let below = Some(ours.finish("below", params).certificate);
+    let named = Names::Common(vec!["member".to_owned()]);
+    for (trusted_ca, names, opens) in [
+        (ours.ca(), Names::Any, true),
+        (below, Names::Any, true),
+        (other.ca(), Names::Any, false),
+        (ours.ca(), named, false),
+    ] {
+        let peers = Settings { trusted_ca: ours.ca(), names, ..Settings::default() };
+        assert_eq!(
+            tls::shared_ca(&Settings { trusted_ca, ..Settings::default() }, &peers)
+                .unwrap()
+                .is_some(),
+            opens
+        );
     }
 }

@@ -5,6 +5,7 @@
 //! the [`SECTIONS`]; the test in `reference` then prints the command that rewrites the manual.
 
 mod backup;
+mod certificates;
 mod member;
 mod metric;
 mod operations;
@@ -40,6 +41,7 @@ const SECTIONS: &[(&str, &[Metric])] = &[
     ("WAL and raft snapshots", storage::WAL),
     ("Peers", peers::PEERS),
     ("Backups", backup::BACKUPS),
+    ("Certificates", certificates::CERTIFICATES),
     ("Audit log, rate limits and reloads", operations::OPERATIONS),
     ("Process", process::PROCESS),
     ("gRPC proxy and v2 store", process::ALWAYS_ZERO),

@@ -1,0 +1,326 @@
+//! The commands of the group `pki`, and `check tls`. The crate [`pki`] does the work.
+
+use std::path::{Path, PathBuf};
+
+use gotext::shell_quote;
+use pflag::{Failure, Flag, Flags, Kind, flag, group, leaf};
+use pki::{InitOptions, Party, Pki, Step, format_time};
+use serde_json::json;
+
+use crate::output::Format;
+use crate::spec::{self, Command};
+use crate::{Invocation, Outcome, print, print_error};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    AddClient,
+    AddMember,
+    Check,
+    Init,
+    List,
+    Renew,
+    Revoke,
+    RotateCa,
+}
+
+const DAYS: Flag = flag("days", Kind::Uint, "730", "lifetime of the certificates");
+const SAN: Flag = flag(
+    "san",
+    Kind::List,
+    "",
+    "further host names or IP addresses of the members, such as that of a load balancer",
+);
+
+const INIT: &[Flag] = &[
+    flag("ca-days", Kind::Uint, "3650", "lifetime of the CAs"),
+    DAYS,
+    flag("initial-cluster", Kind::Text, "", "names and https peer URLs of all members; required"),
+    flag(
+        "install-dir",
+        Kind::Text,
+        "/etc/etcd/pki",
+        "place of a member's folder on its machine; {name} stands for its name",
+    ),
+    SAN,
+];
+const ADD_MEMBER: &[Flag] =
+    &[DAYS, flag("peer-urls", Kind::Text, "", "the member's https peer URLs; required"), SAN];
+const RENEW: &[Flag] = &[
+    flag("ca-cert", Kind::Text, "", "renew these certificate files of another tool, with this CA"),
+    flag("ca-key", Kind::Text, "", "the key of --ca-cert"),
+    flag("days", Kind::Uint, "0", "lifetime of the certificates (default: as before)"),
+    SAN,
+];
+
+pub(crate) fn commands() -> Command {
+    let command = |name, usage, short, flags, action| {
+        leaf(name, usage, short, flags, spec::Action::Pki(action))
+    };
+    let commands = vec![
+        command(
+            "add-client",
+            " <folder> <name>",
+            "Creates a client's certificate",
+            &[DAYS],
+            Action::AddClient,
+        ),
+        command(
+            "add-member",
+            " <folder> <name> --peer-urls <URLs>",
+            "Creates the certificates and settings of a further member",
+            ADD_MEMBER,
+            Action::AddMember,
+        ),
+        check_command("check"),
+        command(
+            "init",
+            " <folder> --initial-cluster <members>",
+            "Creates the CAs, a folder for each member, and the client root",
+            INIT,
+            Action::Init,
+        ),
+        command(
+            "list",
+            " <folder>",
+            "Shows the certificates, and when they expire",
+            &[],
+            Action::List,
+        ),
+        command(
+            "renew",
+            " <folder> [name...] | --ca-cert <file> --ca-key <file> <file>...",
+            "Renews certificates with their keys",
+            RENEW,
+            Action::Renew,
+        ),
+        command(
+            "revoke",
+            " <folder> <name>",
+            "Revokes all certificates of a member or client",
+            &[],
+            Action::Revoke,
+        ),
+        command(
+            "rotate-ca",
+            " <folder> trust|sign|finish",
+            "Replaces both CAs, in these three steps",
+            &[],
+            Action::RotateCa,
+        ),
+    ];
+    group("pki", "Creates, renews and checks the certificates of a cluster", commands)
+}
+
+pub(crate) fn check_command(name: &'static str) -> Command {
+    let short = "Tells which TLS handshakes would succeed, and where retcd differs from etcd";
+    Command {
+        long: "Tries the TLS handshakes between members and clients, without the network, and reports certificates that only etcd accepts.\n\n\
+               Each argument is a folder of 'etcdutl pki', a PEM file, or a file with the variables or flags of a member or of etcdctl:\n\
+               an environment file, a systemd unit or kubeadm's etcd.yaml. Flags of both can also follow --.",
+        ..leaf(
+            name,
+            " <folder or file>... [-- <flags>]",
+            short,
+            &[],
+            spec::Action::Pki(Action::Check),
+        )
+    }
+}
+
+pub(crate) fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
+    let (flags, is_json) = (&invocation.flags, Format::of(invocation)? == Format::Json);
+    let arguments: Result<Vec<_>, _> =
+        invocation.arguments.iter().cloned().map(String::from_utf8).collect();
+    let arguments = arguments.map_err(|_| Failure::arguments("an argument is not UTF-8"))?;
+    let (hosts, new_days) =
+        (flags.list("san"), flags.is_given("days").then(|| days(flags, "days")).transpose()?);
+    match (action, &arguments[..]) {
+        (Action::Init, [folder]) => init(folder, flags),
+        (Action::AddClient, [folder, name]) => {
+            let days = days(flags, "days")?;
+            change(folder, |pki| pki.add_client(name, days), "")
+        }
+        (Action::AddMember, [folder, name]) => {
+            let (text, days) = (required(flags, "peer-urls")?, days(flags, "days")?);
+            let urls = address::Url::parse_list(&text).map_err(Failure::arguments)?;
+            let next = format!(
+                "Before you start the member, run: etcdctl member add {name} --peer-urls {}\n",
+                shell_quote(&text)
+            );
+            change(folder, |pki| pki.add_member(name, &urls, &hosts, days), &next)
+        }
+        (Action::Renew, [first, ..])
+            if flags.is_given("ca-cert")
+                || flags.is_given("ca-key")
+                || Path::new(first).is_file() =>
+        {
+            renew_files(&arguments, flags, new_days)
+        }
+        (Action::Renew, [folder, names @ ..]) => {
+            change(folder, |pki| pki.renew(names, &hosts, new_days), "")
+        }
+        (Action::Revoke, [folder, name]) => change(
+            folder,
+            |pki| pki.revoke(name),
+            "Open connections stay open: restart the members one at a time to close them.\n",
+        ),
+        (Action::RotateCa, [folder, name]) => {
+            let step = Step::ALL.into_iter().find(|step| step.name() == name);
+            let step =
+                step.ok_or_else(|| Failure::arguments("the steps are trust, sign and finish"))?;
+            change(folder, |pki| pki.rotate(step), "")
+        }
+        (Action::List, [folder]) => list(folder, is_json),
+        (Action::Check, [_, ..]) => check(&arguments, is_json),
+        _ => Err(Failure::arguments(format!(
+            "wrong number of arguments\n{}",
+            crate::help::usage(&invocation.path)
+        ))),
+    }
+}
+
+fn required(flags: &Flags, name: &str) -> Result<String, Failure> {
+    Some(flags.text(name))
+        .filter(|text| !text.is_empty())
+        .ok_or_else(|| Failure::arguments(format!("--{name} is required")))
+}
+
+fn days(flags: &Flags, name: &str) -> Result<u32, Failure> {
+    let days = u32::try_from(flags.int(name)).ok().filter(|days| (1..=36_500).contains(days));
+    days.ok_or_else(|| Failure::arguments(format!("--{name} must be between 1 and 36500")))
+}
+
+fn init(folder: &str, flags: &Flags) -> Outcome {
+    let options = InitOptions {
+        members: address::parse_initial_cluster(&required(flags, "initial-cluster")?)
+            .map_err(Failure::arguments)?,
+        hosts: flags.list("san"),
+        install_dir: flags.text("install-dir"),
+        days: days(flags, "days")?,
+        ca_days: days(flags, "ca-days")?,
+    };
+    let next = format!(
+        "A member's folder goes to {}, owned by the member's user; etcd.env has its settings.\nKeep {} private and backed up: it has the CA keys.\n",
+        options.install_dir,
+        Path::new(folder).join("ca").display()
+    );
+    commit(Pki::init(Path::new(folder), options).map_err(Failure::error)?, folder, &next)
+}
+
+fn change(
+    folder: &str,
+    change: impl FnOnce(&mut Pki) -> Result<(), pki::Error>,
+    next: &str,
+) -> Outcome {
+    let mut pki = Pki::open(Path::new(folder)).map_err(Failure::error)?;
+    change(&mut pki).map_err(Failure::error)?;
+    commit(pki, folder, next)
+}
+
+fn commit(pki: Pki, folder: &str, next: &str) -> Outcome {
+    pki.warning.iter().for_each(|warning| print_error(&format!("Warning: {warning}\n")));
+    let rotation = rotation_note(&pki, folder);
+    let changed: String = pki
+        .commit()
+        .map_err(Failure::error)?
+        .iter()
+        .map(|path| format!("  {}\n", path.display()))
+        .collect();
+    print(&format!("Copy these folders to their machines:\n{changed}{next}{rotation}"))
+}
+
+fn rotation_note(pki: &Pki, folder: &str) -> String {
+    let note = |step: Step| {
+        format!(
+            "The CAs are being replaced. Restart clients, and members that run etcd: they read CA files only once.\n\
+             When every member and client uses its current files, run: etcdutl pki rotate-ca {} {}\n",
+            shell_quote(folder),
+            step.name()
+        )
+    };
+    pki.pending_step().map(note).unwrap_or_default()
+}
+
+fn renew_files(files: &[String], flags: &Flags, days: Option<u32>) -> Outcome {
+    if flags.is_given("san") {
+        return Err(Failure::arguments(
+            "--san needs a folder of 'etcdutl pki init'; other certificates keep their names",
+        ));
+    }
+    let (files, ca, key) = (
+        Vec::from_iter(files.iter().map(PathBuf::from)),
+        required(flags, "ca-cert")?,
+        required(flags, "ca-key")?,
+    );
+    // A folder can revoke only the serial numbers that it knows.
+    if Path::new(&key).with_file_name("state.json").exists() {
+        return Err(Failure::arguments(
+            "this CA is from 'etcdutl pki init': pass its folder instead of files",
+        ));
+    }
+    let lines =
+        pki::renew_files(&files, Path::new(&ca), Path::new(&key), days).map_err(Failure::error)?;
+    print(&format!("{}\n", lines.join("\n")))
+}
+
+fn list(folder: &str, is_json: bool) -> Outcome {
+    let pki = Pki::open(Path::new(folder)).map_err(Failure::error)?;
+    let (mut table, mut documents) = (Vec::new(), Vec::new());
+    for pki::Row { file, certificate, status } in pki.list().map_err(Failure::error)? {
+        let (expires, hosts) = (format_time(certificate.validity.not_after), certificate.hosts());
+        documents.push(json!({ "file": file, "subject": certificate.subject, "serial": certificate.serial, "hosts": hosts, "expires": expires, "status": status }));
+        table.push(vec![
+            file,
+            status.to_owned(),
+            expires,
+            hosts.join(" ").escape_debug().to_string(),
+        ]);
+    }
+    print(&match is_json {
+        true => format!("{}\n", json!(documents)),
+        false => {
+            gotext::format_table(&["file", "status", "expires", "hosts"], &table)
+                + &rotation_note(&pki, folder)
+        }
+    })
+}
+
+fn check(arguments: &[String], is_json: bool) -> Outcome {
+    let findings =
+        parties(arguments).and_then(|parties| pki::check(&parties)).map_err(Failure::error)?;
+    let line = |pki::Finding { outcome, subject, reason }: &pki::Finding| {
+        format!(
+            "{:10}{subject}{}{reason}\n",
+            format!("{outcome:?}").to_uppercase(),
+            if reason.is_empty() { "" } else { ": " }
+        )
+    };
+    print(&if is_json {
+        format!("{}\n", json!(findings))
+    } else {
+        findings.iter().map(line).collect()
+    })?;
+    match findings.iter().filter(|finding| finding.outcome == pki::Outcome::Failed).count() {
+        0 => Ok(()),
+        count => Err(Failure::error(format!("{count} of the checks failed"))),
+    }
+}
+
+fn parties(arguments: &[String]) -> Result<Vec<Party>, pki::Error> {
+    let (paths, flags) = arguments
+        .split_at(arguments.iter().take_while(|argument| !argument.starts_with("--")).count());
+    let mut files = Vec::new();
+    for name in paths {
+        let path = Path::new(name);
+        match [path.join("etcd.env"), path.join("etcdctl.env")]
+            .into_iter()
+            .find(|file| file.exists())
+        {
+            None if path.is_dir() => files.extend(Pki::open(path)?.environment_files()),
+            file => files.push((name.clone(), file.unwrap_or(path.to_owned()))),
+        }
+    }
+    let of_flags = (!flags.is_empty())
+        .then(|| Party::from_words("the flags".to_owned(), flags.iter().cloned()));
+    files.into_iter().map(|(label, path)| Party::from_file(label, &path)).chain(of_flags).collect()
+}

@@ -1,0 +1,231 @@
+//! Tries a handshake for each pair of roles, with the code of a member, over a socket pair. It uses no network.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde::Serialize;
+use tls::{Acceptor, Certificate, Connector, Settings};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+use crate::{DAY_SECONDS, Error, Party, format_time, io_error, now};
+
+/// The result of one check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Outcome {
+    /// It works.
+    Ok,
+    /// It works now, but needs attention.
+    Warning,
+    /// The arguments are not enough to tell.
+    Unchecked,
+    /// It does not work.
+    Failed,
+}
+
+/// A line of the report.
+#[derive(Debug, Serialize)]
+pub struct Finding {
+    /// The result.
+    pub outcome: Outcome,
+    /// A file, or a pair of roles.
+    pub subject: String,
+    /// The reason; empty if it works.
+    pub reason: String,
+}
+
+/// One side of a handshake.
+struct Role<'p> {
+    party: &'p Party,
+    settings: Settings,
+}
+
+#[derive(Default)]
+struct Report(Vec<Finding>);
+
+/// Checks the files of all parties, each member as a peer of each member, and each client with each member.
+///
+/// # Errors
+/// The async runtime cannot be created.
+pub fn check(parties: &[Party]) -> Result<Vec<Finding>, Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(io_error("start", Path::new("the check")))?;
+    let mut report = Report::default();
+    parties
+        .iter()
+        .flat_map(Party::certificate_files)
+        .collect::<BTreeSet<_>>()
+        .iter()
+        .for_each(|file| report.file(file));
+    let peers = report.roles(parties, |party| party.port("peer-"));
+    let servers = report.roles(parties, |party| party.port(""));
+    let clients = report.roles(parties, Party::client);
+    for (server, dialling, is_peer) in peers
+        .iter()
+        .map(|peer| (peer, &peers, true))
+        .chain(servers.iter().map(|server| (server, &clients, false)))
+    {
+        runtime.block_on(report.port(server, dialling, is_peer));
+    }
+    for server in &servers {
+        let peer = peers.iter().find(|peer| std::ptr::eq(peer.party, server.party));
+        if let Some(Ok(Some(ca))) =
+            peer.map(|peer| tls::shared_ca(&server.settings, &peer.settings))
+        {
+            let reason = format!(
+                "client certificates of {ca:?} also open the peer port; use a separate peer CA, or --peer-cert-allowed-cn"
+            );
+            report.add(Outcome::Warning, &server.party.label, reason);
+        }
+    }
+    if !peers.is_empty() {
+        report.add(
+            Outcome::Unchecked,
+            "source addresses",
+            "a peer certificate must also name the address that its member connects from",
+        );
+    } else if servers.is_empty() {
+        report.add(Outcome::Unchecked, "handshakes", "pass the settings of a member too");
+    }
+    Ok(report.0)
+}
+
+impl Report {
+    fn add(&mut self, outcome: Outcome, subject: impl ToString, reason: impl ToString) {
+        self.0.push(Finding { outcome, subject: subject.to_string(), reason: reason.to_string() });
+    }
+
+    fn roles<'p>(
+        &mut self,
+        parties: &'p [Party],
+        read: impl Fn(&Party) -> Result<Option<Settings>, tls::Error>,
+    ) -> Vec<Role<'p>> {
+        let role = |party| {
+            let settings =
+                read(party).inspect_err(|error| self.add(Outcome::Failed, &party.label, error));
+            Some(Role { party, settings: settings.ok()?? })
+        };
+        parties.iter().filter_map(role).collect()
+    }
+
+    fn file(&mut self, path: &Path) {
+        let certificates = Certificate::read_all(path)
+            .inspect_err(|error| self.add(Outcome::Failed, path.display(), error));
+        for certificate in certificates.unwrap_or_default() {
+            let (subject, validity) =
+                (format!("{} ({:?})", path.display(), certificate.subject), certificate.validity);
+            certificate
+                .differences()
+                .iter()
+                .for_each(|difference| self.add(Outcome::Failed, &subject, difference));
+            let margin = (30 * DAY_SECONDS).min((validity.not_after - validity.not_before) / 4);
+            if !validity.contains(now()) || !validity.contains(now() + margin) {
+                let reason = format!(
+                    "it is valid only from {} to {}",
+                    format_time(validity.not_before),
+                    format_time(validity.not_after)
+                );
+                self.add(Outcome::Warning, &subject, reason);
+            }
+        }
+    }
+
+    async fn port(&mut self, server: &Role<'_>, clients: &[Role<'_>], is_peer: bool) {
+        let (side, flag) = if is_peer {
+            ("peer", "initial-advertise-peer-urls")
+        } else {
+            ("client", "advertise-client-urls")
+        };
+        let port = format!("{side} port of {}", server.party.label);
+        let acceptor =
+            match Acceptor::new(&server.settings, &[if is_peer { "http/1.1" } else { "h2" }]) {
+                Ok(acceptor) => acceptor,
+                Err(error) => return self.add(Outcome::Failed, port, error),
+            };
+        acceptor
+            .files()
+            .into_iter()
+            .filter_map(|file| file.error)
+            .for_each(|error| self.add(Outcome::Failed, &port, error));
+        for cipher in &server.settings.ciphers.left_out {
+            self.add(Outcome::Warning, &port, format!("retcd skips {cipher} in --cipher-suites"));
+        }
+        if !server.settings.asks_for_certificates() {
+            self.add(Outcome::Warning, &port, "it asks for no certificate");
+        }
+        let mut hosts = server.party.hosts(flag);
+        if hosts.is_empty() {
+            self.add(
+                Outcome::Unchecked,
+                format!("host of the {port}"),
+                format!("--{flag} has no https URL"),
+            );
+            let own = server
+                .settings
+                .pair
+                .iter()
+                .flat_map(|pair| Certificate::read_all(&pair.certificate).unwrap_or_default());
+            hosts.push(
+                own.take(1).flat_map(|leaf| leaf.hosts()).next().unwrap_or("localhost".to_owned()),
+            );
+        }
+        for host in &hosts {
+            if clients.is_empty() {
+                self.without_client(server, &port, host).await;
+            }
+            for Role { party, settings } in clients {
+                let connector = if is_peer {
+                    Connector::for_peers(settings)
+                } else {
+                    Connector::new(settings, &[])
+                };
+                let subject = format!("{} -> {port} at {}", party.label, host.escape_debug());
+                match handshake(connector, &acceptor, host).await {
+                    Ok(()) => self.add(Outcome::Ok, subject, ""),
+                    Err(reason) => self.add(Outcome::Failed, subject, reason),
+                }
+            }
+        }
+    }
+
+    /// Checks the dates, usages and names of a server certificate, as a client that trusts it.
+    async fn without_client(&mut self, server: &Role<'_>, port: &str, host: &str) {
+        let pair = server.settings.pair.clone();
+        let trusting = Settings {
+            trusted_ca: pair.clone().map(|pair| pair.certificate),
+            ..Settings::default()
+        };
+        let result = match Acceptor::new(&Settings { pair, ..Settings::default() }, &[]) {
+            Ok(open) => handshake(Connector::new(&trusting, &[]), &open, host).await,
+            Err(error) => Err(error.to_string()),
+        };
+        match result {
+            Ok(()) => self.add(
+                Outcome::Unchecked,
+                format!("clients of the {port}"),
+                "pass a client's ETCDCTL_ variables, or its --cacert, --cert and --key",
+            ),
+            Err(reason) => self.add(Outcome::Failed, port, reason),
+        }
+    }
+}
+
+async fn handshake(
+    connector: Result<Connector, tls::Error>,
+    acceptor: &Acceptor,
+    host: &str,
+) -> Result<(), String> {
+    let connector = connector.map_err(|error| error.to_string())?;
+    let (near, far) = UnixStream::pair().map_err(|error| error.to_string())?;
+    let accepting = async { acceptor.accept(far).await?.write_all(b"x").await };
+    let dialling = async { connector.connect(near, host).await?.read_u8().await };
+    // The side that refuses knows why; the other one sees an alert.
+    match tokio::join!(accepting, dialling) {
+        (Err(error), Err(alert)) if alert.to_string().starts_with("remote error") => {
+            Err(format!("the listener refuses: {error}"))
+        }
+        (_, Err(error)) => Err(format!("the caller refuses: {error}")),
+        (_, Ok(_)) => Ok(()),
+    }
+}

@@ -1,0 +1,152 @@
+//! Renews certificates that cfssl, openssl or kubeadm made.
+//!
+//! Only the serial number, the dates and the signature change. All other bytes are copied, so names, usages and unknown extensions
+//! stay as they were. So do the other blocks of the file, and its owner and mode.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use rcgen::{CertificateParams, KeyPair, SigningKey as _};
+use tempfile::NamedTempFile;
+use tls::{Certificate, der_elements, pem};
+
+use crate::folder::sync;
+use crate::issue::{TIME_MAX, days_from_now, load_pair, random_serial};
+use crate::{BACKDATING_SECONDS, Error, format_time, io_error, now, refuse};
+
+const SEQUENCE: u8 = 0x30;
+
+/// Renews the first certificate of each file in place, and returns a line about each. The CA's own file may be among them. Without
+/// `days`, a certificate keeps its lifetime.
+///
+/// # Errors
+/// A file is unusable, or this CA has not signed it. All new files are written before the first one replaces an old one.
+pub fn renew_files(
+    files: &[PathBuf],
+    ca_file: &Path,
+    ca_key_file: &Path,
+    days: Option<u32>,
+) -> Result<Vec<String>, Error> {
+    let (ca, key) = load_pair(ca_file, ca_key_file)?;
+    let old = files
+        .iter()
+        .map(|file| Ok(Certificate::read_all(file)?.remove(0)))
+        .collect::<Result<Vec<_>, Error>>()?;
+    let end = |old: &Certificate| {
+        let lifetime = old.validity.not_after - old.validity.not_before;
+        days.map_or(now() + lifetime.max(BACKDATING_SECONDS), days_from_now).min(TIME_MAX)
+    };
+    let is_ca = |old: &Certificate| old.public_key() == ca.public_key() && old.is_self_issued();
+    let ca_end = old
+        .iter()
+        .find(|old| is_ca(old))
+        .map_or(ca.validity.not_after, |old| end(old).max(old.validity.not_after));
+    if ca_end <= now() {
+        return refuse(format!(
+            "the CA expired at {}; renew {} too",
+            format_time(ca_end),
+            ca_file.display()
+        ));
+    }
+    let (mut staged, mut lines) = (Vec::new(), Vec::new());
+    for (file, old) in files.iter().zip(&old) {
+        // Old roots often have SHA-1 signatures of themselves, which nobody checks.
+        let is_issued = if old.der == ca.der { is_ca(old) } else { old.is_signed_by(&ca) };
+        if !is_issued {
+            return refuse(format!(
+                "{} is not signed by the CA in {}, or has an insecure signature",
+                file.display(),
+                ca_file.display()
+            ));
+        }
+        let not_after = if is_ca(old) { ca_end } else { end(old).min(ca_end) };
+        // Certificates can refer to their CA by its serial number.
+        let new = resign(old, &key, (!is_ca(old)).then(random_serial), not_after)?;
+        let path = file.canonicalize().map_err(io_error("open", file))?;
+        let mut text = pem::read(&path)?;
+        let Some(block) = pem::blocks(&text).into_iter().find(|block| block.der == old.der) else {
+            return refuse(format!(
+                "{} has trust settings; convert it with `openssl x509`",
+                file.display()
+            ));
+        };
+        text.splice(block.place, to_pem(&new));
+        staged.push((
+            stage(&path, &text).map_err(io_error("nothing was changed: write beside", file))?,
+            path,
+        ));
+        let note = if not_after + 60 < end(old) { ", when its CA expires" } else { "" };
+        lines.push(format!("Renewed {} until {}{note}", file.display(), format_time(not_after)));
+    }
+    for (new, path) in staged {
+        let replaced = new.persist(&path).map_err(|error| error.error);
+        replaced
+            .and_then(|_| path.parent().map_or(Ok(()), sync))
+            .map_err(io_error("replace", &path))?;
+    }
+    Ok(lines)
+}
+
+fn stage(path: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
+    let (old, mut new) =
+        (fs::metadata(path)?, NamedTempFile::new_in(path.parent().unwrap_or(path))?);
+    fchown(new.as_file(), Some(old.uid()), Some(old.gid()))?;
+    new.as_file().set_permissions(old.permissions())?;
+    new.as_file_mut().write_all(content)?;
+    new.as_file().sync_all().map(|()| new)
+}
+
+fn resign(
+    old: &Certificate,
+    key: &KeyPair,
+    new_serial: Option<u128>,
+    not_after: i64,
+) -> Result<Vec<u8>, Error> {
+    let malformed = || Error::Refused("a certificate is malformed".to_owned());
+    // rcgen shows the identifier of its signature algorithm only in a certificate.
+    let sample = CertificateParams::default().self_signed(key)?;
+    let algorithm =
+        der_elements(sample.der()).and_then(|parts| parts.get(1).copied()).ok_or_else(malformed)?;
+    let fields = der_elements(&old.der)
+        .and_then(|parts| der_elements(parts.first()?))
+        .ok_or_else(malformed)?;
+    // X.509 v1 has no field for the version.
+    let (version, fields) = fields
+        .split_at(usize::from(fields.first().is_some_and(|field| field.starts_with(&[0xa0]))));
+    let [serial, _, issuer, _, rest @ ..] = fields else { return Err(malformed()) };
+    let serial =
+        new_serial.map_or_else(|| serial.to_vec(), |serial| der(0x02, &[&serial.to_be_bytes()]));
+    let validity = der(SEQUENCE, &[&der_time(now() - BACKDATING_SECONDS), &der_time(not_after)]);
+    let signed =
+        der(SEQUENCE, &[&version.concat(), &serial, algorithm, issuer, &validity, &rest.concat()]);
+    Ok(der(SEQUENCE, &[&signed, algorithm, &der(0x03, &[&[0], &key.sign(&signed)?])]))
+}
+
+fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let content = parts.concat();
+    let mut len: Vec<u8> =
+        content.len().to_be_bytes().into_iter().skip_while(|byte| *byte == 0).collect();
+    if content.len() >= 0x80 {
+        len.insert(0, 0x80 | len.len().to_le_bytes()[0]);
+    }
+    [&[tag], &len[..], &content].concat()
+}
+
+/// Years before 2050 have two digits (RFC 5280, section 4.1.2.5).
+fn der_time(seconds: i64) -> Vec<u8> {
+    let text = format_time(seconds).replace(['-', ':', 'T'], "");
+    if text.as_str() < "2050" {
+        der(0x17, &[&text.as_bytes()[2..]])
+    } else {
+        der(0x18, &[text.as_bytes()])
+    }
+}
+
+fn to_pem(der: &[u8]) -> Vec<u8> {
+    let lines: String =
+        der.chunks(48).map(|chunk| base64::prelude::BASE64_STANDARD.encode(chunk) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n").into_bytes()
+}

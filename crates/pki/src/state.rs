@@ -1,0 +1,106 @@
+//! The content of `ca/state.json`, and the names of all other files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) const STATE_FILE: &str = "ca/state.json";
+pub(crate) const FORMAT: u32 = 1;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct State {
+    pub(crate) format: u32,
+    /// Random. It is in the names of the CAs, and in the cluster token.
+    pub(crate) id: String,
+    /// The place of a member's folder on its machine.
+    pub(crate) install_dir: String,
+    pub(crate) ca_days: u32,
+    /// Number of the newest pair of CAs, from 1.
+    pub(crate) generation: u32,
+    /// The last step of a rotation that was taken.
+    pub(crate) step: Step,
+    pub(crate) holders: BTreeMap<String, Holder>,
+    /// The revoked serial numbers, with the Unix time of their revocation.
+    pub(crate) revoked: BTreeMap<String, i64>,
+    pub(crate) crl_number: u64,
+}
+
+/// A member or a client.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    /// Empty for a client.
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) hosts: BTreeSet<String>,
+    pub(crate) days: u32,
+    /// All serial numbers that were issued for its keys.
+    pub(crate) serials: BTreeSet<String>,
+    pub(crate) is_revoked: bool,
+}
+
+/// A step of the rotation of the CAs. Every machine needs the files of one step before any machine gets those of the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Step {
+    /// Creates new CAs, and trusts them beside the old ones.
+    Trust,
+    /// Signs all certificates with the new CAs.
+    Sign,
+    /// Stops trusting the old CAs.
+    Finish,
+}
+
+impl Step {
+    /// All steps in order.
+    pub const ALL: [Self; 3] = [Self::Trust, Self::Sign, Self::Finish];
+
+    /// Returns its name on the command line.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["trust", "sign", "finish"][self as usize]
+    }
+
+    /// Returns the step that may follow.
+    #[must_use]
+    pub fn next(self) -> Self {
+        Self::ALL[(self as usize + 1) % Self::ALL.len()]
+    }
+}
+
+/// The two CAs.
+pub(crate) const CLIENT: &str = "client";
+pub(crate) const PEER: &str = "peer";
+
+/// Returns the path of a CA without `.pem` or `-key.pem`.
+pub(crate) fn ca_stem(ca: &str, generation: u32) -> String {
+    format!("ca/{ca}-ca-{generation}")
+}
+
+impl State {
+    pub(crate) fn signing_generation(&self) -> u32 {
+        self.generation.saturating_sub((self.step == Step::Trust).into())
+    }
+
+    pub(crate) fn trusted_generations(&self) -> RangeInclusive<u32> {
+        self.generation.saturating_sub((self.step != Step::Finish).into())..=self.generation
+    }
+
+    pub(crate) fn active(&self) -> impl Iterator<Item = (&String, &Holder)> {
+        self.holders.iter().filter(|(_, holder)| !holder.is_revoked)
+    }
+}
+
+impl Holder {
+    pub(crate) fn is_member(&self) -> bool {
+        !self.peer_urls.is_empty()
+    }
+
+    pub(crate) fn folder(&self, name: &str) -> String {
+        format!("{}/{name}", if self.is_member() { "members" } else { "clients" })
+    }
+
+    /// Returns the stems of its certificates' file names, each with its CA.
+    pub(crate) fn certificates(&self) -> &'static [(&'static str, &'static str)] {
+        if self.is_member() { &[("server", CLIENT), ("peer", PEER)] } else { &[("client", CLIENT)] }
+    }
+}

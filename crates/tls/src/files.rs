@@ -1,0 +1,163 @@
+//! The files of an [`Acceptor`](crate::Acceptor) or a [`Connector`](crate::Connector), and their content in use.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::sign::SingleCertAndKey;
+
+use crate::file_backed::FileBacked;
+use crate::pair::LoadedPair;
+use crate::rules::Rules;
+use crate::verify::{Trusted, Verifier};
+use crate::x509::Purpose;
+use crate::{Certificate, Error, Pair, Settings, Validity, generated, pem};
+
+/// The setting that names a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FileKind {
+    /// [`Settings::pair`].
+    Pair,
+    /// The same, if this process got it from [`generate`](crate::generate). It is renewed before it expires.
+    Generated,
+    /// [`Settings::client_pair`].
+    ClientPair,
+    /// [`Settings::trusted_ca`].
+    TrustedCa,
+    /// [`Settings::revoked`].
+    Crl,
+}
+
+/// The state of a file.
+#[derive(Debug, Clone)]
+pub struct FileStatus {
+    /// Its setting.
+    pub kind: FileKind,
+    /// The certificates or CRLs in use. After an `error`, they are those of an earlier version of the file.
+    pub in_use: Vec<InUse>,
+    /// Why the current file is not in use.
+    pub error: Option<String>,
+}
+
+/// A certificate, or a CRL with a time for its next update.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InUse {
+    /// Its subject, or the issuer of a CRL.
+    pub subject: String,
+    /// Its serial number; empty for a CRL.
+    pub serial: String,
+    /// Its validity.
+    pub validity: Validity,
+}
+
+#[derive(Debug)]
+pub(crate) struct Files {
+    pub(crate) settings: Settings,
+    pair: Option<(FileKind, FileBacked<LoadedPair>)>,
+    /// `None` if the other side is not verified.
+    trusted: Option<FileBacked<Trusted>>,
+    rules: Arc<Rules>,
+}
+
+impl Files {
+    /// Reads the files for connections whose other side has this purpose.
+    pub(crate) fn load(settings: &Settings, other: Purpose, rules: Rules) -> Result<Self, Error> {
+        let (client_pair, verifies) = match other {
+            Purpose::Server => (settings.client_pair.clone(), !settings.skip_server_check),
+            Purpose::Client => (None, settings.asks_for_certificates()),
+        };
+        let kind = if settings.pair.as_ref().is_some_and(generated::is_owned) {
+            FileKind::Generated
+        } else {
+            FileKind::Pair
+        };
+        let pair = client_pair
+            .map(|pair| (FileKind::ClientPair, pair))
+            .or(settings.pair.clone().map(|pair| (kind, pair)));
+        let watch = |pair: Pair| {
+            FileBacked::new(vec![pair.certificate.clone(), pair.key.clone()], move |old| {
+                LoadedPair::load(&pair, old)
+            })
+        };
+        let ca = settings.trusted_ca.clone();
+        let trusted = verifies.then(|| {
+            FileBacked::new(Vec::from_iter(ca.clone()), move |_| read_trusted(ca.as_deref(), other))
+        });
+        let files = Self {
+            settings: settings.clone(),
+            pair: pair.map(|(kind, pair)| (kind, watch(pair))),
+            trusted,
+            rules: Arc::new(rules),
+        };
+        files.verifier(None)?;
+        files.resolver()?;
+        Ok(files)
+    }
+
+    /// Returns the verifier for one handshake.
+    pub(crate) fn verifier(&self, host: Option<&str>) -> Result<Arc<Verifier>, Error> {
+        let trusted = self.trusted.as_ref().map(FileBacked::get).transpose()?;
+        Ok(Arc::new(Verifier {
+            trusted,
+            rules: Arc::clone(&self.rules),
+            host: host.map(str::to_owned),
+        }))
+    }
+
+    /// Returns this side's certificate for one handshake.
+    pub(crate) fn resolver(&self) -> Result<Option<Arc<SingleCertAndKey>>, Error> {
+        Ok(self.current_pair()?.map(|loaded| Arc::new(Arc::clone(&loaded.key).into())))
+    }
+
+    /// Reloads the files that have changed, and describes all.
+    pub(crate) fn status(&self) -> Vec<FileStatus> {
+        let describe = |certificates: &[Certificate]| {
+            let one = |found: &Certificate| InUse {
+                subject: found.subject.clone(),
+                serial: found.serial.clone(),
+                validity: found.validity,
+            };
+            certificates.iter().map(one).collect()
+        };
+        let pair = self.pair.as_ref().map(|(kind, pair)| FileStatus {
+            kind: *kind,
+            in_use: self
+                .current_pair()
+                .ok()
+                .flatten()
+                .map(|loaded| describe(&loaded.chain))
+                .unwrap_or_default(),
+            error: pair.error(),
+        });
+        let trusted =
+            self.trusted.as_ref().filter(|_| self.settings.trusted_ca.is_some()).map(|trusted| {
+                FileStatus {
+                    kind: FileKind::TrustedCa,
+                    in_use: trusted
+                        .get()
+                        .map(|loaded| describe(&loaded.certificates))
+                        .unwrap_or_default(),
+                    error: trusted.error(),
+                }
+            });
+        [pair, trusted, self.trusted.as_ref().and_then(|_| self.rules.crl_status())]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    fn current_pair(&self) -> Result<Option<Arc<LoadedPair>>, Error> {
+        let Some((kind, pair)) = &self.pair else { return Ok(None) };
+        let loaded = pair.get()?;
+        match self.settings.pair.as_ref().filter(|_| *kind == FileKind::Generated) {
+            Some(files) if generated::renew_if_due(files, &loaded.chain[0]) => pair.get().map(Some),
+            Some(_) | None => Ok(Some(loaded)),
+        }
+    }
+}
+
+pub(crate) fn read_trusted(file: Option<&Path>, purpose: Purpose) -> Result<Trusted, Error> {
+    let Some(path) = file else { return Ok(Trusted::system()?) };
+    let certificates =
+        pem::authorities(path, purpose)?.into_iter().map(|der| Certificate::parse_in(path, &der));
+    Ok(Trusted::new(certificates.collect::<Result<_, _>>()?))
+}
