@@ -144,7 +144,7 @@ pub(crate) fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
             let (text, days) = (required(flags, "peer-urls")?, days(flags, "days")?);
             let urls = address::Url::parse_list(&text).map_err(Failure::arguments)?;
             let next = format!(
-                "Before you start the member, run: etcdctl member add {name} --peer-urls {}\n",
+                "If the member is not in the cluster yet, run this before you start it: etcdctl member add {name} --peer-urls {}\n",
                 shell_quote(&text)
             );
             change(folder, |pki| pki.add_member(name, &urls, &hosts, days), &next)
@@ -200,9 +200,8 @@ fn init(folder: &str, flags: &Flags) -> Outcome {
         ca_days: days(flags, "ca-days")?,
     };
     let next = format!(
-        "A member's folder goes to {}, owned by the member's user; etcd.env has its settings.\nKeep {} private and backed up: it has the CA keys.\n",
+        "A member's folder goes to {}, owned by the member's user; etcd.env has its settings.\nKeep {folder} private, and back it up after each change: it has the CA keys and the revocations.\n",
         options.install_dir,
-        Path::new(folder).join("ca").display()
     );
     commit(Pki::init(Path::new(folder), options).map_err(Failure::error)?, folder, &next)
 }
@@ -252,7 +251,7 @@ fn renew_files(files: &[String], flags: &Flags, days: Option<u32>) -> Outcome {
         required(flags, "ca-cert")?,
         required(flags, "ca-key")?,
     );
-    // A folder can revoke only the serial numbers that it knows.
+    // The next copy from the folder would undo this renewal.
     if Path::new(&key).with_file_name("state.json").exists() {
         return Err(Failure::arguments(
             "this CA is from 'etcdutl pki init': pass its folder instead of files",

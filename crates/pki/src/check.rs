@@ -35,7 +35,7 @@ pub struct Finding {
     pub reason: String,
 }
 
-/// One side of a handshake.
+/// The caller or the listener of a handshake.
 struct Role<'p> {
     party: &'p Party,
     settings: Settings,
@@ -112,7 +112,9 @@ impl Report {
     fn file(&mut self, path: &Path) {
         let certificates = Certificate::read_all(path)
             .inspect_err(|error| self.add(Outcome::Failed, path.display(), error));
-        for certificate in certificates.unwrap_or_default() {
+        let certificates = certificates.unwrap_or_default();
+        let is_bundle = certificates.first().is_some_and(Certificate::is_authority);
+        for certificate in &certificates {
             let (subject, validity) =
                 (format!("{} ({:?})", path.display(), certificate.subject), certificate.validity);
             certificate
@@ -120,14 +122,22 @@ impl Report {
                 .iter()
                 .for_each(|difference| self.add(Outcome::Failed, &subject, difference));
             let margin = (30 * DAY_SECONDS).min((validity.not_after - validity.not_before) / 4);
-            if !validity.contains(now()) || !validity.contains(now() + margin) {
-                let reason = format!(
-                    "it is valid only from {} to {}",
-                    format_time(validity.not_before),
-                    format_time(validity.not_after)
-                );
-                self.add(Outcome::Warning, &subject, reason);
-            }
+            // A bundle may keep CAs that nobody uses, but a chain needs each of its links.
+            let is_usable = certificates.iter().any(|other| {
+                other.validity.contains(now())
+                    && (is_bundle || other.subject == certificate.subject)
+            });
+            let (words, time) = match now() {
+                now if now < validity.not_before => ("it is not valid before", validity.not_before),
+                now if now > validity.not_after => ("it expired at", validity.not_after),
+                now if now + margin > validity.not_after => ("it expires at", validity.not_after),
+                _ => continue,
+            };
+            self.add(
+                if is_usable { Outcome::Warning } else { Outcome::Failed },
+                &subject,
+                format!("{words} {}", format_time(time)),
+            );
         }
     }
 

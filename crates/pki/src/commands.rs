@@ -9,7 +9,7 @@ use rcgen::{KeyPair, SubjectPublicKeyInfo};
 use tls::Certificate;
 
 use crate::folder::Folder;
-use crate::issue::{Ca, days_from_now};
+use crate::issue::{Ca, days_from_now, random_serial};
 use crate::state::{CLIENT, FORMAT, Holder, PEER, STATE_FILE, State, Step, ca_stem};
 use crate::{Error, format_time, now, refuse, settings};
 
@@ -48,6 +48,8 @@ pub struct Pki {
     state: State,
     /// The CAs that were loaded or created, by the stem of their files.
     cas: BTreeMap<String, Ca>,
+    /// The holders that this command has added. Their folders may still have the files of a revoked holder.
+    added: Vec<String>,
     /// Set if the expiry of a CA has shortened a certificate.
     pub warning: Option<String>,
 }
@@ -72,17 +74,20 @@ impl Pki {
             id,
             install_dir,
             ca_days,
+            created: now(),
+            hosts,
             generation: 0,
             step: Step::Finish,
             holders,
             revoked,
             crl_number: 0,
         };
-        let mut pki = Self { folder, state, cas: BTreeMap::new(), warning: None };
+        let mut pki =
+            Self { folder, state, cas: BTreeMap::new(), added: Vec::new(), warning: None };
         pki.create_cas()?;
         pki.write_crls()?;
         pki.add_client(ADMINISTRATOR, days)?;
-        members.iter().try_for_each(|(name, urls)| pki.add_member(name, urls, &hosts, days))?;
+        members.iter().try_for_each(|(name, urls)| pki.add_member(name, urls, &[], days))?;
         members.iter().for_each(|(name, _)| pki.write_member_settings(name, "new"));
         Ok(pki)
     }
@@ -99,7 +104,7 @@ impl Pki {
         match serde_json::from_slice::<State>(&folder.read(STATE_FILE)?) {
             Ok(state) if state.format == FORMAT => {
                 state.holders.keys().try_for_each(|name| check_name(name))?;
-                Ok(Self { folder, state, cas: BTreeMap::new(), warning: None })
+                Ok(Self { folder, state, cas: BTreeMap::new(), added: Vec::new(), warning: None })
             }
             Ok(_) => refuse(format!("{} is from a newer release", path.display())),
             Err(error) => refuse(format!("{} is damaged: {error}", path.display())),
@@ -133,7 +138,7 @@ impl Pki {
             .iter()
             .map(Url::tls_name)
             .chain(["localhost", "127.0.0.1", "::1"])
-            .chain(more_hosts.iter().map(String::as_str));
+            .chain(more_hosts.iter().chain(&self.state.hosts).map(String::as_str));
         self.add(
             name,
             Holder {
@@ -167,19 +172,26 @@ impl Pki {
                 holder.hosts.insert(checked_host(host)?);
             }
             for (stem, ca) in holder.certificates() {
-                let path = self.folder.root.join(format!("{}/{stem}.pem", holder.folder(name)));
-                let old = Certificate::read_all(&path)?.remove(0);
-                if !holder.serials.contains(&old.serial) {
-                    return refuse(format!(
-                        "{} was not issued for {name}; put its certificate back, or revoke {name} and add it again",
-                        path.display()
-                    ));
-                }
+                let path = self.certificate_path(name, &holder, stem);
+                let unusable = |reason| {
+                    Error::Refused(format!(
+                        "{reason}; copy it back from its machine, or revoke {name} and add it again"
+                    ))
+                };
+                let old = Certificate::read_all(&path)
+                    .map_err(|error| unusable(error.to_string()))?
+                    .remove(0);
+                let serial = u128::from_str_radix(&old.serial, 16)
+                    .ok()
+                    .filter(|_| holder.serials.contains(&old.serial));
+                let serial = serial.ok_or_else(|| {
+                    unusable(format!("{} was not issued for {name}", path.display()))
+                })?;
                 self.issue(
                     name,
                     &mut holder,
                     (stem, ca),
-                    &SubjectPublicKeyInfo::from_der(old.public_key())?,
+                    (&SubjectPublicKeyInfo::from_der(old.public_key())?, serial),
                 )?;
             }
             self.state.holders.insert(name.clone(), holder);
@@ -189,7 +201,17 @@ impl Pki {
 
     /// Revokes every certificate that a holder has had.
     pub fn revoke(&mut self, name: &str) -> Result<(), Error> {
-        let holder = Holder { is_revoked: true, ..self.holder(name)? };
+        let mut holder = Holder { is_revoked: true, ..self.holder(name)? };
+        // A state from a backup may not know the holder's current key. A lost file must not prevent a revocation.
+        for (stem, ca) in holder.certificates() {
+            let found = Certificate::read_all(&self.certificate_path(name, &holder, stem))
+                .unwrap_or_default();
+            let subject = format!("CN={}", common_name(name, &holder, ca));
+            let own = found.into_iter().filter(|found| {
+                found.subject == subject && u128::from_str_radix(&found.serial, 16).is_ok()
+            });
+            holder.serials.extend(own.map(|own| own.serial));
+        }
         self.state.revoked.extend(holder.serials.iter().map(|serial| (serial.clone(), now())));
         self.state.holders.insert(name.to_owned(), holder);
         self.write_crls()
@@ -258,6 +280,7 @@ impl Pki {
 
     /// Gives each holder the current CAs and CRLs, and writes all changes. Returns the folders whose machines need new files.
     pub fn commit(self) -> Result<Vec<PathBuf>, Error> {
+        self.check_crls()?;
         let Self { mut folder, state, .. } = self;
         let mut changed = Vec::new();
         for (name, holder) in state.active() {
@@ -281,6 +304,26 @@ impl Pki {
         folder.commit().map(|()| changed)
     }
 
+    /// Refuses to overwrite a member's CRL that `ca` does not know: that would undo revocations.
+    fn check_crls(&self) -> Result<(), Error> {
+        let read =
+            |folder: &str| std::fs::read(self.folder.root.join(folder).join("client.crl")).ok();
+        for (name, holder) in self.state.active().filter(|(name, _)| !self.added.contains(name)) {
+            let own = holder.folder(name);
+            if read(&own).zip(read("ca")).is_some_and(|(own, known)| own != known) {
+                return refuse(format!(
+                    "{own}/client.crl differs from ca/client.crl, so one of them is from an earlier time. Restore the whole folder \
+                     from its newest backup; or delete members/*/client.crl, and repeat all later revocations before you copy any folder"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn certificate_path(&self, name: &str, holder: &Holder, stem: &str) -> PathBuf {
+        self.folder.root.join(format!("{}/{stem}.pem", holder.folder(name)))
+    }
+
     fn holder(&self, name: &str) -> Result<Holder, Error> {
         match self.state.holders.get(name) {
             Some(holder) if holder.is_revoked => {
@@ -295,6 +338,7 @@ impl Pki {
 
     fn add(&mut self, name: &str, mut holder: Holder) -> Result<(), Error> {
         check_name(name)?;
+        self.added.push(name.to_owned());
         let own = holder.folder(name);
         match self.state.holders.get(name) {
             Some(old) if !old.is_revoked => {
@@ -305,7 +349,7 @@ impl Pki {
         }
         for (stem, ca) in holder.certificates() {
             let key = KeyPair::generate()?;
-            self.issue(name, &mut holder, (stem, ca), &key)?;
+            self.issue(name, &mut holder, (stem, ca), (&key, random_serial()))?;
             self.folder.write(format!("{own}/{stem}-key.pem"), key.serialize_pem());
         }
         self.state.holders.insert(name.to_owned(), holder);
@@ -317,16 +361,11 @@ impl Pki {
         name: &str,
         holder: &mut Holder,
         (stem, ca): (&str, &str),
-        key: &impl rcgen::PublicKeyData,
+        key_and_serial: (&impl rcgen::PublicKeyData, u128),
     ) -> Result<(), Error> {
-        // A common name from the client CA is a user name. No client can have this one.
-        let common_name = if holder.is_member() && ca == CLIENT {
-            format!("member {name}")
-        } else {
-            name.to_owned()
-        };
+        let common_name = common_name(name, holder, ca);
         let ca = self.signing_ca(ca)?;
-        let certificate = ca.issue(&common_name, holder, key)?;
+        let certificate = ca.issue(&common_name, holder, key_and_serial)?;
         if ca.not_after < days_from_now(holder.days.saturating_sub(1)) {
             self.warning = Some(format!(
                 "the certificates expire with their CA, at {}; replace it with `etcdutl pki rotate-ca`",
@@ -363,8 +402,11 @@ impl Pki {
         for ca in [CLIENT, PEER] {
             let stem = ca_stem(ca, self.state.generation);
             self.check_free(&format!("{stem}-key.pem"))?;
-            let (created, certificate, key) =
-                Ca::create(&self.ca_name(ca, self.state.generation), self.state.ca_days)?;
+            let (created, certificate, key) = Ca::create(
+                &self.ca_name(ca, self.state.generation),
+                self.state.created,
+                self.state.ca_days,
+            )?;
             self.folder.write(format!("{stem}.pem"), certificate);
             self.folder.write(format!("{stem}-key.pem"), key);
             self.cas.insert(stem, created);
@@ -404,6 +446,11 @@ impl Pki {
             Err(_) => Ok(()),
         }
     }
+}
+
+/// A common name from the client CA is a user name, so members get one that no client can have.
+fn common_name(name: &str, holder: &Holder, ca: &str) -> String {
+    if holder.is_member() && ca == CLIENT { format!("member {name}") } else { name.to_owned() }
 }
 
 /// Returns a CA's certificate. Any other content of its file must not reach the machines.

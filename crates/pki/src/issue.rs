@@ -18,16 +18,23 @@ use crate::{BACKDATING_SECONDS, DAY_SECONDS, Error, format_time, now, refuse};
 /// A CA of [`crate::Pki`] with its key.
 pub(crate) struct Ca {
     issuer: Issuer<'static, KeyPair>,
+    not_before: i64,
     pub(crate) not_after: i64,
 }
 
 impl Ca {
     /// Returns a new CA, and its certificate and key in PEM.
-    pub(crate) fn create(name: &str, days: u32) -> Result<(Self, String, String), Error> {
+    pub(crate) fn create(
+        name: &str,
+        since: i64,
+        days: u32,
+    ) -> Result<(Self, String, String), Error> {
         let (key, not_after) = (KeyPair::generate()?, days_from_now(days));
-        let params = ca_params(name, not_after);
+        let (mut params, not_before) =
+            (ca_params(name, not_after), since.min(now()) - BACKDATING_SECONDS);
+        params.not_before = time(not_before).into();
         let (certificate, key_pem) = (params.self_signed(&key)?.pem(), key.serialize_pem());
-        Ok((Self { issuer: Issuer::new(params, key), not_after }, certificate, key_pem))
+        Ok((Self { issuer: Issuer::new(params, key), not_before, not_after }, certificate, key_pem))
     }
 
     pub(crate) fn load(
@@ -42,8 +49,8 @@ impl Ca {
                 certificate_file.display()
             ));
         }
-        let not_after = certificate.validity.not_after;
-        Ok(Self { issuer: Issuer::new(ca_params(name, not_after), key), not_after })
+        let tls::Validity { not_before, not_after } = certificate.validity;
+        Ok(Self { issuer: Issuer::new(ca_params(name, not_after), key), not_before, not_after })
     }
 
     /// Returns a certificate in PEM, and notes its serial number. It does not outlive this CA.
@@ -51,7 +58,7 @@ impl Ca {
         &self,
         common_name: &str,
         holder: &mut Holder,
-        key: &impl PublicKeyData,
+        (key, serial): (&impl PublicKeyData, u128),
     ) -> Result<String, Error> {
         if self.not_after <= now() {
             return refuse(format!(
@@ -59,7 +66,12 @@ impl Ca {
                 format_time(self.not_after)
             ));
         }
-        let serial = random_serial();
+        if now() < self.not_before {
+            return refuse(format!(
+                "the CA is not valid before {}; correct this machine's clock, or replace the CA with `etcdutl pki rotate-ca`",
+                format_time(self.not_before)
+            ));
+        }
         let mut params =
             params(common_name, serial, days_from_now(holder.days).min(self.not_after));
         params.subject_alt_names =

@@ -11,6 +11,7 @@
 //! Invariants
 //! - no key is deleted or replaced, except that of a revoked holder whose name is used again;
 //! - a renewal keeps the key, so a machine never has a certificate with the wrong key;
+//! - a renewal keeps the serial number, so a revocation covers all certificates of a key, even those that a backup does not know;
 //! - a command that fails before its commit changes nothing, and the next command completes a commit that a crash has interrupted.
 
 mod check;

@@ -1,7 +1,7 @@
 //! Renews certificates that cfssl, openssl or kubeadm made.
 //!
-//! Only the serial number, the dates and the signature change. All other bytes are copied, so names, usages and unknown extensions
-//! stay as they were. So do the other blocks of the file, and its owner and mode.
+//! Only the dates and the signature change. All other bytes are copied, so names, usages and unknown extensions stay as they were,
+//! and a revoked certificate stays revoked. The file keeps its owner, its mode and its other blocks, except older copies of the CA.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use tls::{Certificate, der_elements, pem};
 
 use crate::folder::sync;
-use crate::issue::{TIME_MAX, days_from_now, load_pair, random_serial};
+use crate::issue::{TIME_MAX, days_from_now, load_pair};
 use crate::{BACKDATING_SECONDS, Error, format_time, io_error, now, refuse};
 
 const SEQUENCE: u8 = 0x30;
@@ -51,6 +51,8 @@ pub fn renew_files(
             ca_file.display()
         ));
     }
+    let ca_der =
+        if ca_end == ca.validity.not_after { ca.der.clone() } else { resign(&ca, &key, ca_end)? };
     let (mut staged, mut lines) = (Vec::new(), Vec::new());
     for (file, old) in files.iter().zip(&old) {
         // Old roots often have SHA-1 signatures of themselves, which nobody checks.
@@ -63,8 +65,7 @@ pub fn renew_files(
             ));
         }
         let not_after = if is_ca(old) { ca_end } else { end(old).min(ca_end) };
-        // Certificates can refer to their CA by its serial number.
-        let new = resign(old, &key, (!is_ca(old)).then(random_serial), not_after)?;
+        let new = resign(old, &key, not_after)?;
         let path = file.canonicalize().map_err(io_error("open", file))?;
         let mut text = pem::read(&path)?;
         let Some(block) = pem::blocks(&text).into_iter().find(|block| block.der == old.der) else {
@@ -74,6 +75,26 @@ pub fn renew_files(
             ));
         };
         text.splice(block.place, to_pem(&new));
+        for issuer in Certificate::read_all(file)?
+            .iter()
+            .skip(1)
+            .filter(|other| !is_ca(old) && other.validity.not_after < not_after)
+        {
+            let is_older_copy = issuer.public_key() == ca.public_key()
+                && (&issuer.subject, &issuer.issuer) == (&ca.subject, &ca.issuer);
+            match pem::blocks(&text)
+                .into_iter()
+                .find(|block| is_older_copy && block.der == issuer.der)
+            {
+                Some(block) => drop(text.splice(block.place, to_pem(&ca_der))),
+                None => lines.push(format!(
+                    "Warning: {} also has {:?}, which expires at {}; replace it there",
+                    file.display(),
+                    issuer.subject,
+                    format_time(issuer.validity.not_after)
+                )),
+            }
+        }
         staged.push((
             stage(&path, &text).map_err(io_error("nothing was changed: write beside", file))?,
             path,
@@ -99,12 +120,7 @@ fn stage(path: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
     new.as_file().sync_all().map(|()| new)
 }
 
-fn resign(
-    old: &Certificate,
-    key: &KeyPair,
-    new_serial: Option<u128>,
-    not_after: i64,
-) -> Result<Vec<u8>, Error> {
+fn resign(old: &Certificate, key: &KeyPair, not_after: i64) -> Result<Vec<u8>, Error> {
     let malformed = || Error::Refused("a certificate is malformed".to_owned());
     // rcgen shows the identifier of its signature algorithm only in a certificate.
     let sample = CertificateParams::default().self_signed(key)?;
@@ -117,11 +133,9 @@ fn resign(
     let (version, fields) = fields
         .split_at(usize::from(fields.first().is_some_and(|field| field.starts_with(&[0xa0]))));
     let [serial, _, issuer, _, rest @ ..] = fields else { return Err(malformed()) };
-    let serial =
-        new_serial.map_or_else(|| serial.to_vec(), |serial| der(0x02, &[&serial.to_be_bytes()]));
     let validity = der(SEQUENCE, &[&der_time(now() - BACKDATING_SECONDS), &der_time(not_after)]);
     let signed =
-        der(SEQUENCE, &[&version.concat(), &serial, algorithm, issuer, &validity, &rest.concat()]);
+        der(SEQUENCE, &[&version.concat(), serial, algorithm, issuer, &validity, &rest.concat()]);
     Ok(der(SEQUENCE, &[&signed, algorithm, &der(0x03, &[&[0], &key.sign(&signed)?])]))
 }
 

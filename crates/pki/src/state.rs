@@ -16,6 +16,10 @@ pub(crate) struct State {
     /// The place of a member's folder on its machine.
     pub(crate) install_dir: String,
     pub(crate) ca_days: u32,
+    /// Unix time of `init`. Later CAs are valid from then on too, even if a clock that is ahead creates them.
+    pub(crate) created: i64,
+    /// The further hosts that `init` gave to all members.
+    pub(crate) hosts: Vec<String>,
     /// Number of the newest pair of CAs, from 1.
     pub(crate) generation: u32,
     /// The last step of a rotation that was taken.

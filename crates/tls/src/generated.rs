@@ -145,11 +145,22 @@ fn renew(pair: &Pair) -> Result<(), Error> {
         return Ok(());
     }
     let Validity { not_before, not_after } = old.validity;
+    let folder = pair.certificate.parent().unwrap_or(Path::new("."));
+    // Clients may trust a copy of the certificate, so it comes back if a wrong clock has caused its renewal.
+    let previous = folder.join("cert-previous.pem");
+    let copy = |from: &Path, to: &Path| {
+        write(folder, to, &String::from_utf8_lossy(&pem::read(from)?), 0o644)
+    };
+    let is_usable = |found: &Certificate| !is_due(found) && found.public_key() == old.public_key();
+    if Certificate::read_all(&previous).is_ok_and(|found| found.first().is_some_and(is_usable)) {
+        tracing::warn!(path = %pair.certificate.display(), "the clock has changed; returning to the previous generated certificate");
+        return copy(&previous, &pair.certificate);
+    }
+    copy(&pair.certificate, &previous)?;
     let years =
         u32::try_from((not_after - not_before) / DAY_SECONDS / 365).unwrap_or_default().max(1);
     let new = KeyPair::try_from(&pem::private_key(&pair.key)?)
         .and_then(|key| make(&old.hosts(), years, &key));
-    let folder = pair.certificate.parent().unwrap_or(Path::new("."));
     write(
         folder,
         &pair.certificate,

@@ -32,7 +32,8 @@ pub struct Certificate {
     /// Its validity.
     pub validity: Validity,
     pub(crate) common_name: String,
-    pub(crate) issuer: String,
+    /// Its issuer, for people.
+    pub issuer: String,
     pub(crate) raw_subject: Vec<u8>,
     pub(super) raw_issuer: Vec<u8>,
     pub(super) is_v3: bool,
@@ -120,6 +121,12 @@ impl Certificate {
             "recent etcd releases refuse its negative serial number, which retcd accepts".to_owned()
         });
         key.chain(serial).collect()
+    }
+
+    /// Returns true if it is an intermediate CA, or self-issued like a root.
+    #[must_use]
+    pub fn is_authority(&self) -> bool {
+        self.extensions.is_ca || self.is_self_issued()
     }
 
     /// Returns true if both have the same subject and key, as a renewed or cross-signed CA has.

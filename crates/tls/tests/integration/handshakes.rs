@@ -973,6 +973,24 @@ fn tls_only_a_generated_certificate_is_renewed_and_keeps_its_key_and_hosts() {
 }
 
 #[test]
+fn tls_generated_certificate_comes_back_after_a_wrong_clock_has_renewed_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let pair = tls::generate(folder.path(), &["a".to_owned()], 1).unwrap().pair;
+    let original = fs::read(&pair.certificate).unwrap();
+    fs::write(folder.path().join("cert-previous.pem"), &original).unwrap();
+    let key = KeyPair::from_pem(&fs::read_to_string(&pair.key).unwrap()).unwrap();
+    let mut params = CertificateParams::new(["a".to_owned()]).unwrap();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(DnType::OrganizationName, "etcd");
+    params.not_before = rcgen::date_time_ymd(3000, 1, 1);
+    fs::write(&pair.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
+    let acceptor =
+        Acceptor::new(&Settings { pair: Some(pair.clone()), ..Settings::default() }, &[]).unwrap();
+    assert_eq!(acceptor.files()[0].error, None);
+    assert_eq!(fs::read(&pair.certificate).unwrap(), original);
+}
+
+#[test]
 fn tls_client_ca_opens_the_peer_port_unless_it_is_separate_or_names_are_restricted() {
     let folder = tempfile::tempdir().unwrap();
     let [ours, other] = ["ours", "other"].map(|name| Authority::new(folder.path(), name));
