@@ -11,6 +11,7 @@
 //! A member judges only itself. It is quarantined only if a majority has other data, and can serve in its place. So a damaged member
 //! without such a majority keeps serving, as it would without scrubbing.
 
+pub mod fingerprint;
 mod verdict;
 
 use std::time::Duration;
@@ -93,6 +94,11 @@ impl Scrubber {
             is_quarantined,
             is_suspect: false,
         }
+    }
+
+    /// Continues the suspicion of an earlier run, and compares at once.
+    pub fn resume_suspicion(&mut self) {
+        (self.is_suspect, self.next_round) = (true, Duration::ZERO);
     }
 
     /// Returns whether to run a round. Damage that a backup or a snapshot has found, and a new database, do not wait for the interval.

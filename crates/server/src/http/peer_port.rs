@@ -71,9 +71,22 @@ pub(crate) fn routes(server: &Arc<Server>) -> Router {
         .route(renewals::PATH, any(keep_alive_batch))
         .route("/downgrade/enabled", any(downgrade_enabled))
         .route(automation::STATUS_PATH, any(job_status))
+        .route(scrub::fingerprint::PATH, any(fingerprint))
         .route(facts::PATH, any(member_facts))
         .fallback(async || not_found())
         .with_state(Arc::clone(server))
+}
+
+async fn fingerprint(State(server): State<Arc<Server>>, method: Method) -> Response {
+    if method != Method::GET {
+        return method_not_allowed();
+    }
+    match scrub::fingerprint::own(&server).await {
+        Ok(own) => Response::new(
+            json!((server.local.cluster_id, server.local.member_id, own)).to_string().into(),
+        ),
+        Err(reason) => error(StatusCode::SERVICE_UNAVAILABLE, &reason),
+    }
 }
 
 async fn version(State(server): State<Arc<Server>>, method: Method) -> Response {

@@ -10,6 +10,7 @@
 //! which would stop writes on all members.
 
 mod files;
+pub(crate) mod fingerprint;
 mod hashes;
 pub(crate) mod quarantine;
 pub(crate) mod repair;
@@ -52,6 +53,9 @@ async fn compare(server: &Arc<Server>, interval: Duration, delay: Duration) -> I
         server.quarantine.is_active(),
         delay,
     );
+    if server.jobs.borrow().is_suspect {
+        scrubber.resume_suspicion();
+    }
     let (backend, pages) = (&server.storage.backend, &server.metrics.scrubbing.database.is_damaged);
     let (epoch, mut generation, mut request) = (Instant::now(), 0, repair::Request::default());
     loop {
@@ -80,7 +84,7 @@ async fn compare(server: &Arc<Server>, interval: Duration, delay: Duration) -> I
                 carry_out(server, action).await;
             }
         }
-        server.jobs.send_modify(|jobs| jobs.is_suspect = scrubber.is_suspect());
+        quarantine::set_suspect(server, scrubber.is_suspect()).await;
     }
 }
 

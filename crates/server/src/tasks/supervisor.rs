@@ -106,6 +106,9 @@ async fn carry_out(server: &Server, action: Action, supervisor: &mut Supervisor,
             tell_raft(Input::TransferLeader(NodeId(to)));
         }
         Action::Repair(id) => {
+            if let Err(reason) = super::scrub::fingerprint::check(server, id).await {
+                return tracing::warn!(member_id = %NodeId(id), reason, "this leader cannot repair a damaged member");
+            }
             tracing::info!(member_id = %NodeId(id), "repairing a damaged member with a database snapshot");
             tell_raft(Input::Repair(NodeId(id)));
         }

@@ -19,13 +19,21 @@ use crate::state::Server;
 /// Pause between two attempts to write the marker.
 const RETRY: Duration = Duration::from_secs(10);
 
+/// While this file is in `member`, a member that scrubs starts as a suspect.
+const SUSPECT_MARKER: &str = "SUSPECT";
+
 /// Returns the path of the marker file.
 pub(crate) fn marker_path(config: &Config) -> PathBuf {
     config.member_dir().join(QUARANTINE_MARKER)
 }
 
-/// Continues the quarantine of an earlier run, if there is a marker. Call it before the member's threads start.
+/// Continues the quarantine or suspicion of an earlier run, if there is a marker. Call it before the member's threads start.
 pub(crate) fn resume(server: &Server, replica: &mut replica::Replica) -> io::Result<()> {
+    if server.config.scrub_interval.is_some()
+        && server.config.member_dir().join(SUSPECT_MARKER).try_exists()?
+    {
+        server.jobs.send_modify(|jobs| jobs.is_suspect = true);
+    }
     let path = marker_path(&server.config);
     if path.try_exists()? {
         replica.handle(replica::Input::Quarantine, &mut Vec::new());
@@ -35,6 +43,28 @@ pub(crate) fn resume(server: &Server, replica: &mut replica::Replica) -> io::Res
         );
     }
     Ok(())
+}
+
+/// Publishes whether the member is a suspect, and keeps that for its next start.
+pub(super) async fn set_suspect(server: &Server, is_suspect: bool) {
+    if !server
+        .jobs
+        .send_if_modified(|jobs| std::mem::replace(&mut jobs.is_suspect, is_suspect) != is_suspect)
+    {
+        return;
+    }
+    let dir = server.config.member_dir();
+    let saved = tokio::task::spawn_blocking(move || {
+        let dir = RealDir::open(dir)?;
+        match is_suspect {
+            true => drop(dir.open(SUSPECT_MARKER, OpenMode::Truncate)?),
+            false => dir.remove(SUSPECT_MARKER)?,
+        }
+        dir.sync()
+    });
+    if let Err(error) = saved.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+        tracing::warn!(%error, is_suspect, "failed to update member/{SUSPECT_MARKER}");
+    }
 }
 
 /// Quarantines the running member. Returns when the marker is durable.
