@@ -14,6 +14,9 @@ use crate::backend::{Level, Piece};
 use crate::worker::Worker;
 use crate::{OBJECTS_MAX, PIECE_BYTES};
 
+/// Bytes that are written between two syncs. More would delay the WAL, if that is on the same disk.
+const STEP_BYTES: usize = 1 << 20;
+
 #[derive(Debug)]
 pub(crate) struct Folder {
     root: PathBuf,
@@ -99,11 +102,21 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
-    /// Syncs each piece: one large sync at the end would delay the WAL, if that is on the same disk.
-    pub(crate) async fn append(&mut self, piece: Bytes) -> io::Result<()> {
-        let (file, offset) = (Arc::clone(&self.file), self.len_bytes);
-        self.len_bytes += piece.len() as u64;
-        self.worker.run(move || file.write_at(&piece, offset).and_then(|()| file.sync_data())).await
+    pub(crate) async fn append(&mut self, mut piece: Bytes) -> io::Result<()> {
+        loop {
+            let (file, offset, step) = (
+                Arc::clone(&self.file),
+                self.len_bytes,
+                piece.split_to(piece.len().min(STEP_BYTES)),
+            );
+            self.len_bytes += step.len() as u64;
+            self.worker
+                .run(move || file.write_at(&step, offset).and_then(|()| file.sync_data()))
+                .await?;
+            if piece.is_empty() {
+                return Ok(());
+            }
+        }
     }
 
     pub(crate) async fn complete(&self) -> io::Result<()> {

@@ -111,7 +111,12 @@ impl Catalog {
             (None, _) => return Err(self.not_covered(&chains, &problems, target)),
             (Some(chain), Some(_)) => *chain,
             (Some(_), None) => self.choose(&candidates, target).map_err(|cause| {
-                PlanError::Ambiguous { target, cause, choices: choices(&candidates) }
+                let mut offered = candidates.clone();
+                if let Ambiguity::Clock(other) = cause {
+                    offered.extend(self.chain(other));
+                    offered.sort_by_key(|chain| (chain.timeline, chain.start()));
+                }
+                PlanError::Ambiguous { target, cause, choices: choices(&offered) }
             })?,
         };
         if problems.iter().any(|problem| self.is_of_unknown_history(problem, chain)) {

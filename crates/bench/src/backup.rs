@@ -107,6 +107,8 @@ fn run_in(folder: &Path, arguments: &Arguments) -> Result<()> {
 async fn back_up(member: &Member, etcdctl: &Path, arguments: &Arguments) -> Result<()> {
     let file_bytes = fill(member, i64::from(arguments.file_mb) * 1_000_000).await?;
     let memory = PeakMemory::start(vec![member.pid()]);
+    // The time before a later backup is no baseline, because the disk still frees the previous copy.
+    let mut first_baseline = None;
     for _ in 0..arguments.rounds {
         let (endpoint, keys, rate) =
             (member.endpoint(), Dataset::new("leases", 5000, 512), arguments.rate);
@@ -128,7 +130,11 @@ async fn back_up(member: &Member, etcdctl: &Path, arguments: &Arguments) -> Resu
         let stored = serde_json::from_str::<serde_json::Value>(&saved)?["bytes"]
             .as_u64()
             .context("the backup has no size")?;
-        let (quiet, during) = (p99(&puts, &(baseline..begun)), p99(&puts, &backup));
+        let (before, during) = (p99(&puts, &(baseline..begun)), p99(&puts, &backup));
+        if first_baseline.is_some() {
+            print_line(&format!("after that backup: put p99 {}", duration(before)));
+        }
+        let quiet = *first_baseline.get_or_insert(before);
         print_line(&format!(
             "backup: {} MB stored of {} MB in {}; put p99 {} instead of {}: {:.2} times (goal: at most 1.5)",
             stored / 1_000_000,

@@ -40,7 +40,9 @@ pub enum Ambiguity {
     #[error("it lies in a gap of timeline {0}, and only a different history has it")]
     Gap(usize),
     /// The time of this backup contradicts that of the choice.
-    #[error("a member's clock was wrong: the time of backup {0} does not fit the others")]
+    #[error(
+        "a member's clock was wrong: backup {0} and another one disagree about that time, so a revision is safer"
+    )]
     Clock(ChainId),
 }
 

@@ -228,7 +228,9 @@ fn time_that_the_clock_showed_twice_is_refused() {
         archive.record(id, 7, &Origin::default());
     }
     let plan = |seconds| archive.catalog().plan(Target::Time(at(seconds)), None);
-    assert!(matches!(plan(20), Err(PlanError::Ambiguous { cause: Ambiguity::Clock(_), .. })));
+    assert!(
+        matches!(plan(20), Err(PlanError::Ambiguous { cause: Ambiguity::Clock(_), choices, .. }) if choices.len() == 2)
+    );
     assert!(plan(5).is_ok() && plan(55).is_ok());
 }
 

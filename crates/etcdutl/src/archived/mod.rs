@@ -179,10 +179,16 @@ impl Archive {
                     last.index
                 )
             }
-            PlanError::Ambiguous { .. }
-            | PlanError::Broken { .. }
-            | PlanError::NoSuchChain(_)
-            | PlanError::NotCovered { .. } => {
+            PlanError::Ambiguous { choices, .. } => {
+                let others = (1..=self.catalog.timeline_count())
+                    .filter(|timeline| choices.iter().all(|choice| choice.timeline != *timeline));
+                let lines = others.filter_map(|timeline| {
+                    let last = self.catalog.timeline(timeline).pop()?;
+                    Some(format!("Timeline {timeline} lacks that point, but may be the history that you mean. Its last chain is {}, up to {}.\n", last.id(), last.end()))
+                });
+                format!("{}To see all backups: {}", lines.collect::<String>(), self.list_command)
+            }
+            PlanError::Broken { .. } | PlanError::NoSuchChain(_) | PlanError::NotCovered { .. } => {
                 format!("To see all backups: {}", self.list_command)
             }
         };

@@ -14,7 +14,7 @@ use vfs::{Dir, File, OpenMode};
 use super::Settings;
 
 /// Bytes between two syncs and checks of the free space. More unsynced data would delay the syncs of the WAL.
-const CHUNK_BYTES: usize = 4 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Why a copy failed. The member is not affected.
 #[derive(Debug, thiserror::Error)]
@@ -167,11 +167,21 @@ fn copy(
     Ok(hash.finalize().into())
 }
 
-/// A copy in the format of `etcdctl snapshot save`. Dropping it frees its disk space.
-#[derive(Debug)]
+/// A copy in the format of `etcdctl snapshot save`. Dropping its last clone frees its disk space at once.
+#[derive(Debug, Clone)]
 pub struct Spool {
     file: Arc<dyn File>,
     offset: u64,
+}
+
+impl Spool {
+    /// Frees a part of its disk space; see [`File::shrink_deleted`]. Returns true if nothing is left to do.
+    ///
+    /// # Errors
+    /// The file cannot be truncated.
+    pub fn shrink(&self) -> io::Result<bool> {
+        self.file.shrink_deleted(crate::defrag::DefragPolicy::default().release_bytes)
+    }
 }
 
 impl io::Read for Spool {

@@ -42,10 +42,6 @@ impl Backup {
         if flags.is_given("to-time") {
             settings.target = reader.current_revision();
             settings.check_revisions()?;
-            terminal::error_line(&format!(
-                "--to-time is revision {0}. To repeat this command, use --to-revision {0} instead.",
-                settings.target
-            ));
         }
         let target = settings.target;
         check_revision(target, reader.compact_revision(), reader.current_revision())
@@ -70,6 +66,11 @@ impl Backup {
                     "it has the same cluster id, but other data directories wrote it",
                 ));
             }
+        }
+        if flags.is_given("to-time") {
+            terminal::error_line(&format!(
+                "--to-time is revision {target}. To repeat this command, use --to-revision {target} instead."
+            ));
         }
         let read = move |request: &RangeRequest| {
             let page = reader.range_page(request).map_err(unreadable)?;

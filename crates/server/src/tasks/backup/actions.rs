@@ -8,7 +8,9 @@ use std::sync::{Arc, OnceLock};
 use archive::{MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
 use archive_store::{Codec, Location, Options, Store};
 use automation::PeerStatus;
-use stages::backup::{Action, Capture, Event, Peer, Settings, SpoolError, Survey, check_space};
+use stages::backup::{
+    Action, Capture, Event, Peer, Settings, Spool, SpoolError, Survey, check_space,
+};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
@@ -17,6 +19,9 @@ use super::{HistoryFiles, is_damaged, time_of_day};
 use crate::pipeline::reads::ReadError;
 use crate::state::{Refusal, Server};
 use crate::tasks::peer_status;
+
+/// Pause between two steps of freeing the copy of the database.
+const RELEASE_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// Errors end up as text for the operator.
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -176,14 +181,30 @@ impl Actions {
         let quarantined = async { jobs.wait_for(|jobs| jobs.is_quarantined).await.is_ok() };
         if !is_damaged(&self.server) {
             tokio::select! {
-                published = store.publish(&manifest, spool) => manifest = published?,
+                published = store.publish(&manifest, spool.clone()) => manifest = published?,
                 _ = quarantined => return Err("this member is quarantined".into()),
             }
         }
         if is_damaged(&self.server) {
             return Err("this member's data is damaged".into());
         }
+        let this = Arc::clone(self);
+        // The log need not wait for this.
+        spawn_blocking(move || this.release(&spool));
         Ok(manifest)
+    }
+
+    /// Frees the copy in steps, so that the WAL's syncs get their turns. Blocks.
+    fn release(&self, spool: &Spool) {
+        while !self.is_stopped.load(Ordering::Relaxed) {
+            match spool.shrink() {
+                Ok(false) => std::thread::sleep(RELEASE_PAUSE),
+                Ok(true) => return,
+                Err(error) => {
+                    return tracing::warn!(%error, "failed to truncate the copy of the database; closing it");
+                }
+            }
+        }
     }
 
     /// Checks that a share was not unmounted since the last survey.
