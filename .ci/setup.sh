@@ -99,6 +99,7 @@ step_tools() {
     installed fsfreeze || [ -x /usr/sbin/fsfreeze ] || missing+=(util-linux)
     installed mkfs.ext4 || [ -x /usr/sbin/mkfs.ext4 ] || missing+=(e2fsprogs)
     installed mount || missing+=(mount)
+    installed faketime || missing+=(faketime)
     installed strace || missing+=(strace)
     installed go || [ -x /usr/local/go/bin/go ] || missing+=(golang-go)
     installed shellcheck || missing+=(shellcheck)

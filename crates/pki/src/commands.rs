@@ -9,7 +9,7 @@ use rcgen::{KeyPair, SubjectPublicKeyInfo};
 use tls::Certificate;
 
 use crate::folder::Folder;
-use crate::issue::{Ca, days_from_now, random_serial};
+use crate::issue::{Ca, days_from_now, load_pair, random_serial};
 use crate::state::{CLIENT, FORMAT, Holder, PEER, STATE_FILE, State, Step, ca_stem};
 use crate::{Error, format_time, now, refuse, settings};
 
@@ -187,6 +187,11 @@ impl Pki {
                 let serial = serial.ok_or_else(|| {
                     unusable(format!("{} was not issued for {name}", path.display()))
                 })?;
+                // The folder is copied with its key, which would replace the machine's good one.
+                let key = path.with_file_name(format!("{stem}-key.pem"));
+                if key.exists() {
+                    load_pair(&path, &key).map_err(|error| unusable(error.to_string()))?;
+                }
                 self.issue(
                     name,
                     &mut holder,
@@ -313,7 +318,8 @@ impl Pki {
             if read(&own).zip(read("ca")).is_some_and(|(own, known)| own != known) {
                 return refuse(format!(
                     "{own}/client.crl differs from ca/client.crl, so one of them is from an earlier time. Restore the whole folder \
-                     from its newest backup; or delete members/*/client.crl, and repeat all later revocations before you copy any folder"
+                     from its newest backup. If that is lost, delete members/*/client.crl, and see \"Return to an older backup\" in \
+                     docs/security.md before you copy any folder"
                 ));
             }
         }

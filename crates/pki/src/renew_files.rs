@@ -133,7 +133,10 @@ fn resign(old: &Certificate, key: &KeyPair, not_after: i64) -> Result<Vec<u8>, E
     let (version, fields) = fields
         .split_at(usize::from(fields.first().is_some_and(|field| field.starts_with(&[0xa0]))));
     let [serial, _, issuer, _, rest @ ..] = fields else { return Err(malformed()) };
-    let validity = der(SEQUENCE, &[&der_time(now() - BACKDATING_SECONDS), &der_time(not_after)]);
+    // Members hold back a certificate that is not valid yet, but not a CA. It keeps its start, so that a wrong clock cannot invalidate it.
+    let start = now() - BACKDATING_SECONDS;
+    let not_before = if old.is_authority() { start.min(old.validity.not_before) } else { start };
+    let validity = der(SEQUENCE, &[&der_time(not_before), &der_time(not_after)]);
     let signed =
         der(SEQUENCE, &[&version.concat(), serial, algorithm, issuer, &validity, &rest.concat()]);
     Ok(der(SEQUENCE, &[&signed, algorithm, &der(0x03, &[&[0], &key.sign(&signed)?])]))
