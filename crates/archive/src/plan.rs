@@ -6,6 +6,7 @@
 mod error;
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -179,7 +180,7 @@ impl Catalog {
         let next = unchanged.find(|start| start.time >= time);
         next.is_some_and(|next| {
             next.time.since(end.time) <= UNCHANGED_MAX && !next.time.is_future(self.now)
-        })
+        }) && !self.misdated_indexes(chain.timeline, Target::Time(time)).contains(&end.index)
     }
 
     /// Chooses between the best chains of the timelines that have the target. The other timelines count too: the operator may mean
@@ -290,6 +291,25 @@ impl Catalog {
         }
     }
 
+    /// Returns the points that are dated well before an older state. Their clock may have been behind, so they may have writes from after
+    /// the target's time.
+    fn misdated_indexes(&self, timeline: usize, target: Target) -> BTreeSet<u64> {
+        let (mut misdated, mut latest) = (BTreeSet::new(), Time::default());
+        if !matches!(target, Target::Time(_)) {
+            return misdated;
+        }
+        let mut points: Vec<_> =
+            self.timeline(timeline).into_iter().flat_map(Chain::points).collect();
+        points.sort_unstable();
+        for point in points.into_iter().filter(|point| !point.time.is_future(self.now)) {
+            if latest.since(point.time) > MEMBER_SKEW_MAX {
+                misdated.insert(point.index);
+            }
+            latest = latest.max(point.time);
+        }
+        misdated
+    }
+
     /// Explains why no chain contains the target.
     fn not_covered(&self, chains: &[&Chain], problems: &[&Problem], target: Target) -> PlanError {
         let is_earlier = |point: Point| target.compare(point).is_lt();
@@ -302,7 +322,11 @@ impl Catalog {
         };
         let (mut earlier, mut later) = (Vec::new(), Vec::new());
         for timeline in 1..=self.timeline_count() {
-            earlier.extend(points(timeline, true).max_by_key(|nearest| nearest.point));
+            let misdated = self.misdated_indexes(timeline, target);
+            let is_dated = |nearest: &Nearest| !misdated.contains(&nearest.point.index);
+            earlier.extend(
+                points(timeline, true).filter(is_dated).max_by_key(|nearest| nearest.point),
+            );
             later.extend(points(timeline, false).min_by_key(|nearest| nearest.point));
         }
         let cause = problems.iter().find(|problem| match self.chain(problem.chain) {

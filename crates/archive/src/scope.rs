@@ -8,6 +8,9 @@ use crate::{Catalog, Chain, ChainId, Name, Retention, Target};
 /// Number of recent chains whose logs are checked for holes. It covers the default retention and a few restarts.
 const RECENT_CHAINS: usize = 8;
 
+/// Most logs that a member writes at once. No earlier log reaches further than these.
+const OPEN_LOGS: usize = 2;
+
 /// Most logs that are deleted, and most that are summarised, after one backup. It bounds a member's memory.
 const LOGS_PER_PRUNE: usize = 8;
 
@@ -48,11 +51,14 @@ impl Catalog {
             Scope::Chain(id) => vec![id],
             Scope::Timeline(id) => self.timeline_of(id).into_iter().map(Chain::id).collect(),
             Scope::Restore(target) => {
-                let nearest =
-                    self.newest_of_each_writer(|chain| target.compare(chain.start()).is_le());
+                // Chains from a clock that was behind seem to be before the time too, and would hide the one that has it.
+                let count =
+                    if matches!(target, Target::Time(_)) { RECENT_CHAINS } else { OPEN_LOGS };
+                let nearest = self
+                    .newest_of_each_writer(count, |chain| target.compare(chain.start()).is_le());
                 [
                     nearest,
-                    self.newest_of_each_writer(|_| true),
+                    self.newest_of_each_writer(OPEN_LOGS, |_| true),
                     unusable.rev().take(RECENT_CHAINS).collect(),
                 ]
                 .concat()
@@ -64,7 +70,7 @@ impl Catalog {
                 let unusable = unusable.rev().take(RECENT_CHAINS);
                 recent
                     .map(Chain::id)
-                    .chain(self.newest_of_each_writer(is_own))
+                    .chain(self.newest_of_each_writer(OPEN_LOGS, is_own))
                     .chain(unusable)
                     .collect()
             }
@@ -115,8 +121,12 @@ impl Catalog {
         logs.skip(RECENT_CHAINS).filter(|chain| !self.has_summary(chain.id())).take(LOGS_PER_PRUNE)
     }
 
-    /// Returns each member's last two logs in each timeline. No earlier log reaches further, because a member writes at most two at once.
-    fn newest_of_each_writer(&self, is_wanted: impl Fn(&Chain) -> bool) -> Vec<ChainId> {
+    /// Returns each member's last `count` logs in each timeline.
+    fn newest_of_each_writer(
+        &self,
+        count: usize,
+        is_wanted: impl Fn(&Chain) -> bool,
+    ) -> Vec<ChainId> {
         let mut writers = BTreeMap::<_, Vec<ChainId>>::new();
         for chain in (1..=self.timeline_count()).flat_map(|timeline| self.timeline(timeline)) {
             if is_wanted(chain) && self.has_log(chain.id()) {
@@ -126,6 +136,6 @@ impl Catalog {
                     .push(chain.id());
             }
         }
-        writers.into_values().flat_map(|ids| ids.into_iter().rev().take(2)).collect()
+        writers.into_values().flat_map(|ids| ids.into_iter().rev().take(count)).collect()
     }
 }

@@ -78,8 +78,23 @@ impl Catalog {
         let new = timelines.iter().copied().max_by_key(|timeline| self.began(*timeline))?;
         let family = self.family(new);
         let is_restored = family.iter().any(|old| self.is_child(new, *old));
-        let is_replaced =
-            |old: &usize| is_restored && family.contains(old) && self.ended(*old) < self.began(new);
+        // A clock that was ahead must not put an abandoned attempt after the timeline in use.
+        let is_dated = !self.began(new).is_future(self.now);
+        // A restore bumps the revision above all that the archive has, so the timeline with the higher bump is the later one.
+        let bump = |timeline| self.parent(timeline).map(|parent| parent.new_revision);
+        let is_later = |old| {
+            bump(old)
+                .zip(bump(new))
+                .is_some_and(|(old, new)| old.saturating_sub(new) >= RESTORE_JUMP_MIN)
+        };
+        let is_replaced = |old: &usize| {
+            is_restored
+                && is_dated
+                && family.contains(old)
+                && !self.is_child(*old, new)
+                && !is_later(*old)
+                && self.ended(*old) < self.began(new)
+        };
         timelines.iter().filter(|old| **old != new).all(is_replaced).then_some(new)
     }
 

@@ -69,3 +69,48 @@ fn time_is_refused_if_two_backups_contradict_each_other() {
         matches!(refusal, Err(PlanError::Ambiguous { cause, .. }) if cause == Ambiguity::Clock(later.chain))
     );
 }
+
+#[test]
+fn restore_with_a_fast_clock_does_not_replace_the_timeline_that_was_restored_from_it() {
+    for ahead in [2 * HOUR, YEAR] {
+        let mut archive = Archive::default();
+        let original = archive.recorded(1, &Origin::default(), point(10, 10, 10), 0);
+        let origin = MemberState::restored_from(&original, 100).origin;
+        let abandoned = archive.recorded(2, &origin, point(5, 100, ahead), 0);
+        let origin = MemberState::restored_from(&abandoned, 200).origin;
+        archive.recorded(3, &origin, point(6, 200, 60), 0);
+        assert_eq!(archive.chosen(Target::Latest), None, "{ahead}");
+    }
+}
+
+#[test]
+fn backup_from_a_slow_clock_is_not_the_last_state_before_a_time() {
+    let (mut archive, origin) = (Archive::default(), Origin::default());
+    let good = archive.recorded(1, &origin, point(10, 10, 2 * HOUR), 0);
+    archive.recorded(1, &origin, point(20, 20, 60), 0);
+    let refusal = archive.catalog().plan(Target::Time(at(2 * HOUR + 30)), None);
+    assert!(
+        matches!(&refusal, Err(PlanError::NotCovered { earlier, .. }) if earlier[0].chain == good.chain),
+        "{refusal:?}"
+    );
+}
+
+#[test]
+fn idle_time_after_a_backup_from_a_slow_clock_proves_nothing() {
+    let (mut archive, origin) = (Archive::default(), Origin::default());
+    archive.recorded(1, &origin, point(10, 10, 600), 0);
+    archive.recorded(1, &origin, point(20, 20, 60), 0);
+    archive.recorded(1, &origin, point(21, 20, 700), 0);
+    assert_eq!(archive.chosen(Target::Time(at(650))), None);
+}
+
+#[test]
+fn abandoned_restore_with_a_later_date_does_not_replace_the_next_attempt() {
+    let mut archive = Archive::default();
+    let original = archive.recorded(1, &Origin::default(), point(10, 10, 10), 0);
+    for (cluster, revision, seconds) in [(2, 1_000_000_010, HOUR), (3, 2_000_000_010, 60)] {
+        let origin = MemberState::restored_from(&original, revision).origin;
+        archive.recorded(cluster, &origin, point(5, revision, seconds), 0);
+    }
+    assert_eq!(archive.chosen(Target::Latest), None);
+}
