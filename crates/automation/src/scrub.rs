@@ -228,7 +228,9 @@ impl Scrubber {
 
     fn judge(&mut self, round: &Round, verdict: &Verdict, own: Integrity) -> Vec<Action> {
         let mut actions = Vec::new();
-        self.is_suspect = round.has_rival(own.provenance);
+        // A rival that falls silent clears no suspicion.
+        let is_cleared = round.has_majority() || round.is_unanimous();
+        self.is_suspect = round.has_rival(own.provenance) || (self.is_suspect && !is_cleared);
         if let Verdict::Outvoted(witnesses) = verdict
             && !std::mem::replace(&mut self.is_quarantined, true)
         {

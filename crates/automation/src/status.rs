@@ -1,6 +1,6 @@
 //! The jobs and the health of a member, as its peers see them (`GET /retcd/status` on the peer port).
 
-use archive::{HistoryIds, Lineage};
+use archive::{HistoryIds, Lineage, StoreId};
 use backend::Provenance;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,8 @@ pub struct MemberStatus {
     pub token: String,
     /// Its applied index, and a revision that was read after that index.
     pub applied: Option<(u64, i64)>,
+    /// Size of its database, which a repair may copy.
+    pub db_bytes: u64,
     /// Its disk is stalled.
     pub is_stalled: bool,
     /// Its database does not match its digest.
@@ -42,6 +44,9 @@ pub struct MemberStatus {
     pub is_backing_up: bool,
     /// The member archives its applied entries.
     pub is_archiving: bool,
+    /// The marker of the store into which it archives. Earlier releases send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreId>,
     /// The ids that the member puts into its backups; none if it takes no backups.
     #[serde(skip_serializing_if = "HistoryIds::is_empty")]
     pub history_ids: HistoryIds,

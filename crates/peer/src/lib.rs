@@ -111,6 +111,10 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     fn unreachable(&self, to: NodeId);
     /// Reports whether a snapshot reached that member. Called exactly once for each snapshot.
     fn snapshot_sent(&self, to: NodeId, ok: bool);
+    /// Returns why this member's database must not be copied now, if that is so.
+    fn snapshot_obstacle(&self) -> Option<&'static str> {
+        None
+    }
     /// Returns true if that member was removed from the cluster.
     fn is_removed(&self, id: u64) -> bool;
     /// Called when a peer says that this member was removed from the cluster. This member must then stop.

@@ -93,7 +93,11 @@ impl Sending {
         let figures = &status.figures().snapshots_sent;
         let _under_way = figures.under_way.enter();
         let start = Instant::now();
-        let (db, digest) = match verify(db).await {
+        let verified = match self.shared.host.snapshot_obstacle() {
+            Some(obstacle) => Err(obstacle.to_owned()),
+            None => verify(db).await,
+        };
+        let (db, digest) = match verified {
             Ok(verified) => verified,
             Err(error) => {
                 figures.failed.count();

@@ -157,6 +157,8 @@ struct World {
     /// Until then, the members see an empty folder instead of the store.
     unmounted_until: Duration,
     is_store_read_only: bool,
+    /// A further member, which only reports this status.
+    other_peer: Option<Peer>,
     steps: u64,
     /// The steps that use a member's disk.
     disk_steps: Vec<u64>,
@@ -204,6 +206,7 @@ impl World {
             commit_time: Duration::ZERO,
             outage_until: Duration::ZERO,
             unmounted_until: Duration::ZERO,
+            other_peer: None,
             is_store_read_only: false,
             steps: 0,
             disk_steps: Vec::new(),
@@ -484,11 +487,12 @@ impl World {
                 id: member.settings.member_id,
                 is_backing_up,
                 is_archiving,
+                store: member.backups.marker(),
                 history_ids,
                 lineage: member.backups.state().origin.lineage.clone(),
             }
         };
-        reachable.map(peer).collect()
+        reachable.map(peer).chain(self.other_peer.clone()).collect()
     }
 
     fn commit(&mut self) -> backend::DigestCheck {

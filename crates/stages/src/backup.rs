@@ -12,7 +12,7 @@
 //!
 //! Members take turns through the store: each surveys it at its own time, and does nothing if it has a recent backup. With
 //! log archiving, the member that archives takes the full backups, because each starts its next chain. Its old chain continues until
-//! the new one is published. The other members take over when no peer reports archiving.
+//! the new one is published. The other members take over when no peer reports archiving into their store.
 //!
 //! No failure is fatal, and the apply stage never waits. A failed step is repeated after a growing delay. A chain that cannot
 //! continue ends, and a new full backup starts the next one.
@@ -38,7 +38,7 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Chain, ChainId, HistoryIds, Manifest, MemberState, Time};
+use archive::{Chain, ChainId, HistoryIds, Manifest, MemberState, StoreId, Time};
 
 use chains::Chains;
 pub use coverage::TIME_ERROR_MAX;
@@ -218,6 +218,12 @@ impl Backups {
         &self.identity.state
     }
 
+    /// Returns the marker of the member's store. The caller shows it to the peers.
+    #[must_use]
+    pub fn marker(&self) -> Option<StoreId> {
+        self.identity.marker
+    }
+
     /// Returns the current problems.
     #[must_use]
     pub fn problems(&self) -> &Problems {
@@ -304,13 +310,16 @@ impl Backups {
     pub fn handle(&mut self, event: Event, clock: &impl Clock) -> Option<Action> {
         let now = clock.now();
         match event {
-            Event::PeersAsked(peers) => {
+            Event::PeersAsked(mut peers) => {
                 let interval = self.settings.log_interval.unwrap_or(PEER_INTERVAL_MAX);
                 self.ask_peers_at = Some(now + interval.min(PEER_INTERVAL_MAX));
                 self.merge_identities(&peers);
+                if self.identity.ignore_other_stores(&mut peers) {
+                    self.survey_at = self.survey_at.min(now);
+                }
                 self.note_archiver(&peers, now);
             }
-            Event::Surveyed(Ok(survey)) => return self.surveyed(&survey, now),
+            Event::Surveyed(Ok(survey)) => return self.surveyed(survey, now),
             Event::Surveyed(Err(error)) => self.survey_failed(Problem::Backup, &error, now),
             Event::Captured(Ok(mut capture)) => {
                 capture.empty_at = self.empty_at;
@@ -391,7 +400,7 @@ impl Backups {
         self.vacant_since = is_vacant.then(|| self.vacant_since.unwrap_or(now));
     }
 
-    fn surveyed(&mut self, survey: &Survey, now: Duration) -> Option<Action> {
+    fn surveyed(&mut self, mut survey: Survey, now: Duration) -> Option<Action> {
         self.merge_identities(&survey.peers);
         let request = self.request.filter(|request| request.has_begun);
         let accepts_new_store = request.is_some_and(|request| request.accepts_new_store);
@@ -400,6 +409,9 @@ impl Backups {
             return None;
         }
         self.monitor.set(Problem::StoreMissing, None);
+        self.identity.find_markers(&survey);
+        self.identity.ignore_other_stores(&mut survey.peers);
+        let survey = &survey;
         if let Some(chain) = self.identity.branch_off_if_copied(survey) {
             tracing::warn!(%chain, "the store has a backup of a copy of this cluster, or of a state that it has lost; starting a new timeline");
             self.chains.interrupt("this member has started a new timeline");

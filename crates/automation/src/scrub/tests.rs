@@ -139,6 +139,25 @@ fn three_times(scrubber: &mut Scrubber, own: Integrity, round: &Round) -> Vec<Ac
 }
 
 #[test]
+fn suspect_is_cleared_by_agreement_and_not_by_silence() {
+    let mut scrubber = scrubber(false);
+    scrubber.resume_suspicion();
+    for (hashes, is_suspect) in [([7, 0], true), ([0, 0], true), ([1, 0], false)] {
+        three_times(&mut scrubber, INTACT, &round(&hashes));
+        assert_eq!(scrubber.is_suspect(), is_suspect, "{hashes:?}");
+    }
+}
+
+#[test]
+fn suspect_is_no_rival() {
+    let mut round = round(&[7, 0]);
+    assert!(round.has_rival(Unverified));
+    let suspect = MemberStatus { provenance: Log, is_suspect: true, ..MemberStatus::default() };
+    round.witnesses[0].status = PeerStatus::Known(suspect);
+    assert!(!round.has_rival(Unverified));
+}
+
+#[test]
 fn silent_member_prevents_a_confirmation() {
     let own = Integrity::default();
     for (hashes, expected) in [([1, 1], true), ([1, 0], false), ([1, 7], false)] {

@@ -148,7 +148,9 @@ impl Round {
     /// Returns whether the voters that differ are more likely to be right than this member. Between two verified members, even a
     /// higher revision proves nothing, so it takes a majority.
     pub(super) fn has_rival(&self, own: Provenance) -> bool {
-        let intact = self.voters().filter(|voter| !voter.has_wrong_data());
+        let is_suspect =
+            |voter: &Witness| voter.status.known().is_some_and(|status| status.is_suspect);
+        let intact = self.voters().filter(|voter| !voter.has_wrong_data() && !is_suspect(voter));
         let differing: Vec<_> = intact
             .filter_map(|voter| {
                 Some((self.testimony(voter)?, voter.provenance() >= Provenance::Confirmed))

@@ -64,7 +64,7 @@ pub(super) async fn run(
 
     let own_config = config.clone();
     run_blocking(move || {
-        repair::keep_damaged_file(&own_config)
+        repair::keep_damaged_file(&own_config, 0)
             .map_err(failed("auto-repair: keep the damaged database"))
     })
     .await?;

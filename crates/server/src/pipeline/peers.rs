@@ -2,6 +2,7 @@
 //!
 //! The stages send through [`Peers`]. Without a transport (in some tests) all messages are lost, as on a network that is down.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -26,6 +27,8 @@ pub(crate) struct Peers {
     client: Arc<PeerClient>,
     /// Set when this member no longer belongs to the cluster.
     removed: watch::Sender<bool>,
+    /// See [`Peers::set_suspect`]. Relaxed: it guards no other data.
+    is_suspect: Arc<AtomicBool>,
     pub(crate) address_wait: AddressWait,
 }
 
@@ -45,6 +48,7 @@ impl Peers {
             transport: OnceLock::new(),
             client,
             removed: watch::channel(false).0,
+            is_suspect: Arc::default(),
             address_wait: AddressWait::new(Instant::now()),
         }
     }
@@ -85,6 +89,11 @@ impl Peers {
         }
     }
 
+    /// Stops or resumes snapshots. The copy of a suspect's database would agree with it, and so clear the suspicion.
+    pub(crate) fn set_suspect(&self, is_suspect: bool) {
+        self.is_suspect.store(is_suspect, Ordering::Relaxed);
+    }
+
     /// Tells the transport about a membership change.
     pub(crate) fn change(&self, change: &PeerChange) {
         let Some(transport) = self.transport() else { return };
@@ -119,7 +128,12 @@ impl Peers {
     /// Returns the interface through which the transport calls this member. It has no reference to `self`, because `self`
     /// owns the transport.
     pub(crate) fn transport_host(&self, cluster: Arc<ClusterView>) -> Arc<dyn Host> {
-        Arc::new(TransportHost { node: self.node.clone(), cluster, removed: self.removed.clone() })
+        Arc::new(TransportHost {
+            node: self.node.clone(),
+            cluster,
+            removed: self.removed.clone(),
+            is_suspect: Arc::clone(&self.is_suspect),
+        })
     }
 
     /// Returns a receiver that is notified when this member is removed from the cluster.
@@ -134,6 +148,7 @@ struct TransportHost {
     node: Sender<Work>,
     cluster: Arc<ClusterView>,
     removed: watch::Sender<bool>,
+    is_suspect: Arc<AtomicBool>,
 }
 
 impl Host for TransportHost {
@@ -151,6 +166,13 @@ impl Host for TransportHost {
 
     fn snapshot_sent(&self, to: NodeId, ok: bool) {
         self.node.send_all([Input::SnapshotSent { to, is_taken: ok }.into()]);
+    }
+
+    fn snapshot_obstacle(&self) -> Option<&'static str> {
+        self.is_suspect.load(Ordering::Relaxed).then_some(
+            "this member's data differs from that of another member, which is more likely to be right. Start the members that are down. \
+             To copy this member's data anyway, restart it without --scrub-interval and --auto-repair",
+        )
     }
 
     fn is_removed(&self, id: u64) -> bool {

@@ -300,10 +300,12 @@ fn standing(server: &Server) -> Standing {
     }
 }
 
-/// Returns true if this member is quarantined, its digest has failed, or a corruption check has raised an alarm for it.
+/// Returns true if this member is quarantined or a suspect, its digest has failed, or a corruption check has raised an alarm for it.
 fn is_damaged(server: &Server) -> bool {
     let alarms = server.cluster.get().alarms.list(AlarmType::Corrupt.into());
-    server.status().has_wrong_data()
+    let status = server.status();
+    status.has_wrong_data()
+        || status.is_suspect
         || alarms.iter().any(|alarm| alarm.member_id == server.local.member_id)
 }
 
@@ -315,6 +317,7 @@ fn share(server: &Server, status: Status, backups: &Backups, clocks: &Clocks) {
         status.unarchived_since.map(|since| clocks.0 + since),
     );
     server.jobs.send_if_modified(|jobs| {
+        jobs.store = backups.marker();
         let before = (jobs.is_backing_up, jobs.is_archiving);
         (jobs.is_backing_up, jobs.is_archiving) = (status.is_backing_up, status.is_archiving);
         before != (status.is_backing_up, status.is_archiving)

@@ -29,6 +29,21 @@ impl World {
     }
 }
 
+#[test]
+fn member_that_archives_into_another_store_does_not_stop_the_log() {
+    let mut world = World::new(1, |settings| settings.interval = HOUR);
+    world.other_peer = Some(Peer {
+        id: 0,
+        is_backing_up: false,
+        is_archiving: true,
+        store: Some(ChainId::new(Time(1), 1).into()),
+        history_ids: Default::default(),
+        lineage: Default::default(),
+    });
+    world.run_for(seconds(10));
+    world.check_recovery();
+}
+
 fn fault_at_every_step(faults: &[Fault]) {
     // This covers the first chain, its replacement, and its deletion.
     let duration = seconds(8);

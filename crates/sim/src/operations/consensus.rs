@@ -148,7 +148,7 @@ impl World {
         if !self.hosts[at].is_go {
             self.parts(at).1.check_digest();
         }
-        if self.volume(at).integrity.is_damaged {
+        if self.volume(at).integrity.is_damaged || self.parts(at).0.scrubber.is_suspect() {
             return Input::SnapshotSent { to, is_taken: false };
         }
         let snapshot = self.snapshot_of(self.volume(at).store.clone());

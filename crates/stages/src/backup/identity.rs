@@ -1,10 +1,15 @@
 //! Tells the cluster's own backups from those of other clusters, and its store from other places.
 
+use std::collections::BTreeMap;
+
 use archive::{
     Catalog, Chain, ChainId, HistoryIds, KnownStore, Manifest, MemberState, Origin, StoreId, Time,
 };
 
 use super::{Peer, Settings, Survey};
+
+/// Surveys after which a marker counts as that of another store. The first may have listed the store just before the peer wrote it.
+const MISSES_MIN: u8 = 2;
 
 #[derive(Debug)]
 pub(super) struct Identity {
@@ -15,12 +20,25 @@ pub(super) struct Identity {
     pub(super) state: MemberState,
     /// The marker that the store had at the last survey or backup.
     pub(super) marker: Option<StoreId>,
+    /// All markers at the last survey.
+    listed_markers: Vec<StoreId>,
+    /// The markers of archiving peers, each with the number of surveys that have not found it.
+    missed_markers: BTreeMap<StoreId, u8>,
 }
 
 impl Identity {
     pub(super) fn new(settings: &Settings) -> Self {
         let Settings { cluster_id, member_id, location, history_ids, state, .. } = settings.clone();
-        Self { cluster_id, member_id, location, history_ids, state, marker: None }
+        Self {
+            cluster_id,
+            member_id,
+            location,
+            history_ids,
+            state,
+            marker: None,
+            listed_markers: Vec::new(),
+            missed_markers: BTreeMap::new(),
+        }
     }
 
     pub(super) fn merge(&mut self, peer: &Peer) {
@@ -63,6 +81,39 @@ impl Identity {
         self.marker = marker.or(catalog.markers.first().copied());
         self.remember_store(newest.max(remembered));
         Ok(())
+    }
+
+    /// Notes which of the peers' markers a survey has found.
+    pub(super) fn find_markers(&mut self, survey: &Survey) {
+        self.listed_markers = survey.catalog.markers.iter().copied().collect();
+        let missed = survey.peers.iter().filter_map(|peer| self.unlisted_marker(peer));
+        let count = |marker| {
+            (marker, self.missed_markers.get(&marker).map_or(1, |count| count.saturating_add(1)))
+        };
+        self.missed_markers = missed.map(count).collect();
+        if self.missed_markers.values().any(|count| *count == MISSES_MIN) {
+            tracing::warn!(
+                url = self.location,
+                "another member archives the log into a different store, so this store gets a log of its own. If they should share one, check \
+                 --backup-url and the mounts of all members"
+            );
+        }
+    }
+
+    /// Makes the peers that archive into another store count as not archiving. Returns true if a survey has to decide that for one of them.
+    pub(super) fn ignore_other_stores(&self, peers: &mut [Peer]) -> bool {
+        let mut is_undecided = false;
+        for peer in peers {
+            let Some(marker) = self.unlisted_marker(peer) else { continue };
+            peer.is_archiving =
+                self.missed_markers.get(&marker).is_none_or(|count| *count < MISSES_MIN);
+            is_undecided |= peer.is_archiving;
+        }
+        is_undecided
+    }
+
+    fn unlisted_marker(&self, peer: &Peer) -> Option<StoreId> {
+        peer.store.filter(|marker| peer.is_archiving && !self.listed_markers.contains(marker))
     }
 
     /// Starts a new timeline if a copy of this cluster has written to the current one. Returns the chain that shows it.

@@ -39,6 +39,8 @@ pub struct Peer {
     pub is_backing_up: bool,
     /// See [`Status::is_archiving`].
     pub is_archiving: bool,
+    /// See [`Backups::marker`].
+    pub store: Option<StoreId>,
     /// See [`Backups::history_ids`].
     pub history_ids: HistoryIds,
     /// The lineage in its [`Backups::state`].

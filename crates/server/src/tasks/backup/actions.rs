@@ -119,6 +119,7 @@ impl Actions {
                 id,
                 is_backing_up: jobs.is_backing_up,
                 is_archiving: jobs.is_archiving,
+                store: jobs.store,
                 history_ids: jobs.history_ids,
                 lineage: *jobs.lineage.unwrap_or_default(),
             }),

@@ -30,7 +30,9 @@ fn hash(revision: i64, view: &backend::View) -> Result<Fingerprint, backend::Err
         (user.password, user.options) = Default::default();
         rules.update(user.encode_length_delimited_to_vec());
     }
-    for role in auth::roles(view)? {
+    for mut role in auth::roles(view)? {
+        // etcd's sort is not stable, so permissions with the same key can be in any order.
+        role.key_permission.sort_by_cached_key(prost::Message::encode_to_vec);
         rules.update(role.encode_length_delimited_to_vec());
     }
     for lease in lease::all(view)? {
@@ -50,7 +52,12 @@ pub(crate) async fn check(server: &Server, damaged: u64) -> Result<(), String> {
     let others = join_all(witnesses.iter().map(|member| ask(server, member))).await;
     match may_be_copied(&[before, own(server).await?], &others) {
         true => Ok(()),
-        false => Err("the other voters do not respond, or their revision, users, roles or leases differ from this member's".to_owned()),
+        false if others.iter().any(|other| matches!(other, PeerFingerprint::Known(_))) => Err(
+            "the other voters' revision, users, roles or leases differ from this member's, or too few respond. Compare them, and move the \
+             leadership to a member that is right before you replace any"
+                .to_owned(),
+        ),
+        false => Err("the other voters do not respond".to_owned()),
     }
 }
 

@@ -33,6 +33,7 @@ pub(crate) fn resume(server: &Server, replica: &mut replica::Replica) -> io::Res
         && server.config.member_dir().join(SUSPECT_MARKER).try_exists()?
     {
         server.jobs.send_modify(|jobs| jobs.is_suspect = true);
+        server.pipeline.peers.set_suspect(true);
     }
     let path = marker_path(&server.config);
     if path.try_exists()? {
@@ -47,6 +48,7 @@ pub(crate) fn resume(server: &Server, replica: &mut replica::Replica) -> io::Res
 
 /// Publishes whether the member is a suspect, and keeps that for its next start.
 pub(super) async fn set_suspect(server: &Server, is_suspect: bool) {
+    server.pipeline.peers.set_suspect(is_suspect);
     if !server
         .jobs
         .send_if_modified(|jobs| std::mem::replace(&mut jobs.is_suspect, is_suspect) != is_suspect)
@@ -156,8 +158,8 @@ pub(crate) fn replacement_steps(config: &Config, member_id: u64) -> String {
         None => format!(
             "run `etcdctl member add {} --learner --peer-urls={}`, and start it with the settings that this prints. If it is to vote, \
              then run `etcdctl member promote` with its new ID",
-            config.name,
-            urls.join(","),
+            gotext::shell_quote(&config.name),
+            gotext::shell_quote(&urls.join(",")),
         ),
     };
     format!(

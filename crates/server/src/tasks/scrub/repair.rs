@@ -8,17 +8,20 @@ use std::sync::Arc;
 use std::time::Instant;
 use std::{fs, io};
 
+use automation::PeerStatus;
 use vfs::real::RealDir;
 
 use super::quarantine::replacement_advice;
 use crate::config::Config;
 use crate::state::Server;
+use crate::tasks::peer_status;
 
 /// Election timeouts between two log lines about a repair that has not happened.
 pub(crate) const REMINDER_ELECTIONS: u32 = 60;
 
 pub(crate) const NO_RESPONSE: &str = "no database has arrived yet. The leader must run a release of retcd that has --auto-repair, with \
-                           --scrub-interval, and needs a quorum without this member; see its log, or use `etcdctl move-leader`";
+                           --scrub-interval, and needs a quorum without this member; see its log, or use `etcdctl move-leader`. If it logs that \
+                           users, roles or leases differ, do not replace this member yet: a new one would copy the leader's";
 
 #[derive(Debug, Default)]
 pub(super) struct Request {
@@ -28,7 +31,7 @@ pub(super) struct Request {
 
 impl Request {
     /// Opens or withdraws the request.
-    pub(super) async fn update(&mut self, server: &Server, is_wanted: bool) {
+    pub(super) async fn update(&mut self, server: &Arc<Server>, is_wanted: bool) {
         if !is_wanted {
             *self = Self::default();
         } else if self.is_open {
@@ -59,7 +62,7 @@ fn damaged_path(config: &Config) -> PathBuf {
 }
 
 /// Checks that a repair is possible, and keeps the damaged file.
-async fn prepare(server: &Server) -> Result<(), String> {
+async fn prepare(server: &Arc<Server>) -> Result<(), String> {
     if super::hashes::is_only_voter(server) {
         return Err("there is no other voter to copy from".to_owned());
     }
@@ -67,13 +70,25 @@ async fn prepare(server: &Server) -> Result<(), String> {
         return Err("the WAL is damaged too, so this member needs a new ID".to_owned());
     }
     let config = Arc::clone(&server.config);
-    let preparing = tokio::task::spawn_blocking(move || keep_damaged_file(&config));
+    // Any of them may lead when the database is sent.
+    let peers = peer_status::fetch(server).await;
+    let leader = server.raft.status.leader();
+    if !peers.iter().any(|(id, status)| *id == leader.0 && *status != PeerStatus::Unreachable) {
+        return Err(
+            "the leader has not reported the size of its database, which must fit on this volume"
+                .to_owned(),
+        );
+    }
+    let copy_bytes =
+        peers.iter().filter_map(|(_, status)| Some(status.known()?.db_bytes)).max().unwrap_or(0);
+    let preparing = tokio::task::spawn_blocking(move || keep_damaged_file(&config, copy_bytes));
     let kept = preparing.await.unwrap_or_else(|error| Err(io::Error::other(error)));
     kept.map_err(|error| format!("keep the damaged database: {error}"))
 }
 
-/// Gives the database a second name, so that it outlives the installation. Fails if the volume has no room for two databases.
-pub(crate) fn keep_damaged_file(config: &Config) -> io::Result<()> {
+/// Gives the database a second name, so that it outlives the installation. Fails if the volume has no room for a second database of
+/// its size, or of `copy_bytes`.
+pub(crate) fn keep_damaged_file(config: &Config, copy_bytes: u64) -> io::Result<()> {
     let (db, kept) = (config.db_path(), damaged_path(config));
     if !db.try_exists()? {
         return Ok(());
@@ -82,7 +97,8 @@ pub(crate) fn keep_damaged_file(config: &Config) -> io::Result<()> {
         fs::remove_file(&kept)?;
     }
     let free_bytes = RealDir::open(config.member_dir())?.free_bytes()?.unwrap_or(u64::MAX);
-    let needed_bytes = stages::Space::needed_for_copy(db.metadata()?.len(), free_bytes);
+    let needed_bytes =
+        stages::Space::needed_for_copy(db.metadata()?.len().max(copy_bytes), free_bytes);
     if free_bytes < needed_bytes {
         let text = format!(
             "a second database needs {} of free disk space",
@@ -112,10 +128,12 @@ mod tests {
         let config = Config::new(dir.path().to_owned());
         let snap = RealDir::create(config.member_dir().join("snap")).unwrap();
         let db = fs::File::create(config.db_path()).unwrap();
-        keep_damaged_file(&config).unwrap();
+        keep_damaged_file(&config, 0).unwrap();
         assert!(damaged_path(&config).exists());
+        let larger_copy = keep_damaged_file(&config, 2 * snap.free_bytes().unwrap().unwrap());
+        assert_eq!(larger_copy.unwrap_err().kind(), io::ErrorKind::StorageFull);
         // The file is sparse.
         db.set_len(2 * snap.free_bytes().unwrap().unwrap()).unwrap();
-        assert_eq!(keep_damaged_file(&config).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(keep_damaged_file(&config, 0).unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
 }
