@@ -16,7 +16,7 @@ step_scripts() {
     conda_install ruff ruff
     local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml)
     "${ruff[@]}" tests/kubernetes/{run,*.py}
-    "${ruff[@]}" --ignore ANN tests/{chart,pki}/run
+    "${ruff[@]}" --ignore ANN tests/{chart,pki,doctor}/run tests/doctor/*.py
 }
 
 step_lint() {
@@ -219,6 +219,11 @@ step_clients() {
 step_certificates() {
     PATH="$PATH:/usr/local/go/bin" go vet -C tests/embed -modfile v3.7.mod ./chains
     tests/pki/run "$bin" "$CARGO_TARGET_DIR/embed-etcd/3.7"
+}
+
+# Each fault is doctor's first finding, and the printed commands heal the cluster.
+step_doctor() {
+    tests/doctor/run "$bin" "$CARGO_TARGET_DIR/embed-etcd/3.6"
 }
 
 # The linter and the type checker on the status page's script, and the page in Chromium.

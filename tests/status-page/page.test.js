@@ -119,8 +119,10 @@ test("opens without a quorum, and says when its own member is gone", async (t) =
   await page.locator("#findings article", { hasText: "no quorum" }).waitFor();
   await page.locator("#findings article", { hasText: "two is down" }).waitFor();
   assert.match(await page.locator("#findings article").first().innerText(), /^Critical/);
+  assert.match(await page.title(), /^\d problems found/);
   assert.deepEqual(problems, []);
   await screenshot(page, "outage");
   await cluster.kill(0);
   await page.getByRole("alert").getByText("out of date").waitFor();
+  assert.equal(await page.title(), "No response · one · retcd");
 });

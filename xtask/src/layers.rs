@@ -168,7 +168,7 @@ const LAYERS: &[Layer] = &[
         kind: Kind::Shell,
     },
     // Only turns arguments into values and error texts.
-    Layer { name: "pflag", uses: &[], kind: Kind::Pure },
+    Layer { name: "pflag", uses: &["gotext"], kind: Kind::Pure },
     // Runs in front of a cluster and uses it like any other client, so it does not use the server.
     Layer {
         name: "proxy",
@@ -212,6 +212,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcdctl",
         uses: &[
+            "dial",
             "automation",
             "diagnosis",
             "archive",

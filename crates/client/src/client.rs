@@ -261,11 +261,16 @@ impl Client {
 
     /// Like [`Client::metrics`], and also returns the validity of the member's certificate if the connection uses TLS.
     pub async fn metrics_and_certificate(&self) -> Result<(String, Option<tls::Validity>)> {
+        self.get_page("/metrics").await
+    }
+
+    /// Reads a page of the first endpoint over HTTP/1.1.
+    pub(crate) async fn get_page(&self, path: &str) -> Result<(String, Option<tls::Validity>)> {
         let endpoint = self.lock_endpoints().first().cloned().ok_or(Error::NoEndpoints)?;
         let options = &self.shared.options;
         let is_secure = endpoint.uses_tls(uses_tls_without_scheme(Some(&endpoint), options));
         let tls = is_secure.then(|| options.tls.clone().unwrap_or_default());
-        self.in_time(metrics::read(&endpoint, tls)).await
+        self.in_time(metrics::read(&endpoint, path, tls)).await
     }
 
     /// Returns the transport, for generated stubs whose methods this client does not wrap.

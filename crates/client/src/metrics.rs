@@ -14,17 +14,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the answer. That of a member has about 100 KB.
 const METRICS_BYTES_MAX: usize = 16 << 20;
 
-/// Reads `/metrics` over a connection of its own, with TLS if there are settings for it.
+/// Reads a page such as `/metrics` over a connection of its own, with TLS if there are settings for it.
 pub(crate) async fn read(
     endpoint: &Endpoint,
+    path: &str,
     tls: Option<tls::Settings>,
 ) -> Result<(String, Option<tls::Validity>)> {
     let connector = tls.map(|settings| Connector::new(&settings, &["http/1.1"])).transpose();
     let connector = connector.map_err(|error| Error::Tls(error.to_string()))?;
     let connection =
         HttpConnection { tls: connector.as_ref(), server_name: None, timeout: CONNECT_TIMEOUT };
-    let request =
-        HttpRequest { method: "GET", target: "/metrics".to_owned(), ..HttpRequest::default() };
+    let request = HttpRequest { method: "GET", target: path.to_owned(), ..HttpRequest::default() };
     let response = send_http1(endpoint, connection, request).await.map_err(failed)?;
     if response.status() != 200 {
         return Err(failed(format!("the server responded with status {}", response.status())));

@@ -2,7 +2,9 @@
 //! `Unimplemented`.
 
 use rpc::operations::operations_client::OperationsClient;
-use rpc::operations::{BackupRequest, FactsRequest, ReloadRequest, SettingsRequest, UsageRequest};
+use rpc::operations::{
+    BackupRequest, FactsRequest, PeerFactsRequest, ReloadRequest, SettingsRequest, UsageRequest,
+};
 
 use crate::client::Client;
 use crate::error::Result;
@@ -15,6 +17,19 @@ impl Client {
             OperationsClient::new(transport).facts(request).await
         };
         Ok(self.call(Policy::Repeatable, FactsRequest {}, invoke).await?.json)
+    }
+
+    /// Returns what this member finds out about the member with this ID.
+    pub async fn peer_facts(&self, member_id: u64) -> Result<String> {
+        let invoke = |transport, request| async move {
+            OperationsClient::new(transport).peer_facts(request).await
+        };
+        Ok(self.call(Policy::Repeatable, PeerFactsRequest { member_id }, invoke).await?.json)
+    }
+
+    /// Like [`Client::facts`], for a client whose endpoint is a member's peer URL.
+    pub async fn facts_from_peer_port(&self) -> Result<String> {
+        Ok(self.get_page("/retcd/facts").await?.0)
     }
 
     /// Returns space and traffic by prefix and by client.

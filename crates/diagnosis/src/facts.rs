@@ -12,6 +12,9 @@ pub const SLOW_COMMIT_SECONDS: f64 = 0.128;
 /// Name of the quota in [`Facts::settings`]. Its value is the limit in bytes, or 0 for none.
 pub const QUOTA_SETTING: &str = "quota-backend-bytes";
 
+/// The subject in [`Facts::restart_problems`] of a directory that is missing or not writable.
+pub const DATA_DIR: &str = "data directory";
+
 /// The facts about one member. They contain no key or user names, because peers read them without authentication. IDs are hexadecimal.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -52,6 +55,8 @@ pub struct Facts {
     pub alarms: Option<Vec<(String, String)>>,
     /// The checks of scrubbing that have found damage.
     pub damage: Vec<String>,
+    /// Whether its hash differs from that of members that are more likely to be right.
+    pub is_suspect: bool,
     /// Whether it has asked the leader for a new database.
     pub wants_repair: bool,
     /// The operation that waits for a stalled disk.
@@ -74,6 +79,52 @@ pub struct Facts {
     pub backups: Option<Backups>,
     /// The settings that should be equal on all members, by flag.
     pub settings: BTreeMap<String, String>,
+    /// Its data directory.
+    pub data_dir: Option<String>,
+    /// The volume of its database, and that of its WAL if it has a directory of its own. Empty if they were not measured.
+    pub volumes: Vec<Volume>,
+    /// Its use of file descriptors.
+    pub descriptors: Option<Descriptors>,
+    /// Why it would not start again, by [`DATA_DIR`] or another subject. `None` if that was not checked.
+    pub restart_problems: Option<BTreeMap<String, String>>,
+    /// Why its audit log loses records.
+    pub audit_problem: Option<String>,
+    /// Whether only its gRPC status is known, which has no links and no durations.
+    pub is_status_only: bool,
+}
+
+/// The free space of a volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Volume {
+    /// The member's directory on it.
+    pub path: String,
+    /// Its free space.
+    pub free_bytes: u64,
+    /// With less free space, the member stops writes, or does not accept them again.
+    pub needed_bytes: u64,
+}
+
+/// The file descriptors of a process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Descriptors {
+    /// Number of open ones.
+    pub open: u64,
+    /// The number at which it refuses clients.
+    pub limit: u64,
+}
+
+/// What a member finds out about another, for an operator who cannot reach that one.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerFacts {
+    /// The facts from the other member's peer port.
+    pub facts: Option<Facts>,
+    /// Why there are none.
+    pub error: Option<String>,
+    /// Why none of its client URLs accepts a connection, if that is so.
+    pub client_url_error: Option<String>,
 }
 
 impl Facts {
@@ -96,6 +147,8 @@ pub struct MemberInfo {
     pub is_learner: bool,
     /// Its advertised client URLs.
     pub client_urls: Vec<String>,
+    /// Its peer URLs.
+    pub peer_urls: Vec<String>,
 }
 
 /// A summary of a histogram of durations.
@@ -156,6 +209,10 @@ pub struct Link {
     pub is_up: bool,
     /// The round-trip time.
     pub rtt_seconds: Option<f64>,
+    /// Why it is not up. Only retcd reports this.
+    pub error: Option<String>,
+    /// How far the other member's clock is ahead; negative if it is behind.
+    pub clock_ahead_seconds: Option<f64>,
 }
 
 /// The validity of a certificate.

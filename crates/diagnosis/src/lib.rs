@@ -11,18 +11,23 @@
 //! that needs it says so in [`Diagnosis::unchecked`].
 
 mod checks;
+mod command;
 mod facts;
 mod prometheus;
 mod settings;
 mod usage;
 
-pub use checks::{Check, Cluster, Diagnosis, Finding, Member, Severity, Unchecked, diagnose};
+pub use checks::{
+    Check, Cluster, Diagnosis, Finding, Member, Severity, Status, Unchecked, diagnose,
+    diagnose_silence,
+};
+pub use command::Connection;
 pub use facts::{
-    Backups, Certificate, Elections, Facts, Latency, Link, MemberInfo, QUOTA_SETTING,
-    SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS, SavedBackup,
+    Backups, Certificate, DATA_DIR, Descriptors, Elections, Facts, Latency, Link, MemberInfo,
+    PeerFacts, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS, SavedBackup, Volume,
 };
 pub use settings::{Setting, Settings};
 pub use usage::{
-    Activity, ClientActivity, PrefixActivity, PrefixSpace, SlowRequest, Space, Traffic, Usage,
-    busiest, display_key, prefix_of,
+    Activity, ClientActivity, KeyActivity, KeySpace, PrefixActivity, PrefixSpace, SlowRequest,
+    Space, Traffic, Usage, busiest, display_key, most_written, prefix_of,
 };

@@ -1,7 +1,8 @@
 //! Reads the facts of an etcd member from its `/metrics`, which needs neither a quorum nor a user.
 
 use crate::facts::{
-    Elections, Facts, Latency, Link, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
+    Descriptors, Elections, Facts, Latency, Link, QUOTA_SETTING, SLOW_COMMIT_SECONDS,
+    SLOW_FSYNC_SECONDS,
 };
 
 /// A line of the text format.
@@ -60,7 +61,7 @@ impl<'a> Page<'a> {
         let sum = of_peer("etcd_network_peer_round_trip_time_seconds_sum");
         let rtt_seconds =
             sum.zip(probes.filter(|count| *count > 0.0)).map(|(sum, count)| sum / count);
-        Some(Link { to: to.to_owned(), is_up: active.value > 0.0, rtt_seconds })
+        Some(Link { to: to.to_owned(), is_up: active.value > 0.0, rtt_seconds, ..Link::default() })
     }
 }
 
@@ -117,6 +118,10 @@ impl Facts {
                 .map(|bytes| (QUOTA_SETTING.to_owned(), bytes.to_string()))
                 .into_iter()
                 .collect(),
+            descriptors: page
+                .count("process_open_fds")
+                .zip(page.count("process_max_fds"))
+                .map(|(open, limit)| Descriptors { open, limit }),
             ..Self::default()
         })
     }
@@ -148,7 +153,10 @@ etcd_network_peer_round_trip_time_seconds_count{To="b2"} 4
         assert_eq!((facts.commit_index, facts.quota_bytes()), (1_200_000, Some(2 << 30)));
         let fsync = Latency { window_seconds: 100.0, count: 100, slow: 10, p99_seconds: 0.128 };
         assert_eq!((facts.wal_fsync, facts.backend_commit), (Some(fsync), None));
-        assert_eq!(facts.links, [Link { to: "b2".into(), is_up: true, rtt_seconds: Some(0.25) }]);
+        assert_eq!(
+            facts.links,
+            [Link { to: "b2".into(), is_up: true, rtt_seconds: Some(0.25), ..Link::default() }]
+        );
         assert_eq!(Facts::of_metrics("<html> { } NaN", 0.0), None);
     }
 }

@@ -32,6 +32,18 @@ pub struct Space {
     pub prefixes: Vec<PrefixSpace>,
     /// All keys that are not below one of `prefixes`.
     pub other: PrefixSpace,
+    /// The largest live keys, largest first.
+    pub largest_keys: Vec<KeySpace>,
+}
+
+/// The space of one key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeySpace {
+    /// The key.
+    pub key: String,
+    /// Size of the key and its current value.
+    pub bytes: u64,
 }
 
 /// The space of the keys with one prefix. Bytes are those of keys and values.
@@ -72,6 +84,8 @@ pub struct Traffic {
     pub prefixes: Vec<PrefixActivity>,
     /// The busiest clients, busiest first.
     pub clients: Vec<ClientActivity>,
+    /// The most written keys, most written first.
+    pub written_keys: Vec<KeyActivity>,
     /// The slowest requests of the last minutes, slowest first.
     pub slowest: Vec<SlowRequest>,
 }
@@ -127,6 +141,24 @@ pub struct PrefixActivity {
     /// See [`prefix_of`]. `None` for the sum of all that did not fit into the table.
     pub prefix: Option<String>,
     /// The counts.
+    #[serde(flatten)]
+    pub activity: Activity,
+}
+
+/// Returns the `limit` keys with the most writes.
+#[must_use]
+pub fn most_written(mut rows: Vec<(String, Activity)>, limit: usize) -> Vec<KeyActivity> {
+    rows.sort_unstable_by(|a, b| b.1.writes.cmp(&a.1.writes).then_with(|| a.0.cmp(&b.0)));
+    rows.into_iter().take(limit).map(|(key, activity)| KeyActivity { key, activity }).collect()
+}
+
+/// The writes of one key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeyActivity {
+    /// The key. For the deletion of a range, its start.
+    pub key: String,
+    /// The counts, without reads and watchers.
     #[serde(flatten)]
     pub activity: Activity,
 }

@@ -13,6 +13,7 @@
 //! Upstream: pkg/flags/flag.go (3.5) and etcdctl/ctlv3/command/global.go (3.7).
 
 mod destination;
+mod printed;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -70,6 +71,8 @@ pub struct Globals {
     /// Maximum sizes of requests and responses; `None` for those of the client.
     request_bytes_max: Option<usize>,
     response_bytes_max: Option<usize>,
+    /// These settings, for printed commands.
+    pub(crate) connection: diagnosis::Connection,
     /// Whether to show connections.
     debug: bool,
 }
@@ -115,6 +118,7 @@ impl Globals {
             dial_timeout: values.duration("dial-timeout"),
             keepalive_time: values.duration("keepalive-time"),
             keepalive_timeout: values.duration("keepalive-timeout"),
+            connection: printed::connection(&values, user.as_ref().map(|(name, _)| name.as_str())),
             user,
             token,
             request_bytes_max,
@@ -320,6 +324,19 @@ impl Environment {
                     .text("environment-variable", name)
                     .print();
                 return Err(Failure::silent(Exit::Error));
+            }
+            if let Some(flag) = GLOBAL.iter().find(|flag| variable(flag.name) == *name) {
+                let suggestion = flag.suggestion(unquoted(value));
+                if !suggestion.is_empty() && strconv::parse_duration(unquoted(value)).is_err() {
+                    Line::new(
+                        "warn",
+                        None,
+                        "etcdctl/globals.rs",
+                        &format!("ignoring an invalid value{suggestion}"),
+                    )
+                    .text("environment-variable", &format!("{name}={value}"))
+                    .print();
+                }
             }
             if !known.contains(name) || value.is_empty() {
                 Line::new("warn", None, "etcdctl/globals.rs", "unrecognized environment variable")

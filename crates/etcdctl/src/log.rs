@@ -84,5 +84,5 @@ pub(crate) fn connection(address: &str, event: ConnectionEvent<'_>) {
 }
 
 fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    gotext::escape_controls(&serde_json::Value::from(text).to_string()).into_owned()
 }

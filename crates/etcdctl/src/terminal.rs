@@ -103,3 +103,61 @@ pub(crate) fn ask_hidden(prompt: &str) -> Result<String, String> {
         Err(error) => Err(error.to_string()),
     }
 }
+
+/// Reads keys as they are pressed, without echo. Dropping it restores the terminal.
+pub(crate) struct Keyboard {
+    saved: Option<rustix::termios::Termios>,
+    bytes: tokio::sync::mpsc::Receiver<u8>,
+}
+
+impl Keyboard {
+    /// Takes over standard input. If that is not a terminal, no key ever arrives.
+    pub(crate) fn open() -> Self {
+        use rustix::termios::{
+            LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcgetpgrp, tcsetattr,
+        };
+        let stdin = std::io::stdin();
+        // A background process, such as the child of `timeout`, would be stopped.
+        let is_foreground =
+            tcgetpgrp(&stdin).ok().is_none_or(|group| group == rustix::process::getpgrp());
+        let saved = tcgetattr(&stdin).ok().filter(|saved| {
+            let mut raw = saved.clone();
+            raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
+            raw.special_codes[SpecialCodeIndex::VMIN] = 1;
+            is_foreground && tcsetattr(&stdin, OptionalActions::Now, &raw).is_ok()
+        });
+        let (sender, bytes) = tokio::sync::mpsc::channel(1);
+        if saved.is_some() {
+            // A read cannot be cancelled, so the thread ends with the process.
+            std::thread::spawn(move || {
+                stdin
+                    .lock()
+                    .bytes()
+                    .map_while(Result::ok)
+                    .try_for_each(|byte| sender.blocking_send(byte))
+            });
+        }
+        Self { saved, bytes }
+    }
+
+    /// Waits for the next byte.
+    pub(crate) async fn next(&mut self) -> u8 {
+        match self.bytes.recv().await {
+            Some(byte) => byte,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Drop for Keyboard {
+    fn drop(&mut self) {
+        if let Some(saved) = &self.saved {
+            // This fails only if the terminal is gone.
+            let _ = rustix::termios::tcsetattr(
+                std::io::stdin(),
+                rustix::termios::OptionalActions::Now,
+                saved,
+            );
+        }
+    }
+}

@@ -40,7 +40,7 @@ impl Show {
 /// Text as it is, such as JSON, unless it has characters that a terminal might obey.
 pub(crate) fn plain(text: &[u8]) -> String {
     match std::str::from_utf8(text) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
+        Ok(text) if !text.contains(gotext::is_control) => text.to_owned(),
         Ok(_) | Err(_) => quote(text),
     }
 }

@@ -11,8 +11,12 @@
 //! | [`format_table`] | `| 44dfe7db |` | tablewriter |
 //! | [`strconv`] | `"a\n"`, `0x10` | Go's `strconv` package |
 //! | [`system_error()`] | `connection refused` | Go's `syscall` package |
+//!
+//! The other functions read sizes and durations as people write them, and make text safe for terminals and shells.
 
 mod duration;
+mod escape;
+mod lenient;
 mod shell;
 mod size;
 pub mod strconv;
@@ -21,6 +25,8 @@ mod table;
 mod time;
 
 pub use duration::{DurationError, format_ago, format_duration, parse_duration};
+pub use escape::{escape_controls, is_control};
+pub use lenient::{parse_lenient_duration, parse_size, suggest_duration};
 pub use shell::shell_quote;
 pub use size::format_bytes;
 pub use system_error::system_error;

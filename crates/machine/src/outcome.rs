@@ -44,7 +44,7 @@ pub struct Answer {
 /// The response to a request, by kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// A response with only a header: for compactions, lease revocations, checkpoints, and requests that members propose
+    /// A response with only a header: for compactions, checkpoints, and requests that members propose
     /// themselves.
     Done,
     /// To a put.
@@ -55,6 +55,8 @@ pub enum Response {
     Txn(TxnResponse),
     /// To a grant.
     LeaseGrant(LeaseGrantResponse),
+    /// To a revocation: the keys that were deleted with the lease.
+    LeaseRevoke(Vec<lease::Key>),
     /// To an alarm request: the alarms listed, raised or cleared.
     Alarms(Vec<AlarmMember>),
     /// To a membership change: the members after it.

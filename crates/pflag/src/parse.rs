@@ -179,7 +179,7 @@ impl<A: AsRef<[u8]>> Parser<'_, A> {
         let value = self.strconv.parse(flag.kind, text).map_err(|reason| Error::InvalidValue {
             value: (self.strconv.quote)(text),
             flag: flag.heading().trim_start().to_owned(),
-            reason,
+            reason: reason + &flag.suggestion(text),
         })?;
         self.flags.give(flag, value);
         Ok(())

@@ -31,6 +31,32 @@ impl Strconv {
     }
 }
 
+impl Flag {
+    /// Returns the end of the error about an invalid size or duration, such as `; write 24h`; empty if it is unclear what was meant.
+    #[must_use]
+    pub fn suggestion(&self, text: &str) -> String {
+        let meant = match self.kind {
+            Kind::Duration => gotext::suggest_duration(
+                text,
+                if self.default.ends_with("ms") { "ms" } else { "s" },
+            ),
+            Kind::Int | Kind::Uint | Kind::Uint32
+                if self.name.ends_with("-bytes") || self.name.ends_with("-size") =>
+            {
+                gotext::parse_size(text).map(|bytes| bytes.to_string())
+            }
+            Kind::Int | Kind::Uint | Kind::Uint32 if self.name.ends_with("ttl") => {
+                gotext::parse_lenient_duration(text)
+                    .filter(|ttl| ttl.subsec_nanos() == 0)
+                    .map(|ttl| ttl.as_secs().to_string())
+            }
+            Kind::Int | Kind::Uint | Kind::Uint32 | Kind::Bool => None,
+            Kind::Text | Kind::Choice(_) | Kind::List => None,
+        };
+        meant.map(|meant| format!("; write {meant}")).unwrap_or_default()
+    }
+}
+
 /// A parsed value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Value {

@@ -134,7 +134,7 @@ impl Web {
         let read = timeout(READ_LIMIT, self.shared.kv.read(&caller, request)).await;
         match read {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(status)) if needs_user(status.message()) => Ok(()),
+            Ok(Err(status)) if is_healthy_refusal(status.message()) => Ok(()),
             Ok(Err(status)) => Err(format!("GET ERROR:{}", client::Error::from(status))),
             Err(_) => Err("GET ERROR:context deadline exceeded".to_owned()),
         }
@@ -148,7 +148,7 @@ impl Web {
         let client = client.clone().with_timeout(Some(READ_LIMIT));
         match client.get(HEALTH_KEY).await {
             Ok(_) => {}
-            Err(error) if needs_user(&error.message()) => {}
+            Err(error) if is_healthy_refusal(&error.message()) => {}
             Err(error) => return Err(format!("GET ERROR:{error}")),
         }
         let request =
@@ -215,9 +215,10 @@ fn text(error: impl ToString) -> String {
     error.to_string()
 }
 
-/// Whether a read failed only because authentication is on and the proxy has no user. Such a member is healthy.
-fn needs_user(error: &str) -> bool {
-    [Error::PermissionDenied, Error::UserEmpty].iter().any(|known| known.message() == error)
+/// Whether a read failed only because authentication is on and the proxy has no user, or because of a rate limit. Such a member is healthy.
+fn is_healthy_refusal(error: &str) -> bool {
+    error.starts_with("etcdserver: rate limit exceeded")
+        || [Error::PermissionDenied, Error::UserEmpty].iter().any(|known| known.message() == error)
 }
 
 fn health(outcome: Result<(), String>) -> Response {

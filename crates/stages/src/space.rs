@@ -156,6 +156,12 @@ impl Space {
             || (!self.has_next_segment && self.wal_free_bytes < self.segment_bytes / 4)
     }
 
+    /// Returns the free space with which the database's volume and the WAL's accept writes, also after an alarm.
+    #[must_use]
+    pub fn needed_bytes(&self) -> (u64, u64) {
+        (self.reserve_bytes() / 4 * 5 + self.snapshot_file_bytes, self.segment_bytes / 4)
+    }
+
     /// Returns whether there is so much room that an alarm would not come back at once.
     #[must_use]
     pub fn has_room_again(&self) -> bool {

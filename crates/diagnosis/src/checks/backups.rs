@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use gotext::shell_quote;
-
 use super::Severity::Warning;
 use super::{Check, Cluster, Diagnosis, labels, span};
+use crate::command::command;
 
 /// Added to two intervals for the age of a backup. Also the limit on the lag of the archived log.
 const BACKUP_MARGIN_SECONDS: f64 = 600.0;
@@ -30,10 +29,10 @@ fn problems(cluster: &Cluster, out: &mut Diagnosis) {
         }
     }
     for (kind, (member, backups, evidence, members)) in kinds {
-        let store: Vec<_> =
-            backups.store_arguments.iter().map(|argument| shell_quote(argument)).collect();
-        let list = format!("etcdutl snapshot list {}", store.join(" "));
-        let create = format!("{} snapshot create", member.etcdctl());
+        let store = backups.store_arguments.iter().map(String::as_str);
+        let list =
+            command(&Vec::from_iter(["etcdutl", "snapshot", "list"].into_iter().chain(store)));
+        let create = cluster.etcdctl_at(member, &["snapshot", "create"]);
         let (summary, fix) = match kind {
             "store_missing" => {
                 ("the backup store is missing", ("Bring the store back, and take a backup", create))
@@ -80,8 +79,11 @@ fn problems(cluster: &Cluster, out: &mut Diagnosis) {
 fn age(cluster: &Cluster, out: &mut Diagnosis) {
     let all = || cluster.known().filter_map(|(_, facts)| facts.backups.as_ref());
     let Some(interval) = all().map(|backups| backups.interval_seconds).reduce(f64::min) else {
-        return out.skipped(None, "backups: no member reports any (--backup-url)");
+        return out.not_applicable(None, "backups: no member reports any (--backup-url)");
     };
+    let taker =
+        cluster.known().filter(|(_, facts)| facts.backups.is_some()).map(|(member, _)| member);
+    let Some(taker) = taker.min_by_key(|member| member.endpoint.is_none()) else { return };
     let failures = all().map(|backups| backups.failures).fold(0, u64::saturating_add);
     let lag = all().filter_map(|backups| backups.log_lag_seconds).reduce(f64::min);
     let evidence = match all().filter_map(|backups| backups.age_seconds).reduce(f64::min) {
@@ -103,8 +105,8 @@ fn age(cluster: &Cluster, out: &mut Diagnosis) {
         "the backups are out of date".to_owned(),
         format!("{evidence}; {failures} attempts have failed"),
         (
-            "Fix the backup error in the members' logs. To take a backup now",
-            format!("{} snapshot save backup.db", cluster.etcdctl(None)),
+            "Fix the backup error in the members' logs; until then, etcdctl snapshot save writes a backup to a file. Then take a backup",
+            cluster.etcdctl_at(taker, &["snapshot", "create"]),
         ),
     );
 }

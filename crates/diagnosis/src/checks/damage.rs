@@ -29,20 +29,24 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     let reporters: Vec<&Member> =
         cluster.known().filter(|(_, facts)| has(facts, HASH)).map(|(member, _)| member).collect();
     if !reporters.is_empty() && !is_explained {
+        let suspects = cluster.known().filter(|(_, facts)| facts.is_suspect);
+        let suspects: String = suspects
+            .map(|(member, _)| format!("; {} is the most likely to be wrong", member.label()))
+            .collect();
         out.found(
             (Check::Damage, Critical),
             None,
             "the members had different data at the last comparison".to_owned(),
-            format!("reported by {}, whose own data may be right", labels(reporters)),
+            format!("reported by {}, whose own data may be right{suspects}", labels(reporters)),
             (
                 "Find out which data is right before you replace a member: a majority can be copies of one damaged member. To compare them",
-                format!("{} endpoint hashkv --cluster", cluster.etcdctl(None)),
+                cluster.etcdctl(None, &["endpoint", "hashkv", "--cluster"]),
             ),
         );
     }
 }
 
-fn is_damaged(facts: &Facts) -> bool {
+pub(super) fn is_damaged(facts: &Facts) -> bool {
     facts.damage.iter().any(|check| check != HASH)
 }
 
@@ -52,7 +56,8 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
     if !cluster.members.iter().any(is_source) {
         return (
             "No voter has intact files. Check the disks, and restore a backup with etcdutl snapshot restore. To save the current keys first",
-            format!("{} get '' --prefix --write-out json >keys.json", member.etcdctl()),
+            cluster.etcdctl_at(member, &["get", "", "--prefix", "--write-out=json"])
+                + " >keys.json",
         );
     }
     // A damaged leader hands over as soon as a healthy voter has caught up.
@@ -62,14 +67,15 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
             "Do not replace it yet: it may have the only current data. It sends no snapshot, so writes stop if the quorum needs a member \
              that is far behind. Start the members that are down. If they are lost, restore a backup, or accept its data: delete \
              member/digest and restart it. To see which members have caught up",
-            format!("{} endpoint status --cluster", member.etcdctl()),
+            cluster.etcdctl_at(member, &["endpoint", "status", "--cluster"]),
         );
     }
     let advice = match facts.wants_repair {
         true => {
-            "It has asked the leader for a new database (--auto-repair). Check its disk. If its log says that none arrives, replace it"
+            "It has asked the leader for a new database (--auto-repair). Check its disk. If none arrives, read the leader's log first: \
+             if users, roles or leases differ, move the leadership to a member that is right. Only then replace this one, and start it with the settings that this prints"
         }
-        false => "Check its disk, and replace it",
+        false => "Check its disk. Replace it, and start it with the settings that this prints",
     };
     (advice, cluster.replace_command(member))
 }

@@ -3,13 +3,17 @@
 mod backups;
 mod consensus;
 mod damage;
+mod network;
+mod process;
 mod setup;
 mod storage;
 
 use std::time::Duration;
 
+use gotext::escape_controls;
 use serde::Serialize;
 
+use crate::command::Connection;
 use crate::facts::{Facts, MemberInfo};
 
 /// All that is known about a cluster.
@@ -21,6 +25,13 @@ pub struct Cluster {
     pub committed_before: u64,
     /// Whether the members come from the metrics, which keep removed members and do not mark learners.
     pub is_list_guessed: bool,
+    /// The caller's settings, for the printed commands.
+    #[serde(skip)]
+    pub connection: Connection,
+    /// The endpoints that the caller gave.
+    pub endpoints: Vec<String>,
+    /// An endpoint at which the caller reaches any member, such as a load balancer.
+    pub shared_endpoint: Option<String>,
 }
 
 /// A member of a [`Cluster`].
@@ -33,6 +44,13 @@ pub struct Member {
     pub facts: Option<Facts>,
     /// Why not.
     pub error: Option<String>,
+    /// An endpoint at which the caller reaches only this member.
+    pub endpoint: Option<String>,
+    /// The evidence that clients cannot use its advertised URLs.
+    pub client_url_error: Option<String>,
+    /// Whether the caller reaches another member or cluster at its advertised URLs.
+    #[serde(skip)]
+    pub has_foreign_url: bool,
 }
 
 impl Member {
@@ -40,14 +58,6 @@ impl Member {
     #[must_use]
     pub fn label(&self) -> &str {
         if self.info.name.is_empty() { &self.info.id } else { &self.info.name }
-    }
-
-    /// Returns the start of an etcdctl command for this member.
-    fn etcdctl(&self) -> String {
-        match self.info.client_urls.first() {
-            Some(url) => format!("etcdctl --endpoints {url}"),
-            None => "etcdctl".to_owned(),
-        }
     }
 }
 
@@ -57,27 +67,65 @@ impl Cluster {
         self.members.iter().filter_map(|member| Some((member, member.facts.as_ref()?)))
     }
 
-    /// Returns the start of an etcdctl command for the cluster. Without an endpoint, it could reach another cluster.
-    fn etcdctl(&self, avoided: Option<&Member>) -> String {
-        let rank = |member: &&Member| {
-            (
-                member.info.client_urls.is_empty(),
-                avoided.is_some_and(|avoided| avoided.info.id == member.info.id),
-                member.info.is_learner,
-            )
-        };
-        self.known()
-            .map(|(member, _)| member)
-            .min_by_key(rank)
-            .map_or("etcdctl".to_owned(), Member::etcdctl)
+    fn has_leader(&self) -> bool {
+        self.known().any(|(_, facts)| facts.has_leader)
     }
 
+    /// Returns the endpoint for commands that concern only this member.
+    fn own_endpoint<'a>(&self, member: &'a Member) -> Option<&'a String> {
+        let is_shared = |url| {
+            self.members.iter().filter(|other| other.info.client_urls.contains(url)).count() > 1
+        };
+        let mut urls = member.info.client_urls.iter();
+        member.endpoint.as_ref().or(urls.find(|url| !member.has_foreign_url && !is_shared(url)))
+    }
+
+    /// Returns an etcdctl command that must go to this member.
+    fn etcdctl_at(&self, member: &Member, arguments: &[&str]) -> String {
+        match self.own_endpoint(member) {
+            Some(endpoint) => self.connection.etcdctl(std::slice::from_ref(endpoint), arguments),
+            None => self.connection.etcdctl_at_unknown(arguments),
+        }
+    }
+
+    /// Returns an etcdctl command that any voter can serve, through the most usable one. Without an endpoint, it could reach another cluster.
+    fn etcdctl(&self, avoided: Option<&Member>, arguments: &[&str]) -> String {
+        let rank = |(member, facts): &(&Member, &Facts)| {
+            (
+                self.own_endpoint(member).is_none(),
+                member.info.is_learner,
+                avoided.is_some_and(|avoided| avoided.info.id == member.info.id),
+                member.endpoint.is_none(),
+                !facts.has_leader || facts.stalled.is_some() || damage::is_damaged(facts),
+                facts.applied_index < self.committed_before,
+            )
+        };
+        let best = self.known().min_by_key(rank).map(|(member, _)| member);
+        let reached =
+            best.and_then(|member| member.endpoint.as_ref()).or(self.shared_endpoint.as_ref());
+        match reached.or(best.and_then(|member| self.own_endpoint(member))) {
+            Some(endpoint) => self.connection.etcdctl(std::slice::from_ref(endpoint), arguments),
+            None => self.connection.etcdctl_at_unknown(arguments),
+        }
+    }
+
+    /// Returns the command that repeats this diagnosis, for a fix that etcdctl cannot make.
+    fn recheck(&self) -> String {
+        match self.endpoints.as_slice() {
+            [] => self.etcdctl(None, &["doctor"]),
+            given => self.connection.etcdctl(given, &["doctor"]),
+        }
+    }
+
+    /// Returns the command that replaces a member by a new one with the same name and URLs.
     fn replace_command(&self, member: &Member) -> String {
-        format!(
-            "{} member replace {} NAME --peer-urls URL",
-            self.etcdctl(Some(member)),
-            member.info.id
-        )
+        let (id, name) = (member.info.id.as_str(), member.label());
+        let urls = format!("--peer-urls={}", member.info.peer_urls.join(","));
+        let arguments: &[&str] = match name.starts_with('-') {
+            true => &["member", "replace", &urls, "--", id, name],
+            false => &["member", "replace", id, name, &urls],
+        };
+        self.etcdctl(Some(member), arguments)
     }
 
     fn member(&self, id: &str) -> Option<&Member> {
@@ -85,26 +133,32 @@ impl Cluster {
     }
 }
 
-/// A kind of problem. Its name in JSON is stable.
+/// A kind of problem. Its name in JSON is stable. Causes come before their effects, because findings of equal severity have this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "docs/doctor.md describes each check under its name")]
 pub enum Check {
     NoQuorum,
     MemberDown,
     NoSpareMember,
-    Alarm,
+    DiskSpace,
+    Quota,
     Damage,
+    Alarm,
+    Certificate,
+    TlsFile,
+    Restart,
+    FileDescriptors,
     SlowDisk,
     BrokenLink,
     SlowLink,
+    ClientPort,
+    ClockDrift,
     LaggingMember,
     FrequentElections,
-    Quota,
     NoCompaction,
     Fragmentation,
-    Certificate,
-    TlsFile,
     SharedCa,
+    AuditLog,
     BackupProblem,
     StaleBackup,
     VersionMix,
@@ -119,6 +173,12 @@ impl Check {
             Self::NoQuorum => "no-quorum",
             Self::MemberDown => "member-down",
             Self::NoSpareMember => "no-spare-member",
+            Self::DiskSpace => "disk-space",
+            Self::Restart => "restart",
+            Self::FileDescriptors => "file-descriptors",
+            Self::ClientPort => "client-port",
+            Self::ClockDrift => "clock-drift",
+            Self::AuditLog => "audit-log",
             Self::Alarm => "alarm",
             Self::Damage => "damage",
             Self::SlowDisk => "slow-disk",
@@ -182,6 +242,24 @@ pub struct Unchecked {
     pub members: Vec<String>,
     /// The skipped check, and the reason.
     pub reason: String,
+    /// Whether a problem may be hidden by it. False if there is nothing to check, as for backups that are off.
+    pub is_gap: bool,
+}
+
+/// The verdict on a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Status {
+    /// All checks ran, and found nothing.
+    Ok,
+    /// The worst finding is a warning.
+    Warning,
+    /// A finding is critical.
+    Critical,
+    /// No member could be checked, or the member list is unknown.
+    Unknown,
+    /// The checks that ran found nothing, but others could not run.
+    Incomplete,
 }
 
 /// The result of all checks.
@@ -204,21 +282,54 @@ impl Diagnosis {
         fix: (&str, String),
     ) {
         let member = member.map(|member| member.label().to_owned());
-        let (advice, command) = (fix.0.to_owned(), fix.1);
+        // Names, URLs and errors come from other people. The command is quoted already.
+        let [summary, evidence, advice] =
+            [&summary, &evidence, fix.0].map(|text| escape_controls(text).into_owned());
+        let command = fix.1;
         self.findings.push(Finding { check, severity, member, summary, evidence, advice, command });
     }
 
-    /// Records what was not checked. Members with the same reason share an entry.
+    /// Records what could not be checked. Members with the same reason share an entry.
     pub fn skipped(&mut self, member: Option<&Member>, reason: &str) {
+        self.add_unchecked(member, reason, true);
+    }
+
+    /// Like [`Diagnosis::skipped`], for a check that does not apply. It leaves the status `ok`.
+    pub fn not_applicable(&mut self, member: Option<&Member>, reason: &str) {
+        self.add_unchecked(member, reason, false);
+    }
+
+    fn add_unchecked(&mut self, member: Option<&Member>, reason: &str, is_gap: bool) {
         let label = member.map(|member| member.label().to_owned());
+        let reason = escape_controls(reason).into_owned();
         match self.unchecked.iter_mut().find(|known| known.reason == reason) {
             Some(known) => known.members.extend(label),
-            None => self.unchecked.push(Unchecked {
-                members: label.into_iter().collect(),
-                reason: reason.to_owned(),
-            }),
+            None => {
+                self.unchecked.push(Unchecked { members: Vec::from_iter(label), reason, is_gap })
+            }
         }
     }
+
+    /// Returns the verdict on the cluster of this diagnosis.
+    #[must_use]
+    pub fn status(&self, cluster: &Cluster) -> Status {
+        match self.findings.iter().map(|finding| finding.severity).max() {
+            Some(Severity::Critical) => Status::Critical,
+            Some(Severity::Warning) => Status::Warning,
+            None if cluster.members.is_empty() || cluster.is_list_guessed => Status::Unknown,
+            None if self.unchecked.iter().any(|entry| entry.is_gap) => Status::Incomplete,
+            None => Status::Ok,
+        }
+    }
+}
+
+/// Diagnoses a cluster of which no member has responded. The `silent` endpoints have accepted a connection, and the others have `errors`.
+#[must_use]
+pub fn diagnose_silence(cluster: &Cluster, silent: &[String], errors: &[String]) -> Diagnosis {
+    let mut diagnosis = Diagnosis::default();
+    consensus::silence(cluster, silent, &mut diagnosis);
+    errors.iter().for_each(|error| diagnosis.skipped(None, error));
+    diagnosis
 }
 
 /// Runs all checks.
@@ -226,6 +337,8 @@ impl Diagnosis {
 pub fn diagnose(cluster: &Cluster) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
     consensus::check(cluster, &mut diagnosis);
+    network::check(cluster, &mut diagnosis);
+    process::check(cluster, &mut diagnosis);
     damage::check(cluster, &mut diagnosis);
     storage::check(cluster, &mut diagnosis);
     backups::check(cluster, &mut diagnosis);

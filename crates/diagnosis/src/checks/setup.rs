@@ -14,13 +14,11 @@ const CERTIFICATE_WARNING_SECONDS: i64 = 30 * 86_400;
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     for (member, facts) in cluster.known() {
         for found in &facts.certificates {
-            certificate(member, found, out);
+            certificate(cluster, member, found, out);
         }
         for (flag, error) in &facts.unusable_tls_files {
-            let fix = (
-                "Correct it before the member restarts. To see its path",
-                format!("{} config show {flag}", member.etcdctl()),
-            );
+            let fix =
+                ("Correct it before the member restarts. Then check again", cluster.recheck());
             out.found(
                 (Check::TlsFile, Warning),
                 Some(member),
@@ -31,7 +29,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
         }
         if !facts.is_retcd {
             for reason in [
-                "peer and CA certificates, stalled disks, and settings other than the quota: etcd does not expose them",
+                "free disk space, stalled disks, configuration files, peer and CA certificates, and settings other than the quota: etcd does not expose them",
                 "recent changes of disks, links and elections: etcd's figures cover its whole uptime",
             ] {
                 out.skipped(Some(member), reason);
@@ -48,7 +46,7 @@ fn shared_ca(cluster: &Cluster, out: &mut Diagnosis) {
         .known()
         .filter_map(|(member, facts)| Some((member, facts.shared_ca.as_ref()?)))
         .unzip();
-    let Some(ca) = cas.first() else { return };
+    let Some((ca, first)) = cas.first().zip(members.first().copied()) else { return };
     out.found(
         (Check::SharedCa, Warning),
         None,
@@ -56,12 +54,12 @@ fn shared_ca(cluster: &Cluster, out: &mut Diagnosis) {
         format!("both ports of {} trust {ca:?}, with any name", labels(members)),
         (
             "Use a separate CA for peers, or list the common names of all peer certificates in --peer-cert-allowed-cn. To see the files",
-            format!("{} config show --cluster peer-cert-file peer-trusted-ca-file", cluster.etcdctl(None)),
+            cluster.etcdctl_at(first, &["config", "show", "peer-cert-file", "peer-trusted-ca-file"]),
         ),
     );
 }
 
-fn certificate(member: &Member, certificate: &Certificate, out: &mut Diagnosis) {
+fn certificate(cluster: &Cluster, member: &Member, certificate: &Certificate, out: &mut Diagnosis) {
     let Certificate { flag, lifetime_seconds, remaining_seconds } = certificate;
     let warning = CERTIFICATE_WARNING_SECONDS.min(lifetime_seconds / 4);
     if *remaining_seconds >= warning {
@@ -79,8 +77,8 @@ fn certificate(member: &Member, certificate: &Certificate, out: &mut Diagnosis) 
         format!("a certificate of {} {when}", member.label()),
         format!("it is the one in --{flag}, with a lifetime of {}", span(*lifetime_seconds as f64)),
         (
-            "Renew it in place; new connections use it at once. To check a file",
-            "openssl x509 -noout -enddate -in FILE".to_owned(),
+            "Renew it in place, for example with etcdutl pki renew; new connections use it at once. Then check again",
+            cluster.recheck(),
         ),
     );
 }
@@ -92,7 +90,7 @@ fn versions(cluster: &Cluster, out: &mut Diagnosis) {
         .collect();
     let evidence = all.iter().map(|(member, version)| format!("{} runs {version}", member.label()));
     let evidence = evidence.collect::<Vec<_>>().join(", ");
-    let status = || format!("{} endpoint status --cluster", cluster.etcdctl(None));
+    let status = || cluster.etcdctl(None, &["endpoint", "status", "--cluster"]);
     let minors: BTreeSet<Version> = all.iter().map(|(_, version)| version.of_cluster()).collect();
     if minors.len() > 1 {
         let summary = "members run different minor versions".to_owned();
@@ -110,7 +108,7 @@ fn versions(cluster: &Cluster, out: &mut Diagnosis) {
                 Some(member),
                 format!("{} applies some requests differently from newer members, so its data can diverge", member.label()),
                 format!("{evidence}; the lowest safe release is {safe}"),
-                ("Upgrade it, and then compare the members", format!("{} endpoint hashkv --cluster", cluster.etcdctl(None))),
+                ("Upgrade it, and then compare the members", cluster.etcdctl(None, &["endpoint", "hashkv", "--cluster"])),
             );
         }
     }
@@ -124,6 +122,20 @@ fn settings(cluster: &Cluster, out: &mut Diagnosis) {
         }
     }
     for (flag, values) in all.into_iter().filter(|(_, values)| values.len() > 1) {
+        // etcd has no `config show`.
+        let showing = values
+            .values()
+            .flatten()
+            .filter(|member| member.facts.as_ref().is_some_and(|facts| facts.is_retcd));
+        let endpoints: Vec<String> =
+            showing.filter_map(|member| cluster.own_endpoint(member).cloned()).collect();
+        let fix = match endpoints.as_slice() {
+            [] => ("Give all members the same value. Then check again", cluster.recheck()),
+            endpoints => (
+                "Give all members the same value. To see where it comes from",
+                cluster.connection.etcdctl(endpoints, &["config", "show", flag]),
+            ),
+        };
         let evidence =
             values.into_iter().map(|(value, members)| format!("{value} on {}", labels(members)));
         out.found(
@@ -131,10 +143,7 @@ fn settings(cluster: &Cluster, out: &mut Diagnosis) {
             None,
             format!("--{flag} differs between members"),
             evidence.collect::<Vec<_>>().join("; "),
-            (
-                "Give all members the same value. To see where it comes from",
-                format!("{} config show --cluster {flag}", cluster.etcdctl(None)),
-            ),
+            fix,
         );
     }
 }

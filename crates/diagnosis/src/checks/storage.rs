@@ -6,12 +6,15 @@ use gotext::format_bytes;
 
 use super::Severity::{Critical, Warning};
 use super::{Check, Cluster, Diagnosis, Member, span};
+use crate::command::command;
 use crate::facts::{Facts, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS};
 
 const QUOTA_WARNING_PERCENT: u64 = 80;
 const QUOTA_CRITICAL_PERCENT: u64 = 95;
 /// Less free space than this, or than a tenth of the quota, is not worth a defragmentation.
 const FREE_BYTES_MIN: u64 = 100 << 20;
+/// A database up to this size is compacted or defragmented within five seconds, also on a slow disk.
+const QUICK_DATABASE_BYTES: u64 = 20_000_000;
 /// Fewer old revisions than this are not worth a compaction.
 const OLD_REVISIONS_MIN: i64 = 10_000;
 const COMPACTION_AGE_MAX_SECONDS: f64 = 86_400.0;
@@ -19,10 +22,16 @@ const COMPACTION_AGE_MAX_SECONDS: f64 = 86_400.0;
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     for (member, facts) in cluster.known() {
         disk(cluster, member, facts, out);
-        size(member, facts, out);
+    }
+    // A compaction is for the whole cluster, and fails when it is repeated. Only the first finding, that of the fullest member, has it.
+    let mut compact = compaction_command(cluster);
+    let mut fullest_first: Vec<_> = cluster.known().collect();
+    fullest_first.sort_by_key(|(_, facts)| std::cmp::Reverse(quota_percent(facts)));
+    for (member, facts) in fullest_first {
+        size(cluster, member, facts, &mut compact, out);
     }
     alarms(cluster, out);
-    compaction(cluster, out);
+    compaction(cluster, compact, out);
 }
 
 fn disk(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosis) {
@@ -42,6 +51,7 @@ fn disk(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosis) 
                 span(limit)
             )),
             Some(_) => {}
+            None if facts.is_status_only => {}
             None => out
                 .skipped(Some(member), &format!("{what}: their durations are not in the metrics")),
         }
@@ -54,30 +64,75 @@ fn disk(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosis) 
     let is_successor = |(other, facts): &(&Member, &Facts)| {
         let is_slow =
             [facts.wal_fsync, facts.backend_commit].iter().flatten().any(crate::Latency::is_slow);
-        !other.info.is_learner && !is_slow && facts.stalled.is_none()
+        other.info.id != member.info.id
+            && !other.info.is_learner
+            && !is_slow
+            && facts.stalled.is_none()
     };
     let fix = match cluster.known().find(is_successor).filter(|_| facts.is_leader) {
         Some((other, _)) => (
             "Give it a faster disk that nothing else uses. Until then, move the leadership",
-            format!("{} move-leader {}", member.etcdctl(), other.info.id),
+            cluster.etcdctl_at(member, &["move-leader", &other.info.id]),
         ),
         None => (
-            "Give it a faster disk that nothing else uses. To see the disk's load",
-            "iostat -x 1".to_owned(),
+            "Give it a faster disk that nothing else uses; iostat -x 1 on its machine shows the load. Then check again",
+            cluster.recheck(),
         ),
     };
     let summary = format!("the disk of {} is {state}", member.label());
     out.found((Check::SlowDisk, severity), Some(member), summary, evidence.join("; "), fix);
 }
 
-fn size(member: &Member, facts: &Facts, out: &mut Diagnosis) {
+fn quota_percent(facts: &Facts) -> Option<u64> {
+    Some(facts.db_bytes?.saturating_mul(100) / facts.quota_bytes()?)
+}
+
+/// Returns a command that drops all history, unless there is none.
+fn compaction_command(cluster: &Cluster) -> Option<String> {
+    let revision = cluster.known().filter_map(|(_, facts)| facts.revision).max()?;
+    let compacted = cluster.known().filter_map(|(_, facts)| facts.compact_revision).max();
+    let arguments = ["compaction", "--physical", &revision.to_string()];
+    (Some(revision) > compacted).then(|| with_long_timeout(cluster).etcdctl(None, &arguments))
+}
+
+/// Compacting or defragmenting a large database takes longer than etcdctl's default timeout.
+fn with_long_timeout(cluster: &Cluster) -> Cluster {
+    let mut cluster = cluster.clone();
+    if cluster.known().any(|(_, facts)| facts.db_bytes > Some(QUICK_DATABASE_BYTES)) {
+        cluster.connection.set("command-timeout", "1h");
+    }
+    cluster
+}
+
+/// Returns the end of the advice to defragment a member, and the command.
+fn defrag(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, String) {
+    match (member.info.is_learner, &facts.data_dir) {
+        (false, _) => ("defragment it", with_long_timeout(cluster).etcdctl_at(member, &["defrag"])),
+        (true, Some(path)) => (
+            "stop it, because a learner refuses etcdctl defrag. Run this on its machine, and start it again",
+            command(&["etcdutl", "defrag", &format!("--data-dir={path}")]),
+        ),
+        (true, None) => (
+            "stop it, because a learner refuses etcdctl defrag. Run etcdutl defrag on its machine, and start it again. For the usage",
+            command(&["etcdutl", "defrag", "--help"]),
+        ),
+    }
+}
+
+fn size(
+    cluster: &Cluster,
+    member: &Member,
+    facts: &Facts,
+    compact: &mut Option<String>,
+    out: &mut Diagnosis,
+) {
     let Some((total, in_use)) = facts.db_bytes.zip(facts.db_in_use_bytes) else {
         return out.skipped(
             Some(member),
             "quota and fragmentation: the database size is not in the metrics",
         );
     };
-    let (name, defrag) = (member.label(), format!("{} defrag", member.etcdctl()));
+    let (name, (how, defrag)) = (member.label(), defrag(cluster, member, facts));
     let sizes = format!(
         "its file has {}, of which {} are in use",
         format_bytes(total),
@@ -94,24 +149,31 @@ fn size(member: &Member, facts: &Facts, out: &mut Diagnosis) {
             Some(member),
             summary,
             sizes.clone(),
-            ("Defragment it", defrag.clone()),
+            (&format!("To free the space, {how}"), defrag.clone()),
         );
     }
-    let Some(quota) = quota else { return };
-    let percent = total.saturating_mul(100) / quota;
+    if facts.is_status_only && quota.is_none() {
+        out.skipped(Some(member), "the quota: it is not in the member's status");
+    }
+    let Some((quota, percent)) = quota.zip(quota_percent(facts)) else { return };
     if percent >= QUOTA_WARNING_PERCENT {
+        let (how, command) = match compact.take() {
+            Some(compact) if member.info.is_learner => (
+                "To drop the history, after which doctor says how to defragment this learner"
+                    .to_owned(),
+                compact,
+            ),
+            Some(compact) => {
+                (format!("To drop the history and {how}"), format!("{compact} && {defrag}"))
+            }
+            None => (format!("To free the space of compacted history, {how}"), defrag),
+        };
         out.found(
             (Check::Quota, if percent >= QUOTA_CRITICAL_PERCENT { Critical } else { Warning }),
             Some(member),
             format!("{name} has used {percent} % of its quota of {}", format_bytes(quota)),
             sizes,
-            (
-                "Delete keys (etcdctl top shows the largest), or raise --quota-backend-bytes. To drop the history and free its space",
-                match facts.revision.filter(|revision| Some(*revision) > facts.compact_revision) {
-                    Some(revision) => format!("{} compaction --physical {revision} && {defrag}", member.etcdctl()),
-                    None => defrag,
-                },
-            ),
+            (&format!("Delete keys (etcdctl top shows the largest), or raise --quota-backend-bytes. {how}"), command),
         );
     }
 }
@@ -122,21 +184,42 @@ fn alarms(cluster: &Cluster, out: &mut Diagnosis) {
     }
     let active: BTreeSet<_> =
         cluster.known().flat_map(|(_, facts)| facts.alarms.iter().flatten()).collect();
+    let is_in_cluster =
+        |id: &String| id == "0" || cluster.is_list_guessed || cluster.member(id).is_some();
+    // `alarm disarm` clears all alarms.
+    let has_corruption = active.iter().any(|(id, kind)| kind != "NOSPACE" && is_in_cluster(id));
     for (id, kind) in active {
         let member = cluster.member(id);
         let name = member.map_or(id.as_str(), Member::label);
-        let (effect, advice) = match kind.as_str() {
+        let disarm = cluster.etcdctl(None, &["alarm", "disarm"]);
+        let (effect, fix) = match kind.as_str() {
+            _ if has_corruption && (kind == "NOSPACE" || !is_in_cluster(id)) => (
+                "the cluster refuses requests",
+                (
+                    "Resolve the CORRUPT alarm of the damaged member first, because etcdctl alarm disarm clears all alarms. Then check again",
+                    cluster.recheck(),
+                ),
+            ),
             "NOSPACE" => (
                 "the cluster refuses puts",
-                "Compact and defragment, or raise --quota-backend-bytes. If the member logs \"the volume is nearly full\", free disk space instead of raising the quota. Then",
+                (
+                    "Compact and defragment, or raise --quota-backend-bytes. If the member logs \"the volume is nearly full\", free disk space instead of raising the quota. Then",
+                    disarm,
+                ),
+            ),
+            _ if !is_in_cluster(id) => (
+                "the cluster refuses requests",
+                ("That member has been removed, so clear the alarm", disarm),
             ),
             _ => (
                 "the cluster refuses requests",
-                "Compare the members with etcdctl endpoint hashkv --cluster, and replace the one that differs. Then",
+                (
+                    "Replace the member whose data differs. Run etcdctl alarm disarm only when all hashes are equal. To compare them",
+                    cluster.etcdctl(None, &["endpoint", "hashkv", "--cluster"]),
+                ),
             ),
         };
         let evidence = format!("{name} has the alarm {kind}");
-        let fix = (advice, format!("{} alarm disarm", cluster.etcdctl(None)));
         out.found(
             (Check::Alarm, Critical),
             member,
@@ -147,7 +230,7 @@ fn alarms(cluster: &Cluster, out: &mut Diagnosis) {
     }
 }
 
-fn compaction(cluster: &Cluster, out: &mut Diagnosis) {
+fn compaction(cluster: &Cluster, compact: Option<String>, out: &mut Diagnosis) {
     if cluster.known().any(|(_, facts)| facts.compacts_automatically == Some(true)) {
         return;
     }
@@ -170,10 +253,10 @@ fn compaction(cluster: &Cluster, out: &mut Diagnosis) {
             None,
             "nothing compacts the history, so the database keeps growing".to_owned(),
             format!("{revisions} revisions are kept for {keys} keys; compacted: {when}"),
-            (
-                "Unless you keep it on purpose, set --auto-compaction-retention=1h on all members. To drop the history now",
-                format!("{} compaction {revision}", cluster.etcdctl(None)),
-            ),
+            match compact {
+                Some(compact) => ("Unless you keep it on purpose, set --auto-compaction-retention=1h on all members. To drop the history now", compact),
+                None => ("Unless you keep it on purpose, set --auto-compaction-retention=1h on all members. Then check again", cluster.recheck()),
+            },
         );
     }
 }

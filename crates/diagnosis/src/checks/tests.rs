@@ -5,7 +5,12 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 
 fn healthy() -> Cluster {
     let member = |name: &str| {
-        let link = |to: &&str| Link { to: (*to).to_owned(), is_up: true, rtt_seconds: Some(0.001) };
+        let link = |to: &&str| Link {
+            to: (*to).to_owned(),
+            is_up: true,
+            rtt_seconds: Some(0.001),
+            ..Link::default()
+        };
         let facts = Facts {
             version: "3.7.4".to_owned(),
             is_retcd: true,
@@ -14,7 +19,7 @@ fn healthy() -> Cluster {
             ..Facts::default()
         };
         let info = MemberInfo { id: name.to_owned(), ..MemberInfo::default() };
-        Member { info, facts: Some(facts), error: None }
+        Member { info, facts: Some(facts), ..Member::default() }
     };
     Cluster { members: NAMES.map(member).into(), ..Cluster::default() }
 }
@@ -41,8 +46,47 @@ fn member_that_only_its_peers_reach_is_unchecked_and_not_down() {
 }
 
 #[test]
-fn link_that_only_one_side_can_dial_is_not_broken() {
+fn link_is_broken_if_one_side_cannot_dial_but_not_while_raft_reconnects() {
     assert_eq!(findings(|facts| facts.links.iter_mut().for_each(|link| link.is_up = false)), NONE);
+    let refused = Link { to: "b".into(), error: Some("refused".into()), ..Link::default() };
+    assert_eq!(findings(|facts| facts.links[0] = refused), ["broken-link -"]);
+}
+
+#[test]
+fn status_is_ok_only_if_all_checks_ran() {
+    let mut cluster = healthy();
+    for facts in cluster.members.iter_mut().flat_map(|member| &mut member.facts) {
+        (facts.wal_fsync, facts.backend_commit) =
+            (Some(Default::default()), Some(Default::default()));
+        (facts.db_bytes, facts.db_in_use_bytes, facts.alarms) =
+            (Some(1), Some(1), Some(Vec::new()));
+        facts.compacts_automatically = Some(true);
+        facts.restart_problems = Some(Default::default());
+        facts.volumes = vec![crate::Volume { free_bytes: 1 << 40, ..Default::default() }];
+    }
+    assert_eq!(diagnose(&cluster).status(&cluster), Status::Ok);
+    cluster.members[2].facts.as_mut().unwrap().volumes.clear();
+    assert_eq!(diagnose(&cluster).status(&cluster), Status::Incomplete);
+}
+
+#[test]
+fn member_is_not_called_down_if_no_peer_can_report_on_it() {
+    let mut cluster = healthy();
+    cluster.members[0].facts =
+        Some(Facts { has_leader: true, is_status_only: true, ..Facts::default() });
+    (cluster.members[1].facts, cluster.members[2].facts) = (None, None);
+    let diagnosis = diagnose(&cluster);
+    assert_eq!(diagnosis.status(&cluster), Status::Incomplete, "{diagnosis:?}");
+}
+
+#[test]
+fn name_of_a_member_stays_text_in_findings_and_commands() {
+    let mut cluster = healthy();
+    cluster.members[0].info.name = "-a\n\u{202e}$(x)".into();
+    cluster.members[0].facts.as_mut().unwrap().damage = vec!["wal".into()];
+    let found = diagnose(&cluster).findings.remove(0);
+    assert!(found.summary.ends_with(r"-a\u000a\u202e$(x)"), "{found:?}");
+    assert!(found.command.ends_with(r" -- a $'-a\012\342\200\256$(x)'"), "{found:?}");
 }
 
 #[test]
@@ -137,7 +181,7 @@ fn commands_name_an_endpoint_and_do_not_repeat_a_compaction() {
         diagnose(&cluster).findings.into_iter().map(|found| found.command).collect();
     assert_eq!(
         commands,
-        ["etcdctl --endpoints URL alarm disarm", "etcdctl --endpoints URL defrag"]
+        ["etcdctl --endpoints URL defrag", "etcdctl --endpoints URL alarm disarm"]
     );
 }
 
@@ -164,4 +208,29 @@ fn damaged_member_that_cannot_hand_over_is_not_to_be_replaced() {
     let facts = cluster.members[0].facts.as_mut().unwrap();
     (facts.damage, facts.is_leader) = (vec!["digest".to_owned()], true);
     assert!(diagnose(&cluster).findings[0].command.contains("endpoint status"));
+}
+
+#[test]
+fn command_for_one_member_never_has_a_url_that_may_reach_another() {
+    let mut cluster = healthy();
+    for (member, url) in cluster.members.iter_mut().zip(["http://a", "http://all", "http://all"]) {
+        member.info.client_urls = vec![url.to_owned()];
+    }
+    let command =
+        |cluster: &Cluster, at: usize| cluster.etcdctl_at(&cluster.members[at], &["defrag"]);
+    assert_eq!(command(&cluster, 0), "etcdctl --endpoints http://a defrag");
+    assert!(command(&cluster, 1).contains("${ENDPOINT:?"));
+    cluster.members[0].has_foreign_url = true;
+    assert!(command(&cluster, 0).contains("${ENDPOINT:?"));
+}
+
+#[test]
+fn no_command_disarms_an_alarm_beside_corruption() {
+    let mut cluster = healthy();
+    let alarms = [("a", "NOSPACE"), ("b", "CORRUPT"), ("removed", "CORRUPT")];
+    let alarms = alarms.map(|(id, kind)| (id.to_owned(), kind.to_owned()));
+    cluster.members[0].facts.as_mut().unwrap().alarms = Some(alarms.into());
+    let findings = diagnose(&cluster).findings;
+    assert_eq!(findings.len(), 3);
+    assert!(findings.iter().all(|found| !found.command.contains("disarm")), "{findings:?}");
 }

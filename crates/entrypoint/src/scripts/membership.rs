@@ -103,13 +103,22 @@ pub(crate) fn pre_upgrade() -> Result<()> {
         return run(&mut shrink);
     }
     // The kubelet restarts a removed member with the old member list, so it would be a voter again when Helm deletes its pod.
-    let plan = shrink.arg("--dry-run").stderr(Stdio::inherit()).output().context("run etcdctl")?;
+    shrink.args(["--dry-run", "--write-out=json"]).stderr(Stdio::inherit());
+    let plan = shrink.output().context("run etcdctl")?;
     ensure!(plan.status.success(), "etcdctl failed: {}", plan.status);
     ensure!(
-        plan.stdout.starts_with(b"Done"),
+        !removes_members(&plan.stdout)?,
         "the surplus members would join again: remove ETCD_AUTO_JOIN_AFTER_REMOVAL in one upgrade, and scale down in the next"
     );
     Ok(())
+}
+
+/// Reads the JSON events of a dry run of `member shrink`.
+fn removes_members(plan: &[u8]) -> Result<bool> {
+    let events = serde_json::Deserializer::from_slice(plan).into_iter::<serde_json::Value>();
+    let events = events.collect::<Result<Vec<_>, _>>().context("read the plan of etcdctl")?;
+    ensure!(!events.is_empty(), "etcdctl printed no plan");
+    Ok(events.iter().any(|event| event["event"] == "remove"))
 }
 
 /// Returns the members of the new release, and their endpoints.
@@ -129,6 +138,14 @@ fn members_to_keep(settings: &Settings) -> Result<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn preupgrade_looks_for_removals_among_all_events() {
+        let removes = |plan: &str| removes_members(plan.as_bytes()).ok();
+        assert_eq!(removes(r#"{"event":"disarm"} {"event":"done"}"#), Some(false));
+        assert_eq!(removes(r#"{"event":"remove"} {"event":"done"}"#), Some(true));
+        assert_eq!([removes(""), removes("Done.")], [None; 2]);
+    }
 
     #[test]
     fn prestop_removes_only_a_member_that_joins_again() {

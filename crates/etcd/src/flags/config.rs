@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use server::config::{
-    AutoCompaction, ClusterState, Config, PeerTimeouts, RateLimit, TRACES_PER_MILLION_MAX, Tracing,
-    Url, V2Api, parse_initial_cluster,
+    AutoCompaction, ClusterState, Config, PeerTimeouts, TRACES_PER_MILLION_MAX, Tracing, Url,
+    V2Api, parse_initial_cluster, parse_rate_limits,
 };
 use server::version::Version;
 
@@ -15,7 +15,6 @@ use super::security::IsSecure;
 use super::table::{Support, V2_API, find};
 use super::{
     Notice, advertised_host, auto_join, discovery, go, logging, operations, paths, security,
-    suggest,
 };
 use crate::discovery::{Discovery, V2Discovery};
 
@@ -141,6 +140,7 @@ pub(super) fn build(
     };
     warn_about_deprecated_flags(values, emulated_version, notices);
     let gates = Gates::of(&get)?;
+    let (rate_limits, address_rate_limits) = parse_rate_limits(&get.exact_list("rate-limits"))?;
 
     let name = get.text("name");
     let data_dir = match get.text("data-dir") {
@@ -389,7 +389,9 @@ pub(super) fn build(
         auth_token_fallback: get.text("auth-token-fallback"),
         enable_status_page: get.boolean("enable-status-page")?,
         audit: logging::audit(&get)?,
-        rate_limits: RateLimit::parse_all(&get.exact_list("rate-limits"))?,
+        rate_limits,
+        address_rate_limits,
+        restart_check: None,
         reloader: None,
         settings: Vec::new(),
         command_line: Vec::new(),
@@ -557,7 +559,15 @@ fn parse_memory_limit(text: &str) -> Result<u64, String> {
     if text.is_empty() || text == "auto" {
         return Ok(memory::detect());
     }
-    match text.parse().ok().or_else(|| suggest::size(text)) {
+    let size = gotext::parse_size(text);
+    // A variable with a fraction has always been ignored, so it must not begin to limit a member.
+    if let Some(bytes) = size.filter(|_| text.contains('.')) {
+        return Err(format!(
+            "invalid value {text:?} for --memory-limit: use a whole number, such as {}MiB",
+            bytes >> 20
+        ));
+    }
+    match text.parse().ok().or(size) {
         Some(bytes) if bytes >= memory::LIMIT_MIN_BYTES => Ok(bytes),
         Some(_) => Err(format!(
             "--memory-limit={text} is too low: the minimum is {}MiB",
@@ -645,7 +655,17 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, String
     let (count, unit) = match go::decimal(retention) {
         None if retention.is_empty() => (0, 1),
         Some(count) if count >= 0 => (count, 3_600_000_000_000),
-        Some(_) | None => (go::nanoseconds(retention).map_err(unreadable)?, 1),
+        Some(_) | None => {
+            let advice = match gotext::suggest_duration(retention, "h") {
+                Some(_) if mode == "revision" => {
+                    "; write a number of revisions, or use --auto-compaction-mode=periodic"
+                        .to_owned()
+                }
+                meant => meant.map(|meant| format!("; write {meant}")).unwrap_or_default(),
+            };
+            let with_suggestion = |why| unreadable(why + advice.as_str());
+            (go::nanoseconds(retention).map_err(with_suggestion)?, 1)
+        }
     };
     match mode {
         _ if count <= 0 => Ok(AutoCompaction::Off),

@@ -64,7 +64,8 @@ pub(super) fn merge(
             && !is_safeguard(flag.name, values)
             && let Err(why) = check(flag, value)
         {
-            notices.push(Notice::Warning(format!("{variable} is ignored: {why}")));
+            let meant = suggest::in_place_of(flag, value);
+            notices.push(Notice::Warning(format!("{variable} is ignored: {why}{meant}")));
             continue;
         }
         check(flag, value).map_err(|why| {
@@ -75,6 +76,17 @@ pub(super) fn merge(
         let value = redacted(flag.name, value);
         notices.push(Notice::EnvironmentUsed { name: variable, value });
     }
+    // With only a warning, the backups would not be encrypted.
+    if is_safeguard("backup-recipient", values)
+        && !values.contains_key("backup-recipient")
+        && environment
+            .iter()
+            .any(|(key, value)| key == "ETCD_BACKUP_RECIPIENTS" && !value.is_empty())
+    {
+        return Err(Stop::refused(
+            "ETCD_BACKUP_RECIPIENTS is unknown; write ETCD_BACKUP_RECIPIENT".to_owned(),
+        ));
+    }
     notices.extend(unknown(environment));
     Ok(notices)
 }
@@ -83,7 +95,12 @@ pub(super) fn merge(
 fn is_safeguard(name: &str, values: &Values) -> bool {
     // The URL is the first of the backup flags.
     let has_backups = values.get("backup-url").is_some_and(|url| !url.value.is_empty());
-    matches!(name, "scrub-interval" | "auto-repair") || (has_backups && name.starts_with("backup-"))
+    // `auto-join` is the first of its flags too.
+    let joins =
+        values.get("auto-join").is_some_and(|join| super::go::boolean(&join.value) == Some(true));
+    matches!(name, "scrub-interval" | "auto-repair" | "auto-join")
+        || (has_backups && name.starts_with("backup-"))
+        || (joins && name.starts_with("auto-join-"))
 }
 
 /// Calls `read` without those variables that the emulated version does not have and that cause an error. Returns `None` if the

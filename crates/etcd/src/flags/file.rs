@@ -183,6 +183,7 @@ impl Reader {
                 }
                 _ => format!("invalid value {value:?} for {key}: {why}"),
             })?;
+        self.notices.extend(suggest::nanoseconds_warning(flag, key, &value));
         let given = Given { items, ..Given::new(as_name, value, Source::File) };
         if let Some(before) = self.values.get(flag.name)
             && before.as_name != given.as_name

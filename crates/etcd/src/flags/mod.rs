@@ -31,6 +31,7 @@ mod logging;
 mod operations;
 mod parse;
 mod paths;
+mod restart;
 mod runtime;
 mod security;
 mod settings;
@@ -177,11 +178,13 @@ pub struct Parsed {
 pub fn read(args: &[String], environment: &[(String, String)]) -> Result<Parsed, Stop> {
     let version = requested_version(args, environment);
     let read = |environment: &[(String, String)]| read_as(version, args, environment);
-    read(environment).or_else(|stop| {
+    let mut parsed = read(environment).or_else(|stop| {
         version
             .and_then(|version| env::without_other_versions(environment, version, read))
             .ok_or(stop)
-    })
+    })?;
+    parsed.config.restart_check = restart::check(&parsed, args, environment);
+    Ok(parsed)
 }
 
 /// Like [`read`], with all of these variables. `version` is the version to emulate.

@@ -17,7 +17,7 @@ pub(super) fn auto_defrag(get: &Lookup<'_>) -> Result<Option<AutoDefrag>, String
         return Ok(None);
     }
     let text = get.text("auto-defrag-min-bytes");
-    let min_bytes = text.parse().ok().or_else(|| suggest::size(&text)).ok_or_else(|| {
+    let min_bytes = text.parse().ok().or_else(|| gotext::parse_size(&text)).ok_or_else(|| {
         format!("invalid value {text:?} for --auto-defrag-min-bytes: use a number of bytes, or a size such as 100MiB")
     })?;
     Ok(Some(AutoDefrag { min_bytes }))
@@ -115,9 +115,10 @@ fn backup_settings(get: &Lookup<'_>, url: String) -> Result<Backup, String> {
 
 fn interval(get: &Lookup<'_>, name: &str) -> Result<Duration, String> {
     get.duration(name).ok().filter(|interval| !interval.is_zero()).ok_or_else(|| {
+        let text = get.text(name);
         format!(
-            "invalid value {:?} for --{name}: use a duration such as 30s, 15m or 12h",
-            get.text(name)
+            "invalid value {text:?} for --{name}: use a duration such as 30s, 15m or 12h{}",
+            suggest::for_interval(&text)
         )
     })
 }

@@ -44,8 +44,12 @@ pub(super) type Values = BTreeMap<&'static str, Given>;
 /// `other`.
 pub(super) fn insert(values: &mut Values, flag: &'static Flag, mut given: Given) {
     if let Some(before) = values.get(flag.name) {
-        // As with `age -r`. Dropping a key would show only when it is needed.
-        if flag.name == "backup-recipient" && before.source == given.source {
+        // Dropping a key or a limit would show only when it is needed. An empty value removes the limits.
+        let is_added = flag.name == "backup-recipient"
+            || (flag.name == "rate-limits" && !given.value.is_empty());
+        if is_added && before.source == given.source {
+            given.items =
+                before.items.clone().zip(given.items).map(|(old, new)| [old, new].concat());
             given.value = format!("{},{}", before.value, given.value);
         }
         given.other = match before.as_name != given.as_name {

@@ -6,6 +6,7 @@
 //! | `--quota-backend-bytes=8G` | `8589934592` |
 //! | `--election-timeout=1s` | `1000` |
 //! | `--grpc-keepalive-timeout=20` | `20s` |
+//! | `--corrupt-check-time=1d` | `24h` |
 //! | `pre-vote: "true"` in a file | `pre-vote: true` |
 //!
 //! etcd's own text comes first in each message. Only the suggestion is added, so that searches for etcd's text still find it.
@@ -95,8 +96,8 @@ pub(super) fn bare(value: &str) -> &str {
 
 /// The value in the unit, or with the word, that the flag takes.
 fn converted(flag: &Flag, text: &str) -> Option<String> {
-    let time = |unit_nanos: i64| {
-        let nanos = go::nanoseconds(text).ok()?;
+    let time = |unit_nanos: u128| {
+        let nanos = gotext::parse_lenient_duration(text)?.as_nanos();
         (nanos % unit_nanos == 0).then(|| (nanos / unit_nanos).to_string())
     };
     match (flag.kind, flag.name) {
@@ -108,40 +109,78 @@ fn converted(flag: &Flag, text: &str) -> Option<String> {
         (Kind::OneOf(words), _) => {
             words.iter().find(|word| word.eq_ignore_ascii_case(text)).map(|word| (*word).to_owned())
         }
-        (Kind::Duration, _) => {
-            let unit = if flag.default.ends_with("ms") { "ms" } else { "s" };
-            go::decimal(text).map(|number| format!("{number}{unit}"))
-        }
+        (Kind::Duration, _) => gotext::suggest_duration(text, usual_unit(flag)),
         (_, "heartbeat-interval" | "election-timeout") => time(1_000_000),
+        (Kind::Unsigned(_), name) if name.starts_with("proxy-") => time(1_000_000),
         (_, "auth-token-ttl") => time(1_000_000_000),
         (_, "bootstrap-defrag-threshold-megabytes") => {
-            size(text).map(|bytes| (bytes / (1024 * 1024)).to_string())
+            gotext::parse_size(text).map(|bytes| bytes.div_ceil(1024 * 1024).to_string())
         }
         (Kind::Unsigned(_) | Kind::Signed, name) if name.ends_with("-bytes") => {
-            size(text).map(|bytes| bytes.to_string())
+            gotext::parse_size(text).map(|bytes| bytes.to_string())
         }
         _ => None,
     }
 }
 
-/// The bytes in a size such as `8G`, `8GB` or `8 GiB`, all with units of 1024.
-pub(super) fn size(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
-    let unit = unit.trim().to_ascii_lowercase();
-    let exponent = match unit.as_str() {
-        "b" => 0,
-        "k" | "kb" | "kib" | "ki" => 1,
-        "m" | "mb" | "mib" | "mi" => 2,
-        "g" | "gb" | "gib" | "gi" => 3,
-        "t" | "tb" | "tib" | "ti" => 4,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(1024_u64.pow(exponent))
+/// Returns the unit that a bare number most likely has in a flag of the kind `Duration`.
+fn usual_unit(flag: &Flag) -> &'static str {
+    let is_short = matches!(flag.name, "backend-batch-interval" | "compaction-sleep-interval");
+    if flag.default.ends_with("ms") || is_short { "ms" } else { "s" }
+}
+
+/// The end of an error about a duration in a flag of the kind `Text`; empty if there is no suggestion. These flags range from seconds to
+/// days, so no unit is the usual one.
+pub(super) fn for_interval(text: &str) -> String {
+    match go::decimal(bare(text)) {
+        Some(1..) => format!("; write {0}s, {0}m or {0}h", bare(text)),
+        Some(_) => String::new(),
+        None => gotext::suggest_duration(bare(text), "s")
+            .filter(|meant| meant != text)
+            .map(|meant| format!("; write {meant}"))
+            .unwrap_or_default(),
+    }
+}
+
+/// Warns about a duration in a configuration file that is too short to be meant. As in etcd, the number counts nanoseconds.
+pub(super) fn nanoseconds_warning(flag: &Flag, key: &str, value: &str) -> Option<Notice> {
+    let number = go::nanoseconds(value)
+        .ok()
+        .filter(|nanos| flag.kind == Kind::Duration && (1..100_000).contains(nanos))?;
+    let meant = format!("{number}{}", usual_unit(flag));
+    Some(Notice::Warning(format!(
+        "{key}: {number} is in nanoseconds; for {meant}, write {key}: {}",
+        go::nanoseconds(&meant).ok()?
+    )))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_duration_flag_suggests_hours_for_days() {
+        for flag in super::super::table::FLAGS.iter().filter(|flag| flag.kind == Kind::Duration) {
+            assert_eq!(in_place_of(flag, "1d"), "; write 24h", "{}", flag.name);
+        }
+        for (flag, value, suggestion) in [
+            ("auto-compaction-retention", "1d", "; write 24h"),
+            ("scrub-interval", "1w", "; write 168h"),
+            ("auto-join-replace-interval", "3", "; write 3s, 3m or 3h"),
+        ] {
+            let arguments = [format!("--{flag}={value}"), "--auto-join".to_owned()];
+            let refusal = format!("{:?}", super::super::read(&arguments, &[]).unwrap_err());
+            assert!(refusal.contains(suggestion), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn few_nanoseconds_in_a_file_get_a_warning() {
+        let flag = find("grpc-keepalive-timeout").unwrap();
+        let text = "key: 20 is in nanoseconds; for 20s, write key: 20000000000";
+        assert_eq!(nanoseconds_warning(flag, "key", "20ns"), Some(Notice::Warning(text.into())));
+        assert_eq!(nanoseconds_warning(flag, "key", "20000000000ns"), None);
+    }
 
     #[test]
     fn flag_value_in_another_unit_or_with_quotes_gets_a_suggestion() {
@@ -156,6 +195,9 @@ mod tests {
             ("auth-token-ttl", "5m", "; write 300"),
             ("grpc-keepalive-timeout", "20", "; write 20s"),
             ("replication-batch-interval", "3", "; write 3ms"),
+            ("backend-batch-interval", "3", "; write 3ms"),
+            ("quota-backend-bytes", "1.5GB", "; write 1610612736"),
+            ("auth-token-ttl", "1d", "; write 86400"),
             ("pre-vote", "\"true\"", "; write true without quotes"),
             ("pre-vote", "Yes\r", "; write true"),
             ("initial-cluster-state", "New", "; write new"),

@@ -495,7 +495,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("audit-log-outputs", List, "", Full, "Outputs of the audit log: any of stderr, stdout and files. Empty: no audit log.").retcd_only(),
     flag("audit-log-reads", Bool, "false", Full, "Also record reads and new watches in the audit log.").retcd_only(),
     flag("audit-log-rotation-config-json", Text, r#"{"maxsize": 100, "maxbackups": 10}"#, Full, "Rotation of audit log files, like --log-rotation-config-json. Empty: none.").retcd_only(),
-    flag("rate-limits", List, "", Full, "Requests a second that this member accepts: user:NAME=N, user:*=N or prefix:PREFIX=N.").retcd_only(),
+    flag("rate-limits", List, "", Full, "Requests a second that this member accepts: user:NAME=N, user:*=N, prefix:PREFIX=N, address:IP_OR_CIDR=N or address:*=N. Can be repeated.").retcd_only(),
     flag("runtime-config-file", Text, "", Full, "YAML file with settings that override all others, and that SIGHUP or etcdctl config reload reads again.").retcd_only(),
     flag("enable-v2", Bool, "false", Full, "Serve the v2 API, up to 3.5.").until(5),
     flag("experimental-enable-v2v3", Text, "", Full, "Keep v2 keys in v3, below this prefix.")

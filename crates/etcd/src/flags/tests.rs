@@ -657,6 +657,7 @@ fn invalid_backup_setting_stops_the_start() {
         ("ETCD_BACKUP_LOG", "yes"),
         ("ETCD_BACKUP_COMPRESS", "zstd"),
         ("ETCD_BACKUP_KEEP_DAILY", "-1"),
+        ("ETCD_BACKUP_RECIPIENTS", "age1"),
         ("ETCD_BACKUP_RECIPIENT", "AGE-SECRET-KEY-1sec/ret"),
     ] {
         let stop = run_with(&[], &[variable, ("ETCD_BACKUP_URL", "/backups")]).unwrap_err();
@@ -672,6 +673,16 @@ fn invalid_variable_of_a_safeguard_stops_the_start() {
     for variable in [("ETCD_AUTO_REPAIR", "yes"), ("ETCD_SCRUB_INTERVAL", "daily")] {
         assert!(matches!(run_with(&[], &[variable]), Err(Stop::Refused { .. })), "{variable:?}");
     }
+    let stop = run_with(&[], &[("ETCD_AUTO_JOIN", "true"), ("ETCD_AUTO_JOIN_BOOTSTRAP", "no")]);
+    assert!(matches!(stop, Err(Stop::Refused { why, .. }) if why.ends_with("write false")));
+}
+
+#[test]
+fn repeated_rate_limits_add_up() {
+    let count = |parsed: Parsed| parsed.config.rate_limits.len();
+    assert_eq!(count(run(&["--rate-limits=user:a=1", "--rate-limits=user:b=1"]).unwrap()), 2);
+    assert_eq!(count(run(&["--rate-limits=user:a=1", "--rate-limits="]).unwrap()), 0);
+    assert_eq!(count(file("rate-limits: ['user:a=1']\nrate-limits: ['user:b=1']").unwrap()), 2);
 }
 
 #[test]
@@ -686,7 +697,15 @@ fn memory_limit_is_a_size_or_detected() {
     let foreign = run_with(&[], &[("ETCD_MEMORY_LIMIT", "0.5g")]).unwrap();
     assert_eq!(foreign.config.memory_limit, memory::detect());
     assert!(format!("{:?}", foreign.notices).contains("ETCD_MEMORY_LIMIT is ignored"));
-    assert!(refused(&["--memory-limit=1.5G"]).contains("such as 512MiB"));
+    assert!(refused(&["--memory-limit=1.5G"]).contains("such as 1536MiB"));
+}
+
+#[test]
+fn suggested_retention_fits_the_compaction_mode() {
+    assert!(refused(&["--auto-compaction-retention=1.5"]).contains("write 1.5h"));
+    assert!(refused(&["--auto-compaction-retention=1d"]).contains("write 24h"));
+    let by_revision = ["--auto-compaction-retention=1d", "--auto-compaction-mode=revision"];
+    assert!(refused(&by_revision).contains("a number of revisions"));
 }
 
 #[test]

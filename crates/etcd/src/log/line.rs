@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::SystemTime;
 
+use gotext::escape_controls;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
@@ -83,21 +84,21 @@ impl Line {
         for (key, value) in &self.fields {
             add(key, value);
         }
-        line.push_str("}\n");
-        line
+        escape_controls(&line).into_owned() + "}\n"
     }
 
     fn console(&self, ts: &str) -> String {
         let mut columns = vec![ts.to_owned(), self.level.to_owned()];
         columns.extend(self.logger.clone());
-        columns.extend([self.caller.clone(), self.message.clone()]);
+        let message: Vec<_> = self.message.split('\n').map(escape_controls).collect();
+        columns.extend([self.caller.clone(), message.join("\n")]);
         if !self.fields.is_empty() {
             let fields: Vec<String> = self
                 .fields
                 .iter()
                 .map(|(key, value)| format!("{}: {value}", Value::from(key.as_str())))
                 .collect();
-            columns.push(format!("{{{}}}", fields.join(", ")));
+            columns.push(format!("{{{}}}", escape_controls(&fields.join(", "))));
         }
         columns.join("\t") + "\n"
     }
@@ -240,6 +241,15 @@ mod tests {
             example().console("T"),
             "T\tinfo\traft\tserver/member.rs:7\tready \"now\"\t{\"data-dir\": \"d\", \"urls\": [\"a\",\"b\"]}\n"
         );
+    }
+
+    #[test]
+    fn log_line_has_no_control_character_of_a_field() {
+        let fields = vec![("user".to_owned(), Value::from("a\u{9b}\u{202e}"))];
+        let line = Line { fields, ..example() };
+        for text in [line.json("T"), line.console("T")] {
+            assert!(text.contains(r#""a\u009b\u202e""#), "{text}");
+        }
     }
 
     #[test]

@@ -176,7 +176,7 @@ async fn refuse_existing_keys(globals: &Globals, prefix: &str, quote: &str) -> O
         return Ok(());
     }
     let quoted = strconv::quote(prefix.as_bytes());
-    let advice = format!("{quote}etcdctl del --prefix {prefix}{quote}");
+    let advice = format!("{quote}etcdctl del --prefix {}{quote}", gotext::shell_quote(prefix));
     let text = format!("prefix {quoted} has keys. Delete with {advice} first");
     Err(Failure::new(Exit::InvalidInput, text))
 }

@@ -10,8 +10,10 @@ use crate::{Exit, Failure};
 
 pub(super) fn grant(invocation: &Invocation<'_>) -> Outcome {
     let argument = only_argument(invocation, "lease grant command needs TTL argument")?;
-    let ttl = strconv::parse_int(&text(argument), 10)
-        .map_err(|error| Failure::arguments(format!("bad TTL ({error})")))?;
+    let ttl = strconv::parse_int(&text(argument), 10).map_err(|error| {
+        let meant = pflag::flag("ttl", pflag::Kind::Int, "", "").suggestion(&text(argument));
+        Failure::arguments(format!("bad TTL ({error}){meant}"))
+    })?;
     run(invocation, async |globals| {
         let response = globals.client().await?.lease_grant(ttl, 0).await;
         let response =

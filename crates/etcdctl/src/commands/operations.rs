@@ -22,7 +22,8 @@ pub(super) fn is_json(globals: &Globals) -> Result<bool, Failure> {
 }
 
 pub(super) fn print_json(document: &impl Serialize) -> Result<(), Failure> {
-    terminal::out_line(&serde_json::to_string(document).map_err(Failure::error)?);
+    let json = serde_json::to_string(document).map_err(Failure::error)?;
+    terminal::out_line(&gotext::escape_controls(&json));
     Ok(())
 }
 
@@ -81,13 +82,17 @@ pub(super) async fn clients(
     Err(Failure::error(failure))
 }
 
-/// Replaces control characters other than line ends, which a server could use to control the terminal.
+/// Escapes control characters other than line ends, which a server could use to control the terminal.
 pub(super) fn printable(text: &str) -> String {
-    text.replace(|character: char| character.is_control() && character != '\n', "\u{fffd}")
+    text.split('\n').map(gotext::escape_controls).collect::<Vec<_>>().join("\n")
 }
 
 /// Aligns rows in columns. Those for which `is_number` holds are right-aligned.
 pub(super) fn columns(rows: &[Vec<String>], is_number: impl Fn(usize) -> bool) -> String {
+    let escape = |row: &Vec<String>| {
+        row.iter().map(|cell| gotext::escape_controls(cell).into_owned()).collect()
+    };
+    let rows: Vec<Vec<String>> = rows.iter().map(escape).collect();
     let width = |column: usize| {
         rows.iter()
             .filter_map(|row| row.get(column))
@@ -105,5 +110,5 @@ pub(super) fn columns(rows: &[Vec<String>], is_number: impl Fn(usize) -> bool) -
             row.iter().zip(&widths).enumerate().map(cell).collect::<Vec<_>>().join("  ").trim_end()
         )
     };
-    printable(&rows.iter().map(line).collect::<String>())
+    rows.iter().map(line).collect()
 }

@@ -58,6 +58,8 @@ async fn execute(
             return Err(Failure::new(Exit::BadFeature, "revert prints only simple or json"));
         }
     };
+    (settings.endpoints, settings.connection) =
+        (globals.endpoints.clone(), globals.connection.clone());
     let client = globals.quiet_client().await?.require_leader();
     let (mut cluster, start) = Cluster::open(client, settings).await?;
     let backup = match &settings.backup.clone() {

@@ -1,6 +1,7 @@
 //! `top`: space by prefix from the first member, and the requests to all given members added up.
 
 mod render;
+mod screen;
 
 use std::time::Duration;
 
@@ -10,18 +11,16 @@ use rpc::operations::UsageRequest;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use self::render::View;
 use super::operations::{clients, decode, is_json, print_json, printable};
 use super::{Outcome, run};
 use crate::command_line::Invocation;
 use crate::{Failure, terminal};
 
 const ROWS_DEFAULT: usize = 10;
-/// Lines of the output besides the rows of its four tables.
-const FIXED_LINES: usize = 19;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Allows for a later request that travels longer than the one that started the scan.
 const SCAN_AGE_MARGIN: Duration = Duration::from_millis(50);
-const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 pub(super) fn top(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
@@ -43,19 +42,18 @@ pub(super) fn top(invocation: &Invocation<'_>) -> Outcome {
         scan_age_max_ms: 0,
         traffic_only: flags.bool("no-space"),
     };
-    let with_rows = |rows: usize| UsageRequest {
-        limit: if limit == 0 { u32::try_from(rows).unwrap_or(1) } else { limit },
-        ..request.clone()
-    };
     run(invocation, async |globals| {
         let is_json = is_json(&globals)?;
         let clients = clients(invocation, &globals).await?;
         if is_json || flags.bool("once") || !terminal::output_is_seen() {
-            let (usage, failures) = measure(&clients, with_rows(ROWS_DEFAULT), interval).await?;
+            let (usage, failures) =
+                measure(&clients, with_rows(&request, ROWS_DEFAULT), interval).await?;
             if is_json {
                 print_json(&usage)?;
             } else {
-                terminal::out(render::usage(&usage, usize::MAX).as_bytes());
+                terminal::out(
+                    render::usage(&usage, usize::MAX, &[View::Prefixes, View::Keys]).as_bytes(),
+                );
             }
             return if failures.is_empty() {
                 Ok(())
@@ -63,17 +61,14 @@ pub(super) fn top(invocation: &Invocation<'_>) -> Outcome {
                 Err(Failure::error(printable(&failures.join("; "))))
             };
         }
-        loop {
-            let (width, height) = terminal::size();
-            let (usage, failures) =
-                ask(&clients, &with_rows((height.saturating_sub(FIXED_LINES) / 4).max(2))).await?;
-            let failures = printable(&failures.join("\n"));
-            terminal::out(
-                format!("{CLEAR_SCREEN}{}{failures}", render::usage(&usage, width)).as_bytes(),
-            );
-            sleep(interval).await;
-        }
+        screen::run(&clients, request.clone(), interval).await
     })
+}
+
+/// Returns the request with this number of rows, unless the user has chosen one.
+fn with_rows(request: &UsageRequest, rows: usize) -> UsageRequest {
+    let limit = if request.limit == 0 { u32::try_from(rows).unwrap_or(1) } else { request.limit };
+    UsageRequest { limit, ..request.clone() }
 }
 
 /// Waits for a new scan, and until requests have been counted for `interval`.
@@ -163,6 +158,12 @@ fn add(sum: &mut Traffic, other: Traffic, limit: usize) {
     let merged = merge(clients(sum), clients(&other), factor, limit);
     sum.clients =
         merged.map(|(client, activity)| diagnosis::ClientActivity { client, activity }).collect();
+    let keys = |traffic: &Traffic| {
+        traffic.written_keys.iter().map(|row| (Some(row.key.clone()), row.activity)).collect()
+    };
+    let merged = merge(keys(sum), keys(&other), factor, usize::MAX);
+    sum.written_keys =
+        diagnosis::most_written(merged.filter_map(|(key, row)| Some((key?, row))).collect(), limit);
     sum.slowest.extend(other.slowest);
     sum.slowest.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
     sum.slowest.truncate(limit);

@@ -30,6 +30,7 @@ impl Globals {
             },
             server_name: None,
             token: None,
+            connection: diagnosis::Connection::default(),
             user: user(flags)?.or(endpoint.user),
             endpoints: vec![endpoint.text],
             style: self.style,

@@ -23,7 +23,8 @@ pub(super) fn doctor() -> Command {
         abbreviation_min: 3,
         long: "Checks all members of the cluster, and prints each problem with its evidence and the command that fixes it.\n\
                It needs no quorum. It works against etcd too, and lists what it could not check.\n\n\
-               Exit codes: 0 no problem, 1 warnings, 2 a critical problem, 3 the result is unknown.",
+               Exit codes: 0 no problem, 1 warnings, 2 a critical problem, 3 the result is unknown,\n\
+               4 no problem was found, but some checks could not run.",
         ..leaf("doctor", "", "Checks the cluster for problems", &[], Action::Doctor)
     }
 }
@@ -31,8 +32,9 @@ pub(super) fn doctor() -> Command {
 pub(super) fn top() -> Command {
     Command {
         abbreviation_min: 2,
-        long: "Shows space by key prefix, requests and watchers by prefix and by client, and the slowest requests.\n\
-               It refreshes in a terminal, and prints once into a pipe or as JSON. It needs members that run retcd.",
+        long: "Shows space by key prefix, requests and watchers by prefix and by client, the largest and the most written keys,\n\
+               and the slowest requests. It prints once into a pipe or as JSON, and needs members that run retcd.\n\n\
+               In a terminal it refreshes: k switches between prefixes and keys, / opens a prefix, u goes up, and q quits.",
         ..leaf(
             "top",
             " [options] [prefix]",

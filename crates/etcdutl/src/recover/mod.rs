@@ -254,9 +254,11 @@ impl Report<'_> {
     /// Returns the command that follows a dry run: the same one, with a target.
     fn write_command(&self) -> String {
         let mut words = vec!["etcdutl recover".to_owned()];
-        words.extend((0..self.contents.len()).map(|source| shell_word(&self.path(source))));
-        let mut add =
-            |name: &str, value: &str| words.push(format!("--{name} {}", shell_word(value)));
+        words
+            .extend((0..self.contents.len()).map(|source| gotext::shell_quote(&self.path(source))));
+        let mut add = |name: &str, value: &str| {
+            words.push(format!("--{name} {}", gotext::shell_quote(value)))
+        };
         for pair in self.flags.list("source-wal-dir") {
             add("source-wal-dir", &pair);
         }
@@ -283,12 +285,15 @@ impl Report<'_> {
     /// Returns the command that starts the new member.
     fn start_command(&self) -> String {
         let name = self.new_member().map_or("NAME", |member| &member.name);
-        let mut command = format!("etcd --name {}", shell_word(name));
+        let mut command = format!("etcd --name {}", gotext::shell_quote(name));
         for flag in ["data-dir", "wal-dir"] {
             let path = self.flags.text(flag);
             if !path.is_empty() {
                 let path = resolve(Path::new(&path)).components().collect::<PathBuf>();
-                command.push_str(&format!(" --{flag} {}", shell_word(&path.to_string_lossy())));
+                command.push_str(&format!(
+                    " --{flag} {}",
+                    gotext::shell_quote(&path.to_string_lossy())
+                ));
             }
         }
         command
@@ -306,8 +311,8 @@ impl Report<'_> {
         let command = |old: &Member| {
             format!(
                 "etcdctl member add {} --peer-urls {}{}",
-                shell_word(&self.name(old.id)),
-                shell_word(&old.peer_urls.join(",")),
+                gotext::shell_quote(&self.name(old.id)),
+                gotext::shell_quote(&old.peer_urls.join(",")),
                 if old.is_learner { " --learner" } else { "" }
             )
         };
@@ -321,15 +326,6 @@ fn describe_change(change: &Change) -> String {
         Change::Put(key) => format!("put {}", quote(key)),
         Change::Delete(key) => format!("delete {}", quote(key)),
         Change::Other(request) => describe::request(request, Show::default()),
-    }
-}
-
-/// Quotes an argument for a shell, if it needs that.
-fn shell_word(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-./:,=@+".contains(letter);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", describe::plain(word.as_bytes()).replace('\'', r"'\''")),
     }
 }
 
@@ -363,8 +359,8 @@ mod tests {
 
     #[test]
     fn printed_commands_are_safe_to_paste() {
-        assert_eq!(shell_word("http://a:1,http://b:2"), "http://a:1,http://b:2");
-        assert_eq!(shell_word("it's $HOME"), r"'it'\''s $HOME'");
-        assert_eq!(shell_word(""), "''");
+        assert_eq!(gotext::shell_quote("http://a:1,http://b:2"), "http://a:1,http://b:2");
+        assert_eq!(gotext::shell_quote("it's $HOME"), r"'it'\''s $HOME'");
+        assert_eq!(gotext::shell_quote(""), "''");
     }
 }

@@ -131,7 +131,7 @@ impl Machine {
             txn.delete_range(mvcc::KeyRange::Single(key));
         }
         let revision = record_changes(&mut lessor, txn.finish(), applied);
-        Ok(Answer { revision, response: Response::Done })
+        Ok(Answer { revision, response: Response::LeaseRevoke(keys) })
     }
 
     pub(super) fn lease_checkpoint(

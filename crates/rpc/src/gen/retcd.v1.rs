@@ -6,6 +6,11 @@ pub struct Document {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FactsRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerFactsRequest {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsageRequest {
     /// Only keys with this prefix.
@@ -135,6 +140,28 @@ pub mod operations_client {
             req.extensions_mut().insert(GrpcMethod::new("retcd.v1.Operations", "Facts"));
             self.inner.unary(req, path, codec).await
         }
+        /// What this member finds out about another: a `diagnosis::PeerFacts`.
+        pub async fn peer_facts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PeerFactsRequest>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/retcd.v1.Operations/PeerFacts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("retcd.v1.Operations", "PeerFacts"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Space and traffic for `etcdctl top`: a `diagnosis::Usage`.
         pub async fn usage(
             &mut self,
@@ -241,6 +268,11 @@ pub mod operations_server {
         async fn facts(
             &self,
             request: tonic::Request<super::FactsRequest>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
+        /// What this member finds out about another: a `diagnosis::PeerFacts`.
+        async fn peer_facts(
+            &self,
+            request: tonic::Request<super::PeerFactsRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
         /// Space and traffic for `etcdctl top`: a `diagnosis::Usage`.
         async fn usage(
@@ -367,6 +399,51 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FactsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/retcd.v1.Operations/PeerFacts" => {
+                    #[allow(non_camel_case_types)]
+                    struct PeerFactsSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::PeerFactsRequest>
+                    for PeerFactsSvc<T> {
+                        type Response = super::Document;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PeerFactsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::peer_facts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PeerFactsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

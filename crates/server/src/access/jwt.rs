@@ -75,7 +75,10 @@ impl JwtOptions {
         let given = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
         let method = given(METHOD).ok_or(TokenOptionsError::Invalid)?;
         let ttl = match given(TTL) {
-            Some(text) => parse_ttl(text).ok_or(TokenOptionsError::Invalid)?,
+            Some(text) => parse_ttl(text).ok_or_else(|| {
+                gotext::suggest_duration(text, "s")
+                    .map_or(TokenOptionsError::Invalid, TokenOptionsError::Ttl)
+            })?,
             None => TTL_DEFAULT,
         };
         let read = |name: &str| match given(name) {

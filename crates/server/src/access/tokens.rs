@@ -20,6 +20,9 @@ pub enum TokenOptionsError {
     /// Malformed, of an unknown kind, or without a required option.
     #[error("auth: invalid auth options")]
     Invalid,
+    /// `ttl` is not in Go's notation, but it is clear what was meant.
+    #[error("auth: invalid auth options; write ttl={0}")]
+    Ttl(String),
     /// `--auth-token-fallback` is given, and it or `--auth-token` is not `jwt`.
     #[error("auth: --auth-token-fallback works only if it and --auth-token are of the type jwt")]
     Fallback,
@@ -52,6 +55,16 @@ pub enum TokenOptionsError {
     /// message.
     #[error("unsupported signing method: *jwt.SigningMethod{0}")]
     Unsupported(&'static str),
+}
+
+impl TokenOptionsError {
+    /// Returns the message with the flag's name and the cause.
+    pub(crate) fn of_flag(&self) -> String {
+        match std::error::Error::source(self) {
+            Some(source) => format!("--auth-token: {self}: {source}"),
+            None => format!("--auth-token: {self}"),
+        }
+    }
 }
 
 /// Why an authenticated user gets no token.

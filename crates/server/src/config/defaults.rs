@@ -101,6 +101,8 @@ impl Config {
             enable_status_page: false,
             audit: None,
             rate_limits: Vec::new(),
+            address_rate_limits: Vec::new(),
+            restart_check: None,
             reloader: None,
             settings: Vec::new(),
             features: Vec::new(),

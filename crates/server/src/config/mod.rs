@@ -22,7 +22,8 @@ pub use operations::{
 };
 pub use otlp::PER_MILLION_MAX as TRACES_PER_MILLION_MAX;
 pub use peer::Timeouts as PeerTimeouts;
-pub use rate_limit::{RateLimit, RateLimitScope};
+pub(crate) use rate_limit::AnyRateLimit;
+pub use rate_limit::{AddressRateLimit, RateLimit, RateLimitScope, parse_rate_limits};
 pub use tls::{Pair as TlsPair, Settings as TlsSettings};
 
 /// Interval at which a leader checkpoints the remaining time of long leases, as in etcd.
@@ -272,8 +273,12 @@ pub struct Config {
     pub audit: Option<AuditLog>,
     /// Limits on the rate of requests.
     pub rate_limits: Vec<RateLimit>,
+    /// Limits on the rate of requests, by client address.
+    pub address_rate_limits: Vec<AddressRateLimit>,
     /// Reads `--runtime-config-file` again; `None` without one.
     pub reloader: Option<Reloader>,
+    /// Reads the whole configuration as the next start would, for `etcdctl doctor`; `None` if no file is part of it.
+    pub restart_check: Option<Reloader>,
     /// All flags with their sources, for `etcdctl config show`.
     pub settings: Vec<diagnosis::Setting>,
     /// The feature gates, for the log and the metrics.

@@ -178,6 +178,7 @@ impl Config {
             auth_token: new.auth_token,
             auth_token_fallback: new.auth_token_fallback,
             rate_limits: new.rate_limits,
+            address_rate_limits: new.address_rate_limits,
             audit: new.audit,
             backup: new.backup,
             backup_options: new.backup_options,

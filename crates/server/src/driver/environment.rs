@@ -578,6 +578,7 @@ fn answer_size(answer: &machine::Answer) -> String {
             response.encoded_len() + prost::encoding::int64::encoded_len(3, &answer.revision)
         }
         machine::Response::Done
+        | machine::Response::LeaseRevoke(_)
         | machine::Response::LeaseGrant(_)
         | machine::Response::Alarms(_)
         | machine::Response::Members(_)

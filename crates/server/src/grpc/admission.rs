@@ -19,6 +19,7 @@ use rpc::errors::Error;
 use tonic::Status;
 
 use super::call::Call;
+use super::keys::KeyUse;
 use super::messages::Request;
 use super::methods::{Learner, Memory, Permission};
 use super::receive::{self, LARGE_BYTES};
@@ -26,6 +27,7 @@ use super::status;
 use crate::access::Identity;
 use crate::observe::log_format;
 use crate::observe::metrics::calls::CLIENT_API_VERSION;
+use crate::observe::traffic::Client;
 use crate::ops::alarms;
 use crate::state::rate_limits::range_has_prefix;
 use crate::state::{Server, quarantine};
@@ -71,7 +73,7 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
     if method.is_limited
         && server.rate_limits.is_on()
         && call.is_external()
-        && !request.is_health_check()
+        && !request.is_health_check(server)
     {
         check_rate(call, request).await?;
     }
@@ -107,17 +109,14 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
 async fn check_rate(call: &Call, request: &impl Request) -> Result<(), Status> {
     let server = call.server();
     let (user, identity) = if server.access.is_enabled() {
-        // A caller without valid credentials, or without permission for a range, is refused later. It must not use up the tokens of others.
-        let Some(identity) = Box::pin(server.access.identify_ahead(call.credentials())).await
-        else {
-            return Ok(());
-        };
-        (call.credentials().user(), Some(identity))
+        let identity = Box::pin(server.access.identify_ahead(call.credentials())).await;
+        (identity.as_ref().and(call.credentials().user()), identity)
     } else {
         (call.common_name(), None)
     };
+    // A caller without valid credentials, or without permission for a range, is refused later. It must not use up the tokens of others.
     let may_access = |key: &[u8], end: &[u8]| {
-        let Some(identity) = &identity else { return true };
+        let Some(identity) = &identity else { return !server.access.is_enabled() };
         let (rights, caller) = (server.access.rights(), Identity::caller(Some(identity)));
         rights
             .check_write(caller, key, end)
@@ -125,9 +124,14 @@ async fn check_rate(call: &Call, request: &impl Request) -> Result<(), Status> {
             .is_ok()
     };
     let has_prefix = |prefix: &[u8]| {
-        request.any_range(&|key, end| range_has_prefix(key, end, prefix) && may_access(key, end))
+        let mut has_prefix = false;
+        request.visit_keys(&mut |KeyUse { key, end, .. }| {
+            has_prefix = has_prefix || (range_has_prefix(key, end, prefix) && may_access(key, end));
+        });
+        has_prefix
     };
-    let taken = server.rate_limits.take(user, &has_prefix, call.received_at());
+    let client = Client { user, address: call.remote().map(|remote| remote.ip()) };
+    let taken = server.rate_limits.take(client, &has_prefix, call.received_at());
     taken.map_err(|exceeded| Status::resource_exhausted(exceeded.to_string()))
 }
 

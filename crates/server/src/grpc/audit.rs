@@ -6,13 +6,8 @@ use proto::etcdserverpb::{TxnRequest, TxnResponse};
 use rpc::errors::Error;
 use tonic::{Code, Status};
 
-use crate::observe::audit::{Fields, Verdict};
-
-/// Most operations of a transaction that are listed. By default a branch has at most 128.
-const OPERATIONS_MAX: usize = 256;
-/// The list ends when it has this size. Large records would push others out of the buffer and the rotated files, and anybody can cause a denial.
-const LIST_BYTES_MAX: usize = 64 << 10;
-const DENIED_LIST_BYTES_MAX: usize = 512;
+use super::keys::{self, Op};
+use crate::observe::audit::{Fields, List, Verdict};
 
 /// Returns the verdict on a call that has failed, or was cancelled (`None`). `may_have_effect`: it is an admitted write.
 pub(super) fn verdict(error: Option<&Status>, may_have_effect: bool) -> Verdict {
@@ -39,70 +34,43 @@ pub(super) fn verdict(error: Option<&Status>, may_have_effect: bool) -> Verdict 
     if may_have_effect && is_open { Verdict::Unknown } else { Verdict::Failed }
 }
 
-/// Lists the operations of a transaction, nested ones included: those that were executed, or all if there is no response. Ranges are listed only
-/// in a transaction that cannot write.
+/// Lists the operations of a transaction that [`keys::visit_txn`] finds. Without `includes_reads`, it leaves out ranges and comparisons.
 pub(super) fn describe_txn(
     request: &TxnRequest,
     response: Option<&TxnResponse>,
-    is_read_only: bool,
+    includes_reads: bool,
     verdict: Verdict,
     fields: &mut Fields,
 ) {
-    let (mut listed, mut omitted) = (Vec::new(), 0);
-    let mut room = if verdict == Verdict::Denied { DENIED_LIST_BYTES_MAX } else { LIST_BYTES_MAX };
-    // Without recursion, because transactions can be nested deeply.
-    let mut pending = vec![(request, response)];
-    while let Some((txn, response)) = pending.pop() {
-        let (first, second): (&[_], &[_]) = match response {
-            Some(response) if response.succeeded => (&txn.success, &[]),
-            Some(_) => (&txn.failure, &[]),
-            None => (&txn.success, &txn.failure),
+    let (mut operations, mut compares) =
+        (List::new("ops", verdict), List::new("compares", verdict));
+    keys::visit_txn(request, response, &mut |used| {
+        if !used.is_write() && !includes_reads {
+            return;
+        }
+        let Some(Op::Request(operation, result)) = used.op else {
+            return compares.push(|entry| entry.key_range(used.key, used.end));
         };
-        for (at, operation) in first.iter().chain(second).enumerate() {
-            let result =
-                response.and_then(|response| response.responses.get(at)?.response.as_ref());
-            let (name, key, end, lease): (_, _, &[u8], _) = match &operation.request {
-                Some(TxnOp::RequestPut(put)) => ("put", &put.key, b"", put.lease),
-                Some(TxnOp::RequestDeleteRange(delete)) => {
-                    ("delete", &delete.key, &delete.range_end, 0)
-                }
-                Some(TxnOp::RequestRange(range)) if is_read_only => {
-                    ("range", &range.key, &range.range_end, 0)
-                }
-                Some(TxnOp::RequestTxn(nested)) => {
-                    pending.push((
-                        nested,
-                        if let Some(TxnResult::ResponseTxn(response)) = result {
-                            Some(response)
-                        } else {
-                            None
-                        },
-                    ));
-                    continue;
-                }
-                Some(TxnOp::RequestRange(_)) | None => continue,
+        operations.push(|entry| {
+            let (name, lease) = match operation {
+                TxnOp::RequestPut(put) => ("put", put.lease),
+                TxnOp::RequestDeleteRange(_) => ("delete", 0),
+                TxnOp::RequestRange(_) | TxnOp::RequestTxn(_) => ("range", 0),
             };
-            if listed.len() == OPERATIONS_MAX || room == 0 {
-                omitted += 1;
-                continue;
-            }
-            let mut entry = Fields::default();
             entry.text("op", name);
-            entry.key_range(key, end);
-            lease_id(lease, &mut entry);
+            entry.key_range(used.key, used.end);
+            lease_id(lease, entry);
             if let Some(TxnResult::ResponseDeleteRange(response)) = result {
                 entry.plain("deleted", response.deleted);
             }
-            room = room.saturating_sub(entry.len_bytes());
-            listed.push(entry);
-        }
-    }
+        });
+    });
     if let Some(response) = response {
         fields.plain("succeeded", response.succeeded);
     }
-    fields.list("ops", &listed);
-    if omitted > 0 {
-        fields.plain("ops_omitted", omitted);
+    fields.list(&operations);
+    if !compares.is_empty() {
+        fields.list(&compares);
     }
 }
 

@@ -109,8 +109,10 @@ pub(super) struct Call {
     took: Option<Duration>,
     /// Further fields of its audit record.
     details: Fields,
-    /// An encoded transaction whose operations are not in `details` yet.
-    audited_txn: Option<Bytes>,
+    /// The encoded transaction, if it may be audited or counted. Taken when its operations go into `details`.
+    txn: Option<Bytes>,
+    /// The keys of the lease to be revoked, if it is audited.
+    lease_keys: Vec<lease::Key>,
     /// Revision of the response; 0 without one.
     revision: i64,
     /// `None` until the call ends, and if it is cancelled.
@@ -218,7 +220,8 @@ impl Call {
             request_bytes: 0,
             took: None,
             details,
-            audited_txn: None,
+            txn: None,
+            lease_keys: Vec::new(),
             revision: 0,
             result: None,
             reservation: None,
@@ -239,10 +242,17 @@ impl Call {
         let encoded = R::KV_METHOD.map(|method| (method, message.clone()));
         self.request_bytes = message.len();
         let request = R::decode_request(message)?;
-        if self.server().audit.is_on() {
+        let is_audited = self.server().audit.is_on();
+        if is_audited {
             request.describe(&mut self.details);
-            self.audited_txn =
-                encoded.clone().and_then(|(method, txn)| (method == KvMethod::Txn).then_some(txn));
+            if let Some(id) = request.revoked_lease() {
+                self.lease_keys = crate::ops::leases::keys_for_audit(self.server(), id);
+            }
+        }
+        if let Some((KvMethod::Txn, txn)) = &encoded
+            && (is_audited || self.server().traffic.is_counting())
+        {
+            self.txn = Some(txn.clone());
         }
         self.timer = is_unary.then(|| Timer::start(encoded));
         self.admit(&request).await?;
@@ -374,7 +384,7 @@ impl Call {
     }
 
     /// Returns the client's address; `None` for a Unix socket.
-    fn remote(&self) -> Option<SocketAddr> {
+    pub(super) fn remote(&self) -> Option<SocketAddr> {
         self.connection()?.remote
     }
 

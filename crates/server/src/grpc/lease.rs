@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use lease::LeaseId;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use rpc::errors::Error;
@@ -39,7 +39,7 @@ pub(super) async fn lease_grant(
 pub(super) async fn lease_revoke(
     call: &Call,
     request: LeaseRevokeRequest,
-) -> Result<LeaseRevokeResponse, Status> {
+) -> Result<leases::Revoked, Status> {
     let id = LeaseId(request.id);
     Ok(leases::revoke(call.server(), call.credentials().clone(), id).await?)
 }

@@ -3,6 +3,7 @@
 use std::future::{Future, ready};
 
 use bytes::Bytes;
+use lease::LeaseId;
 use machine::quota;
 use memory::{Budget, Reservation};
 use otlp::{Parent, Span};
@@ -16,11 +17,13 @@ use serving::connection::Reply;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::keys::{self, KeyUse};
 use super::local_client::{key_of, prefix_of};
 use super::{audit, auth, grpc_go_errors, kv, response, status};
-use crate::observe::audit::Fields;
+use crate::observe::audit::{Fields, Verdict};
 use crate::observe::slow::{KvMethod, Outcome, RangeStats};
 use crate::observe::traces;
+use crate::ops::leases::Revoked;
 use crate::ops::membership::PeerUrls;
 use crate::state::Server;
 
@@ -39,16 +42,23 @@ pub(super) trait Request: Message + Default + 'static {
         None
     }
 
-    /// Whether one of the ranges that the request may read or write passes this test.
-    fn any_range(&self, test: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-        self.key_range().is_some_and(|(key, end)| test(key, end))
+    /// Visits all keys and ranges that the request may read or write.
+    fn visit_keys(&self, visit: &mut dyn FnMut(KeyUse<'_>)) {
+        if let Some((key, end)) = self.key_range() {
+            visit(KeyUse { key, end, op: None });
+        }
+    }
+
+    /// Returns the lease whose keys the request deletes.
+    fn revoked_lease(&self) -> Option<LeaseId> {
+        None
     }
 
     /// Adds its subject to an audit record, apart from the key range. Never a value or a password.
     fn describe(&self, _: &mut Fields) {}
 
-    /// Whether this is the read with which `etcdctl endpoint health` checks a member.
-    fn is_health_check(&self) -> bool {
+    /// Whether this is a read with which `etcdctl endpoint health` or Kubernetes checks a member.
+    fn is_health_check(&self, _: &Server) -> bool {
         false
     }
 
@@ -91,8 +101,16 @@ impl Request for pb::RangeRequest {
         Some((&self.key, &self.range_end))
     }
 
-    fn is_health_check(&self) -> bool {
-        self.key == "health" && self.range_end.is_empty()
+    /// Kubernetes reads `health` below its `--etcd-prefix`, and never writes it. A key of that name that exists belongs to somebody else.
+    fn is_health_check(&self, server: &Server) -> bool {
+        let is_missing = || {
+            let found = server.storage.store.key_lengths(mvcc::KeyRange::Single(&self.key));
+            found.is_ok_and(|(count, _)| count == 0)
+        };
+        self.range_end.is_empty()
+            && (self.key == "health"
+                || self.key == "/registry/health"
+                || (self.key.ends_with(b"/health") && self.revision <= 0 && is_missing()))
     }
 
     fn is_serializable(&self) -> bool {
@@ -172,32 +190,8 @@ impl Request for pb::TxnRequest {
         }
     }
 
-    fn any_range(&self, test: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-        use pb::request_op::Request as TxnOp;
-        let (mut next, mut pending) = (Some(self), Vec::new());
-        while let Some(txn) = next {
-            let passes = |operation: &pb::RequestOp| match &operation.request {
-                Some(TxnOp::RequestRange(range)) => range.any_range(test),
-                Some(TxnOp::RequestPut(put)) => put.any_range(test),
-                Some(TxnOp::RequestDeleteRange(delete)) => delete.any_range(test),
-                Some(TxnOp::RequestTxn(_)) | None => false,
-            };
-            let operations = || txn.success.iter().chain(&txn.failure);
-            if txn.compare.iter().any(|compare| test(&compare.key, &compare.range_end))
-                || operations().any(passes)
-            {
-                return true;
-            }
-            pending.extend(operations().filter_map(|operation| {
-                if let Some(TxnOp::RequestTxn(nested)) = &operation.request {
-                    Some(nested)
-                } else {
-                    None
-                }
-            }));
-            next = pending.pop();
-        }
-        false
+    fn visit_keys(&self, visit: &mut dyn FnMut(KeyUse<'_>)) {
+        keys::visit_txn(self, None, &mut |used| visit(used));
     }
 
     fn is_read_only(&self) -> bool {
@@ -231,6 +225,16 @@ impl Request for pb::CompactionRequest {
 impl Request for pb::LeaseGrantRequest {
     fn cost_bytes(&self) -> u64 {
         quota::LEASE_COST_BYTES
+    }
+}
+
+impl Request for pb::LeaseRevokeRequest {
+    fn revoked_lease(&self) -> Option<LeaseId> {
+        Some(LeaseId(self.id))
+    }
+
+    fn describe(&self, fields: &mut Fields) {
+        fields.id("lease_id", self.id);
     }
 }
 
@@ -282,8 +286,8 @@ impl Request for lock::LockRequest {
         Some((&self.name, &NO_END))
     }
 
-    fn any_range(&self, test: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-        test(&key_of(&prefix_of(&self.name), self.lease), b"")
+    fn visit_keys(&self, visit: &mut dyn FnMut(KeyUse<'_>)) {
+        visit(KeyUse { key: &key_of(&prefix_of(&self.name), self.lease), end: b"", op: None });
     }
 }
 
@@ -292,8 +296,20 @@ impl Request for election::CampaignRequest {
         Some((&self.name, &NO_END))
     }
 
-    fn any_range(&self, test: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-        test(&key_of(&prefix_of(&self.name), self.lease), b"")
+    fn visit_keys(&self, visit: &mut dyn FnMut(KeyUse<'_>)) {
+        visit(KeyUse { key: &key_of(&prefix_of(&self.name), self.lease), end: b"", op: None });
+    }
+}
+
+impl Request for election::LeaderRequest {
+    fn key_range(&self) -> Option<(&Bytes, &Bytes)> {
+        Some((&self.name, &NO_END))
+    }
+
+    fn visit_keys(&self, visit: &mut dyn FnMut(KeyUse<'_>)) {
+        // The keys of the candidates are `NAME/LEASE`, and `0` follows `/`.
+        let end = [&self.name[..], b"0"].concat();
+        visit(KeyUse { key: &prefix_of(&self.name), end: &end, op: None });
     }
 }
 
@@ -316,10 +332,8 @@ macro_rules! requests {
 
 requests! {
     lock::UnlockRequest: |request| &request.key,
-    election::LeaderRequest: |request| &request.name,
     election::ProclaimRequest: |request| &request.leader.as_ref()?.key,
     election::ResignRequest: |request| &request.leader.as_ref()?.key,
-    pb::LeaseRevokeRequest => |request, fields| fields.id("lease_id", request.id),
     pb::LeaseTimeToLiveRequest => |request, fields| fields.id("lease_id", request.id),
     pb::MemberRemoveRequest => |request, fields| fields.id("target_member", request.id),
     pb::MemberPromoteRequest => |request, fields| fields.id("target_member", request.id),
@@ -360,7 +374,7 @@ requests! {
     pb::LeaseLeasesRequest, pb::MemberListRequest,
     pb::StatusRequest, pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest,
     pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
-    operations::FactsRequest, operations::UsageRequest, operations::SettingsRequest, operations::ReloadRequest, operations::BackupRequest,
+    operations::FactsRequest, operations::PeerFactsRequest, operations::UsageRequest, operations::SettingsRequest, operations::ReloadRequest, operations::BackupRequest,
     health::HealthCheckRequest, health::HealthListRequest,
     // Stands for a stream of requests, which is admitted before its first message.
     ()
@@ -433,6 +447,23 @@ impl Response for TxnResult {
         budget: &Budget,
     ) -> impl Future<Output = Result<Reply<Body>, Status>> + Send {
         response::of_message(budget, self.response, self.reservation)
+    }
+}
+
+impl Response for Revoked {
+    fn revision(&self) -> i64 {
+        self.response.revision()
+    }
+
+    fn describe(&self, fields: &mut Fields) {
+        fields.lease_keys(&self.keys, Verdict::Ok);
+    }
+
+    fn into_reply(
+        self,
+        budget: &Budget,
+    ) -> impl Future<Output = Result<Reply<Body>, Status>> + Send {
+        self.response.into_reply(budget)
     }
 }
 

@@ -34,7 +34,8 @@ pub(super) struct Method {
     pub(super) in_quarantine: bool,
     /// The audit class of a call, unless its request says that it only reads.
     pub(super) class: Class,
-    /// Whether `--rate-limits` apply. Methods that keep leases alive, free resources or repair the cluster are exempt.
+    /// Whether `--rate-limits` apply. Methods that keep leases alive, free resources or repair the cluster are exempt. A watch stream checks
+    /// them for each new watcher.
     pub(super) is_limited: bool,
     pub(super) handler: Handler,
 }
@@ -196,7 +197,7 @@ pub(super) static METHODS: &[Method] = methods! {
         LeaseRevoke          Unary         Never         User           lease::lease_revoke;
         LeaseKeepAlive       BidiStream    Never         Keys           lease::lease_keep_alive, class: Class::Routine;
         LeaseTimeToLive      Unary         Never         User           lease::lease_time_to_live, class: Class::Read;
-        LeaseLeases          Unary         Never         Keys           lease::lease_leases, class: Class::Read;
+        LeaseLeases          Unary         Never         Keys           lease::lease_leases, class: Class::Read, is_limited: true;
     }
     "etcdserverpb.Watch" {
         Watch                BidiStream    WithFlag      Keys           watch::start, class: Class::Routine;
@@ -245,12 +246,13 @@ pub(super) static METHODS: &[Method] = methods! {
     "v3electionpb.Election" {
         Campaign             Unary         Never         Keys           election::campaign, is_on_peer_port: false, class: Class::Read, is_limited: true;
         Proclaim             Unary         Never         Keys           election::proclaim, is_on_peer_port: false, class: Class::Read, is_limited: true;
-        Leader               Unary         Never         Keys           election::leader, is_on_peer_port: false, class: Class::Read;
-        Observe              ServerStream  Never         Keys           election::observe, is_on_peer_port: false, class: Class::Read;
+        Leader               Unary         Never         Keys           election::leader, is_on_peer_port: false, class: Class::Read, is_limited: true;
+        Observe              ServerStream  Never         Keys           election::observe, is_on_peer_port: false, class: Class::Read, is_limited: true;
         Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false, class: Class::Read;
     }
     "retcd.v1.Operations" {
         Facts                Unary         Always        Operator       operations::facts, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
+        PeerFacts            Unary         Always        Operator       operations::peer_facts, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
         Usage                Unary         Always        Operator       operations::usage, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
         Settings             Unary         Always        Operator       operations::settings, is_on_peer_port: false, in_quarantine: true, class: Class::Read;
         Reload               Unary         Always        Operator       operations::reload, is_on_peer_port: false, in_quarantine: true;

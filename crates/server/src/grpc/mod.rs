@@ -15,6 +15,7 @@ mod deadline;
 mod election;
 mod grpc_go_errors;
 mod health;
+mod keys;
 mod kv;
 mod large_deletions;
 mod large_reads;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use rpc::operations::{
-    BackupRequest, Document, FactsRequest, ReloadRequest, SettingsRequest, UsageRequest,
+    BackupRequest, Document, FactsRequest, PeerFactsRequest, ReloadRequest, SettingsRequest,
+    UsageRequest,
 };
 use tonic::Status;
 
@@ -16,6 +17,12 @@ const PREFIX_BYTES_MAX: usize = 1024;
 
 pub(super) async fn facts(call: &Call, _: FactsRequest) -> Result<Document, Status> {
     document(&ops::facts::collect(call.server()).await)
+}
+
+pub(super) async fn peer_facts(call: &Call, request: PeerFactsRequest) -> Result<Document, Status> {
+    let member = call.server().cluster.get().membership.member(request.member_id).cloned();
+    let member = member.ok_or(rpc::errors::Error::MemberNotFound)?;
+    document(&ops::facts::peers::examine(call.server(), &member).await)
 }
 
 pub(super) async fn usage(call: &Call, request: UsageRequest) -> Result<Document, Status> {
@@ -45,7 +52,12 @@ pub(super) async fn settings(call: &Call, _: SettingsRequest) -> Result<Document
 }
 
 pub(super) async fn reload(call: &Call, _: ReloadRequest) -> Result<Document, Status> {
-    ops::reload::reload(call.server()).await.map_err(Status::failed_precondition)?;
+    let requester = ops::reload::Requester {
+        via: call.method().path.trim_start_matches('/'),
+        user: call.credentials().user().map(str::to_owned),
+        connection: call.connection().cloned().unwrap_or_default(),
+    };
+    ops::reload::reload(call.server(), requester).await.map_err(Status::failed_precondition)?;
     document(&ops::reload::settings(call.server()))
 }
 

@@ -44,11 +44,15 @@ use crate::observe::audit::{Class, Record, Verdict};
 use crate::observe::traces;
 use crate::observe::traffic::{self, StreamClient};
 use crate::state::Server;
+use crate::state::rate_limits::{Claim, range_has_prefix};
 use output::Output;
 
 /// Pause before checking again whether a stream's queue has room for the responses to further requests. It is etcd's interval
 /// for retrying events that did not fit.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
+
+/// Pause before a watcher asks for its rate limit tokens again.
+const TOKEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// Tells a client that it may resume its watches, except for some.
 const SOME_DENIED: &str =
@@ -138,6 +142,7 @@ struct Reader {
 impl Reader {
     async fn create(&self, create: &WatchCreateRequest) {
         let mut checked = self.caller.check(create).await;
+        self.caller.wait_for_tokens(create, checked.is_ok()).await;
         if let Some(spans) = &self.spans {
             spans.asked(match checked {
                 Ok(_) => traces::watch(self.caller.credentials.span.as_ref(), create),
@@ -236,6 +241,7 @@ impl Caller {
             is_write: false,
             is_error: refused.is_some(),
             bytes: create.key.len(),
+            txn_keys: Vec::new(),
         });
         let verdict = if refused.is_some() { Verdict::Denied } else { Verdict::Ok };
         if self.server.audit.wants(Class::Read, verdict) {
@@ -248,6 +254,25 @@ impl Caller {
                 error: status.as_ref().map(Status::message),
                 ..Record::new("etcdserverpb.Watch/Watch", verdict)
             });
+        }
+    }
+
+    /// Waits until a new watcher fits the rate limits. One that is denied counts only for its address.
+    ///
+    /// A refusal would be final: etcd's client does not create such a watcher again, and etcd's proxy does not even tell its own clients.
+    async fn wait_for_tokens(&self, create: &WatchCreateRequest, is_allowed: bool) {
+        let (limits, mut claim) = (&self.server.rate_limits, Claim::Watcher);
+        let take = |claim| {
+            let client = self.client.client();
+            let client = traffic::Client { user: client.user.filter(|_| is_allowed), ..client };
+            let has_prefix = |prefix: &[u8]| {
+                is_allowed && range_has_prefix(&create.key, &create.range_end, prefix)
+            };
+            limits.take_as(claim, client, &has_prefix, Instant::now())
+        };
+        while self.is_external && limits.is_on() && take(claim).is_err() {
+            claim = Claim::WaitingWatcher;
+            tokio::time::sleep(TOKEN_PAUSE).await;
         }
     }
 

@@ -44,6 +44,11 @@ impl<'a> Audited<'a> {
         }
     }
 
+    /// Returns the client's address; `None` for a Unix socket.
+    pub(super) fn address(&self) -> Option<std::net::IpAddr> {
+        self.connection.remote.map(|remote| remote.ip())
+    }
+
     /// Returns the further fields of the record.
     pub(super) fn details(&self) -> MutexGuard<'_, Fields> {
         self.details.lock().unwrap_or_else(PoisonError::into_inner)

@@ -114,7 +114,7 @@ async fn member_facts(State(server): State<Arc<Server>>, method: Method) -> Resp
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
     with_cluster_id(
         &server,
-        (headers, json!(facts::collect(&server).await).to_string()).into_response(),
+        (headers, json!(facts::collect_for_peers(&server).await).to_string()).into_response(),
     )
 }
 

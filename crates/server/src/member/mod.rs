@@ -92,7 +92,8 @@ impl ReloadHandle {
     /// Reads `--runtime-config-file` again. The result goes to the log and the audit log.
     pub async fn reload(&self) {
         let Some(server) = self.0.upgrade() else { return };
-        let error = crate::ops::reload::reload(&server).await.err();
+        let requester = crate::ops::reload::Requester { via: "SIGHUP", ..Default::default() };
+        let error = crate::ops::reload::reload(&server, requester).await.err();
         if server.audit.is_on() {
             let verdict = if error.is_none() { Verdict::Ok } else { Verdict::Failed };
             server

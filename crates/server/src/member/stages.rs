@@ -185,7 +185,7 @@ impl Member {
             inspection: Default::default(),
             config,
         });
-        server.rate_limits.configure(&server.config.rate_limits);
+        server.rate_limits.configure(&server.config);
         // Before the stages start, so that the first sample has no events.
         server.history.push(facts::sample(&server));
         let config = &server.config;

@@ -107,7 +107,7 @@ impl BoundMember {
             };
         let (mut member, watching) =
             Member::start_stages(config, (&tls.dialler, tokens), parts, joining, unix_ms)?;
-        reload::configure_audit(&member.server, &member.server.config, audit)
+        reload::configure_audit(&member.server, &member.server.config, audit, None)
             .map_err(|source| StartError::System { what: "start the audit log", source })?;
         member.tasks.spawn(auto_join::finish(Arc::clone(&member.server), tls.dialler.clone()));
         member

@@ -23,6 +23,8 @@ const SAMPLE_BITS: u32 = 5;
 /// The depths at which prefixes are counted, each while the table has fewer rows than this.
 const DEPTHS: [(usize, usize); 3] = [(4, 2000), (2, 3000), (1, 4000)];
 const CLIENTS_MAX: usize = 4000;
+/// When this many keys are counted, the less written half is forgotten.
+const WRITTEN_KEYS_MAX: usize = 2000;
 const SLOWEST_MAX: usize = 10;
 /// Longer keys and names are cut off.
 const TEXT_BYTES_MAX: usize = 256;
@@ -71,19 +73,33 @@ pub(crate) struct Request<'a> {
     pub(crate) is_write: bool,
     pub(crate) is_error: bool,
     pub(crate) bytes: usize,
+    /// The keys of a transaction, which are counted instead of `key`.
+    pub(crate) txn_keys: Vec<TxnKey>,
 }
 
-/// Activity by prefix and by client. The key `None` has what does not fit.
+/// A key of a transaction.
+#[derive(Debug)]
+pub(crate) struct TxnKey {
+    pub(crate) key: Vec<u8>,
+    pub(crate) is_write: bool,
+    pub(crate) bytes: usize,
+}
+
+/// Activity by prefix, by client, and of the most written keys.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tables {
     pub(crate) prefixes: HashMap<Vec<u8>, Activity>,
     pub(crate) other_prefixes: Activity,
     pub(crate) clients: HashMap<String, Activity>,
     pub(crate) other_clients: Activity,
+    pub(crate) written_keys: HashMap<Vec<u8>, Activity>,
 }
 
 impl Tables {
     pub(crate) fn add_key(&mut self, key: &[u8], activity: &Activity) {
+        if activity.writes > 0 {
+            self.add_written_key(&key[..key.len().min(TEXT_BYTES_MAX)], activity);
+        }
         let rows = self.prefixes.len();
         for (depth, rows_max) in DEPTHS {
             let prefix = prefix_of(key, 0, depth);
@@ -95,6 +111,18 @@ impl Tables {
             }
         }
         self.other_prefixes.add(activity);
+    }
+
+    fn add_written_key(&mut self, key: &[u8], activity: &Activity) {
+        if let Some(row) = self.written_keys.get_mut(key) {
+            return row.add(activity);
+        }
+        if self.written_keys.len() >= WRITTEN_KEYS_MAX {
+            let mut counts: Vec<u64> = self.written_keys.values().map(|row| row.writes).collect();
+            let median = *counts.select_nth_unstable(WRITTEN_KEYS_MAX / 2).1;
+            self.written_keys.retain(|_, row| row.writes > median);
+        }
+        self.written_keys.insert(key.to_vec(), *activity);
     }
 
     pub(crate) fn add_client(&mut self, client: String, activity: &Activity) {
@@ -114,6 +142,9 @@ impl Tables {
             .clients
             .into_iter()
             .for_each(|(client, row)| self.clients.entry(client).or_default().add(&row));
+        for (key, row) in other.written_keys {
+            self.written_keys.entry(key).or_default().add(&row);
+        }
         self.other_prefixes.add(&other.other_prefixes);
         self.other_clients.add(&other.other_clients);
     }
@@ -179,6 +210,10 @@ impl Traffic {
         }
     }
 
+    pub(crate) fn is_counting(&self) -> bool {
+        self.is_counting.load(Relaxed)
+    }
+
     /// Records a request, with its duration if it is unary. `describe` is called only if the request is counted or slow.
     pub(crate) fn record<'a>(
         &self,
@@ -186,7 +221,7 @@ impl Traffic {
         describe: impl FnOnce() -> Request<'a>,
     ) {
         let slow = took.filter(|took| took.as_micros() > self.slow_micros.load(Relaxed).into());
-        let weight = if self.is_counting.load(Relaxed) { self.weight() } else { 0 };
+        let weight = if self.is_counting() { self.weight() } else { 0 };
         if weight == 0 && slow.is_none() {
             return;
         }
@@ -210,17 +245,23 @@ impl Traffic {
     }
 
     fn count(&self, request: &Request<'_>, weight: u64, now: Instant) {
-        let (reads, writes) = if request.is_write { (0, weight) } else { (weight, 0) };
-        let (errors, bytes) = (u64::from(request.is_error) * weight, request.bytes as u64 * weight);
-        let activity = Activity { reads, writes, errors, bytes, watchers: 0 };
-        self.reads.add(reads);
-        self.writes.add(writes);
+        let weighted = |is_write: bool, bytes: usize| {
+            let (reads, writes) = if is_write { (0, weight) } else { (weight, 0) };
+            let errors = u64::from(request.is_error) * weight;
+            Activity { reads, writes, errors, bytes: bytes as u64 * weight, watchers: 0 }
+        };
+        let activity = weighted(request.is_write, request.bytes);
+        self.reads.add(activity.reads);
+        self.writes.add(activity.writes);
         let client = request.client.to_string();
         let mut windows = self.advance(now);
         let Window { tables, is_sampled, .. } = &mut windows.current;
         *is_sampled |= weight > 1;
         tables.add_client(client, &activity);
-        if let Some(key) = request.key {
+        for TxnKey { key, is_write, bytes } in &request.txn_keys {
+            tables.add_key(key, &weighted(*is_write, *bytes));
+        }
+        if let Some(key) = request.key.filter(|_| request.txn_keys.is_empty()) {
             tables.add_key(key, &activity);
         }
     }
@@ -316,6 +357,7 @@ mod tests {
             is_write: true,
             is_error: false,
             bytes: 1,
+            txn_keys: Vec::new(),
         }
     }
 
@@ -338,6 +380,19 @@ mod tests {
                 + tables.other_prefixes.writes,
             20_000
         );
+    }
+
+    #[test]
+    fn most_written_key_stays_among_many_that_are_written_once() {
+        let now = Instant::now();
+        let traffic = Traffic::new(true, now);
+        for number in 0..20_000 {
+            let key = if number % 100 == 0 { "hot".to_owned() } else { number.to_string() };
+            traffic.count(&put("a", &key), 1, now);
+        }
+        let written = traffic.read(now).0.written_keys;
+        assert!(written.len() <= WRITTEN_KEYS_MAX);
+        assert_eq!(written[&b"hot"[..]].writes, 200);
     }
 
     #[test]

@@ -1,18 +1,17 @@
-//! Collects the facts about this member for `etcdctl doctor` and the status page. Nothing here needs a quorum or the member's disk.
+//! Collects the facts about this member for `etcdctl doctor` and the status page. Nothing here needs a quorum, and a hung disk only leaves
+//! some facts out.
+
+mod files;
+pub(crate) mod peers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Instant, UNIX_EPOCH};
 
 use diagnosis::{
-    Backups, Certificate, Facts, Link, MemberInfo, QUOTA_SETTING, SLOW_COMMIT_SECONDS,
-    SLOW_FSYNC_SECONDS,
+    Backups, Facts, MemberInfo, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
 };
-use peer::Question;
 use proto::etcdserverpb::AlarmType;
-use tls::{FileKind, FileStatus, Validity};
-use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::timeout;
 
 use crate::config::{AutoCompaction, Config};
 use crate::observe::history::Sample;
@@ -21,16 +20,21 @@ use crate::state::Server;
 /// The path of the facts on the peer port.
 pub(crate) const PATH: &str = "/retcd/facts";
 
-/// Time for the probes of one member.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Probes are reused for this long, which also limits how many a stranger can cause.
-const PROBE_REUSE: Duration = Duration::from_millis(500);
+/// Returns the facts for the peer port, which has no authentication. An error about a configuration file may quote a user name or a prefix.
+pub(crate) async fn collect_for_peers(server: &Arc<Server>) -> Facts {
+    let mut facts = collect(server).await;
+    if let Some(error) =
+        facts.restart_problems.as_mut().and_then(|all| all.get_mut(files::CONFIGURATION))
+    {
+        "only its client port shows the error".clone_into(error);
+    }
+    facts
+}
 
 /// Returns the facts about this member.
 pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
-    let links = links(server).await;
+    let (links, files) = tokio::join!(peers::links(server), files::read(server));
     let config = server.runtime.get();
-    let certificates = certificates(server).await;
     let (raft, store, known) = (&server.raft.status, &server.storage.store, server.cluster.get());
     let (now, unix_now) = (sample(server), UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64());
     let alarms = known.alarms.list(AlarmType::None.into());
@@ -69,13 +73,20 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         db_in_use_bytes: Some(server.storage.backend.live_bytes()),
         alarms: Some(alarms.collect()),
         damage: damaged.map(|(name, _)| name).chain(quarantined).map(str::to_owned).collect(),
+        is_suspect: server.status().is_suspect,
         wants_repair: server.jobs.borrow().wants_repair,
         stalled: raft.stalled().map(|stage| stage.name().to_owned()),
         wal_fsync: server.history.latency(&now, |sample| &sample.fsyncs, SLOW_FSYNC_SECONDS),
         backend_commit: server.history.latency(&now, |sample| &sample.commits, SLOW_COMMIT_SECONDS),
         elections: server.history.elections(&now),
         links,
-        certificates,
+        certificates: files.certificates,
+        data_dir: files.data_dir,
+        volumes: files.volumes,
+        descriptors: files.descriptors,
+        restart_problems: files.restart_problems,
+        audit_problem: server.audit.problem(),
+        is_status_only: false,
         unusable_tls_files: tls
             .files
             .into_iter()
@@ -122,8 +133,16 @@ pub(crate) fn sample(server: &Server) -> Sample {
 }
 
 pub(crate) fn member_info(member: &machine::Member) -> MemberInfo {
-    let (name, client_urls) = (member.name.clone(), member.client_urls.clone());
-    MemberInfo { id: format!("{:x}", member.id), name, is_learner: member.is_learner, client_urls }
+    let without_passwords = |url: &String| {
+        address::Url::parse(url).map_or_else(|_| url.clone(), |url| url.without_password())
+    };
+    MemberInfo {
+        id: format!("{:x}", member.id),
+        name: member.name.clone(),
+        is_learner: member.is_learner,
+        client_urls: member.client_urls.clone(),
+        peer_urls: member.peer_urls.iter().map(without_passwords).collect(),
+    }
 }
 
 /// Returns the settings that should be equal on all members.
@@ -155,92 +174,4 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
     .chain(backups.into_iter().filter(|_| config.backup.is_some()))
     .map(|(name, value)| (name.to_owned(), value))
     .collect()
-}
-
-/// Reloads the TLS files, and returns the certificate of each that matters most. If that takes too long, there are none.
-async fn certificates(server: &Server) -> Vec<Certificate> {
-    /// Admits one reader at a time, so that a hung file system takes one thread.
-    static READING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
-    let (config, state) = (Arc::clone(&server.config), Arc::clone(&server.certificates));
-    let read = move || {
-        let now =
-            i64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
-        let describe = |(flag, file): (String, FileStatus)| {
-            let settings =
-                if flag.starts_with("peer-") { &config.peer_tls } else { &config.client_tls };
-            let first = file
-                .in_use
-                .iter()
-                .map(|one| one.validity)
-                .min_by_key(|validity| validity.not_after);
-            let Validity { not_before, not_after } = match file.kind {
-                FileKind::TrustedCa => Validity::of_ca(
-                    settings.trusted_ca.as_ref()?,
-                    settings.pair.as_ref().map(|pair| pair.certificate.as_path()),
-                )?,
-                FileKind::Generated => first.filter(|validity| !validity.contains(now))?,
-                FileKind::Pair | FileKind::ClientPair => first?,
-                // An overdue CRL stays in force.
-                FileKind::Crl => return None,
-            };
-            Some(Certificate::new(flag, not_before..not_after, now))
-        };
-        state.refresh(&config).files.into_iter().filter_map(describe).collect()
-    };
-    let reading = async {
-        let permit = READING.acquire().await.ok()?;
-        spawn_blocking(move || (read(), drop(permit)).0).await.ok()
-    };
-    timeout(PROBE_TIMEOUT / 2, reading).await.ok().flatten().unwrap_or_default()
-}
-
-async fn links(server: &Arc<Server>) -> Vec<Link> {
-    let mut cached = server.inspection.links.lock().await;
-    if let Some((_, links)) = cached.as_ref().filter(|(at, _)| at.elapsed() < PROBE_REUSE) {
-        return links.clone();
-    }
-    let mut probes = JoinSet::new();
-    for member in server
-        .cluster
-        .get()
-        .membership
-        .members()
-        .filter(|member| member.id != server.local.member_id)
-    {
-        for url in member.peer_urls.clone() {
-            let (server, id) = (Arc::clone(server), member.id);
-            probes.spawn(async move { (id, probe(&server, &url).await) });
-        }
-    }
-    let mut fastest: BTreeMap<u64, Option<Duration>> = BTreeMap::new();
-    for (id, rtt) in probes.join_all().await {
-        let known = fastest.entry(id).or_default();
-        *known = known.iter().copied().chain(rtt).min();
-    }
-    // Any process may respond to a probe, but only this member gets a raft connection.
-    let is_active =
-        |id| server.peers.transport().is_some_and(|transport| transport.active_since(id).is_some());
-    let link = |(id, rtt): (u64, Option<Duration>)| Link {
-        to: format!("{id:x}"),
-        is_up: rtt.is_some() && is_active(id),
-        rtt_seconds: rtt.map(|rtt| rtt.as_secs_f64()),
-    };
-    cached.insert((Instant::now(), fastest.into_iter().map(link).collect())).1.clone()
-}
-
-/// Returns the round-trip time to a peer URL. It is the shorter of two, because the first may include a handshake.
-async fn probe(server: &Server, url: &str) -> Option<Duration> {
-    let once = async |limit| {
-        let begun = Instant::now();
-        server
-            .peers
-            .client()
-            .call(url, Question::get("/raft/probing"), limit)
-            .await
-            .ok()
-            .filter(|response| response.status.is_success())
-            .map(|_| begun.elapsed())
-    };
-    let first = once(PROBE_TIMEOUT).await?;
-    Some(once(first).await.unwrap_or(first))
 }

@@ -56,6 +56,14 @@ pub(crate) enum LeaseLookup<T> {
     NotPrimary,
 }
 
+/// The result of a revocation.
+#[derive(Debug)]
+pub(crate) struct Revoked {
+    pub(crate) response: LeaseRevokeResponse,
+    /// The keys that were deleted with the lease.
+    pub(crate) keys: Vec<lease::Key>,
+}
+
 /// Grants a lease to a client. Generates an ID if the request has none.
 pub(crate) async fn grant(
     server: &Server,
@@ -80,11 +88,17 @@ pub(crate) async fn revoke(
     server: &Server,
     mut credentials: Credentials,
     id: LeaseId,
-) -> Result<LeaseRevokeResponse, LeaseError> {
+) -> Result<Revoked, LeaseError> {
     let _span = traces::lease_revoke(&mut credentials.span, id.0);
     let op = Op::LeaseRevoke(LeaseRevokeRequest { id: id.0 });
     let answer = server.raft.propose(Proposal::of_client(&credentials, op)).await?;
-    Ok(LeaseRevokeResponse { header: Some(server.header(answer.revision)) })
+    let machine::Response::LeaseRevoke(keys) = answer.response else {
+        return Err(LeaseError::UnexpectedResponse);
+    };
+    Ok(Revoked {
+        response: LeaseRevokeResponse { header: Some(server.header(answer.revision)) },
+        keys,
+    })
 }
 
 /// Revokes a lease that has expired on the clock of the leader of `term`. Raft drops the proposal if that leadership has ended: the
@@ -95,6 +109,7 @@ pub(crate) async fn revoke_expired(
     id: LeaseId,
 ) -> Result<(), Refusal> {
     let op = Op::LeaseRevoke(LeaseRevokeRequest { id: id.0 });
+    let attached = keys_for_audit(server, id);
     let answer = server.raft.propose(Proposal::of_leader(term, op)).await;
     let verdict = match &answer {
         Ok(_) => Verdict::Ok,
@@ -104,6 +119,10 @@ pub(crate) async fn revoke_expired(
     if verdict != Verdict::Failed && server.audit.is_on() {
         let mut details = Fields::default();
         details.id("lease_id", id.0);
+        match answer.as_ref().map(|answer| &answer.response) {
+            Ok(machine::Response::LeaseRevoke(deleted)) => details.lease_keys(deleted, verdict),
+            Ok(_) | Err(_) => details.lease_keys(&attached, verdict),
+        }
         let revision = answer.as_ref().map_or(0, |answer| answer.revision);
         server.audit.write(&Record {
             details: Some(&details),
@@ -112,6 +131,15 @@ pub(crate) async fn revoke_expired(
         });
     }
     answer.map(drop)
+}
+
+/// Returns the keys of a lease before its revocation, for an audit record whose result is unknown. Without an audit log there are none.
+pub(crate) fn keys_for_audit(server: &Server, id: LeaseId) -> Vec<lease::Key> {
+    if server.audit.is_on() {
+        server.leases.lessor().keys(id).cloned().collect()
+    } else {
+        Vec::new()
+    }
 }
 
 /// Returns the IDs of the leases that this member knows.

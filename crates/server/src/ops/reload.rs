@@ -8,8 +8,9 @@ use std::time::Duration;
 use diagnosis::Settings;
 use stages::apply::Request;
 
-use crate::access::Tokens;
+use crate::access::{ConnectionInfo, Tokens};
 use crate::config::{AuditLog, AuditOutputs, Config, Reloaded, Reloader};
+use crate::observe::audit::{Fields, Record, Verdict};
 use crate::state::Server;
 
 /// Limit on opening and reading all files. It is below the default timeout of etcdctl.
@@ -24,8 +25,17 @@ struct Prepared {
     commit: Box<dyn FnOnce() + Send>,
 }
 
+/// The origin of a reload, for the audit log.
+#[derive(Debug, Default)]
+pub(crate) struct Requester {
+    /// The gRPC method or the signal.
+    pub(crate) via: &'static str,
+    pub(crate) user: Option<String>,
+    pub(crate) connection: ConnectionInfo,
+}
+
 /// Reloads, and logs the result. Returns why nothing has changed.
-pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) async fn reload(server: &Arc<Server>, requester: Requester) -> Result<(), String> {
     let reloader =
         server.config.reloader.clone().ok_or("this member has no --runtime-config-file")?;
     let guard = Arc::clone(&server.runtime.reloading).lock_owned().await;
@@ -37,7 +47,7 @@ pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), String> {
             move || prepare(&server, &reloader)
         });
         let result = match tokio::time::timeout(FILES_TIMEOUT, preparing).await {
-            Ok(Ok(prepared)) => prepared.and_then(|prepared| apply(&server, prepared)),
+            Ok(Ok(prepared)) => prepared.and_then(|prepared| apply(&server, prepared, &requester)),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("timed out opening the file, a JWT key or an audit output".to_owned()),
         };
@@ -63,10 +73,7 @@ fn prepare(server: &Server, Reloader(read): &Reloader) -> Result<Prepared, Strin
     new.check_backup()?;
     let tokens = Tokens::of_config(&new)
         .and_then(|tokens| tokens.check_version(server.local.version).map(|()| tokens));
-    let tokens = tokens.map_err(|error| match std::error::Error::source(&error) {
-        Some(source) => format!("--auth-token: {error}: {source}"),
-        None => format!("--auth-token: {error}"),
-    })?;
+    let tokens = tokens.map_err(|error| error.of_flag())?;
     let is_signed = tokens.is_signed() && server.access.tokens().is_signed();
     if !is_signed && new.auth_token != old.auth_token {
         return Err("--auth-token: only the options of jwt can change without a restart".to_owned());
@@ -79,18 +86,29 @@ fn prepare(server: &Server, Reloader(read): &Reloader) -> Result<Prepared, Strin
     })
 }
 
-fn apply(server: &Server, prepared: Prepared) -> Result<(), String> {
+fn apply(server: &Server, prepared: Prepared, requester: &Requester) -> Result<(), String> {
     let (old, Prepared { config: new, tokens, audit_outputs, commit }) =
         (server.runtime.get(), prepared);
-    configure_audit(server, &new, audit_outputs)
+    let changed = new.settings.iter().filter(|new| {
+        !old.settings.iter().any(|old| (&old.name, &old.value) == (&new.name, &new.value))
+    });
+    let mut details = Fields::default();
+    details.text("via", requester.via);
+    let of_audit = changed.clone().filter(|setting| setting.name.starts_with("audit-log-"));
+    of_audit.clone().for_each(|setting| details.text(&setting.name, &setting.value));
+    let change = (of_audit.count() > 0).then(|| Record {
+        user: requester.user.as_deref(),
+        common_name: requester.connection.client_name().map(Arc::as_ref),
+        remote: requester.connection.remote,
+        details: Some(&details),
+        ..Record::new("AuditSettings", Verdict::Ok)
+    });
+    configure_audit(server, &new, audit_outputs, change.as_ref())
         .map_err(|error| format!("start the audit log: {error}"))?;
     if let Some(tokens) = tokens {
         server.access.set_tokens(tokens);
     }
-    server.rate_limits.configure(&new.rate_limits);
-    let changed = new.settings.iter().filter(|new| {
-        !old.settings.iter().any(|old| (&old.name, &old.value) == (&new.name, &new.value))
-    });
+    server.rate_limits.configure(&new);
     let changed: Vec<String> =
         changed.map(|setting| format!("{}={}", setting.name, setting.value)).collect();
     server.runtime.set(new);
@@ -123,8 +141,10 @@ pub(crate) fn configure_audit(
     server: &Server,
     config: &Config,
     outputs: AuditOutputs,
+    change: Option<&Record<'_>>,
 ) -> std::io::Result<()> {
-    server.audit.configure(outputs, config.audit.as_ref().is_some_and(|audit| audit.includes_reads))
+    let includes_reads = config.audit.as_ref().is_some_and(|audit| audit.includes_reads);
+    server.audit.configure(outputs, includes_reads, change)
 }
 
 /// Returns the settings in force.

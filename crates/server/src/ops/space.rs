@@ -3,11 +3,12 @@
 //! The index has no value sizes, so exact counters would cost every write a read. One scan runs at a time, for at most half of the time of one
 //! thread. Callers get the last result at once, and poll for the next.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use diagnosis::{PrefixSpace, Space, Usage, display_key, prefix_of};
+use diagnosis::{KeySpace, PrefixSpace, Space, Usage, display_key, prefix_of};
 use mvcc::{RowScan, ScannedRow};
 use tokio::task::spawn_blocking;
 
@@ -21,6 +22,9 @@ const STEP_ROWS: usize = 4096;
 const PREFIXES_MAX: usize = 10_000;
 /// Rows of a result that are kept.
 pub(super) const ROWS_MAX: usize = 1000;
+const LARGEST_KEYS_MAX: usize = 100;
+/// Longer keys are cut off in the list of the largest.
+const KEY_BYTES_MAX: usize = 1024;
 const CACHED_GROUPINGS: usize = 4;
 /// A scan starts over this often if compactions overtake it.
 const ATTEMPTS: usize = 3;
@@ -63,6 +67,7 @@ fn cut(mut space: Space, limit: usize) -> Space {
     for row in space.prefixes.split_off(limit.min(space.prefixes.len())) {
         space.other.add(&row);
     }
+    space.largest_keys.truncate(limit);
     space
 }
 
@@ -90,7 +95,12 @@ async fn scan(server: &Weak<Server>, grouping: &Grouping) -> Option<Result<Space
     let store = || Some(server.upgrade()?.storage.store.clone());
     let mut state = (
         RowScan::new(&store()?),
-        Table { grouping: grouping.clone(), rows: HashMap::new(), other: PrefixSpace::default() },
+        Table {
+            grouping: grouping.clone(),
+            rows: HashMap::new(),
+            other: PrefixSpace::default(),
+            largest: BinaryHeap::new(),
+        },
     );
     loop {
         let (store, begun) = (store()?, Instant::now());
@@ -116,6 +126,8 @@ struct Table {
     grouping: Grouping,
     rows: HashMap<Vec<u8>, PrefixSpace>,
     other: PrefixSpace,
+    /// Size and name of the largest live keys, smallest on top.
+    largest: BinaryHeap<Reverse<(u64, Vec<u8>)>>,
 }
 
 impl Table {
@@ -135,7 +147,16 @@ impl Table {
             (&mut row.history_revisions, &mut row.history_bytes)
         };
         *count += 1;
-        *bytes += (key.len() + value_bytes) as u64;
+        let size = (key.len() + value_bytes) as u64;
+        *bytes += size;
+        let is_large = self.largest.len() < LARGEST_KEYS_MAX
+            || self.largest.peek().is_some_and(|Reverse((smallest, _))| size > *smallest);
+        if is_live && is_large {
+            self.largest.push(Reverse((size, key[..key.len().min(KEY_BYTES_MAX)].to_vec())));
+            if self.largest.len() > LARGEST_KEYS_MAX {
+                self.largest.pop();
+            }
+        }
     }
 
     fn make_room(&mut self) {
@@ -157,6 +178,13 @@ impl Table {
             .collect();
         prefixes
             .sort_unstable_by(|a, b| total(b).cmp(&total(a)).then_with(|| a.prefix.cmp(&b.prefix)));
-        cut(Space { revision, age_seconds: 0.0, prefixes, other: self.other }, ROWS_MAX)
+        let largest = self.largest.into_sorted_vec().into_iter();
+        let largest_keys = largest
+            .map(|Reverse((bytes, key))| KeySpace { key: display_key(&key), bytes })
+            .collect();
+        cut(
+            Space { revision, age_seconds: 0.0, prefixes, other: self.other, largest_keys },
+            ROWS_MAX,
+        )
     }
 }

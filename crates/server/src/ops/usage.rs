@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use diagnosis::{
-    Activity, ClientActivity, PrefixActivity, Traffic, Usage, busiest, display_key, prefix_of,
+    Activity, ClientActivity, PrefixActivity, Traffic, Usage, busiest, display_key, most_written,
+    prefix_of,
 };
 use tokio::task::{JoinError, spawn_blocking};
 
@@ -67,6 +68,8 @@ fn traffic(server: &Server, watching: &Watching, grouping: &Grouping, limit: usi
         .map(|(prefix, activity)| PrefixActivity { prefix, activity });
     let clients = busiest(displayed(tables.clients), tables.other_clients, limit)
         .map(|(client, activity)| ClientActivity { client, activity });
+    tables.written_keys.retain(|key, _| key.starts_with(&grouping.prefix));
+    let written_keys = most_written(displayed(tables.written_keys), limit);
     let mut slowest = server.traffic.slowest(now);
     slowest.truncate(limit);
     Traffic {
@@ -74,6 +77,7 @@ fn traffic(server: &Server, watching: &Watching, grouping: &Grouping, limit: usi
         is_sampled,
         prefixes: prefixes.collect(),
         clients: clients.collect(),
+        written_keys,
         slowest,
     }
 }

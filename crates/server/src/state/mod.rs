@@ -114,6 +114,7 @@ impl Server {
             member_id: Some(id),
             token: self.config.initial_cluster_token.clone(),
             applied: Some((self.raft.status.applied().0, self.storage.store.current_revision())),
+            db_bytes: self.storage.backend.size().total_bytes,
             is_stalled: self.raft.status.stalled().is_some(),
             is_damaged: integrity.is_damaged,
             provenance: integrity.provenance,

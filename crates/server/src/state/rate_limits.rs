@@ -2,22 +2,36 @@
 //!
 //! A request must fit all limits that apply to it, and a refused request takes no token. A bucket is stored as the time at which it is full again.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::config::{RateLimit, RateLimitScope};
+use crate::config::{AddressRateLimit, AnyRateLimit, Config, RateLimit, RateLimitScope};
+use crate::observe::traffic::Client;
 
 /// A bucket holds the tokens of this time.
 const BURST: Duration = Duration::from_secs(1);
-/// Most buckets of `user:*`. Further users that are active within the same second share one.
-const USERS_MAX: usize = 10_000;
+/// Most buckets of `user:*`, and of `address:*`. Further clients that are active within the same second share one.
+const BUCKETS_MAX: usize = 10_000;
 
 /// The limit that has refused a request.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("etcdserver: rate limit exceeded: {}={} requests a second on this member (--rate-limits)", .0.scope, .0.per_second)]
-pub(crate) struct Exceeded(RateLimit);
+#[error("etcdserver: rate limit exceeded: {}={} requests a second on this member (--rate-limits)", .0.scope(), .0.per_second())]
+pub(crate) struct Exceeded(AnyRateLimit);
+
+/// What asks for tokens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// A request, which fails without them.
+    Request,
+    /// A new watcher, which waits for them. It may take the next token in advance, so that a flood of requests cannot starve it.
+    Watcher,
+    /// A watcher whose refusal is counted already.
+    WaitingWatcher,
+}
 
 /// The limits of a member.
 #[derive(Debug, Default)]
@@ -27,55 +41,90 @@ pub(crate) struct RateLimits {
     rules: Mutex<Vec<Rule>>,
 }
 
+type Bucket = Option<Instant>;
+
 #[derive(Debug)]
 struct Rule {
-    limit: RateLimit,
+    limit: AnyRateLimit,
     /// The time of one token.
     interval: Duration,
-    bucket: Option<Instant>,
+    bucket: Bucket,
     /// For `user:*`.
-    users: BTreeMap<String, Option<Instant>>,
+    users: BTreeMap<String, Bucket>,
+    /// For `address:*`.
+    addresses: BTreeMap<IpAddr, Bucket>,
     refused: u64,
     /// Whether it applies to the request that is being checked.
     applies: bool,
 }
 
 impl Rule {
-    fn bucket(&mut self, user: Option<&str>, now: Instant) -> &mut Option<Instant> {
-        let Some(user) = user.filter(|_| self.limit.scope == RateLimitScope::EachUser) else {
-            return &mut self.bucket;
-        };
-        if !self.users.contains_key(user) {
-            // While the shared bucket is in use, the search has just failed.
-            if self.users.len() >= USERS_MAX && self.bucket.is_none_or(|full| full <= now) {
-                self.users.retain(|_, bucket| bucket.is_some_and(|full| full > now));
+    fn bucket(&mut self, client: Client<'_>, now: Instant) -> &mut Bucket {
+        match (&self.limit, client.user, client.address) {
+            (AnyRateLimit::Named(limit), Some(user), _)
+                if limit.scope == RateLimitScope::EachUser =>
+            {
+                own_bucket(&mut self.users, &mut self.bucket, user, now)
             }
-            if self.users.len() < USERS_MAX {
-                self.users.insert(user.to_owned(), None);
+            (AnyRateLimit::Address(limit), _, Some(address)) if limit.network.is_none() => {
+                own_bucket(&mut self.addresses, &mut self.bucket, &address, now)
             }
+            _ => &mut self.bucket,
         }
-        self.users.get_mut(user).unwrap_or(&mut self.bucket)
     }
+
+    fn names_user(&self, client: Client<'_>) -> bool {
+        matches!(&self.limit, AnyRateLimit::Named(RateLimit { scope: RateLimitScope::User(name), .. }) if Some(name.as_str()) == client.user)
+    }
+
+    fn names_address(&self, client: Client<'_>) -> bool {
+        matches!((&self.limit, client.address), (AnyRateLimit::Address(AddressRateLimit { network: Some(network), .. }), Some(address)) if network.contains(&address))
+    }
+}
+
+/// Returns the bucket of one user or address, or the shared one if the table is full.
+fn own_bucket<'a, K>(
+    table: &'a mut BTreeMap<K::Owned, Bucket>,
+    shared: &'a mut Bucket,
+    key: &K,
+    now: Instant,
+) -> &'a mut Bucket
+where
+    K: Ord + ToOwned<Owned: Ord + Borrow<K>> + ?Sized,
+{
+    if !table.contains_key(key) {
+        // While the shared bucket is in use, the search has just failed.
+        if table.len() >= BUCKETS_MAX && shared.is_none_or(|full| full <= now) {
+            table.retain(|_, bucket| bucket.is_some_and(|full| full > now));
+        }
+        if table.len() < BUCKETS_MAX {
+            table.insert(key.to_owned(), None);
+        }
+    }
+    table.get_mut(key).unwrap_or(shared)
 }
 
 impl RateLimits {
     /// Replaces the limits. Those that stay the same keep their buckets and counts.
-    pub(crate) fn configure(&self, limits: &[RateLimit]) {
+    pub(crate) fn configure(&self, config: &Config) {
         let mut rules = self.lock();
         let mut old = std::mem::take(&mut *rules);
-        for limit in limits {
+        let named = config.rate_limits.iter().cloned().map(AnyRateLimit::Named);
+        let addresses = config.address_rate_limits.iter().cloned().map(AnyRateLimit::Address);
+        for limit in named.chain(addresses) {
             let kept =
-                old.iter().position(|rule| rule.limit == *limit).map(|at| old.swap_remove(at));
+                old.iter().position(|rule| rule.limit == limit).map(|at| old.swap_remove(at));
             rules.push(kept.unwrap_or_else(|| Rule {
-                limit: limit.clone(),
-                interval: BURST / limit.per_second.get(),
+                interval: BURST / limit.per_second().get(),
+                limit,
                 bucket: None,
                 users: BTreeMap::new(),
+                addresses: BTreeMap::new(),
                 refused: 0,
                 applies: false,
             }));
         }
-        self.is_on.store(!limits.is_empty(), Ordering::Relaxed);
+        self.is_on.store(!rules.is_empty(), Ordering::Relaxed);
     }
 
     pub(crate) fn is_on(&self) -> bool {
@@ -85,30 +134,49 @@ impl RateLimits {
     /// Takes a token from each limit that applies. `has_prefix` says whether the request reads or writes a key with a prefix.
     pub(crate) fn take(
         &self,
-        user: Option<&str>,
+        client: Client<'_>,
         has_prefix: &dyn Fn(&[u8]) -> bool,
         now: Instant,
     ) -> Result<(), Exceeded> {
+        self.take_as(Claim::Request, client, has_prefix, now)
+    }
+
+    /// Like [`RateLimits::take`], for any kind of claim.
+    pub(crate) fn take_as(
+        &self,
+        claim: Claim,
+        client: Client<'_>,
+        has_prefix: &dyn Fn(&[u8]) -> bool,
+        now: Instant,
+    ) -> Result<(), Exceeded> {
+        // A listener for both families reports IPv4 clients as `::ffff:a.b.c.d`.
+        let client = Client { address: client.address.map(|ip| ip.to_canonical()), ..client };
         let mut rules = self.lock();
-        let is_own = |scope: &RateLimitScope| matches!(scope, RateLimitScope::User(name) if Some(name.as_str()) == user);
-        let has_own = rules.iter().any(|rule| is_own(&rule.limit.scope));
+        let is_user_named = rules.iter().any(|rule| rule.names_user(client));
+        let is_address_named = rules.iter().any(|rule| rule.names_address(client));
         for rule in rules.iter_mut() {
-            rule.applies = match &rule.limit.scope {
-                scope @ RateLimitScope::User(_) => is_own(scope),
-                RateLimitScope::EachUser => user.is_some() && !has_own,
-                RateLimitScope::Prefix(prefix) => has_prefix(prefix.as_bytes()),
+            rule.applies = match &rule.limit {
+                AnyRateLimit::Named(limit) => match &limit.scope {
+                    RateLimitScope::User(_) => rule.names_user(client),
+                    RateLimitScope::EachUser => client.user.is_some() && !is_user_named,
+                    RateLimitScope::Prefix(prefix) => has_prefix(prefix.as_bytes()),
+                },
+                AnyRateLimit::Address(limit) => match limit.network {
+                    Some(_) => rule.names_address(client),
+                    None => client.address.is_some() && !is_address_named,
+                },
             };
-            let interval = rule.interval;
+            let needed = if claim == Claim::Request { rule.interval } else { Duration::ZERO };
             if rule.applies
-                && rule.bucket(user, now).is_some_and(|full| full + interval > now + BURST)
+                && rule.bucket(client, now).is_some_and(|full| full + needed > now + BURST)
             {
-                rule.refused += 1;
+                rule.refused += u64::from(claim != Claim::WaitingWatcher);
                 return Err(Exceeded(rule.limit.clone()));
             }
         }
         for rule in rules.iter_mut().filter(|rule| rule.applies) {
             let interval = rule.interval;
-            let bucket = rule.bucket(user, now);
+            let bucket = rule.bucket(client, now);
             *bucket = Some(bucket.map_or(now, |full| full.max(now)) + interval);
         }
         Ok(())
@@ -116,7 +184,7 @@ impl RateLimits {
 
     /// Returns the scope of each limit, and the number of requests that it has refused.
     pub(crate) fn refusals(&self) -> Vec<(String, u64)> {
-        self.lock().iter().map(|rule| (rule.limit.scope.to_string(), rule.refused)).collect()
+        self.lock().iter().map(|rule| (rule.limit.scope(), rule.refused)).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Rule>> {
@@ -136,17 +204,17 @@ mod tests {
 
     fn limits(rules: &[&str]) -> RateLimits {
         let limits = RateLimits::default();
-        limits.configure(
-            &RateLimit::parse_all(&rules.iter().map(|rule| (*rule).to_owned()).collect::<Vec<_>>())
-                .unwrap(),
-        );
+        let rules: Vec<_> = rules.iter().map(|rule| (*rule).to_owned()).collect();
+        let (rate_limits, address_rate_limits) = crate::config::parse_rate_limits(&rules).unwrap();
+        limits.configure(&Config { rate_limits, address_rate_limits, ..Config::new("d") });
         limits
     }
 
     fn admitted(limits: &RateLimits, user: Option<&str>, key: &str, now: Instant) -> usize {
         (0..100)
             .filter(|_| {
-                limits.take(user, &|prefix| key.as_bytes().starts_with(prefix), now).is_ok()
+                let client = Client { user, address: None };
+                limits.take(client, &|prefix| key.as_bytes().starts_with(prefix), now).is_ok()
             })
             .count()
     }
@@ -157,6 +225,18 @@ mod tests {
         let at = |ms| admitted(&limits, Some("a"), "k", now + Duration::from_millis(ms));
         assert_eq!([at(0), at(50), at(500), at(60_000)], [10, 0, 5, 10]);
         assert_eq!(limits.refusals(), [("user:a".to_owned(), 375)]);
+    }
+
+    #[test]
+    fn flood_of_requests_does_not_starve_a_watcher() {
+        let (limits, now) = (limits(&["prefix:=10"]), Instant::now());
+        let client = Client { user: None, address: None };
+        assert_eq!(admitted(&limits, None, "k", now), 10);
+        let claims = [Claim::Watcher, Claim::Watcher, Claim::WaitingWatcher];
+        let taken = claims.map(|claim| limits.take_as(claim, client, &|_| true, now).is_ok());
+        assert_eq!(taken, [true, false, false]);
+        assert_eq!(limits.refusals()[0].1, 91);
+        assert_eq!(admitted(&limits, None, "k", now + BURST), 9);
     }
 
     #[test]
@@ -173,12 +253,23 @@ mod tests {
     }
 
     #[test]
+    fn network_shares_a_limit_and_other_addresses_have_their_own() {
+        let (limits, now) = (limits(&["address:10.0.0.0/8=5", "address:*=2"]), Instant::now());
+        let admitted = |address: &str| {
+            let client = Client { user: None, address: address.parse().ok() };
+            (0..9).filter(|_| limits.take(client, &|_| false, now).is_ok()).count()
+        };
+        let addresses = ["::ffff:10.0.0.1", "10.0.0.2", "11.0.0.1", "fd00::1", "socket"];
+        assert_eq!(addresses.map(admitted), [5, 0, 2, 2, 9]);
+    }
+
+    #[test]
     fn buckets_of_users_are_bounded() {
         let (limits, now) = (limits(&["user:*=1"]), Instant::now());
-        let count = (0..2 * USERS_MAX)
-            .filter(|user| limits.take(Some(&user.to_string()), &|_| false, now).is_ok())
+        let count = (0..2 * BUCKETS_MAX)
+            .filter(|user| admitted(&limits, Some(&user.to_string()), "k", now) > 0)
             .count();
-        assert_eq!(count, USERS_MAX + 1);
+        assert_eq!(count, BUCKETS_MAX + 1);
         assert_eq!(admitted(&limits, Some("new"), "k", now + BURST), 1);
         assert_eq!(limits.lock()[0].users.len(), 1);
     }

@@ -103,7 +103,7 @@ impl World {
         let member = |at: usize| diagnosis::Member {
             info: MemberInfo { id: at.to_string(), ..MemberInfo::default() },
             facts: Some(Facts { damage: self.failed_checks(at), ..Facts::default() }),
-            error: None,
+            ..Default::default()
         };
         let cluster = diagnosis::Cluster {
             members: (0..self.size).map(member).collect(),

@@ -362,6 +362,7 @@ fn table(minor: u32, is_ours: bool) -> Vec<Row> {
         row("grpc.health.v1.Health/Watch", health(), PUBLIC),
         // Empty messages.
         row("retcd.v1.Operations/Facts", (), extension),
+        row("retcd.v1.Operations/PeerFacts", (), extension),
         row("retcd.v1.Operations/Usage", (), extension),
         row("retcd.v1.Operations/Settings", (), extension),
         row("retcd.v1.Operations/Reload", (), extension),

@@ -1,9 +1,10 @@
-//! Gets the facts of one member: from retcd's Operations service, or else from what etcd exposes.
+//! Gets the facts of the member at one endpoint, from the best [`Source`] that it has.
 
 use std::time::UNIX_EPOCH;
 
-use client::{Client, Code};
-use diagnosis::{Certificate, Facts, MemberInfo};
+use client::{Address, Client, Code, Endpoint};
+use diagnosis::{Certificate, Facts, MemberInfo, PeerFacts, QUOTA_SETTING};
+use proto::etcdserverpb::StatusResponse;
 
 use crate::commands::operations::decode;
 use crate::globals::Globals;
@@ -12,37 +13,133 @@ use crate::globals::Globals;
 #[derive(Debug)]
 pub(super) struct Examined {
     pub(super) facts: Facts,
+    pub(super) source: Source,
     /// The missing facts, each with the reason.
     pub(super) limits: Vec<String>,
 }
 
-pub(super) async fn examine(globals: &Globals, endpoint: &str) -> Result<Examined, String> {
-    let client = globals.operator_client_at(endpoint).await.map_err(|error| error.message())?;
-    client
-        .clone()
-        .with_timeout(Some(globals.dial_timeout))
-        .connected()
-        .await
-        .map_err(|error| short(&error))?;
+/// The origin of facts, most complete first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    /// retcd's Operations service, which needs the root role.
+    Operations,
+    /// retcd's peer port, which is served before there is a quorum.
+    PeerPort,
+    /// `/metrics`, and the gRPC status if that can be read.
+    Metrics,
+    /// Only the gRPC status, as with `--listen-client-http-urls`.
+    Status,
+}
+
+/// Why an endpoint has given no facts.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Error {
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("it accepts connections, but does not respond")]
+    Silent,
+    #[error("it serves another cluster, {0}")]
+    OtherCluster(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+pub(super) async fn examine(globals: &Globals, endpoint: &str) -> Result<Examined, Error> {
+    let client = globals.operator_client_at(endpoint).await;
+    let client = client.map_err(|error| Error::Unreachable(error.message()))?;
+    let result = from_client_port(globals, &client, endpoint).await;
+    // The peer port of 3.5 serves the gRPC status too.
+    if matches!(
+        result,
+        Ok(Examined { source: Source::Status, .. }) | Err(Error::Silent | Error::Failed(_))
+    ) {
+        let client = client.with_timeout(Some(globals.dial_timeout.max(globals.command_timeout)));
+        if let Ok(facts) = decode::<Facts>(client.facts_from_peer_port().await)
+            && !facts.id.is_empty()
+        {
+            return Ok(Examined { facts, source: Source::PeerPort, limits: Vec::new() });
+        }
+    }
+    result
+}
+
+/// Asks the member at `endpoint` about another. Returns `None` if it does not respond, or is of an earlier release.
+pub(super) async fn ask_about(globals: &Globals, endpoint: &str, id: &str) -> Option<PeerFacts> {
+    let client = globals.operator_client_at(endpoint).await.ok()?;
+    decode(client.peer_facts(u64::from_str_radix(id, 16).ok()?).await).ok()
+}
+
+async fn from_client_port(
+    globals: &Globals,
+    client: &Client,
+    endpoint: &str,
+) -> Result<Examined, Error> {
+    if let Err(error) = client.clone().with_timeout(Some(globals.dial_timeout)).connected().await {
+        return Err(connection_error(globals, endpoint, &error).await);
+    }
     let refusal = match client.facts().await {
         Err(error) if matches!(error.code(), Code::DeadlineExceeded | Code::Unavailable) => {
-            return Err(short(&error));
+            return Err(Error::Failed(short(&error)));
         }
         Err(error) => error,
-        response @ Ok(_) => return Ok(Examined { facts: decode(response)?, limits: Vec::new() }),
+        response @ Ok(_) => {
+            let facts = decode(response).map_err(Error::Failed)?;
+            return Ok(Examined { facts, source: Source::Operations, limits: Vec::new() });
+        }
     };
-    let mut examined = from_metrics(&client).await?;
+    let (metrics, status) = tokio::join!(from_metrics(client), from_status(globals, endpoint));
+    let mut limits = Vec::new();
+    let (mut facts, source) = match (metrics, status) {
+        (Ok(facts), Ok(Facts { cluster_id, alarms, members, .. })) => {
+            (Facts { cluster_id, alarms, members, ..facts }, Source::Metrics)
+        }
+        (Ok(facts), Err(error)) => {
+            limits.push(format!("alarms and the member list: {}", error.message()));
+            (facts, Source::Metrics)
+        }
+        (Err(error), Ok(facts)) => {
+            limits.push(format!("links, disks and elections: {error}"));
+            (facts, Source::Status)
+        }
+        (Err(metrics), Err(status)) => {
+            return Err(Error::Failed(format!("{}; {metrics}", status.message())));
+        }
+    };
     if refusal.code() != Code::Unimplemented {
-        examined.facts.is_retcd = true;
-        examined.limits.push(format!(
-            "backups, most certificates and settings, which need root: {}",
+        facts.is_retcd = true;
+        limits.push(format!(
+            "backups, damage, most certificates and settings, which need root: {}",
             refusal.message()
         ));
     }
-    if let Err(error) = add_status(globals, endpoint, &mut examined.facts).await {
-        examined.limits.push(format!("alarms and the member list: {}", error.message()));
+    Ok(Examined { facts, source, limits })
+}
+
+/// A timeout does not say whether the TCP connection or the handshake has hung, so this dials once more.
+async fn connection_error(globals: &Globals, endpoint: &str, error: &client::Error) -> Error {
+    let reason = short(error);
+    if !reason.contains("context deadline exceeded")
+        && !reason.contains("timeout")
+        && !reason.contains("timed out")
+    {
+        return if error.message().contains("Error while dialing") {
+            Error::Unreachable(reason)
+        } else {
+            Error::Failed(reason)
+        };
     }
-    Ok(examined)
+    let dialled = match Endpoint::parse(endpoint).address {
+        Address::Unix(path) => tokio::net::UnixStream::connect(path).await.is_ok(),
+        Address::Tcp(address) => {
+            match address::Url::parse(&format!("http://{}", address.trim_end_matches('/'))) {
+                Ok(url) => {
+                    dial::connect(url.host(), url.port(), globals.dial_timeout).await.is_ok()
+                }
+                Err(_) => false,
+            }
+        }
+    };
+    if dialled { Error::Silent } else { Error::Unreachable(reason) }
 }
 
 /// Returns the reason of a failed connection without gRPC's wrapping.
@@ -53,7 +150,7 @@ fn short(error: &client::Error) -> String {
     reason.unwrap_or(&message).to_owned()
 }
 
-async fn from_metrics(client: &Client) -> Result<Examined, String> {
+async fn from_metrics(client: &Client) -> Result<Facts, String> {
     let (page, certificate) = client
         .metrics_and_certificate()
         .await
@@ -66,26 +163,47 @@ async fn from_metrics(client: &Client) -> Result<Examined, String> {
         Certificate::new("cert-file".to_owned(), found.not_before..found.not_after, now)
     };
     facts.certificates.extend(certificate.map(describe));
-    Ok(Examined { facts, limits: Vec::new() })
+    Ok(facts)
 }
 
-/// Adds what only gRPC calls give. Their login needs a quorum.
-async fn add_status(globals: &Globals, endpoint: &str, facts: &mut Facts) -> client::Result<()> {
+/// Returns what the gRPC calls of etcd give. Their login needs a quorum.
+async fn from_status(globals: &Globals, endpoint: &str) -> client::Result<Facts> {
     let client = globals.quiet_client_at(&[endpoint.to_owned()]).await?;
     let status = client.status().await?;
-    facts.cluster_id =
-        status.header.map(|header| format!("{:x}", header.cluster_id)).unwrap_or_default();
-    facts.alarms = Some(status.errors.iter().filter_map(|error| alarm(error)).collect());
+    let mut facts = status_facts(&status);
     if !status.is_learner {
         let info = |member: proto::etcdserverpb::Member| MemberInfo {
             id: format!("{:x}", member.id),
             name: member.name,
             is_learner: member.is_learner,
             client_urls: member.client_urls,
+            peer_urls: member.peer_urls,
         };
         facts.members = client.member_list(false).await?.members.into_iter().map(info).collect();
     }
-    Ok(())
+    Ok(facts)
+}
+
+fn status_facts(status: &StatusResponse) -> Facts {
+    let header = status.header.unwrap_or_default();
+    let quota = (status.db_size_quota > 0)
+        .then(|| (QUOTA_SETTING.to_owned(), status.db_size_quota.to_string()));
+    Facts {
+        id: format!("{:x}", header.member_id),
+        cluster_id: format!("{:x}", header.cluster_id),
+        version: status.version.clone(),
+        has_leader: status.leader != 0,
+        is_leader: status.leader == header.member_id,
+        commit_index: status.raft_index,
+        applied_index: status.raft_applied_index,
+        revision: Some(header.revision),
+        db_bytes: status.db_size.try_into().ok(),
+        db_in_use_bytes: status.db_size_in_use.try_into().ok(),
+        alarms: Some(status.errors.iter().filter_map(|error| alarm(error)).collect()),
+        settings: quota.into_iter().collect(),
+        is_status_only: true,
+        ..Facts::default()
+    }
 }
 
 /// Reads an error of a status such as `memberID:7 alarm:NOSPACE`. Unlike `alarm list`, a status needs no quorum.

@@ -173,25 +173,23 @@ impl Summary {
         }
     }
 
-    /// Returns the flags that select the keys, quoted for a shell.
-    fn selection(&self) -> String {
-        match self.settings.prefix.as_str() {
-            "" => "--all-keys".to_owned(),
-            prefix => format!("--prefix '{}'", prefix.replace('\'', r"'\''")),
-        }
-    }
-
     fn undo_command(&self) -> String {
-        let mut command =
-            format!("etcdctl revert {} --to-revision {}", self.selection(), self.compared_at);
+        let compared_at = self.compared_at.to_string();
+        let mut arguments = match self.settings.prefix.as_str() {
+            "" => vec!["revert", "--all-keys"],
+            prefix => vec!["revert", "--prefix", prefix],
+        };
+        arguments.extend(["--to-revision", &compared_at]);
         // A transaction without a response may have any later revision.
-        if let Some(last) = self.last_revision.filter(|_| self.sum(&[Verdict::Unknown]) == 0) {
-            command.push_str(&format!(" --keep-changes-after {last}"));
+        let last = self.last_revision.filter(|_| self.sum(&[Verdict::Unknown]) == 0);
+        let last = last.map(|last| last.to_string());
+        if let Some(last) = &last {
+            arguments.extend(["--keep-changes-after", last]);
         }
         if self.sum(&[Verdict::Restore, Verdict::Unknown]) > 0 {
-            command.push_str(" --delete-new");
+            arguments.push("--delete-new");
         }
-        command
+        self.settings.connection.etcdctl(&self.settings.endpoints, &arguments)
     }
 
     fn headline(&self) -> String {

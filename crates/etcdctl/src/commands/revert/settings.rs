@@ -19,6 +19,9 @@ pub(super) struct Settings {
     pub(super) deletes_new: bool,
     pub(super) is_dry_run: bool,
     pub(super) is_verbose: bool,
+    /// The endpoints and the other connection settings, for the command that undoes the revert.
+    pub(super) endpoints: Vec<String>,
+    pub(super) connection: diagnosis::Connection,
 }
 
 impl Settings {
@@ -35,6 +38,7 @@ impl Settings {
             deletes_new: flags.bool("delete-new"),
             is_dry_run: flags.bool("dry-run"),
             is_verbose: flags.bool("verbose"),
+            ..Self::default()
         };
         let refuse = |text: &str| Err(Failure::arguments(text));
         if !invocation.arguments.is_empty() {

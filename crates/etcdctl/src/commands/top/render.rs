@@ -9,8 +9,28 @@ use crate::commands::operations::{columns, printable};
 const NUMBERS_WIDTH: usize = 50;
 const NAME_WIDTH_MIN: usize = 20;
 
-/// Renders all tables. Names are shortened so that lines have about this width.
-pub(super) fn usage(usage: &Usage, width: usize) -> String {
+/// The tables that share a screen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum View {
+    /// Space and requests by prefix, the clients, and the slowest requests.
+    Prefixes,
+    /// The largest and the most written keys.
+    Keys,
+}
+
+impl View {
+    /// Returns the rows of each table that fit into a terminal of this height.
+    pub(super) fn rows(self, height: usize) -> usize {
+        let (other_lines, tables) = match self {
+            Self::Prefixes => (16, 4),
+            Self::Keys => (7, 2),
+        };
+        (height.saturating_sub(other_lines) / tables).max(2)
+    }
+}
+
+/// Renders the tables of these views. Names are shortened so that lines have about this width.
+pub(super) fn usage(usage: &Usage, width: usize, views: &[View]) -> String {
     let name_width = width.saturating_sub(NUMBERS_WIDTH).max(NAME_WIDTH_MIN);
     let name = |name: Option<&str>| match name {
         None => "(other)".to_owned(),
@@ -26,7 +46,39 @@ pub(super) fn usage(usage: &Usage, width: usize) -> String {
         (None, None) if usage.is_scanning => "Space: scanning the database…\n\n".to_owned(),
         (None, None) => String::new(),
     };
-    printable(&(space + &traffic(&usage.member, &usage.traffic, &name)))
+    let render = |view: &View| match view {
+        View::Prefixes => {
+            space.clone() + &traffic(&gotext::escape_controls(&usage.member), &usage.traffic, &name)
+        }
+        View::Keys => keys(usage, &name),
+    };
+    printable(&views.iter().map(render).collect::<Vec<_>>().join("\n"))
+}
+
+fn keys(usage: &Usage, name: &dyn Fn(Option<&str>) -> String) -> String {
+    let largest = usage.space.as_ref().map_or(String::new(), |space| {
+        let rows =
+            space.largest_keys.iter().map(|row| [name(Some(&row.key)), format_bytes(row.bytes)]);
+        format!("Largest keys\n{}\n", table(["KEY", "SIZE"], rows, 1..2))
+    });
+    let seconds = usage.traffic.seconds;
+    let rows = usage.traffic.written_keys.iter().map(|row| {
+        [
+            name(Some(&row.key)),
+            rate(row.activity.writes, seconds),
+            byte_rate(row.activity.bytes, seconds),
+        ]
+    });
+    format!("{largest}Most written keys\n{}", table(["KEY", "WRITES/S", "BYTES/S"], rows, 1..3))
+}
+
+fn rate(count: u64, seconds: f64) -> String {
+    format!("{:.1}", count as f64 / seconds.max(0.001))
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "the fraction of a byte is not shown")]
+fn byte_rate(bytes: u64, seconds: f64) -> String {
+    format_bytes((bytes as f64 / seconds.max(0.001)) as u64)
 }
 
 /// Renders a table whose columns from `numbers.start` to `numbers.end` hold numbers.
@@ -58,17 +110,15 @@ fn space(space: &Space, name: &dyn Fn(Option<&str>) -> String) -> String {
 }
 
 fn traffic(members: &str, traffic: &Traffic, name: &dyn Fn(Option<&str>) -> String) -> String {
-    let seconds = traffic.seconds.max(0.001);
-    let rate = |count: u64| format!("{:.1}", count as f64 / seconds);
+    let seconds = traffic.seconds;
+    let rate = |count| rate(count, seconds);
     let row = |label: &Option<String>, row: &Activity| {
-        #[expect(clippy::cast_possible_truncation, reason = "the fraction of a byte is not shown")]
-        let bytes = format_bytes((row.bytes as f64 / seconds) as u64);
         [
             name(label.as_deref()),
             rate(row.reads),
             rate(row.writes),
             rate(row.errors),
-            bytes,
+            byte_rate(row.bytes, seconds),
             row.watchers.to_string(),
         ]
     };

@@ -1,15 +1,18 @@
 //! Passes a call to the audit log and the traffic counts.
 
+use std::collections::HashSet;
+
 use prost::Message as _;
 use proto::etcdserverpb::{TxnRequest, TxnResponse};
 
 use super::Call;
 use crate::access::basic_login;
 use crate::grpc::audit;
+use crate::grpc::keys::{self, KeyUse};
 use crate::grpc::messages::{Request as _, Response};
 use crate::observe::audit::{Class, Record, Verdict};
 use crate::observe::slow::Outcome;
-use crate::observe::traffic::{Client, Request};
+use crate::observe::traffic::{Client, Request, TxnKey};
 
 impl Call {
     /// Counts the call for `etcdctl top`.
@@ -34,8 +37,29 @@ impl Call {
                 is_write: self.class == Class::Write,
                 is_error,
                 bytes: self.request_bytes + response_bytes,
+                txn_keys: self.txn_keys(outcome),
             }
         });
+    }
+
+    /// Returns the keys of a transaction. A comparison counts as a read only if no operation has its key.
+    fn txn_keys(&self, outcome: Outcome<'_>) -> Vec<TxnKey> {
+        let Some(Ok(request)) = self.txn.clone().map(TxnRequest::decode_request) else {
+            return Vec::new();
+        };
+        let response = if let Outcome::Txn(response) = outcome { Some(response) } else { None };
+        let (mut compares, mut operations) = (Vec::new(), Vec::new());
+        keys::visit_txn(&request, response, &mut |used| {
+            if used.is_compare() { compares.push(used) } else { operations.push(used) }
+        });
+        let mut seen: HashSet<&[u8]> = operations.iter().map(|used| used.key).collect();
+        compares.retain(|used| seen.insert(used.key));
+        let describe = |used: KeyUse<'_>| TxnKey {
+            key: used.key.to_vec(),
+            is_write: used.is_write(),
+            bytes: used.bytes(),
+        };
+        operations.into_iter().chain(compares).map(describe).collect()
     }
 
     /// Keeps what the audit record needs of a response.
@@ -51,11 +75,11 @@ impl Call {
 
     /// Decodes a transaction again, because its handler has taken it.
     fn describe_txn(&mut self, response: Option<&TxnResponse>, verdict: Verdict) {
-        if let Some(Ok(request)) = self.audited_txn.take().map(TxnRequest::decode_request) {
+        if let Some(Ok(request)) = self.txn.take().map(TxnRequest::decode_request) {
             audit::describe_txn(
                 &request,
                 response,
-                self.class == Class::Read,
+                self.class == Class::Read || self.server().audit.includes_reads(),
                 verdict,
                 &mut self.details,
             );
@@ -85,6 +109,9 @@ impl Call {
             return;
         }
         self.describe_txn(None, verdict);
+        if verdict == Verdict::Unknown && !self.lease_keys.is_empty() {
+            self.details.lease_keys(&self.lease_keys, verdict);
+        }
         if verdict == Verdict::Denied
             && let Some((user, _)) = basic_login(self.metadata().as_ref())
         {

@@ -17,7 +17,7 @@ fn every_rpc_of_the_descriptors_has_one_row_of_its_kind() {
     let health = health.map(|(name, kind)| (format!("/grpc.health.v1.Health/{name}"), kind));
     let mut expected = BTreeMap::from(health);
     expected.extend(
-        ["Facts", "Usage", "Settings", "Reload", "Backup"]
+        ["Facts", "PeerFacts", "Usage", "Settings", "Reload", "Backup"]
             .map(|name| (format!("/retcd.v1.Operations/{name}"), Kind::Unary)),
     );
     for service in pool.services() {
@@ -156,7 +156,7 @@ async fn quarantine_ends_streams_and_leaves_only_the_methods_for_operators() {
             served.extend(method.path.rsplit('/').next());
         }
     }
-    let expected = "MemberList MemberRemove Status Alarm Hash HashKV Authenticate Facts Usage Settings Reload Check List Watch";
+    let expected = "MemberList MemberRemove Status Alarm Hash HashKV Authenticate Facts PeerFacts Usage Settings Reload Check List Watch";
     assert_eq!(served.join(" "), expected);
     let snapshot = "/etcdserverpb.Maintenance/Snapshot";
     let refused = refusal(router.services().unwrap(), snapshot, &[], b"").await.unwrap();

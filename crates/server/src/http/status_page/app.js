@@ -14,7 +14,7 @@
  *   member: string, traffic: { seconds: number, clients: Client[] } }} Usage
  * @typedef {{ unix_seconds: number, reads_per_second: number, writes_per_second: number, request_p99_seconds: number | null,
  *   fsync_p99_seconds: number | null, db_bytes: number, db_in_use_bytes: number }} Point
- * @typedef {{ id: string, diagnosis: { findings: Finding[], unchecked: { members: string[], reason: string }[] }, members: Member[],
+ * @typedef {{ id: string, diagnosis: { findings: Finding[], unchecked: { members: string[], reason: string, is_gap: boolean }[] }, members: Member[],
  *   usage: Usage, history: Point[] }} Status
  * @typedef {{ name: string, style: string, value: (point: Point) => number | null }} Series
  * @typedef {Node | string} Content
@@ -90,9 +90,11 @@ function table(head, firstNumber, rows, empty) {
 
 /** @type {(status: Status) => void} */
 function renderFindings({ diagnosis: { findings, unchecked }, usage }) {
-  const verdict = findings.length === 0 ? "No problems found" : `${findings.length} problem${findings.length === 1 ? "" : "s"} found`;
+  const hasGaps = unchecked.some((entry) => entry.is_gap);
+  const withoutFindings = hasGaps ? "Not everything could be checked" : "No problems found";
+  const verdict = findings.length === 0 ? withoutFindings : `${findings.length} problem${findings.length === 1 ? "" : "s"} found`;
   if (find("#verdict").textContent !== verdict) find("#verdict").textContent = verdict;
-  find("#verdict").className = `banner ${findings[0]?.severity ?? "ok"}`;
+  find("#verdict").className = `banner ${findings[0]?.severity ?? (hasGaps ? "" : "ok")}`;
   document.title = `${verdict} · ${usage.member} · retcd`;
   const cards = findings.map((finding) =>
     html(
@@ -268,6 +270,7 @@ async function poll() {
     renderClients(status.usage);
     showFailure("");
   } catch (error) {
+    document.title = ["No response", shown?.usage.member, "retcd"].filter(Boolean).join(" · ");
     showFailure(`This member does not respond, so the figures below are out of date (${error instanceof Error ? error.message : error}).`);
   }
 }
@@ -283,11 +286,13 @@ find("#pause").addEventListener("click", () => {
   isPaused = !isPaused;
   find("#pause").setAttribute("aria-pressed", String(isPaused));
   find("#pause").textContent = isPaused ? "Resume updates" : "Pause updates";
+  document.title = isPaused ? `Paused · ${document.title}` : document.title.replace(/^Paused · /, "");
 });
 addEventListener("resize", () => shown && renderCharts(shown));
 
 for (;;) {
-  if (!isPaused && (!document.hidden || !shown)) await poll();
+  // Also in a hidden tab, whose title is all that the user sees.
+  if (!isPaused) await poll();
   // The first scan of a small database ends at once.
   await new Promise((resolve) => setTimeout(resolve, shown && !shown.usage.space && !shown.usage.scan_error ? POLL_MS / 5 : POLL_MS));
 }

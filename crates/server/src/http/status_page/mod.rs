@@ -4,13 +4,11 @@
 //! quorum. The document has keys and user names but no values, and the script inserts them only as text.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use diagnosis::{Cluster, Facts, Member, MemberInfo, diagnose};
-use peer::Question;
+use diagnosis::{Cluster, Member, diagnose};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
@@ -29,8 +27,6 @@ pub(super) const PATH: &str = "/retcd/ui/";
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
-/// Time for a peer's facts. It needs up to three seconds itself if another member is down.
-const PEER_TIMEOUT: Duration = Duration::from_secs(4);
 const PREFIX_DEPTH: usize = 2;
 const TABLE_ROWS: usize = 8;
 
@@ -115,37 +111,15 @@ async fn status(
 async fn cluster(server: &Arc<Server>) -> Cluster {
     let committed_before = server.history.committed_before(std::time::Instant::now());
     let mut requests = JoinSet::new();
-    for member in server.cluster.get().membership.members().cloned() {
-        let server = Arc::clone(server);
+    for member in server.cluster.get().membership.members() {
+        let (server, member) = (Arc::clone(server), member.clone());
         requests.spawn(async move {
-            let found = if member.id == server.local.member_id {
-                Ok(facts::collect(&server).await)
-            } else {
-                fetch(&server, &member).await
-            };
-            let info: MemberInfo = facts::member_info(&member);
-            Member { info, error: found.as_ref().err().cloned(), facts: found.ok() }
+            let found = facts::peers::facts(&server, &member).await;
+            let (info, error) = (facts::member_info(&member), found.as_ref().err().cloned());
+            Member { info, error, facts: found.ok(), ..Member::default() }
         });
     }
     let mut members = requests.join_all().await;
     members.sort_by(|a, b| a.label().cmp(b.label()));
-    Cluster { members, committed_before, is_list_guessed: false }
-}
-
-async fn fetch(server: &Server, member: &machine::Member) -> Result<Facts, String> {
-    let mut failure = "it has no peer URL".to_owned();
-    for url in &member.peer_urls {
-        failure =
-            match server.peers.client().call(url, Question::get(facts::PATH), PEER_TIMEOUT).await {
-                Ok(response) if response.status == StatusCode::NOT_FOUND => {
-                    "it runs etcd or an older retcd, which only etcdctl doctor can check".to_owned()
-                }
-                Ok(response) => match serde_json::from_slice::<Facts>(&response.body) {
-                    Ok(facts) if facts.id == format!("{:x}", member.id) => return Ok(facts),
-                    Ok(_) | Err(_) => format!("unexpected response from {url}"),
-                },
-                Err(error) => error.to_string(),
-            };
-    }
-    Err(failure)
+    Cluster { members, committed_before, ..Cluster::default() }
 }

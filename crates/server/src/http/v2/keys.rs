@@ -10,6 +10,7 @@ use super::form::{Form, has_utf8_path};
 use super::{
     Api, Code, Error, Failure, V2Request, json_line, now, refuse_method, store_error, watch,
 };
+use crate::observe::traffic::Client;
 
 /// A request with valid parameters.
 #[derive(Debug)]
@@ -49,21 +50,29 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
     if request.recursive {
         api.audited.details().plain("recursive", true);
     }
-    if !has_key_access(api, &requester, key, request.recursive).await? {
-        return Err(Error::new(Code::Unauthorized, "Insufficient credentials", 0).into());
-    }
+    let is_allowed = has_key_access(api, &requester, key, request.recursive).await?;
     let limits = &api.server.rate_limits;
     let has_prefix = |prefix: &[u8]| {
+        // Any key may be a directory: a GET lists it, and a POST creates a key in it.
+        let directory = format!("{}/", key.trim_end_matches('/'));
+        let is_inside = request.recursive || matches!(method, Method::GET | Method::POST);
         key.as_bytes().starts_with(prefix)
-            || (request.recursive && prefix.starts_with(key.as_bytes()))
+            || (is_inside && directory.as_bytes().starts_with(prefix))
+            || (request.recursive && prefix.starts_with(directory.as_bytes()))
     };
+    // A request that is denied counts only for its address.
+    let has_prefix = |prefix: &[u8]| is_allowed && has_prefix(prefix);
+    let client =
+        Client { user: requester.name(api).filter(|_| is_allowed), address: api.audited.address() };
     if limits.is_on()
-        && let Err(exceeded) =
-            limits.take(requester.name(api), &has_prefix, std::time::Instant::now())
+        && let Err(exceeded) = limits.take(client, &has_prefix, std::time::Instant::now())
     {
         return Ok(
             Failure::Message(StatusCode::TOO_MANY_REQUESTS, exceeded.to_string()).into_response()
         );
+    }
+    if !is_allowed {
+        return Err(Error::new(Code::Unauthorized, "Insufficient credentials", 0).into());
     }
     if request.wait && !request.quorum {
         return match api.over_v3 {

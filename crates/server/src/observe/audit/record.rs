@@ -25,10 +25,6 @@ pub(crate) enum Verdict {
 pub(crate) struct Fields(Vec<u8>);
 
 impl Fields {
-    pub(crate) fn len_bytes(&self) -> usize {
-        self.0.len()
-    }
-
     /// Adds a text. Bytes that are not UTF-8 go into the field `NAME_hex`.
     pub(crate) fn text(&mut self, name: &str, text: impl AsRef<[u8]>) {
         put_text(&mut self.0, name, text.as_ref());
@@ -49,15 +45,66 @@ impl Fields {
         put_key_range(&mut self.0, key, end);
     }
 
-    /// Adds a list of objects.
-    pub(crate) fn list(&mut self, name: &str, objects: &[Self]) {
+    /// Adds a list, and the number of entries that did not fit into it.
+    pub(crate) fn list(&mut self, List { name, entries, omitted, .. }: &List) {
         put(&mut self.0, format_args!(",\"{name}\":["));
-        for (number, Self(fields)) in objects.iter().enumerate() {
-            self.0.extend_from_slice(if number == 0 { b"{" } else { b",{" });
-            self.0.extend_from_slice(fields.get(1..).unwrap_or_default());
-            self.0.push(b'}');
-        }
+        self.0.extend_from_slice(entries.get(1..).unwrap_or_default());
         self.0.push(b']');
+        if *omitted > 0 {
+            self.plain(&format!("{name}_omitted"), omitted);
+        }
+    }
+
+    /// Adds the keys that were deleted with a lease, or may have been.
+    pub(crate) fn lease_keys(&mut self, keys: &[lease::Key], verdict: Verdict) {
+        let mut list = List::new("keys", verdict);
+        keys.iter().for_each(|key| list.push(|entry| entry.key_range(key, b"")));
+        if verdict == Verdict::Ok {
+            self.plain("deleted", keys.len());
+        }
+        self.list(&list);
+    }
+}
+
+/// A list of objects in a record, with a limit on its size.
+#[derive(Debug)]
+pub(crate) struct List {
+    name: &'static str,
+    /// The objects, each with a comma before it.
+    entries: Vec<u8>,
+    bytes_max: usize,
+    omitted: u64,
+}
+
+impl List {
+    /// Only a request that may have had an effect gets a long list: anybody can cause a denial, and large records push others out of the
+    /// buffer and the rotated files.
+    pub(crate) const fn new(name: &'static str, verdict: Verdict) -> Self {
+        let bytes_max = match verdict {
+            Verdict::Ok | Verdict::Unknown => 4 << 20,
+            Verdict::Failed => 64 << 10,
+            Verdict::Denied => 512,
+        };
+        Self { name, entries: Vec::new(), bytes_max, omitted: 0 }
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Adds an object with at least one field, or counts it if the list is full.
+    pub(crate) fn push(&mut self, describe: impl FnOnce(&mut Fields)) {
+        if self.entries.len() >= self.bytes_max {
+            self.omitted += 1;
+            return;
+        }
+        let mut fields = Fields(std::mem::take(&mut self.entries));
+        fields.0.push(b',');
+        let first_comma = fields.0.len();
+        describe(&mut fields);
+        fields.0[first_comma] = b'{';
+        fields.0.push(b'}');
+        self.entries = fields.0;
     }
 }
 
@@ -221,8 +268,8 @@ fn put_text(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
 fn put_escaped(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         out.extend_from_slice(b"\":");
-        // A string can always be serialised.
-        let _ = serde_json::to_writer(&mut *out, &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
+        let json = serde_json::Value::from(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
+        out.extend_from_slice(gotext::escape_controls(&json.to_string()).as_bytes());
     } else {
         out.extend_from_slice(b"_hex\":\"");
         bytes.iter().take(TEXT_BYTES_MAX).for_each(|byte| put(out, format_args!("{byte:02x}")));

@@ -24,7 +24,7 @@ impl Write for Output {
 fn start() -> (Audit, Sender<()>, Receiver<Vec<u8>>) {
     let ((gate, closed), (written, batches)) = (channel(), channel());
     let audit = Audit::new(0xab);
-    audit.configure(vec![Box::new(Output(closed, written))], false).unwrap();
+    audit.configure(vec![Box::new(Output(closed, written))], false, None).unwrap();
     (audit, gate, batches)
 }
 
@@ -96,6 +96,22 @@ async fn new_outputs_get_the_records_although_the_old_one_hangs() {
     audit.write(&Record::new("Queued", Verdict::Ok));
     audit.shared.lock().writing_since = Instant::now().checked_sub(2 * HUNG_AFTER);
     let (written, batches) = channel();
-    audit.configure(vec![Box::new(Output(channel().1, written))], false).unwrap();
+    audit.configure(vec![Box::new(Output(channel().1, written))], false, None).unwrap();
     assert_eq!(records(&audit, &batches).await[0]["method"], "Queued");
+}
+
+#[tokio::test]
+async fn change_of_the_settings_ends_the_old_output_and_begins_the_new_one() {
+    let (audit, _, old) = start();
+    let (written, new) = channel();
+    let change = |method| Record::new(method, Verdict::Ok);
+    audit.write(&change("Put\u{9b}"));
+    let outputs: AuditOutputs = vec![Box::new(Output(channel().1, written))];
+    audit.configure(outputs, false, Some(&change("Moved"))).unwrap();
+    audit.configure(Vec::new(), false, Some(&change("Off"))).unwrap();
+    for (batches, expected) in [(old, ["Put\u{9b}", "Moved"]), (new, ["Moved", "Off"])] {
+        let records = records(&audit, &batches).await;
+        assert_eq!(records.iter().map(|record| &record["method"]).collect::<Vec<_>>(), expected);
+    }
+    assert_eq!(audit.counts(), (4, 0));
 }

@@ -330,6 +330,7 @@ impl Applying {
                 }
             }
             machine::Response::Done
+            | machine::Response::LeaseRevoke(_)
             | machine::Response::LeaseGrant(_)
             | machine::Response::Alarms(_)
             | machine::Response::Auth(_)

@@ -35,6 +35,7 @@ pub(in crate::server) fn of_outcome(outcome: &machine::Outcome) -> Told {
         }
         Response::LeaseGrant(grant) => grant.ttl,
         Response::Done
+        | Response::LeaseRevoke(_)
         | Response::Alarms(_)
         | Response::Members(_)
         | Response::Auth(_)

@@ -184,7 +184,10 @@ To apply this, replace --dry-run with --keep-changes-after 13.
         assert_eq!(server.revision(), 13);
 
         let undo = "--to-revision 13 --keep-changes-after 14 --delete-new";
-        let advice = format!("To undo this: etcdctl revert --prefix 'a/' {undo}\n");
+        let advice = format!(
+            "To undo this: etcdctl --endpoints {} revert --prefix a/ {undo}\n",
+            server.member.endpoint()
+        );
         check(server.revert(7, ""), 6, &["lease_gone  \"a/orphan\"\nReverted prefix", &advice]);
         assert_eq!(server.content(), "a/changed old a/deleted old a/leased old a/new x a/same old");
         assert!(server.run(&format!("lease timetolive {alive} --keys")).contains("[a/leased]"));

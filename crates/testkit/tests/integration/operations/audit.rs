@@ -235,3 +235,61 @@ fn audit_output_that_hangs_delays_no_request_and_drops_are_counted() {
         single.member.stop().unwrap();
     });
 }
+
+#[test]
+fn audit_log_names_all_keys_of_transactions_and_leases_and_changes_of_its_settings() {
+    common::runtime().block_on(async {
+        let single =
+            Single::start(&[OUTPUT, "--audit-log-reads", "--runtime-config-file=DIR/runtime.yaml"]);
+        let op = |op| pb::RequestOp { request: Some(op) };
+        let call = async |request| drop(single.api.call(request).await.unwrap());
+        call(Request::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 600 })).await;
+        let leased = |key: &str, lease| pb::PutRequest { lease, ..put_request(key, 1) };
+        for number in 0..300 {
+            single.api.put(leased(&format!("/leased/{number:03}"), 7)).await.unwrap();
+        }
+        call(Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 })).await;
+        call(Request::Txn(pb::TxnRequest {
+            compare: vec![pb::Compare { key: "/compared".into(), ..Default::default() }],
+            success: vec![op(Op::RequestRange(pb::RangeRequest {
+                key: "/read".into(),
+                ..Default::default()
+            }))],
+            failure: vec![op(Op::RequestPut(put_request("/not-executed", 1)))],
+        }))
+        .await;
+        let mut id = 7;
+        // On a slow machine, a lease may expire before its put.
+        eventually(async || {
+            id += 1;
+            call(Request::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 2 })).await;
+            single.api.put(leased("/expired\u{9b}", id)).await.map_err(|refusal| refusal.message)
+        })
+        .await;
+        let path = single.path("audit.log");
+        let find = async |method: &str, field: &str| {
+            let is_it = |record: &Value| record["method"] == method && record[field] != json!([]);
+            eventually(async || {
+                records(&path).into_iter().find(is_it).ok_or(format!("no {method}"))
+            })
+            .await
+        };
+        let revoke = find("etcdserverpb.Lease/LeaseRevoke", "keys").await;
+        assert_eq!(
+            (&revoke["deleted"], &revoke["keys"][299]["key"]),
+            (&json!(300), &json!("/leased/299"))
+        );
+        let txn = find("etcdserverpb.KV/Txn", "ops").await;
+        assert_eq!(
+            (&txn["compares"], &txn["ops"]),
+            (&json!([{"key": "/compared"}]), &json!([{"op": "range", "key": "/read"}]))
+        );
+        assert_eq!(find("LeaseExpiry", "keys").await["keys"], json!([{"key": "/expired\u{9b}"}]));
+        assert!(!std::fs::read_to_string(&path).unwrap().contains('\u{9b}'));
+
+        std::fs::write(single.path("runtime.yaml"), "audit-log-outputs: []").unwrap();
+        run(&single.url, "config reload").await;
+        let change = find("AuditSettings", "via").await;
+        assert!(change["audit-log-outputs"] == "" && change["remote"].is_string(), "{change}");
+    });
+}

@@ -1,4 +1,6 @@
 //! Each problem that `etcdctl doctor` knows is caused on a real cluster, and doctor must name it and the member at fault.
+//!
+//! `tests/doctor` has more faults, and runs the printed commands. It needs root.
 
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
@@ -203,15 +205,12 @@ fn doctor_names_space_problems_and_its_commands_fix_them() {
                 .await;
         let fix = async |report: &Value, check: &str| {
             let found = findings(report).iter().find(|found| found["check"] == check).unwrap();
-            // The member advertises another port than it listens on.
-            let command = found["command"]
-                .as_str()
-                .unwrap()
-                .replace("--endpoints http://127.0.0.1:2379 ", "");
-            run(&single.url, command.strip_prefix("etcdctl ").unwrap()).await;
+            let start = format!("etcdctl --endpoints {} ", single.url);
+            for command in found["command"].as_str().unwrap().split(" && ") {
+                run(&single.url, command.strip_prefix(&start).unwrap()).await;
+            }
         };
-        fix(&report, "no-compaction").await;
-        fix(&expect(&single.url, "", &[("fragmentation", own)]).await, "fragmentation").await;
+        fix(&report, "quota").await;
         fix(&report, "alarm").await;
         expect_healthy(&single.url).await;
     });
@@ -278,6 +277,7 @@ fn doctor_checks_real_etcd_and_lists_what_it_cannot_check() {
             let own = url(cluster, 0);
             let report = expect_healthy(&own).await;
             assert!(report["unchecked"].to_string().contains("etcd does not expose"), "{report:#}");
+            assert_ne!(report["status"], "ok");
             cluster.kill_node(1).unwrap();
             cluster.kill_node(2).unwrap();
             let expected = [("no-quorum", None), ("member-down", name(cluster, 1))];

@@ -82,7 +82,23 @@ fn health_checks_pass_while_a_limit_on_all_keys_is_exceeded() {
                 );
             }
             run(&single.url, "endpoint health").await;
+            for key in ["/registry/health", "/kubernetes.io/health"] {
+                single
+                    .api
+                    .range(pb::RangeRequest { key: key.into(), ..Default::default() })
+                    .await
+                    .unwrap();
+            }
         }
+        let get = pb::RangeRequest { key: "/app/health".into(), ..Default::default() };
+        eventually(async || {
+            put(&single.api, "/app/health", 1).await.map_err(|refusal| refusal.message)
+        })
+        .await;
+        eventually(async || {
+            single.api.range(get.clone()).await.err().ok_or("an existing key is exempt".to_owned())
+        })
+        .await;
     });
 }
 
@@ -105,4 +121,80 @@ fn prefix_limit_counts_the_keys_that_locks_write() {
         });
         assert_eq!(refusal.await.code(), tonic::Code::ResourceExhausted);
     });
+}
+
+#[test]
+fn limits_cover_watches_v2_and_the_proxy_by_prefix_and_by_address() {
+    for rule in ["prefix:/jobs/=1", "address:127.0.0.0/8=1", "address:*=1"] {
+        common::runtime().block_on(async {
+            let limit = format!("--rate-limits={rule}");
+            let single = Single::start(&[
+                &limit,
+                "--rate-limits=user:a=1",
+                "--emulated-version=3.5",
+                "--enable-v2",
+            ]);
+            let exceeded = format!("rate limit exceeded: {rule} requests");
+            let send = |request| http::send(&single.member.endpoint(), request, "", "").1;
+            for request in [
+                "POST /v2/keys/jobs?value=v",
+                "GET /v2/keys/?recursive=true",
+                "PUT /v2/keys/jobs/1?value=v",
+            ] {
+                assert!((0..100).any(|_| send(request).contains(&exceeded)), "{rule}: {request}");
+            }
+            let proxy = start_proxy(&single.url);
+            for url in [&single.url, &proxy.url] {
+                let api = Api::connect_lazily(url).unwrap();
+                eventually(async || api.status().await.map_err(|refusal| refusal.message)).await;
+                let refusals = burst(&api, "/jobs/1").await;
+                assert!(
+                    refusals[0].code == tonic::Code::ResourceExhausted
+                        && refusals[0].message.contains(&exceeded),
+                    "{refusals:?}"
+                );
+                // The bucket is empty, so these watchers wait. Their keys differ, so the proxy does not coalesce them.
+                let start = std::time::Instant::now();
+                for number in 0..3 {
+                    let key = format!("/jobs/{number}").into();
+                    let create = pb::WatchCreateRequest { key, ..Default::default() };
+                    let response = format!("{:?}", api.call(Request::Watch(create)).await);
+                    assert!(response.contains("created: true, canceled: false"), "{response}");
+                }
+                assert!(start.elapsed().as_secs() >= 1, "{rule}: {url}");
+            }
+            let (code, body) =
+                http::send(proxy.url.trim_start_matches("http://"), "GET /health", "", "");
+            assert_eq!(code, 200, "{body}");
+        });
+    }
+}
+
+/// Our gRPC proxy. Dropping it kills the process.
+struct Proxy {
+    url: String,
+    process: std::process::Child,
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        self.process.kill().and_then(|()| self.process.wait()).unwrap();
+    }
+}
+
+fn start_proxy(endpoint: &str) -> Proxy {
+    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let mut command = std::process::Command::new(testkit::programs::ours().unwrap().etcd);
+    command.args([
+        "grpc-proxy",
+        "start",
+        "--endpoints",
+        endpoint,
+        "--listen-addr",
+        &address.to_string(),
+    ]);
+    Proxy {
+        url: format!("http://{address}"),
+        process: command.stderr(std::process::Stdio::null()).spawn().unwrap(),
+    }
 }

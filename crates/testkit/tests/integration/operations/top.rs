@@ -120,3 +120,36 @@ fn top_names_the_busiest_client_and_prefix_and_counts_watchers() {
         .await;
     });
 }
+
+#[test]
+fn top_counts_a_transaction_under_each_key_and_lists_the_largest_and_most_written_keys() {
+    common::runtime().block_on(async {
+        let single = Single::start(&[]);
+        put(&single.api, "/data/large", 50_000).await.unwrap();
+        let write = |key| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(super::put_request(key, 1000))) };
+        let compare = |key: &'static str| pb::Compare { key: key.into(), result: pb::compare::CompareResult::Less.into(), target_union: Some(pb::compare::TargetUnion::Version(i64::MAX)), ..Default::default() };
+        let txn = pb::TxnRequest {
+            compare: vec![compare("/locks/job"), compare("/data/hot")],
+            success: vec![write("/data/hot"), write("/index/1")],
+            failure: vec![write("/never/1")],
+        };
+        let top = async |prefix| json(&single.url, &format!("top --depth=1 --interval=0s {prefix}")).await;
+        eventually(async || {
+            single.api.call(Request::Txn(txn.clone())).await.unwrap();
+            let report = top("").await;
+            let row = |row: &Value| (row["prefix"].to_string(), (row["reads"] != 0, row["writes"] != 0));
+            let found: BTreeMap<_, _> = rows(&report, "/traffic/prefixes").iter().map(row).collect();
+            let expected = json!({"\"/data/\"": [false, true], "\"/index/\"": [false, true], "\"/locks/\"": [true, false]});
+            if json!(found) == expected { Ok(()) } else { Err(format!("{report:#}")) }
+        })
+        .await;
+        eventually(async || {
+            single.api.call(Request::Txn(txn.clone())).await.unwrap();
+            let report = top("/data/").await;
+            let keys = |pointer| rows(&report, pointer).iter().map(|row| row["key"].clone()).collect::<Vec<_>>();
+            assert_eq!(keys("/space/largest_keys"), ["/data/large", "/data/hot"]);
+            if keys("/traffic/written_keys") == ["/data/hot"] { Ok(()) } else { Err(format!("{report:#}")) }
+        })
+        .await;
+    });
+}

@@ -1,0 +1,107 @@
+//! Checks of a member's process and machine: free disk space, file descriptors, the audit log, and whether it would start again.
+
+use gotext::format_bytes;
+
+use super::Severity::{Critical, Warning};
+use super::{Check, Cluster, Diagnosis, Member};
+use crate::command::command;
+use crate::facts::{DATA_DIR, Descriptors, Facts, Volume};
+
+/// A volume is reported this long before writes stop: two WAL segments.
+const DISK_MARGIN_BYTES: u64 = 128_000_000;
+/// The share at which members warn in their logs.
+const DESCRIPTORS_WARNING_PERCENT: u64 = 80;
+
+pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
+    for (member, facts) in cluster.known() {
+        for volume in &facts.volumes {
+            disk_space(member, facts, volume, out);
+        }
+        if facts.is_retcd && facts.volumes.is_empty() {
+            out.skipped(Some(member), "free disk space: the member has not reported it");
+        }
+        if let Some(found) = facts.descriptors {
+            descriptors(cluster, member, found, out);
+        }
+        restart(cluster, member, facts, out);
+        if let Some(problem) = facts.audit_problem.clone() {
+            out.found(
+                (Check::AuditLog, Warning),
+                Some(member),
+                format!("{} cannot write its audit log", member.label()),
+                problem,
+                (
+                    "Repair the output, or reload the member with another. To see the outputs",
+                    cluster.etcdctl_at(member, &["config", "show", "audit-log-outputs"]),
+                ),
+            );
+        }
+    }
+}
+
+fn disk_space(member: &Member, facts: &Facts, volume: &Volume, out: &mut Diagnosis) {
+    let Volume { path, free_bytes, needed_bytes } = volume;
+    if *free_bytes >= needed_bytes.saturating_add(DISK_MARGIN_BYTES) {
+        return;
+    }
+    // On a full volume, a member gives up its spare WAL segment, which makes some space free again.
+    let has_alarm =
+        facts.alarms.iter().flatten().any(|(id, kind)| *id == facts.id && kind == "NOSPACE");
+    let state = if free_bytes < needed_bytes { "full" } else { "nearly full" };
+    let severity = if free_bytes < needed_bytes || has_alarm { Critical } else { Warning };
+    out.found(
+        (Check::DiskSpace, severity),
+        Some(member),
+        format!("the disk of {} is {state}", member.label()),
+        format!(
+            "the volume of {path} has {} of free space, and writes need {}",
+            format_bytes(*free_bytes),
+            format_bytes(*needed_bytes)
+        ),
+        (
+            "Delete other files there, or enlarge the volume. Never delete a file of the member. To see the volume, on its machine",
+            command(&["df", "-h", "--", path]),
+        ),
+    );
+}
+
+fn descriptors(cluster: &Cluster, member: &Member, found: Descriptors, out: &mut Diagnosis) {
+    if found.open.saturating_mul(100) < found.limit.saturating_mul(DESCRIPTORS_WARNING_PERCENT) {
+        return;
+    }
+    out.found(
+        (Check::FileDescriptors, Warning),
+        Some(member),
+        format!("{} is running out of file descriptors", member.label()),
+        format!("{} are open, and it refuses clients at about {}", found.open, found.limit),
+        (
+            "Make the clients reuse their connections, or raise its limit (LimitNOFILE in systemd). Then check again",
+            cluster.recheck(),
+        ),
+    );
+}
+
+fn restart(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosis) {
+    if facts.is_retcd && facts.restart_problems.is_none() {
+        out.skipped(
+            Some(member),
+            "whether it would start again: the member has not reported on its configuration and TLS files",
+        );
+    }
+    for (subject, error) in facts.restart_problems.iter().flatten() {
+        let (severity, advice) = match subject.as_str() {
+            DATA_DIR => (
+                Critical,
+                "Put the directory back, or correct its permissions. If it is lost, replace the member. Then check again",
+            ),
+            _ => (Warning, "Correct the file before the member restarts. Then check again"),
+        };
+        out.found(
+            (Check::Restart, severity),
+            Some(member),
+            format!("{} would not start again, because of its {subject}", member.label()),
+            error.clone(),
+            (advice, cluster.recheck()),
+        );
+    }
+}

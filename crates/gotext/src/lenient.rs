@@ -1,0 +1,106 @@
+//! Sizes and durations as people write them. Flags in Go's notation refuse these forms, and suggest the result.
+
+use std::time::Duration;
+
+/// Parses a size with a unit, such as `8G`, `1.5GB` or `8 GiB`. All units are powers of 1024.
+#[must_use]
+pub fn parse_size(text: &str) -> Option<u64> {
+    let (number, unit) = split_number(text.trim());
+    let exponent = match unit.trim().to_ascii_lowercase().as_str() {
+        "b" => 0,
+        "k" | "kb" | "kib" | "ki" => 1,
+        "m" | "mb" | "mib" | "mi" => 2,
+        "g" | "gb" | "gib" | "gi" => 3,
+        "t" | "tb" | "tib" | "ti" => 4,
+        _ => return None,
+    };
+    multiply(number, 1024_u64.pow(exponent))
+}
+
+/// Parses a duration with units, such as `1d`, `1w2d`, `5 min` or `1H 30s`.
+#[must_use]
+pub fn parse_lenient_duration(text: &str) -> Option<Duration> {
+    const SECOND: u64 = 1_000_000_000;
+    let (mut rest, mut nanos) = (text.trim(), 0_u64);
+    loop {
+        let (number, tail) = split_number(rest);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        // It means months to some people, and minutes to others.
+        if unit.trim() == "M" {
+            return None;
+        }
+        let unit_nanos = match unit.trim().to_lowercase().as_str() {
+            "ns" => 1,
+            "us" | "µs" => 1_000,
+            "ms" | "msec" => 1_000_000,
+            "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
+            "m" | "min" | "mins" | "minute" | "minutes" => 60 * SECOND,
+            "h" | "hr" | "hrs" | "hour" | "hours" => 3600 * SECOND,
+            "d" | "day" | "days" => 86_400 * SECOND,
+            "w" | "week" | "weeks" => 7 * 86_400 * SECOND,
+            _ => return None,
+        };
+        nanos = nanos.checked_add(multiply(number, unit_nanos)?)?;
+        rest = tail;
+        if rest.is_empty() {
+            return Some(Duration::from_nanos(nanos));
+        }
+    }
+}
+
+/// Returns a duration that a person has written in Go's notation: `24h` for `1d`. A bare number gets `usual_unit`.
+#[must_use]
+pub fn suggest_duration(text: &str, usual_unit: &str) -> Option<String> {
+    let text = text.trim();
+    if multiply(text, 1).is_some() {
+        return Some(format!("{text}{usual_unit}"));
+    }
+    let long = crate::format_duration(parse_lenient_duration(text)?);
+    let minutes = long.strip_suffix("m0s").map_or(long.clone(), |rest| format!("{rest}m"));
+    Some(minutes.strip_suffix("h0m").map_or(minutes.clone(), |rest| format!("{rest}h")))
+}
+
+fn is_numeric(character: char) -> bool {
+    character.is_ascii_digit() || character == '.'
+}
+
+fn split_number(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|character| !is_numeric(character)).unwrap_or(text.len()))
+}
+
+/// Multiplies a decimal number such as `1.5`, and rounds down.
+fn multiply(number: &str, unit: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits = u128::from(format!("{whole}{fraction}").parse::<u64>().ok()?);
+    let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    (digits * u128::from(unit) / scale).try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_binary_units_and_may_have_a_fraction() {
+        let sizes = ["8GB", "1.5 gib", "8", "GB", "1.2.3G", "99999999999T"].map(parse_size);
+        assert_eq!(sizes, [Some(8 << 30), Some(3 << 29), None, None, None, None]);
+    }
+
+    #[test]
+    fn suggested_duration_is_in_the_notation_of_go() {
+        for (text, expected) in [
+            ("1d", Some("24h")),
+            ("1w 1.5D", Some("204h")),
+            ("90 min", Some("1h30m")),
+            ("10 minutes", Some("10m")),
+            ("70sec", Some("1m10s")),
+            ("3", Some("3ms")),
+            ("1M", None),
+            ("d", None),
+            ("", None),
+            ("999999999w", None),
+        ] {
+            assert_eq!(suggest_duration(text, "ms").as_deref(), expected, "{text}");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The facts that need the file system: certificates, free space, file descriptors, and whether the member would start again.
+//!
+//! A thread that may block reads them. If it takes too long, they are missing, and the diagnosis lists them as not checked.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use diagnosis::{Certificate, DATA_DIR, Descriptors, Volume};
+use rustix::fs::Access;
+use tls::{FileKind, FileStatus, Validity};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::access::Tokens;
+use crate::config::{Config, Reloader};
+use crate::observe::metrics;
+use crate::state::Server;
+
+/// The subject of a restart problem in the configuration files, or in a key file that they name.
+pub(super) const CONFIGURATION: &str = "configuration";
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The fields of [`diagnosis::Facts`] with the same names.
+#[derive(Debug, Default)]
+pub(super) struct FileFacts {
+    pub(super) certificates: Vec<Certificate>,
+    pub(super) data_dir: Option<String>,
+    pub(super) volumes: Vec<Volume>,
+    pub(super) descriptors: Option<Descriptors>,
+    pub(super) restart_problems: Option<BTreeMap<String, String>>,
+}
+
+pub(super) async fn read(server: &Server) -> FileFacts {
+    /// Admits one reader at a time, so that a hung file system takes one thread.
+    static READING: Semaphore = Semaphore::const_new(1);
+    let (config, state) = (server.runtime.get(), Arc::clone(&server.certificates));
+    let storage = server.storage.volumes.clone();
+    let read = move || FileFacts {
+        certificates: certificates(&config, state.refresh(&config).files),
+        data_dir: Some(absolute(&config.data_dir)),
+        volumes: volumes(&config, &storage),
+        descriptors: descriptors(),
+        restart_problems: Some(restart_problems(&config)),
+    };
+    let reading = async {
+        let permit = READING.acquire().await.ok()?;
+        spawn_blocking(move || (read(), drop(permit)).0).await.ok()
+    };
+    timeout(TIMEOUT, reading).await.ok().flatten().unwrap_or_default()
+}
+
+/// Returns the certificate of each file that matters most.
+fn certificates(config: &Config, files: BTreeMap<String, FileStatus>) -> Vec<Certificate> {
+    let now = i64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
+    let describe = |(flag, file): (String, FileStatus)| {
+        let settings =
+            if flag.starts_with("peer-") { &config.peer_tls } else { &config.client_tls };
+        let first =
+            file.in_use.iter().map(|one| one.validity).min_by_key(|validity| validity.not_after);
+        let Validity { not_before, not_after } = match file.kind {
+            FileKind::TrustedCa => Validity::of_ca(
+                settings.trusted_ca.as_ref()?,
+                settings.pair.as_ref().map(|pair| pair.certificate.as_path()),
+            )?,
+            FileKind::Generated => first.filter(|validity| !validity.contains(now))?,
+            FileKind::Pair | FileKind::ClientPair => first?,
+            // An overdue CRL stays in force.
+            FileKind::Crl => return None,
+        };
+        Some(Certificate::new(flag, not_before..not_after, now))
+    };
+    files.into_iter().filter_map(describe).collect()
+}
+
+fn absolute(path: &Path) -> String {
+    std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
+}
+
+fn volumes(config: &Config, volumes: &stages::Volumes) -> Vec<Volume> {
+    let space = volumes.space();
+    let (db_bytes, wal_bytes) = space.needed_bytes();
+    let db = (config.data_dir.clone(), space.db_free_bytes, db_bytes);
+    let wal = (config.wal_path(), space.wal_free_bytes, wal_bytes);
+    let all = [db].into_iter().chain(config.has_dedicated_wal_dir().then_some(wal));
+    // The largest number stands for a volume that cannot be measured.
+    all.map(|(path, free_bytes, needed_bytes)| {
+        (free_bytes != u64::MAX).then(|| Volume { path: absolute(&path), free_bytes, needed_bytes })
+    })
+    .collect::<Option<_>>()
+    .unwrap_or_default()
+}
+
+fn descriptors() -> Option<Descriptors> {
+    let limit = serving::descriptors::limit().saturating_sub(serving::descriptors::reserved());
+    Some(Descriptors { open: metrics::open_descriptors().ok()?, limit: limit as u64 })
+}
+
+fn restart_problems(config: &Config) -> BTreeMap<String, String> {
+    let paths = [config.db_path(), config.wal_path()];
+    let data =
+        paths.iter().try_for_each(|path| check_access(path, Access::READ_OK | Access::WRITE_OK));
+    let data = data.and_then(|()| check_wal(&config.wal_path()));
+    let next = match &config.restart_check {
+        Some(Reloader(read)) => read().and_then(|next| check_next(config, &next.config)),
+        None => check_next(config, config),
+    };
+    let problems = [(DATA_DIR, data), (CONFIGURATION, next)];
+    problems
+        .into_iter()
+        .filter_map(|(subject, result)| Some((subject.to_owned(), result.err()?)))
+        .collect()
+}
+
+fn check_wal(dir: &Path) -> Result<(), String> {
+    // Without a free file descriptor the listing fails, which says nothing about the WAL.
+    let Ok(mut entries) = dir.read_dir() else { return Ok(()) };
+    match entries
+        .any(|entry| entry.is_ok_and(|entry| entry.path().extension() == Some("wal".as_ref())))
+    {
+        true => Ok(()),
+        false => Err(format!("{}: no WAL file is left", absolute(dir))),
+    }
+}
+
+/// Checks the files that the next start would open. The TLS files in use have their own check.
+fn check_next(running: &Config, next: &Config) -> Result<(), String> {
+    let is_same = |a: &Path, b: &Path| {
+        a == b || a.canonicalize().is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b))
+    };
+    for (now, then) in
+        [(running.member_dir(), next.member_dir()), (running.wal_path(), next.wal_path())]
+    {
+        if !is_same(&now, &then) {
+            return Err(format!(
+                "its data is in {}, but it would look in {}",
+                now.display(),
+                then.display()
+            ));
+        }
+    }
+    let in_use = tls_files(running);
+    for path in tls_files(next).into_iter().filter(|path| !in_use.contains(path)) {
+        check_access(path, Access::READ_OK)?;
+    }
+    for (settings, is_generated, urls) in [
+        (&next.client_tls, next.client_auto_tls, &next.listen_client_urls),
+        (&next.peer_tls, next.peer_auto_tls, &next.listen_peer_urls),
+    ] {
+        let Some(url) = urls.iter().find(|url| url.is_secure()) else { continue };
+        if !settings.has_pair() && !is_generated {
+            return Err(format!("it would listen on {url} without a certificate"));
+        }
+        if settings.has_pair() && tls_files(next) != in_use {
+            tls::Acceptor::new(settings, &["h2"]).map_err(|error| error.to_string())?;
+        }
+    }
+    Tokens::of_config(next).map(drop).map_err(|error| error.of_flag())
+}
+
+fn tls_files(config: &Config) -> Vec<&Path> {
+    let mut files = Vec::new();
+    for settings in [&config.client_tls, &config.peer_tls] {
+        let pairs = settings.pair.iter().chain(&settings.client_pair);
+        files.extend(pairs.flat_map(|pair| [pair.certificate.as_path(), pair.key.as_path()]));
+        files
+            .extend(settings.trusted_ca.iter().chain(&settings.revoked).map(|path| path.as_path()));
+    }
+    files
+}
+
+fn check_access(path: &Path, access: Access) -> Result<(), String> {
+    rustix::fs::access(path, access)
+        .map_err(|error| format!("{}: {}", absolute(path), gotext::system_error(&error.into())))
+}

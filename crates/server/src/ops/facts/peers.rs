@@ -1,0 +1,114 @@
+//! What this member finds out about the others: its links to them, their facts, and whether their client ports are open.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use address::Url;
+use diagnosis::{Facts, Link, PeerFacts};
+use futures_util::future::join_all;
+use http::StatusCode;
+use peer::Question;
+
+use crate::state::Server;
+
+/// Time for the probes of one member.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Probes are reused for this long, which also limits how many a stranger can cause.
+const PROBE_REUSE: Duration = Duration::from_millis(500);
+/// Time for a peer's facts. It needs up to three seconds itself if another member is down.
+const FACTS_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Examines a member for an operator who cannot reach it.
+pub(crate) async fn examine(server: &Arc<Server>, member: &machine::Member) -> PeerFacts {
+    let (facts, client_url_error) = tokio::join!(facts(server, member), client_url_error(member));
+    PeerFacts { error: facts.as_ref().err().cloned(), facts: facts.ok(), client_url_error }
+}
+
+/// Returns the facts of any member, also of this one.
+pub(crate) async fn facts(server: &Arc<Server>, member: &machine::Member) -> Result<Facts, String> {
+    if member.id == server.local.member_id {
+        return Ok(super::collect(server).await);
+    }
+    let ids = (format!("{:x}", server.local.cluster_id), format!("{:x}", member.id));
+    let mut failure = "it has no peer URL".to_owned();
+    for url in &member.peer_urls {
+        let question = Question::get(super::PATH);
+        failure = match server.peers.client().call(url, question, FACTS_TIMEOUT).await {
+            Ok(response) if response.status == StatusCode::NOT_FOUND => {
+                "it runs etcd or an older retcd, which etcdctl doctor checks through its client port".to_owned()
+            }
+            Ok(response) => match serde_json::from_slice::<Facts>(&response.body) {
+                Ok(facts) if (&facts.cluster_id, &facts.id) == (&ids.0, &ids.1) => return Ok(facts),
+                Ok(_) => "another member responds at its peer URL".to_owned(),
+                Err(_) => "unexpected response from its peer URL".to_owned(),
+            },
+            Err(error) => error.to_string(),
+        };
+    }
+    Err(failure)
+}
+
+/// Returns the errors if no client URL of the member accepts a TCP connection.
+async fn client_url_error(member: &machine::Member) -> Option<String> {
+    let urls = member.client_urls.iter().filter_map(|url| Url::parse(url).ok());
+    let dials = urls.filter(|url| url.socket_path().is_none()).map(async |url| {
+        let dialled = dial::connect(url.host(), url.port(), PROBE_TIMEOUT).await;
+        dialled.err().map(|error| error.to_string())
+    });
+    let errors: Vec<String> = join_all(dials).await.into_iter().collect::<Option<_>>()?;
+    (!errors.is_empty()).then(|| errors.join("; "))
+}
+
+pub(super) async fn links(server: &Server) -> Vec<Link> {
+    let mut cached = server.inspection.links.lock().await;
+    if let Some((_, links)) = cached.as_ref().filter(|(at, _)| at.elapsed() < PROBE_REUSE) {
+        return links.clone();
+    }
+    let known = server.cluster.get();
+    let others = known.membership.members().filter(|member| member.id != server.local.member_id);
+    let links: Vec<_> = others.map(|member| link(server, member)).collect();
+    cached.insert((Instant::now(), join_all(links).await)).1.clone()
+}
+
+async fn link(server: &Server, member: &machine::Member) -> Link {
+    let probes: Vec<_> = member.peer_urls.iter().map(|url| probe(server, url)).collect();
+    let best = join_all(probes)
+        .await
+        .into_iter()
+        .min_by_key(|probe| probe.as_ref().map_or(Duration::MAX, |probe| probe.rtt));
+    let to = format!("{:x}", member.id);
+    match best.unwrap_or_else(|| Err("it has no peer URL".to_owned())) {
+        Err(error) => Link { to, error: Some(error), ..Link::default() },
+        Ok(Probe { rtt, clock_ahead_seconds }) => {
+            // Any process may respond to a probe, but only this member gets a raft connection.
+            let is_up =
+                server.peers.transport().and_then(|all| all.active_since(member.id)).is_some();
+            let error = "a process responds at its peer URL without a raft connection; it may belong to another cluster";
+            let error = (!is_up).then(|| error.to_owned());
+            Link { to, is_up, rtt_seconds: Some(rtt.as_secs_f64()), error, clock_ahead_seconds }
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Probe {
+    rtt: Duration,
+    clock_ahead_seconds: Option<f64>,
+}
+
+/// Probes a peer URL twice, because the first request may include a handshake.
+async fn probe(server: &Server, url: &str) -> Result<Probe, String> {
+    let once = async |limit| {
+        let begun = Instant::now();
+        let response = server.peers.client().call(url, Question::get("/raft/probing"), limit).await;
+        let response = response.map_err(|error| error.to_string())?;
+        if !response.status.is_success() {
+            return Err(format!("its peer URL responds with {}", response.status));
+        }
+        let (rtt, now) = (begun.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
+        let ahead = |theirs: Duration| (theirs + rtt / 2).as_secs_f64() - now.as_secs_f64();
+        Ok(Probe { rtt, clock_ahead_seconds: peer::answers::probed(&response.body).map(ahead) })
+    };
+    let first = once(PROBE_TIMEOUT).await?;
+    Ok(once(first.rtt).await.unwrap_or(first))
+}

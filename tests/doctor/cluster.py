@@ -1,0 +1,265 @@
+"""A cluster of real processes. Each member has its own network namespace and its own volume in memory."""
+
+import base64
+import glob
+import http.client
+import itertools
+import json
+import os
+import socket
+import subprocess
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+
+SETUPS = ["plain", "secure", "balancer", "http-port", "learner", "mixed"]
+HOSTS = {"a": "10.9.0.11", "b": "10.9.0.12", "c": "10.9.0.13", "d": "10.9.0.14"}
+OPERATOR = "10.9.0.1"
+QUOTA = 8_000_000
+# With its line end it has eight bytes, so a buffered read of `yes` stops between two lines.
+PASSWORD = "secrets"
+TIMEOUT = 60
+
+
+def run(*command, **options):
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT, **options)
+    assert done.returncode == 0, f"{command}: {done.stdout}"
+    return done.stdout
+
+
+def eventually(attempt):
+    """Repeats `attempt` until its assertions hold."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        try:
+            return attempt()
+        except (AssertionError, OSError):
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(0.2)
+
+
+def encode(text):
+    return base64.b64encode(text.encode()).decode()
+
+
+class Member:
+    def __init__(self, cluster, name):
+        self.name, self.host, self.process, self.environment = name, HOSTS[name], None, {}
+        self.is_etcd = name == "c" and cluster.setup in ("mixed", "http-port")
+        self.binary = (cluster.real if self.is_etcd else cluster.ours) / "etcd"
+        self.url, self.peer_url = (f"{cluster.scheme}://{self.host}:{port}" for port in (2379, 2380))
+        self.volume = Path(name).absolute()
+        self.data, self.config, self.runtime = self.volume / "data", Path(f"{name}.yaml"), Path(f"{name}-runtime.yaml")
+        self.pki = Path("pki/members", name).absolute()
+        self.settings = {
+            "name": name,
+            "data-dir": str(self.data),
+            "listen-client-urls": self.url,
+            "advertise-client-urls": self.url,
+            "listen-peer-urls": self.peer_url,
+            "initial-advertise-peer-urls": self.peer_url,
+            "initial-cluster": cluster.initial_cluster("abc"),
+            "heartbeat-interval": 300,
+            "election-timeout": 1500,
+            "bcrypt-cost": 4,
+            **cluster.settings,
+        }
+        if not self.is_etcd:
+            self.runtime.write_text("")
+            self.settings |= {"emulated-version": "3.6", "runtime-config-file": str(self.runtime)}
+        if cluster.setup == "http-port":
+            self.settings["listen-client-http-urls"] = f"http://{self.host}:2381"
+        if cluster.setup == "secure":
+            for side, stem in (("client", "server"), ("peer", "peer")):
+                files = {"cert-file": f"{stem}.pem", "key-file": f"{stem}-key.pem", "trusted-ca-file": f"{side}-ca.pem"}
+                self.settings[f"{side}-transport-security"] = {key: str(self.pki / file) for key, file in files.items()}
+        self.volume.mkdir()
+        run("mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", self.volume)
+        run("ip", "netns", "add", name)
+        run("ip", "link", "add", f"to-{name}", "type", "veth", "peer", "name", "eth0", "netns", name)
+        run("ip", "link", "set", f"to-{name}", "master", "lan", "up")
+        for command in (f"address add {self.host}/24 dev eth0", "link set eth0 up", "link set lo up"):
+            self.ip(command)
+
+    def ip(self, command):
+        run("ip", "-n", self.name, *command.split())
+
+    def firewall(self, action, selector):
+        """Adds or deletes a rule that drops outgoing packets."""
+        self.ip(f"rule {action} {selector} blackhole")
+        self.ip("route flush cache")
+
+    def start(self, **settings):
+        self.config.write_text(json.dumps(self.settings | {key.replace("_", "-"): value for key, value in settings.items()}))
+        command = ["ip", "netns", "exec", self.name, self.binary, "--config-file", self.config]
+        with open(f"{self.name}.log", "a") as log:
+            self.process = subprocess.Popen(command, env=os.environ | self.environment, stdout=log, stderr=log)
+
+    def stop(self):
+        self.process.kill()
+        self.process.wait()
+
+    def restart(self, **settings):
+        self.stop()
+        self.start(**settings)
+
+    def set_clock(self, offset):
+        (library,) = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        self.environment = {"LD_PRELOAD": library, "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1"} if offset else {}
+
+
+class Cluster:
+    """Three voters. `a` leads at first, and most faults hit `b`."""
+
+    def __init__(self, setup, ours, real, settings):
+        self.setup, self.ours, self.real, self.settings = setup, ours, real, settings
+        self.scheme = "https" if setup == "secure" else "http"
+        self.flags, self.variables = [], {}
+        for command in ("link set lo up", "link add name lan type bridge", f"address add {OPERATOR}/24 dev lan", "link set lan up"):
+            run("ip", *command.split())
+        self.a, self.b, self.c, self.d = (Member(self, name) for name in HOSTS)
+        self.members = [self.a, self.b, self.c]
+        self.endpoints = ",".join(member.url for member in self.members) if setup == "plain" else self.a.url
+        if setup == "secure":
+            run(ours / "etcdutl", "pki", "init", "pki", "--initial-cluster", self.initial_cluster("abcd"))
+            # Both ways to give a setting, and paths that work only in this directory.
+            root = "pki/clients/root"
+            self.flags = [f"--cacert={root}/client-ca.pem"]
+            self.variables = {"ETCDCTL_CERT": f"{root}/client.pem", "ETCDCTL_KEY": f"{root}/client-key.pem"}
+        for member in self.members:
+            member.start()
+        self.wait_for_members()
+        self.lead(self.a)
+        if setup == "secure":
+            for command in (f"user add root:{PASSWORD}", "auth enable"):
+                self.ctl(*command.split())
+            self.flags.append(f"--user=root:{PASSWORD}")
+        if setup == "learner":
+            self.add_learner(self.d)
+        if setup == "balancer":
+            self.endpoints = f"http://{OPERATOR}:2379"
+            threading.Thread(target=self.balance, args=[socket.create_server((OPERATOR, 2379))], daemon=True).start()
+
+    def initial_cluster(self, names):
+        return ",".join(f"{name}={self.scheme}://{HOSTS[name]}:2380" for name in names)
+
+    def ctl(self, *arguments, at=None, **options):
+        command = [self.ours / "etcdctl", "--endpoints", (at or self.a).url, *self.flags, *arguments]
+        return run(*command, env=os.environ | self.variables, **options)
+
+    def status(self, member):
+        return json.loads(self.ctl("endpoint", "status", "-w", "json", at=member).splitlines()[-1])[0]["Status"]
+
+    def id(self, member):
+        return f"{self.status(member)['header']['member_id']:x}"
+
+    def wait_for_members(self):
+        for member in self.members:
+            eventually(lambda member=member: self.ctl("get", "health", "--consistency=s", at=member))
+
+    def lead(self, member):
+        def attempt():
+            leader = self.status(member).get("leader", 0)
+            for other in self.members:
+                if other is not member and self.id(other) == f"{leader:x}":
+                    self.ctl("move-leader", self.id(member), at=other)
+            assert f"{self.status(member).get('leader', 0):x}" == self.id(member)
+
+        eventually(attempt)
+
+    def add_learner(self, member):
+        eventually(lambda: self.ctl("member", "add", member.name, "--learner", "--peer-urls", member.peer_url))
+        self.members = [*(other for other in self.members if other is not member), member]
+        names = [other.name for other in self.members]
+        member.settings |= {"initial-cluster": self.initial_cluster(names), "initial-cluster-state": "existing"}
+        member.start()
+        self.wait_for_members()
+
+    def gateway(self):
+        """Returns a function that calls the JSON gateway of `a`, over one connection. It does not work with TLS."""
+        connection = http.client.HTTPConnection(self.a.host, 2381 if self.setup == "http-port" else 2379)
+
+        def call(path, **request):
+            connection.request("POST", f"/v3/{path}", json.dumps(request))
+            response = connection.getresponse()
+            body = response.read()
+            assert response.status == 200, body
+
+        return call
+
+    def balance(self, listener):
+        """Forwards each connection to the next member that accepts it."""
+
+        def copy(source, sink):
+            with suppress(OSError):
+                sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                while data := source.recv(65536):
+                    sink.sendall(data)
+            with suppress(OSError):
+                sink.shutdown(socket.SHUT_RDWR)
+
+        turns = itertools.cycle(self.members)
+        while True:
+            client = listener.accept()[0]
+            for member in itertools.islice(turns, 3):
+                with suppress(OSError):
+                    backend = socket.create_connection((member.host, 2379), timeout=0.2)
+                    backend.settimeout(None)
+                    for pair in ((client, backend), (backend, client)):
+                        threading.Thread(target=copy, args=pair, daemon=True).start()
+                    break
+            else:
+                client.close()
+
+    def doctor(self, endpoints=None):
+        flags, variables = ["--endpoints", endpoints or self.endpoints], {}
+        if self.setup == "secure":
+            flags, variables = [], {"ETCDCTL_ENDPOINTS": endpoints or self.endpoints}
+        command = [self.ours / "etcdctl", *flags, *self.flags, "doctor", "-w", "json"]
+        done = subprocess.run(command, env=os.environ | self.variables | variables, capture_output=True, text=True, timeout=TIMEOUT)
+        report = json.loads(done.stdout)
+        assert done.returncode == ["ok", "warning", "critical", "unknown", "incomplete"].index(report["status"])
+        report["summary"] = json.dumps({key: report[key] for key in ("status", "findings", "unchecked")}, indent=1)
+        return report
+
+    def expect(self, check, member=None, endpoints=None):
+        """Waits until this is the first finding, and returns all findings."""
+
+        def attempt():
+            report = self.doctor(endpoints)
+            first = [(found["check"], found["member"]) for found in report["findings"][:1]]
+            assert first == [(check, member and member.name)], report["summary"]
+            return report["findings"]
+
+        return eventually(attempt)
+
+    def assert_healthy(self):
+        report = self.doctor()
+        assert report["status"] == ("incomplete" if self.c.is_etcd else "ok"), report["summary"]
+        assert all(entry["members"] == ["c"] for entry in report["unchecked"] if entry["is_gap"]), report["summary"]
+
+    def shell(self, command):
+        """Starts a printed command in a fresh shell, in another directory. The operator types the password when etcdctl asks for it."""
+        print(f"$ {command}", flush=True)
+        keyboard = subprocess.Popen(["yes", PASSWORD], stdout=subprocess.PIPE)
+        environment = {"PATH": f"{self.ours}:/usr/bin:/bin"}
+        with keyboard.stdout:
+            output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+            return subprocess.Popen(["bash", "-c", command], stdin=keyboard.stdout, env=environment, cwd="/", **output)
+
+    def paste(self, findings):
+        """Runs the commands in order. Only a command that checks again may need several attempts."""
+
+        def attempt(command):
+            shell = self.shell(command)
+            output = shell.communicate(timeout=TIMEOUT)[0]
+            is_incomplete = shell.returncode == 4 and self.c.is_etcd and command.endswith(" doctor")
+            assert shell.returncode == 0 or is_incomplete, f"exit code {shell.returncode}: {output}"
+
+        for command in (found["command"] for found in findings):
+            if command.endswith(" doctor"):
+                eventually(lambda command=command: attempt(command))
+            else:
+                attempt(command)

@@ -1,0 +1,465 @@
+"""The faults. Each function injects one, expects its finding, does what the advice leaves to a person, and runs the printed commands."""
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+from cluster import OPERATOR, QUOTA, SETUPS, TIMEOUT, encode, eventually, run
+
+FAULTS = {}
+ONLY_RETCD = ["plain", "secure", "balancer", "learner"]
+SMALL_QUOTA = {"quota-backend-bytes": QUOTA}
+
+
+def fault(setups=SETUPS, settings=None):
+    """Registers a fault, with the setups in which it can happen and the settings of all members."""
+
+    def register(function):
+        FAULTS[function.__name__] = (function, setups, settings or {})
+
+    return register
+
+
+def replace(cluster, finding):
+    """Runs `member replace` for b, and starts b with the settings that it prints."""
+    shell, settings = cluster.shell(finding["command"]), {}
+    for line in shell.stdout:
+        print(line, end="")
+        if line.startswith("ETCD_"):
+            key, value = line.strip().removeprefix("ETCD_").split("=", 1)
+            settings[key.lower().replace("_", "-")] = value.strip('"')
+        if "initial-cluster-state" in settings:
+            break
+    cluster.b.stop()
+    shutil.rmtree(cluster.b.data, ignore_errors=True)
+    cluster.b.settings |= settings
+    cluster.b.start()
+    output = shell.communicate(timeout=TIMEOUT)[0]
+    assert shell.returncode == 0, output
+
+
+def fill_history(cluster, size):
+    """Overwrites a key until all databases have this size, or one has reached the quota."""
+    while min(cluster.status(member)["dbSize"] for member in cluster.members) < size:
+        try:
+            cluster.ctl("put", "filler", input="x" * 200_000)
+        except AssertionError as error:
+            assert "space exceeded" in str(error)
+            return
+        time.sleep(0.1)
+
+
+def fill_volume(member, left):
+    with open(member.volume / "other", "wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(member.volume).free - left)
+    return member.volume / "other"
+
+
+def break_file(cluster, path, content, check, member):
+    good = path.read_bytes()
+    path.write_bytes(content)
+    findings = cluster.expect(check, member)
+    path.write_bytes(good)
+    cluster.paste(findings)
+
+
+# Members that are missing. The command of `member-down` is only for lost data, so a member that returns leaves it out.
+
+
+@fault()
+def member_killed(cluster):
+    cluster.b.stop()
+    findings = cluster.expect("member-down", cluster.b)
+    cluster.b.start()
+    cluster.paste(findings[1:])
+
+
+@fault()
+def member_paused(cluster):
+    cluster.b.process.send_signal(signal.SIGSTOP)
+    findings = cluster.expect("member-down", cluster.b)
+    cluster.b.process.send_signal(signal.SIGCONT)
+    cluster.paste(findings[1:])
+
+
+@fault(["plain", "secure", "balancer", "http-port", "mixed"])
+def volume_lost(cluster):
+    cluster.b.stop()
+    findings = cluster.expect("member-down", cluster.b)
+    replace(cluster, findings[0])
+    cluster.paste(findings[1:])
+
+
+@fault(["secure", "http-port", "learner", "mixed"])
+def other_cluster_at_the_old_address(cluster):
+    cluster.b.restart(data_dir=str(cluster.b.volume / "other"), initial_cluster=cluster.initial_cluster("b"))
+    findings = cluster.expect("member-down", cluster.b)
+    assert "another cluster" in findings[0]["evidence"], findings
+    cluster.b.restart()
+    cluster.paste(findings[1:])
+
+
+@fault()
+def majority_down(cluster):
+    cluster.b.stop()
+    cluster.c.stop()
+    eventually(lambda: cluster.expect("no-quorum"))
+    time.sleep(3)
+    findings = cluster.expect("no-quorum")
+    assert not any("replace" in found["command"] for found in findings), "a replacement needs a quorum"
+    cluster.b.start()
+    cluster.c.start()
+    cluster.paste(findings)
+
+
+@fault()
+def restart_without_a_quorum(cluster):
+    for member in cluster.members:
+        member.stop()
+    cluster.a.start()
+    findings = cluster.expect("no-quorum")
+    if cluster.setup != "secure":
+        from_peer_port = cluster.expect("no-quorum", endpoints=cluster.a.peer_url)
+        assert {"b", "c"} <= {found["member"] for found in from_peer_port if found["check"] == "member-down"}
+    for member in cluster.members[1:]:
+        member.start()
+    cluster.paste(findings)
+
+
+@fault(["plain", "secure", "balancer", "http-port", "mixed"])
+def member_added_with_a_wrong_url(cluster):
+    added = eventually(lambda: cluster.ctl("member", "add", "d", "--learner", "--peer-urls", f"{cluster.scheme}://{cluster.d.host}:1"))
+    cluster.d.name = added.split()[1]
+    cluster.paste(cluster.expect("member-down", cluster.d))
+
+
+@fault(["learner"])
+def learner_gone(cluster):
+    cluster.members.pop().stop()
+    cluster.paste(cluster.expect("member-down", cluster.d))
+
+
+@fault(["plain", "secure", "mixed"])
+def two_voters(cluster):
+    old = cluster.id(cluster.b)
+    eventually(lambda: cluster.ctl("member", "remove", old))
+    cluster.b.stop()
+    shutil.rmtree(cluster.b.data)
+    cluster.paste(cluster.expect("no-spare-member"))
+    cluster.add_learner(cluster.b)
+    eventually(lambda: cluster.ctl("member", "promote", cluster.id(cluster.b)))
+
+
+# Space
+
+
+@fault()
+def disk_full(cluster):
+    filler = fill_volume(cluster.b, 1 << 20)
+
+    def put_is_refused():
+        with suppress(AssertionError):
+            cluster.ctl("put", "key", "value", at=cluster.b)
+        assert "NOSPACE" in cluster.ctl("alarm", "list")
+
+    eventually(put_is_refused)
+    findings = cluster.expect("disk-space", cluster.b)
+    assert findings[0]["severity"] == "critical"
+    filler.unlink()
+    cluster.paste(findings)
+
+
+@fault()
+def disk_nearly_full(cluster):
+    filler = fill_volume(cluster.b, 120_000_000)
+    findings = cluster.expect("disk-space", cluster.b)
+    filler.unlink()
+    cluster.paste(findings)
+
+
+def follow_space_advice(cluster, check):
+    def attempt():
+        findings = cluster.doctor()["findings"]
+        assert {found["member"] for found in findings if found["check"] == check} == {member.name for member in cluster.members}, findings
+        assert findings[0]["check"] == check, findings
+        return findings
+
+    findings = eventually(attempt)
+    cluster.paste([found for found in findings if "etcdutl" not in found["command"]])
+    if cluster.setup == "learner":
+        findings = cluster.doctor()["findings"]
+        cluster.d.stop()
+        cluster.paste([found for found in findings if "etcdutl" in found["command"]])
+        cluster.d.start()
+
+
+@fault(settings=SMALL_QUOTA)
+def quota_nearly_used(cluster):
+    fill_history(cluster, QUOTA * 0.81)
+    follow_space_advice(cluster, "quota")
+
+
+@fault(settings=SMALL_QUOTA)
+def quota_exceeded(cluster):
+    fill_history(cluster, 2 * QUOTA)
+    follow_space_advice(cluster, "quota")
+
+
+@fault(ONLY_RETCD, SMALL_QUOTA)
+def fragmented(cluster):
+    fill_history(cluster, QUOTA * 0.4)
+    cluster.ctl("compaction", "--physical", str(cluster.status(cluster.a)["header"]["revision"]))
+    follow_space_advice(cluster, "fragmentation")
+
+
+@fault(["plain", "balancer", "learner"])
+def never_compacted(cluster):
+    def write(_):
+        call = cluster.gateway()
+        for _ in range(510):
+            call("kv/put", key=encode("key"))
+
+    with ThreadPoolExecutor(20) as pool:
+        list(pool.map(write, range(20)))
+    cluster.paste(cluster.expect("no-compaction"))
+
+
+# Damage
+
+
+@fault(["plain", "secure", "balancer", "http-port", "mixed"], {"scrub-interval": "1s"})
+def flipped_byte(cluster):
+    value = b"the value that gets damaged"
+    cluster.ctl("put", "key", value.decode())
+
+    def flip():
+        with open(cluster.b.data / "member/snap/db", "r+b") as file:
+            content = file.read()
+            assert value in content
+            for at in (at for at in range(len(content)) if content.startswith(value, at)):
+                os.pwrite(file.fileno(), b"T", at)
+
+    eventually(flip)
+    replace(cluster, cluster.expect("damage", cluster.b)[0])
+
+
+@fault(["plain", "balancer", "http-port", "mixed"])
+def false_corruption_alarm(cluster):
+    cluster.gateway()("maintenance/alarm", action="ACTIVATE", alarm="CORRUPT", memberID=str(int(cluster.id(cluster.b), 16)))
+    cluster.paste(cluster.expect("alarm", cluster.b))
+    cluster.ctl("alarm", "disarm")
+
+
+# Files that the next start needs
+
+
+@fault(["secure"])
+def certificate_expired(cluster):
+    path, ca = cluster.b.pki / "server.pem", ["-CA", "pki/ca/client-ca-1.pem", "-CAkey", "pki/ca/client-ca-1-key.pem"]
+    request = ["-key", cluster.b.pki / "server-key.pem", "-subj", "/CN=b", "-addext", f"subjectAltName=IP:{cluster.b.host}"]
+    run("openssl", "req", "-new", *request, "-out", "request")
+    run("openssl", "x509", "-req", "-in", "request", "-copy_extensions", "copy", *ca, "-days", "0", "-out", "expired.pem")
+    break_file(cluster, path, Path("expired.pem").read_bytes(), "certificate", cluster.b)
+
+
+@fault(["secure"])
+def certificate_without_its_key(cluster):
+    break_file(cluster, cluster.b.pki / "peer.pem", (cluster.a.pki / "peer.pem").read_bytes(), "tls-file", cluster.b)
+
+
+@fault(["secure"])
+def ca_file_empty(cluster):
+    break_file(cluster, cluster.b.pki / "client-ca.pem", b"", "tls-file", cluster.b)
+
+
+@fault(["secure"])
+def client_ca_opens_the_peer_port(cluster):
+    both = b"".join((cluster.b.pki / name).read_bytes() for name in ("peer-ca.pem", "client-ca.pem"))
+    break_file(cluster, cluster.b.pki / "peer-ca.pem", both, "shared-ca", None)
+
+
+@fault()
+def configuration_half_written(cluster):
+    break_file(cluster, cluster.b.config, cluster.b.config.read_bytes()[:100], "restart", cluster.b)
+
+
+@fault()
+def configuration_names_another_directory(cluster):
+    break_file(cluster, cluster.b.config, cluster.b.config.read_bytes().replace(b"/data", b"/date"), "restart", cluster.b)
+
+
+@fault()
+def runtime_setting_mistyped(cluster):
+    break_file(cluster, cluster.b.runtime, b"quota-backend-bytes: 8GB", "restart", cluster.b)
+
+
+@fault()
+def volume_hidden_by_a_mount(cluster):
+    # The member has a mount namespace of its own.
+    enter = ["nsenter", "--mount", "--target", str(cluster.b.process.pid)]
+    run(*enter, "mount", "-t", "tmpfs", "tmpfs", cluster.b.volume)
+    findings = cluster.expect("restart", cluster.b)
+    run(*enter, "umount", cluster.b.volume)
+    cluster.paste(findings)
+
+
+# The process and its machine
+
+
+@fault()
+def file_descriptors_used_up(cluster):
+    run("prlimit", "--pid", str(cluster.b.process.pid), "--nofile=600:")
+    connections = [socket.create_connection((cluster.b.host, 2379)) for _ in range(600)]
+    findings = cluster.expect("file-descriptors", cluster.b)
+    for connection in connections:
+        connection.close()
+    cluster.paste(findings)
+
+
+@fault()
+def slow_disk(cluster):
+    delay = ["strace", "-qqf", "-o", "strace.log", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=100000"]
+    with subprocess.Popen([*delay, "-p", str(cluster.a.process.pid)]) as tracer:
+        try:
+            for _ in range(20):
+                cluster.ctl("put", "key", "value")
+                time.sleep(0.1)
+            cluster.paste(cluster.expect("slow-disk", cluster.a))
+        finally:
+            tracer.terminate()
+    # The new disk.
+    cluster.a.restart()
+
+
+@fault()
+def clock_a_year_ahead(cluster):
+    cluster.b.set_clock("+365d")
+    cluster.b.restart()
+    findings = cluster.expect("clock-drift", cluster.b)
+    cluster.b.set_clock(None)
+    cluster.b.restart()
+    cluster.paste(findings)
+
+
+@fault()
+def audit_volume_full(cluster):
+    Path("audit").mkdir()
+    run("mount", "-t", "tmpfs", "-o", "size=4k", "tmpfs", "audit")
+    Path("audit/other").write_bytes(bytes(4096))
+    cluster.b.restart(audit_log_outputs=["audit/log"])
+    eventually(lambda: cluster.ctl("put", "key", "value", at=cluster.b))
+    cluster.paste(cluster.expect("audit-log", cluster.b))
+    Path("audit/other").unlink()
+    cluster.ctl("put", "key", "value", at=cluster.b)
+
+
+@fault(settings={"backup-url": "share/backups", "backup-interval": "1s"})
+def backup_share_not_mounted(cluster):
+    eventually(lambda: cluster.ctl("snapshot", "create"))
+    os.rename("share", "unmounted")
+
+    def attempt():
+        cluster.ctl("put", "key", "value")
+        findings = cluster.doctor()["findings"]
+        assert findings and "store is missing" in findings[0]["summary"], findings
+        return findings
+
+    findings = eventually(attempt)
+    shutil.rmtree("share", ignore_errors=True)
+    os.rename("unmounted", "share")
+    cluster.paste(findings)
+
+
+# The network
+
+
+def firewall(cluster, rules, check, member):
+    for host, selector in rules:
+        host.firewall("add", selector)
+    findings = cluster.expect(check, member)
+    for host, selector in rules:
+        host.firewall("delete", selector)
+    cluster.paste(findings)
+
+
+@fault()
+def one_way_firewall(cluster):
+    firewall(cluster, [(cluster.b, f"to {cluster.a.host} ipproto tcp dport 2380")], "broken-link", None)
+
+
+@fault()
+def member_cut_off(cluster):
+    firewall(cluster, [(cluster.b, f"to {other.host}") for other in cluster.members if other is not cluster.b], "broken-link", cluster.b)
+
+
+@fault()
+def client_port_closed(cluster):
+    firewall(cluster, [(cluster.b, "ipproto tcp sport 2379")], "client-port", cluster.b)
+
+
+@fault()
+def client_port_closed_to_one_machine(cluster):
+    firewall(cluster, [(cluster.b, f"to {OPERATOR}")], "client-port", cluster.b)
+
+
+@fault()
+def wrong_advertised_url(cluster):
+    cluster.b.restart(advertise_client_urls=cluster.b.url.replace("2379", "2739"))
+    findings = cluster.expect("client-port", cluster.b)
+    cluster.b.restart()
+    cluster.paste(findings)
+
+
+@fault()
+def frequent_elections(cluster):
+    for member in (cluster.b, cluster.a) * 2:
+        cluster.lead(member)
+    cluster.paste(cluster.expect("frequent-elections"))
+    # The members count for 15 minutes, or until they restart.
+    for member in cluster.members:
+        member.stop()
+    for member in cluster.members:
+        member.start()
+
+
+# Settings
+
+
+@fault()
+def setting_differs_on_one_member(cluster):
+    cluster.b.restart(max_txn_ops=5)
+    cluster.paste(cluster.expect("different-settings"))
+    cluster.b.restart()
+
+
+@fault()
+def upgrade_not_finished(cluster):
+    cluster.b.restart(emulated_version="3.7")
+    cluster.paste(cluster.expect("version-mix"))
+    cluster.b.restart()
+
+
+# No fault
+
+
+@fault(settings={"auto-compaction-retention": "1h"})
+def heavy_load(cluster):
+    command = [cluster.ours / "etcdctl", "--endpoints", cluster.a.url, *cluster.flags, "check", "perf", "--load=l"]
+    with subprocess.Popen(command, env=os.environ | cluster.variables, stdout=subprocess.DEVNULL) as load:
+        try:
+
+            def is_running():
+                assert cluster.status(cluster.a)["header"]["revision"] > 2000
+
+            eventually(is_running)
+            for _ in range(3):
+                cluster.assert_healthy()
+            assert load.poll() is None
+        finally:
+            load.kill()
