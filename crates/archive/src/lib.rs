@@ -36,7 +36,7 @@ mod timeline;
 pub use catalog::{Catalog, Damage, Object, Problem};
 pub use chain::{Chain, LogSummary};
 pub use history::HistoryIds;
-pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent};
+pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent, Predecessor};
 pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck, Stored};
 pub use name::{ChainId, Encoding, Name, SegmentName, StoreId, TEMPORARY_SUFFIX};
 pub use plan::{Ambiguity, Choice, Nearest, Plan, PlanError, Target};

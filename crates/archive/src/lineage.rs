@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ChainId, HistoryIds, Manifest, StoreId, Time};
+use crate::{Catalog, ChainId, HistoryIds, Manifest, StoreId, Time};
 
 /// Tells apart the histories that continue from copies of the same data directories.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -27,6 +27,18 @@ pub struct Parent {
     pub history_ids: HistoryIds,
     /// The revision at which the restored cluster started.
     pub new_revision: i64,
+    /// The related timelines that the store had at the restore. They are older whatever the clocks say. Earlier releases record none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<Predecessor>,
+}
+
+/// Identifies a timeline that existed before a restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// The ids in its newest manifest.
+    pub history_ids: HistoryIds,
+    /// Its branch.
+    pub branch: Branch,
 }
 
 /// The origin of a timeline. The members of a cluster merge it, like their history ids.
@@ -98,10 +110,12 @@ impl MemberState {
 
     /// Returns the state of a member that is restored from this backup's chain.
     #[must_use]
-    pub fn restored_from(backup: &Manifest, new_revision: i64) -> Self {
+    pub fn restored_from(backup: &Manifest, new_revision: i64, catalog: &Catalog) -> Self {
         let (chain, history_ids) = (backup.chain, backup.history_ids.clone());
+        let predecessors = catalog.predecessors_of_restore(chain);
         let mut state = Self::default();
-        state.origin.lineage.parent = Some(Parent { chain, history_ids, new_revision });
+        state.origin.lineage.parent =
+            Some(Parent { chain, history_ids, new_revision, predecessors });
         state
     }
 

@@ -217,8 +217,13 @@ impl Manifest {
 
     /// Covers the fields that earlier releases ignore, and that their checksum therefore lacks.
     fn extension_checksum(&self) -> Option<u32> {
-        let json = serde_json::to_vec(&(&self.origin, &self.stored))
-            .expect("strings and numbers are JSON");
+        // A reader that knows this checksum but not the predecessors must get the same result.
+        let mut origin = self.origin.clone();
+        if let Some(parent) = origin.as_mut().and_then(|origin| origin.lineage.parent.as_mut()) {
+            parent.predecessors.clear();
+        }
+        let json =
+            serde_json::to_vec(&(&origin, &self.stored)).expect("strings and numbers are JSON");
         (self.origin.is_some() || self.stored.is_some()).then(|| crc32c::crc32c(&json))
     }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::{Catalog, Chain, Lineage, Manifest, Parent, Point, Time};
+use crate::{Catalog, Chain, ChainId, Lineage, Manifest, Parent, Point, Predecessor, Time};
 
 /// How much older than its time a backup's state usually is, at most.
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(2);
@@ -17,6 +17,9 @@ pub(crate) const MEMBER_SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// Half of a restore's default revision bump, which is the only trace of a restore by an earlier release.
 const RESTORE_JUMP_MIN: i64 = 500_000_000;
+
+/// Most predecessors that a restore records. It bounds the size of a manifest.
+const PREDECESSORS_MAX: usize = 32;
 
 /// A part of a timeline that no chain covers. Both ends can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,22 +80,14 @@ impl Catalog {
     pub(crate) fn successor(&self, timelines: &[usize]) -> Option<usize> {
         let new = timelines.iter().copied().max_by_key(|timeline| self.began(*timeline))?;
         let family = self.family(new);
-        let is_restored = family.iter().any(|old| self.is_child(new, *old));
+        let is_restored = family.iter().any(|old| self.follows(new, *old));
         // A clock that was ahead must not put an abandoned attempt after the timeline in use.
         let is_dated = !self.began(new).is_future(self.now);
-        // A restore bumps the revision above all that the archive has, so the timeline with the higher bump is the later one.
-        let bump = |timeline| self.parent(timeline).map(|parent| parent.new_revision);
-        let is_later = |old| {
-            bump(old)
-                .zip(bump(new))
-                .is_some_and(|(old, new)| old.saturating_sub(new) >= RESTORE_JUMP_MIN)
-        };
         let is_replaced = |old: &usize| {
             is_restored
                 && is_dated
                 && family.contains(old)
-                && !self.is_child(*old, new)
-                && !is_later(*old)
+                && !self.follows(*old, new)
                 && self.ended(*old) < self.began(new)
         };
         timelines.iter().filter(|old| **old != new).all(is_replaced).then_some(new)
@@ -103,7 +98,7 @@ impl Catalog {
         let (mut family, mut unvisited) = (BTreeSet::from([timeline]), vec![timeline]);
         while let Some(known) = unvisited.pop() {
             let is_related =
-                |other: &usize| self.is_child(known, *other) || self.is_child(*other, known);
+                |other: &usize| self.follows(known, *other) || self.follows(*other, known);
             let related = (1..=self.timeline_count()).filter(is_related);
             unvisited.extend(related.filter(|other| family.insert(*other)));
         }
@@ -132,6 +127,35 @@ impl Catalog {
         let origins =
             self.timeline(timeline).into_iter().filter_map(|chain| chain.manifest.origin.as_ref());
         origins.map(|origin| &origin.lineage)
+    }
+
+    /// Returns the timelines that a restore from this chain follows, newest first.
+    pub(crate) fn predecessors_of_restore(&self, source: ChainId) -> Vec<Predecessor> {
+        let family =
+            self.chain(source).map(|chain| self.family(chain.timeline)).unwrap_or_default();
+        let newest = family.into_iter().rev().filter_map(|timeline| self.timeline(timeline).pop());
+        let describe = |Chain { manifest, .. }: &Chain| Predecessor {
+            history_ids: manifest.history_ids.clone(),
+            branch: manifest.branch(),
+        };
+        newest.map(describe).take(PREDECESSORS_MAX).collect()
+    }
+
+    /// Returns true if `new` was restored from `old`, or from a related timeline while `old` existed.
+    fn follows(&self, new: usize, old: usize) -> bool {
+        let predecessors = self
+            .lineages(new)
+            .flat_map(|lineage| &lineage.parent)
+            .find(|parent| !parent.predecessors.is_empty());
+        let is_recorded = |parent: &Parent| {
+            self.timeline(old).iter().any(|Chain { manifest, .. }| {
+                parent.predecessors.iter().any(|known| {
+                    known.branch == manifest.branch()
+                        && known.history_ids.overlaps(&manifest.history_ids)
+                })
+            })
+        };
+        self.is_child(new, old) || (new != old && predecessors.is_some_and(is_recorded))
     }
 
     fn is_child(&self, new: usize, old: usize) -> bool {

@@ -99,7 +99,8 @@ fn every_flipped_bit_and_truncation_of_a_segment_or_snapshot_is_detected() {
 #[test]
 fn flipped_bit_in_a_manifest_never_changes_a_number() {
     let (manifest, _) = backup(1, point(5, 2, 0));
-    let origin = Some(MemberState::restored_from(&manifest, 7).origin);
+    let origin =
+        Some(MemberState::restored_from(&manifest, 7, &Archive::default().catalog()).origin);
     let stored =
         Some(Stored { size_bytes: 9, sha256: "ab".into(), recipients: vec!["age1".into()] });
     let manifest = Manifest { origin, stored, ..manifest };

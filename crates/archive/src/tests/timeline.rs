@@ -44,7 +44,7 @@ fn only_a_restored_cluster_succeeds_one_that_has_ended() {
     assert_eq!(unrelated.chosen(Target::Latest), None);
 
     // Retention has deleted the new timeline's backups from before 200.
-    let mut origin = MemberState::restored_from(&parent, 1_000_000_040).origin;
+    let mut origin = MemberState::restored_from(&parent, 1_000_000_040, &old.catalog()).origin;
     origin.lineage.began = Some(at(100));
     let child = old.recorded(2, &origin, start, 1);
     assert_eq!(old.chosen(Target::Latest), Some(child.chain));
@@ -75,9 +75,9 @@ fn restore_with_a_fast_clock_does_not_replace_the_timeline_that_was_restored_fro
     for ahead in [2 * HOUR, YEAR] {
         let mut archive = Archive::default();
         let original = archive.recorded(1, &Origin::default(), point(10, 10, 10), 0);
-        let origin = MemberState::restored_from(&original, 100).origin;
+        let origin = MemberState::restored_from(&original, 100, &archive.catalog()).origin;
         let abandoned = archive.recorded(2, &origin, point(5, 100, ahead), 0);
-        let origin = MemberState::restored_from(&abandoned, 200).origin;
+        let origin = MemberState::restored_from(&abandoned, 200, &archive.catalog()).origin;
         archive.recorded(3, &origin, point(6, 200, 60), 0);
         assert_eq!(archive.chosen(Target::Latest), None, "{ahead}");
     }
@@ -104,13 +104,29 @@ fn idle_time_after_a_backup_from_a_slow_clock_proves_nothing() {
     assert_eq!(archive.chosen(Target::Time(at(650))), None);
 }
 
+/// Restores the original twice. Returns the chains of the original and of both attempts.
+fn two_attempts(archive: &mut Archive, attempts: [(i64, u64); 2]) -> [ChainId; 3] {
+    let original = archive.recorded(1, &Origin::default(), point(10, 10, 10), 0);
+    let [first, second] = [0, 1].map(|number| {
+        let (revision, seconds) = attempts[number];
+        let origin = MemberState::restored_from(&original, revision, &archive.catalog()).origin;
+        archive.recorded(2 + number as u64, &origin, point(5, revision, seconds), 0).chain
+    });
+    [original.chain, first, second]
+}
+
 #[test]
 fn abandoned_restore_with_a_later_date_does_not_replace_the_next_attempt() {
     let mut archive = Archive::default();
-    let original = archive.recorded(1, &Origin::default(), point(10, 10, 10), 0);
-    for (cluster, revision, seconds) in [(2, 1_000_000_010, HOUR), (3, 2_000_000_010, 60)] {
-        let origin = MemberState::restored_from(&original, revision).origin;
-        archive.recorded(cluster, &origin, point(5, revision, seconds), 0);
-    }
+    two_attempts(&mut archive, [(100, HOUR), (100, 60)]);
     assert_eq!(archive.chosen(Target::Latest), None);
+}
+
+#[test]
+fn later_restore_is_the_latest_with_a_lower_bump_and_without_its_parent() {
+    let mut archive = Archive::default();
+    let [original, _, second] = two_attempts(&mut archive, [(1_000_000_010, 60), (10, HOUR)]);
+    assert_eq!(archive.chosen(Target::Latest), Some(second));
+    archive.remove(Name::Manifest(original));
+    assert_eq!(archive.chosen(Target::Latest), Some(second));
 }

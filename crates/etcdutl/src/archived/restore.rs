@@ -73,6 +73,7 @@ fn restore_archive(invocation: &Invocation<'_>, url: &[u8]) -> Outcome {
                 backup_state: Some(MemberState::restored_from(
                     &plan.manifest,
                     point.revision.saturating_add(revision_bump),
+                    &archive.catalog,
                 )),
                 version: crate::version::emulated(),
                 ..RestoreOptions::new(FoundingOptions { cluster_token, ..founding })
