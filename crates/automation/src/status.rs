@@ -25,6 +25,9 @@ pub struct MemberStatus {
     pub is_stalled: bool,
     /// Its database does not match its digest.
     pub is_damaged: bool,
+    /// Scrubbing has found malformed pages in its database. Its rows, and so its hashes, may still be right.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_damaged_pages: bool,
     /// Its hash differs from that of a member that is more likely to be right.
     pub is_suspect: bool,
     /// The evidence for its digest.

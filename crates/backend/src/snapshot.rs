@@ -28,6 +28,17 @@ impl Snapshot {
         check.run_unless_damaged().map(|()| check.expected())
     }
 
+    /// Like [`Snapshot::verify`], and also checks each page: a damaged branch page changes no row. For a copy that may never be checked.
+    pub fn verify_with_pages(&self) -> Result<Option<Digest>, Error> {
+        let digest = self.verify()?;
+        if let Some(view) = self.check.as_ref().map(DigestCheck::view) {
+            let problem = view.check().into_iter().next();
+            view.release_memory();
+            problem.map_or(Ok(()), |problem| Err(view.damaged(problem)))?;
+        }
+        Ok(digest)
+    }
+
     /// Length of the whole stream.
     #[must_use]
     pub fn len_bytes(&self) -> u64 {

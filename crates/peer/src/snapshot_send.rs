@@ -1,6 +1,6 @@
 //! Sends snapshots: the message and then the database, as a single POST body.
 //!
-//! A blocking thread reads the database, a few blocks ahead of the socket. The database is checked against its digest first, because a
+//! A blocking thread reads the database, a few blocks ahead of the socket. The database and its digest are checked first, because a
 //! receiver that runs etcd cannot check it.
 
 use std::pin::Pin;
@@ -176,7 +176,8 @@ impl Sending {
 async fn verify(
     db: backend::Snapshot,
 ) -> Result<(backend::Snapshot, Option<backend::Digest>), String> {
-    let verifying = tokio::task::spawn_blocking(move || db.verify().map(|digest| (db, digest)));
+    let verifying =
+        tokio::task::spawn_blocking(move || db.verify_with_pages().map(|digest| (db, digest)));
     verifying.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 

@@ -33,6 +33,28 @@ fn hash_of_a_row_never_changes() {
 }
 
 #[test]
+fn snapshot_with_a_damaged_branch_page_fails_although_its_rows_are_intact() {
+    use std::os::unix::fs::FileExt as _;
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, path) = (RealDir::open(folder.path()).unwrap(), folder.path().join(DB_FILE));
+    let mut writer = open(&dir, true);
+    (2..500).for_each(|revision| writer.put_row(row(revision), Bytes::from_static(VALUE)));
+    commit(&mut writer);
+    let snapshot = writer.reader().digest_check().into_snapshot();
+    snapshot.verify_with_pages().unwrap();
+
+    // A page has its flags at offset 8, and elements of 16 bytes from offset 16. Each begins with the distance to its key.
+    let (content, page_bytes) = (std::fs::read(&path).unwrap(), 4096);
+    let branch = content.chunks(page_bytes).position(|page| page[8..10] == [1, 0]).unwrap();
+    let element = branch * page_bytes + 32;
+    let key = element + u32::from_le_bytes(content[element..][..4].try_into().unwrap()) as usize;
+    let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
+    file.write_all_at(&[1], key as u64).unwrap();
+    snapshot.verify().unwrap();
+    assert!(snapshot.verify_with_pages().is_err());
+}
+
+#[test]
 fn flipped_byte_is_found_through_restarts_defragmentations_and_copies() {
     let folder = tempfile::tempdir().unwrap();
     let (dir, path) = (RealDir::open(folder.path()).unwrap(), folder.path().join(DB_FILE));

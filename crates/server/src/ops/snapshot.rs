@@ -61,7 +61,7 @@ impl Iterator for Snapshot {
         let mut buffer = vec![0; CHUNK_BYTES];
         Some(match self.database.read(&mut buffer) {
             // Damaged data gets no checksum, so that the client keeps its previous backup.
-            Ok(0) => match self.database.verify() {
+            Ok(0) => match self.database.verify_with_pages() {
                 Ok(_) => Ok(Chunk::Checksum(Bytes::copy_from_slice(&hash.finalize()))),
                 Err(error) => Err(error.into()),
             },

@@ -117,6 +117,7 @@ impl Server {
             db_bytes: self.storage.backend.size().total_bytes,
             is_stalled: self.raft.status.stalled().is_some(),
             is_damaged: integrity.is_damaged,
+            has_damaged_pages: self.metrics.scrubbing.database.is_damaged.get() > 0,
             provenance: integrity.provenance,
             connected_members: members.filter(is_connected).collect(),
             ..self.jobs.borrow().clone()

@@ -277,6 +277,29 @@ fn member_with_a_damaged_page_of_keys_is_quarantined() {
 }
 
 #[test]
+fn leader_with_a_damaged_branch_page_hands_over() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        cluster.move_leader(0).await?;
+        api(cluster, 0).defragment().await.unwrap();
+        // A page has its flags at offset 8, and elements of 16 bytes from offset 16. Each begins with the distance to its key.
+        let (path, page_bytes) = (file(cluster, 0, "snap/db"), rustix::param::page_size());
+        let content = std::fs::read(&path)?;
+        let database = std::fs::File::options().write(true).open(path)?;
+        for (number, page) in content.chunks(page_bytes).enumerate() {
+            if page[8..10] == [1, 0] {
+                let key = 32 + u32::from_le_bytes(page[32..36].try_into()?) as usize;
+                database.write_all_at(&[1], (number * page_bytes + key) as u64)?;
+            }
+        }
+        until_logged(cluster, 0, "scrubbing found damage in the database").await?;
+        until_logged(cluster, 0, "transferring leadership, because this member is not fit to lead")
+            .await?;
+        until("another leader", async || metric(cluster, 0, "etcd_server_is_leader") == Some(0.0))
+            .await
+    });
+}
+
+#[test]
 fn damage_without_a_majority_is_only_reported() {
     with_cluster(&["ours"; 2], async |cluster| {
         damage_database(cluster, 0, |value| value).await?;
