@@ -168,6 +168,8 @@ fn parse_name(name: &str) -> Result<String, String> {
         "ends with ="
     } else if name.contains('*') {
         "contains *, which is no wildcard here"
+    } else if name.contains("\\x") {
+        "has an escape, which works only in double quotes"
     } else if !name.chars().all(strconv::is_print) {
         "has an invisible character"
     } else {
@@ -243,6 +245,7 @@ mod tests {
             ("prefix:'/a/'=1", "quotes"),
             ("prefix:“/a/”=1", "quotes"),
             ("[prefix:/a/=1", "brackets"),
+            (r"prefix:/a\x2c=1", "escape"),
             ("prefix:/a/==1", "ends with ="),
             ("prefix:/a/*=1", "wildcard"),
             ("prefix:\u{200b}/a/=1", "invisible"),

@@ -131,6 +131,10 @@ async fn check_rate(call: &Call, request: &impl Request) -> Result<(), Status> {
         has_prefix
     };
     let client = Client { user, address: call.remote().map(|remote| remote.ip()) };
+    if request.is_watch_check() {
+        Box::pin(server.rate_limits.wait(client, has_prefix)).await;
+        return Ok(());
+    }
     let taken = server.rate_limits.take(client, &has_prefix, call.received_at());
     taken.map_err(|exceeded| Status::resource_exhausted(exceeded.to_string()))
 }

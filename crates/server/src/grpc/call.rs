@@ -153,6 +153,9 @@ pub(super) async fn serve(
         }
         Some(Ok(Reply::Http(response))) => {
             call.send_headers();
+            if call.method.is_open_ended {
+                call.record_open_stream();
+            }
             let response = match deadline {
                 None => response,
                 Some(deadline) => deadline.limit_body(response),

@@ -6,7 +6,7 @@ use proto::etcdserverpb::request_op::Request as TxnOp;
 use proto::etcdserverpb::response_op::Response as TxnResult;
 use proto::etcdserverpb::{TxnRequest, TxnResponse};
 
-/// One key or range of a request.
+/// A key or range of a request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KeyUse<'a> {
     pub(super) key: &'a [u8],

@@ -62,6 +62,11 @@ pub(super) trait Request: Message + Default + 'static {
         false
     }
 
+    /// Whether this has the form of the read with which a proxy checks the permission for a new watcher.
+    fn is_watch_check(&self) -> bool {
+        false
+    }
+
     fn is_serializable(&self) -> bool {
         false
     }
@@ -111,6 +116,10 @@ impl Request for pb::RangeRequest {
             && (self.key == "health"
                 || self.key == "/registry/health"
                 || (self.key.ends_with(b"/health") && self.revision <= 0 && is_missing()))
+    }
+
+    fn is_watch_check(&self) -> bool {
+        self.serializable && self.count_only && self.limit == 1
     }
 
     fn is_serializable(&self) -> bool {

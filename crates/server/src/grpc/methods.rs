@@ -37,6 +37,8 @@ pub(super) struct Method {
     /// Whether `--rate-limits` apply. Methods that keep leases alive, free resources or repair the cluster are exempt. A watch stream checks
     /// them for each new watcher.
     pub(super) is_limited: bool,
+    /// Whether its stream lasts until the client leaves. Such a call is audited and counted when it starts.
+    pub(super) is_open_ended: bool,
     pub(super) handler: Handler,
 }
 
@@ -60,6 +62,7 @@ impl Method {
             in_quarantine: false,
             class: Class::Write,
             is_limited: false,
+            is_open_ended: false,
             handler,
         }
     }
@@ -247,7 +250,7 @@ pub(super) static METHODS: &[Method] = methods! {
         Campaign             Unary         Never         Keys           election::campaign, is_on_peer_port: false, class: Class::Read, is_limited: true;
         Proclaim             Unary         Never         Keys           election::proclaim, is_on_peer_port: false, class: Class::Read, is_limited: true;
         Leader               Unary         Never         Keys           election::leader, is_on_peer_port: false, class: Class::Read, is_limited: true;
-        Observe              ServerStream  Never         Keys           election::observe, is_on_peer_port: false, class: Class::Read, is_limited: true;
+        Observe              ServerStream  Never         Keys           election::observe, is_on_peer_port: false, class: Class::Read, is_limited: true, is_open_ended: true;
         Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false, class: Class::Read;
     }
     "retcd.v1.Operations" {

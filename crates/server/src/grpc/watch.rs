@@ -44,15 +44,12 @@ use crate::observe::audit::{Class, Record, Verdict};
 use crate::observe::traces;
 use crate::observe::traffic::{self, StreamClient};
 use crate::state::Server;
-use crate::state::rate_limits::{Claim, range_has_prefix};
+use crate::state::rate_limits::range_has_prefix;
 use output::Output;
 
 /// Pause before checking again whether a stream's queue has room for the responses to further requests. It is etcd's interval
 /// for retrying events that did not fit.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
-
-/// Pause before a watcher asks for its rate limit tokens again.
-const TOKEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// Tells a client that it may resume its watches, except for some.
 const SOME_DENIED: &str =
@@ -142,7 +139,8 @@ struct Reader {
 impl Reader {
     async fn create(&self, create: &WatchCreateRequest) {
         let mut checked = self.caller.check(create).await;
-        self.caller.wait_for_tokens(create, checked.is_ok()).await;
+        // A watcher with a negative revision is cancelled without a check of its permission.
+        self.caller.wait_for_tokens(create, checked.is_ok() && create.start_revision >= 0).await;
         if let Some(spans) = &self.spans {
             spans.asked(match checked {
                 Ok(_) => traces::watch(self.caller.credentials.span.as_ref(), create),
@@ -243,7 +241,11 @@ impl Caller {
             bytes: create.key.len(),
             txn_keys: Vec::new(),
         });
-        let verdict = if refused.is_some() { Verdict::Denied } else { Verdict::Ok };
+        let verdict = match refused {
+            Some(_) => Verdict::Denied,
+            None if create.start_revision < 0 => Verdict::Failed,
+            None => Verdict::Ok,
+        };
         if self.server.audit.wants(Class::Read, verdict) {
             let status = refused.map(status::of_auth);
             self.server.audit.write(&Record {
@@ -258,22 +260,16 @@ impl Caller {
     }
 
     /// Waits until a new watcher fits the rate limits. One that is denied counts only for its address.
-    ///
-    /// A refusal would be final: etcd's client does not create such a watcher again, and etcd's proxy does not even tell its own clients.
     async fn wait_for_tokens(&self, create: &WatchCreateRequest, is_allowed: bool) {
-        let (limits, mut claim) = (&self.server.rate_limits, Claim::Watcher);
-        let take = |claim| {
-            let client = self.client.client();
-            let client = traffic::Client { user: client.user.filter(|_| is_allowed), ..client };
-            let has_prefix = |prefix: &[u8]| {
-                is_allowed && range_has_prefix(&create.key, &create.range_end, prefix)
-            };
-            limits.take_as(claim, client, &has_prefix, Instant::now())
-        };
-        while self.is_external && limits.is_on() && take(claim).is_err() {
-            claim = Claim::WaitingWatcher;
-            tokio::time::sleep(TOKEN_PAUSE).await;
+        let limits = &self.server.rate_limits;
+        if !self.is_external || !limits.is_on() {
+            return;
         }
+        let client = self.client.client();
+        let client = traffic::Client { user: client.user.filter(|_| is_allowed), ..client };
+        let has_prefix =
+            |prefix: &[u8]| is_allowed && range_has_prefix(&create.key, &create.range_end, prefix);
+        limits.wait(client, has_prefix).await;
     }
 
     /// Checks the permission for a new watcher. Returns the revision of the permissions, for [`OpenStream::create`].

@@ -17,14 +17,17 @@ const BURST: Duration = Duration::from_secs(1);
 /// Most buckets of `user:*`, and of `address:*`. Further clients that are active within the same second share one.
 const BUCKETS_MAX: usize = 10_000;
 
+/// Pause before a watcher asks for its tokens again.
+const TOKEN_PAUSE: Duration = Duration::from_millis(50);
+
 /// The limit that has refused a request.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("etcdserver: rate limit exceeded: {}={} requests a second on this member (--rate-limits)", .0.scope(), .0.per_second())]
 pub(crate) struct Exceeded(AnyRateLimit);
 
-/// What asks for tokens.
+/// The kind of caller that asks for tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Claim {
+enum Claim {
     /// A request, which fails without them.
     Request,
     /// A new watcher, which waits for them. It may take the next token in advance, so that a flood of requests cannot starve it.
@@ -141,8 +144,18 @@ impl RateLimits {
         self.take_as(Claim::Request, client, has_prefix, now)
     }
 
-    /// Like [`RateLimits::take`], for any kind of claim.
-    pub(crate) fn take_as(
+    /// Like [`RateLimits::take`] for a new watcher, which waits for its tokens.
+    ///
+    /// A refusal would be final: etcd's client does not create such a watcher again, and etcd's proxy does not even tell its own clients.
+    pub(crate) async fn wait(&self, client: Client<'_>, has_prefix: impl Fn(&[u8]) -> bool) {
+        let mut claim = Claim::Watcher;
+        while self.is_on() && self.take_as(claim, client, &has_prefix, Instant::now()).is_err() {
+            claim = Claim::WaitingWatcher;
+            tokio::time::sleep(TOKEN_PAUSE).await;
+        }
+    }
+
+    fn take_as(
         &self,
         claim: Claim,
         client: Client<'_>,

@@ -92,6 +92,14 @@ impl Call {
         self.server().audit.wants(self.class, verdict) && (self.is_external() || is_own_write)
     }
 
+    /// Counts and audits a stream as a success now, instead of at its end.
+    pub(super) fn record_open_stream(&mut self) {
+        self.count_traffic(Outcome::Other);
+        self.result = Some(Ok(()));
+        self.audit();
+        (self.result, self.class) = (None, Class::Routine);
+    }
+
     /// Writes the audit record of a call that has ended.
     pub(super) fn audit(&mut self) {
         if !self.server().audit.is_on() {

@@ -6,7 +6,7 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
-use proto::v3electionpb::CampaignRequest;
+use proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use rpc::v3electionpb::election_client::ElectionClient;
 use rpc::v3lockpb::lock_client::LockClient;
@@ -186,6 +186,11 @@ fn audit_log_has_users_denials_and_lease_expiry_but_no_secrets() {
         single.api.call(Request::Txn(txn)).await.unwrap_err();
         let create = pb::WatchCreateRequest { key: "/watched".into(), ..Default::default() };
         alice.call(Request::Watch(create)).await.unwrap();
+        let create = pb::WatchCreateRequest { key: "/past".into(), start_revision: -1, ..Default::default() };
+        single.api.call(Request::Watch(create)).await.unwrap();
+        let mut observe = tonic::Request::new(LeaderRequest { name: "/app/election".into() });
+        observe.metadata_mut().insert("token", token.parse().unwrap());
+        let _open = ElectionClient::new(Channel::new(&single.url).unwrap()).observe(observe).await.unwrap();
 
         let expected = [
             json!({"method": "etcdserverpb.KV/Put", "result": "ok", "user": "alice", "key": "/app/key", "revision": 2}),
@@ -196,6 +201,8 @@ fn audit_log_has_users_denials_and_lease_expiry_but_no_secrets() {
             json!({"method": "etcdserverpb.Auth/Authenticate", "result": "denied", "target_user": "bob"}),
             json!({"method": "etcdserverpb.Auth/UserAdd", "result": "ok", "user": "root", "target_user": "carol"}),
             json!({"method": "etcdserverpb.Watch/Watch", "result": "denied", "user": "alice", "key": "/watched"}),
+            json!({"method": "etcdserverpb.Watch/Watch", "result": "failed", "key": "/past"}),
+            json!({"method": "v3electionpb.Election/Observe", "result": "ok", "key": "/app/election"}),
             json!({"method": "etcdserverpb.Cluster/MemberUpdate", "target_member": "1"}),
             json!({"method": "etcdserverpb.KV/Txn", "result": "denied", "ops_omitted": 1}),
             json!({"method": "LeaseExpiry", "result": "ok"}),

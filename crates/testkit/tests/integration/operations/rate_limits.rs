@@ -40,6 +40,17 @@ fn rate_limit_refuses_its_user_or_prefix_only_and_names_itself() {
             assert_eq!(counted, Some(refusals.len() as f64));
             assert_eq!(burst(&bob, "/app/key").await, []);
         }
+        // Such a watcher is cancelled without a check of its permission, and must not use up the limit either.
+        let past = pb::WatchCreateRequest {
+            key: "/private/key".into(),
+            start_revision: -1,
+            ..Default::default()
+        };
+        for _ in 0..5 {
+            single.api.call(Request::Watch(past.clone())).await.unwrap();
+        }
+        let counted = single.metric("retcd_rate_limited_total{limit=\"prefix:/private/\"}");
+        assert_eq!(counted.unwrap_or(0.0), 0.0);
         let denied = burst(&bob, "/private/key").await;
         assert!(
             denied.iter().all(|refusal| refusal.code == tonic::Code::PermissionDenied),
