@@ -300,6 +300,15 @@ def runtime_setting_mistyped(cluster):
 
 
 @fault()
+def wal_segment_moved_away(cluster):
+    segment = max((cluster.b.data / "member" / "wal").glob("*.wal"))
+    moved = segment.rename(segment.with_suffix(".moved"))
+    findings = cluster.expect("restart", cluster.b)
+    moved.rename(segment)
+    cluster.paste(findings)
+
+
+@fault()
 def volume_hidden_by_a_mount(cluster):
     # The member has a mount namespace of its own.
     enter = ["nsenter", "--mount", "--target", str(cluster.b.process.pid)]

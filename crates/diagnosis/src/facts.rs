@@ -115,7 +115,7 @@ pub struct Descriptors {
     pub limit: u64,
 }
 
-/// What a member finds out about another, for an operator who cannot reach that one.
+/// A member's findings about another, for an operator who cannot reach that one.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerFacts {

@@ -33,6 +33,7 @@ const LARGE_SNAPSHOT_BYTES_MIN: u64 = 4096;
 pub struct Volumes {
     db_dir: Arc<dyn Dir>,
     wal: Preallocator,
+    segments: wal::NeededSegments,
     backend: backend::Reader,
     /// See [`Space::snapshot_file_bytes`]. Relaxed, because it is only an estimate.
     snapshot_file_bytes: Arc<AtomicU64>,
@@ -42,7 +43,13 @@ impl Volumes {
     /// `db_dir` is the directory of `backend`.
     #[must_use]
     pub fn new(db_dir: Arc<dyn Dir>, wal: &Wal, backend: backend::Reader) -> Self {
-        Self { db_dir, wal: wal.preallocator(), backend, snapshot_file_bytes: Arc::default() }
+        Self {
+            db_dir,
+            wal: wal.preallocator(),
+            segments: wal.needed_segments(),
+            backend,
+            snapshot_file_bytes: Arc::default(),
+        }
     }
 
     /// Sets space aside for a raft snapshot of this size.
@@ -56,6 +63,12 @@ impl Volumes {
     #[must_use]
     pub fn segment_bytes(&self) -> u64 {
         self.wal.segment_bytes()
+    }
+
+    /// Returns the file names of the WAL segments that the next start reads.
+    #[must_use]
+    pub fn needed_segments(&self) -> Vec<String> {
+        self.segments.file_names()
     }
 
     /// Measures. Takes two system calls.

@@ -31,6 +31,7 @@ mod frame;
 #[doc(hidden)]
 pub mod fuzz;
 mod log;
+mod needed;
 mod prealloc;
 mod purging;
 mod records;
@@ -46,6 +47,7 @@ pub use log::{
     Appended, AppliedEntries, Batch, Options, Recovered, Repair, Unrepaired, Wal, exists,
     read_only, valid_snapshots,
 };
+pub use needed::NeededSegments;
 pub use prealloc::Preallocator;
 pub use purging::{PurgedSegment, purge};
 pub use records::{RecordContent, Records, Summary, metadata};

@@ -15,7 +15,7 @@ use crate::prealloc::{Preallocator, Reserved};
 use crate::recover::{self, Content, LogReader};
 use crate::segment::{self, Segment, SegmentName};
 use crate::zero_fill::ZeroFill;
-use crate::{EntryReader, Error, SEGMENT_BYTES, Scrubber};
+use crate::{EntryReader, Error, NeededSegments, SEGMENT_BYTES, Scrubber};
 
 /// Staged bytes are written at this size even if no sync is needed. etcd's write buffer has the same size.
 const STAGED_BYTES_MAX: usize = 128 << 10;
@@ -139,6 +139,8 @@ pub struct Wal {
     preallocator: Preallocator,
     /// Receives the end of the durable records, if the log is scrubbed.
     scrubber: Option<Scrubber>,
+    /// Receives the names of `older` and `current`.
+    needed: NeededSegments,
 }
 
 impl Wal {
@@ -192,6 +194,7 @@ impl Wal {
             is_unsynced: false,
             has_failed: false,
             scrubber: None,
+            needed: NeededSegments::default(),
         })
     }
 
@@ -268,6 +271,7 @@ impl Wal {
             is_unsynced: false,
             has_failed: false,
             scrubber: None,
+            needed: NeededSegments::default(),
         };
         let recovered = Recovered {
             metadata,
@@ -384,6 +388,18 @@ impl Wal {
             self.older.iter().map(|segment| segment.name.index).chain([self.current.name.index]);
         let below = all.take_while(|&first| first < index).count();
         self.older.drain(..below.saturating_sub(1).min(self.older.len()));
+        self.publish_needed();
+    }
+
+    /// Returns a handle for another thread to learn which segments the next start reads.
+    #[must_use]
+    pub fn needed_segments(&self) -> NeededSegments {
+        self.publish_needed();
+        self.needed.clone()
+    }
+
+    fn publish_needed(&self) {
+        self.needed.set(self.older.iter().chain([&self.current]).map(|segment| segment.name));
     }
 
     /// Syncs, removes the reserved next segment and releases all locks.
@@ -522,6 +538,7 @@ impl Wal {
         // The lock remains: it belongs to the open file, whatever its name.
         let new = Segment { name, file: reserved.file, path };
         self.older.push_back(std::mem::replace(&mut self.current, new));
+        self.publish_needed();
         self.offset = head.buffer.len() as u64;
         self.zero_fill = ZeroFill::default();
         self.staged.chain = head.chain;

@@ -40,7 +40,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
             format!("reported by {}, whose own data may be right{suspects}", labels(reporters)),
             (
                 "Find out which data is right before you replace a member: a majority can be copies of one damaged member. To compare them",
-                cluster.etcdctl(None, &["endpoint", "hashkv", "--cluster"]),
+                cluster.hash_command(),
             ),
         );
     }

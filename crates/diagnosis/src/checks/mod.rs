@@ -117,6 +117,17 @@ impl Cluster {
         }
     }
 
+    /// Returns the command that compares the hashes. With `--cluster`, it would fail at a learner.
+    fn hash_command(&self) -> String {
+        let voters = self.members.iter().filter(|member| !member.info.is_learner);
+        match voters.map(|voter| self.own_endpoint(voter).cloned()).collect::<Option<Vec<_>>>() {
+            Some(endpoints) if endpoints.len() < self.members.len() => {
+                self.connection.etcdctl(&endpoints, &["endpoint", "hashkv"])
+            }
+            Some(_) | None => self.etcdctl(None, &["endpoint", "hashkv", "--cluster"]),
+        }
+    }
+
     /// Returns the command that replaces a member by a new one with the same name and URLs.
     fn replace_command(&self, member: &Member) -> String {
         let (id, name) = (member.info.id.as_str(), member.label());

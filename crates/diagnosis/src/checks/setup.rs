@@ -108,7 +108,7 @@ fn versions(cluster: &Cluster, out: &mut Diagnosis) {
                 Some(member),
                 format!("{} applies some requests differently from newer members, so its data can diverge", member.label()),
                 format!("{evidence}; the lowest safe release is {safe}"),
-                ("Upgrade it, and then compare the members", cluster.etcdctl(None, &["endpoint", "hashkv", "--cluster"])),
+                ("Upgrade it, and then compare the members", cluster.hash_command()),
             );
         }
     }

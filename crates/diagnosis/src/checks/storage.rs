@@ -215,7 +215,7 @@ fn alarms(cluster: &Cluster, out: &mut Diagnosis) {
                 "the cluster refuses requests",
                 (
                     "Replace the member whose data differs. Run etcdctl alarm disarm only when all hashes are equal. To compare them",
-                    cluster.etcdctl(None, &["endpoint", "hashkv", "--cluster"]),
+                    cluster.hash_command(),
                 ),
             ),
         };

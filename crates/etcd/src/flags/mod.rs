@@ -183,7 +183,7 @@ pub fn read(args: &[String], environment: &[(String, String)]) -> Result<Parsed,
             .and_then(|version| env::without_other_versions(environment, version, read))
             .ok_or(stop)
     })?;
-    parsed.config.restart_check = restart::check(&parsed, args, environment);
+    parsed.config.restart_check = Some(restart::check(&parsed, args, environment));
     Ok(parsed)
 }
 

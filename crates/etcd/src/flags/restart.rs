@@ -3,46 +3,54 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use server::config::{Reloaded, Reloader};
+use rustix::fs::{Access, access};
+use server::config::{Config, Reloaded, Reloader};
 
 use super::{Notice, Parsed, Stop};
 use crate::log;
 
-/// Returns the check; `None` if no file is part of the configuration, or if it comes from a pipe, which cannot be read again.
+/// Returns the check.
 pub(super) fn check(
     parsed: &Parsed,
     args: &[String],
     environment: &[(String, String)],
-) -> Option<Reloader> {
+) -> Reloader {
     let file = parsed.notices.iter().find_map(|notice| {
         if let Notice::FileLoaded { path } = notice { Some(Path::new(path)) } else { None }
     });
     if !file.map_or(parsed.config.reloader.is_some(), Path::is_file) {
-        return None;
+        // No file is part of the configuration, or it comes from a pipe, which cannot be read again.
+        let (config, log) = (parsed.config.clone(), parsed.log.clone());
+        return Reloader(Arc::new(move || checked(config.clone(), &log)));
     }
     let (args, environment) = (args.to_vec(), environment.to_vec());
-    Some(Reloader(Arc::new(move || match super::read(&args, &environment) {
-        Ok(Parsed { config, log, .. }) => {
-            check_log_directories(&log).map(|()| Reloaded { config, commit: Box::new(|| {}) })
-        }
+    Reloader(Arc::new(move || match super::read(&args, &environment) {
+        Ok(Parsed { config, log, .. }) => checked(config, &log),
         Err(Stop::Usage(why) | Stop::Printed(why) | Stop::Refused { why, .. }) => {
             Err(log::without_passwords(&why))
         }
         Err(other @ (Stop::Help | Stop::Version | Stop::Shadowed { .. })) => {
             Err(format!("{other:?}"))
         }
-    })))
+    }))
 }
 
-/// Checks that each log file has its directory. With rotation, the start creates it.
-fn check_log_directories(settings: &log::Settings) -> Result<(), String> {
-    for output in settings.outputs.iter().filter(|_| settings.rotation.is_none()) {
-        if let log::Output::File(path) = output
-            && let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty())
-            && !dir.is_dir()
-        {
-            return Err(format!("the directory of its log file {} is missing", path.display()));
+/// Returns the configuration if the member could open its log files.
+fn checked(config: Config, settings: &log::Settings) -> Result<Reloaded, String> {
+    let discards = settings.outputs.contains(&log::Output::File("/dev/null".into()));
+    for output in settings.outputs.iter().filter(|_| !discards) {
+        let log::Output::File(path) = output else { continue };
+        let refused = |why: &str| format!("its log file {}: {why}", path.display());
+        if path.is_dir() {
+            return Err(refused("is a directory"));
         }
+        // The start creates the file, and with rotation also its directories.
+        let created = if settings.rotation.is_some() { usize::MAX } else { 1 };
+        let absolute = std::path::absolute(path).map_err(|error| refused(&error.to_string()))?;
+        let existing =
+            absolute.ancestors().take(created.saturating_add(1)).find(|path| path.exists());
+        access(existing.unwrap_or(&absolute), Access::WRITE_OK)
+            .map_err(|error| refused(&gotext::system_error(&error.into())))?;
     }
-    Ok(())
+    Ok(Reloaded { config, commit: Box::new(|| {}) })
 }

@@ -6,6 +6,7 @@
 mod auto_join;
 mod defaults;
 mod initial_cluster;
+pub(crate) mod listeners;
 mod operations;
 mod rate_limit;
 

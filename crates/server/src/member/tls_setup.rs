@@ -12,12 +12,8 @@ use peer::Dialler;
 use tls::{Acceptor, Connector, Names, Settings};
 
 use super::bootstrap::StartError;
+use crate::config::listeners::{CLIENT_PROTOCOLS, PEER_PROTOCOLS, client_urls};
 use crate::config::{Config, Url};
-
-/// Application protocols of client listeners (ALPN), best first.
-const CLIENT_PROTOCOLS: &[&str] = &["h2", "http/1.1"];
-/// Application protocols of peer listeners.
-const PEER_PROTOCOLS: &[&str] = &["http/1.1"];
 
 /// TLS settings for all connections of a member.
 #[derive(Debug, Clone)]
@@ -84,13 +80,6 @@ impl MemberTls {
                 .coming_from(config.local_address()),
         })
     }
-}
-
-/// Returns the URLs of all listeners that use the TLS settings for clients.
-fn client_urls(config: &Config) -> Vec<Url> {
-    let Config { listen_client_urls, listen_client_http_urls, listen_metrics_urls, .. } = config;
-    let all = [listen_client_urls, listen_client_http_urls, listen_metrics_urls];
-    all.into_iter().flatten().cloned().collect()
 }
 
 fn acceptor(

@@ -17,7 +17,7 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 const ESCAPE: u8 = 0x1b;
 const ERASE_LINE: u8 = 0x15;
 
-/// What the user has chosen.
+/// The user's choices.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Screen {
     view: View,

@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::access::Tokens;
-use crate::config::{Config, Reloader};
+use crate::config::{Config, Reloader, listeners};
 use crate::observe::metrics;
 use crate::state::Server;
 
@@ -44,7 +44,7 @@ pub(super) async fn read(server: &Server) -> FileFacts {
         data_dir: Some(absolute(&config.data_dir)),
         volumes: volumes(&config, &storage),
         descriptors: descriptors(),
-        restart_problems: Some(restart_problems(&config)),
+        restart_problems: Some(restart_problems(&config, &storage)),
     };
     let reading = async {
         let permit = READING.acquire().await.ok()?;
@@ -99,11 +99,8 @@ fn descriptors() -> Option<Descriptors> {
     Some(Descriptors { open: metrics::open_descriptors().ok()?, limit: limit as u64 })
 }
 
-fn restart_problems(config: &Config) -> BTreeMap<String, String> {
-    let paths = [config.db_path(), config.wal_path()];
-    let data =
-        paths.iter().try_for_each(|path| check_access(path, Access::READ_OK | Access::WRITE_OK));
-    let data = data.and_then(|()| check_wal(&config.wal_path()));
+fn restart_problems(config: &Config, volumes: &stages::Volumes) -> BTreeMap<String, String> {
+    let data = check_data(config, volumes);
     let next = match &config.restart_check {
         Some(Reloader(read)) => read().and_then(|next| check_next(config, &next.config)),
         None => check_next(config, config),
@@ -115,15 +112,22 @@ fn restart_problems(config: &Config) -> BTreeMap<String, String> {
         .collect()
 }
 
-fn check_wal(dir: &Path) -> Result<(), String> {
-    // Without a free file descriptor the listing fails, which says nothing about the WAL.
-    let Ok(mut entries) = dir.read_dir() else { return Ok(()) };
-    match entries
-        .any(|entry| entry.is_ok_and(|entry| entry.path().extension() == Some("wal".as_ref())))
+fn check_data(config: &Config, volumes: &stages::Volumes) -> Result<(), String> {
+    let (db, wal, read_write) =
+        (config.db_path(), config.wal_path(), Access::READ_OK | Access::WRITE_OK);
+    for dir in [&config.member_dir(), &wal].map(|dir| dir.as_path()).into_iter().chain(db.parent())
     {
-        true => Ok(()),
-        false => Err(format!("{}: no WAL file is left", absolute(dir))),
+        check_access(dir, read_write | Access::EXEC_OK)?;
     }
+    check_access(&db, read_write)?;
+    for name in volumes.needed_segments() {
+        let result = check_access(&wal.join(&name), read_write);
+        // It may have been released and purged meanwhile.
+        if result.is_err() && volumes.needed_segments().contains(&name) {
+            return result;
+        }
+    }
+    Ok(())
 }
 
 /// Checks the files that the next start would open. The TLS files in use have their own check.
@@ -146,18 +150,7 @@ fn check_next(running: &Config, next: &Config) -> Result<(), String> {
     for path in tls_files(next).into_iter().filter(|path| !in_use.contains(path)) {
         check_access(path, Access::READ_OK)?;
     }
-    for (settings, is_generated, urls) in [
-        (&next.client_tls, next.client_auto_tls, &next.listen_client_urls),
-        (&next.peer_tls, next.peer_auto_tls, &next.listen_peer_urls),
-    ] {
-        let Some(url) = urls.iter().find(|url| url.is_secure()) else { continue };
-        if !settings.has_pair() && !is_generated {
-            return Err(format!("it would listen on {url} without a certificate"));
-        }
-        if settings.has_pair() && tls_files(next) != in_use {
-            tls::Acceptor::new(settings, &["h2"]).map_err(|error| error.to_string())?;
-        }
-    }
+    listeners::check_tls(next, tls_files(next) != in_use)?;
     Tokens::of_config(next).map(drop).map_err(|error| error.of_flag())
 }
 

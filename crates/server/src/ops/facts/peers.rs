@@ -1,4 +1,4 @@
-//! What this member finds out about the others: its links to them, their facts, and whether their client ports are open.
+//! This member's view of the others: its links to them, their facts, and whether their client ports are open.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
