@@ -95,13 +95,16 @@ pub(crate) fn copy_appended(
         None => None,
     };
     let mut cursor = bucket.cursor();
-    let mut next = match &last {
-        Some(last) => cursor.seek(last)?,
+    let next = match &last {
+        Some(last) if cursor.seek(last)?.is_some_and(|(key, _)| key == last) => cursor.next()?,
+        // A damaged branch page has misled the search. Continuing there would leave out entries.
+        Some(_) => {
+            let what =
+                "a search does not find the last copied key, so a page below this one is damaged";
+            return Err(source.snapshot.corrupt(Damage::new(source.snapshot.meta.root, what)));
+        }
         None => cursor.first()?,
     };
-    if next.is_some_and(|(key, _)| Some(key) == last.as_deref()) {
-        next = cursor.next()?;
-    }
     let mut copier = Copier { source, cursor, next, nested: Vec::new() };
     let mut left = usize::try_from(bytes).unwrap_or(usize::MAX);
     target.without_syncs(|| {

@@ -33,7 +33,7 @@ fn hash_of_a_row_never_changes() {
 }
 
 #[test]
-fn snapshot_with_a_damaged_branch_page_fails_although_its_rows_are_intact() {
+fn damaged_branch_page_fails_a_snapshot_and_a_stepwise_defragmentation() {
     use std::os::unix::fs::FileExt as _;
     let folder = tempfile::tempdir().unwrap();
     let (dir, path) = (RealDir::open(folder.path()).unwrap(), folder.path().join(DB_FILE));
@@ -52,6 +52,12 @@ fn snapshot_with_a_damaged_branch_page_fails_although_its_rows_are_intact() {
     file.write_all_at(&[1], key as u64).unwrap();
     snapshot.verify().unwrap();
     assert!(snapshot.verify_with_pages().is_err());
+
+    let mut rewrite = crate::Rewrite::default();
+    let end = (0..1000)
+        .find_map(|_| writer.take_defrag().unwrap().step(&mut rewrite, 1).transpose())
+        .unwrap();
+    assert!(end.unwrap_err().to_string().contains("last copied key"));
 }
 
 #[test]
