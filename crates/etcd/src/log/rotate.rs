@@ -77,6 +77,14 @@ impl Rotation {
     }
 }
 
+/// Whether the path is a link such as `/dev/stdout`, which may lead to a regular file.
+fn names_a_descriptor(path: &Path) -> bool {
+    let is_special = |path: &Path| {
+        ["/proc", "/dev/fd", "/dev/stdout", "/dev/stderr"].iter().any(|name| path.starts_with(name))
+    };
+    fs::read_link(path).is_ok_and(|target| is_special(path) || is_special(&target))
+}
+
 /// An open log file, with its rotation.
 #[derive(Debug)]
 pub(super) struct RotatingFile {
@@ -107,8 +115,8 @@ impl RotatingFile {
             len_bytes: found.len(),
             cleaner: None,
         };
-        if !found.is_file() {
-            // A device or a pipe is never rotated: it does not fill up, and renaming it would take it from everyone else who
+        if !found.is_file() || names_a_descriptor(path) {
+            // A device, a pipe or standard output is never rotated: it does not fill up, and renaming it would take it from everyone else who
             // uses it.
             log.max_bytes = u64::MAX;
         } else if !log.rotation.delays_cleaning {
@@ -311,6 +319,20 @@ mod tests {
         }
         assert_eq!(names(folder.path()), ["pipe"]);
         drop(reader);
+    }
+
+    #[test]
+    fn log_rotation_leaves_a_link_to_a_descriptor_alone() {
+        use std::os::fd::AsRawFd as _;
+        let (folder, redirected) = (tempfile::tempdir().unwrap(), tempfile::tempfile().unwrap());
+        let path = folder.path().join("stdout");
+        std::os::unix::fs::symlink(format!("/proc/self/fd/{}", redirected.as_raw_fd()), &path)
+            .unwrap();
+        let mut log = RotatingFile::open_with(&path, Rotation::default(), 25).unwrap();
+        for _ in 0..9 {
+            log.write(b"a line of text\n", at(0)).unwrap();
+        }
+        assert_eq!(names(folder.path()), ["stdout"]);
     }
 
     fn at(millis: u64) -> SystemTime {
