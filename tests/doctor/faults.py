@@ -186,7 +186,9 @@ def disk_nearly_full(cluster):
 def follow_space_advice(cluster, check):
     def attempt():
         findings = cluster.doctor()["findings"]
-        assert {found["member"] for found in findings if found["check"] == check} == {member.name for member in cluster.members}, findings
+        # The file of etcd grows faster, so it can reach the quota while the others are still below the warning.
+        expected = {member.name for member in cluster.members if check != "quota" or cluster.status(member)["dbSize"] >= QUOTA * 0.8}
+        assert expected and {found["member"] for found in findings if found["check"] == check} == expected, findings
         assert findings[0]["check"] == check, findings
         return findings
 
@@ -197,6 +199,13 @@ def follow_space_advice(cluster, check):
         cluster.d.stop()
         cluster.paste([found for found in findings if "etcdutl" in found["command"]])
         cluster.d.start()
+    if cluster.c.is_etcd:
+        # The compaction leaves free space also in the files that had no finding.
+        def defragment_the_rest():
+            cluster.paste([found for found in cluster.doctor()["findings"] if found["check"] == "fragmentation"])
+            cluster.assert_healthy()
+
+        eventually(defragment_the_rest)
 
 
 @fault(settings=SMALL_QUOTA)

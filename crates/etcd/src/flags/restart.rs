@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, AtFlags, CWD, accessat};
 use server::config::{Config, Reloaded, Reloader};
 
 use super::{Notice, Parsed, Stop};
@@ -47,9 +47,14 @@ fn checked(config: Config, settings: &log::Settings) -> Result<Reloaded, String>
         // The start creates the file, and with rotation also its directories.
         let created = if settings.rotation.is_some() { usize::MAX } else { 1 };
         let absolute = std::path::absolute(path).map_err(|error| refused(&error.to_string()))?;
+        // Opening a link whose target is missing creates the target.
+        let absolute = match absolute.read_link() {
+            Ok(target) if !absolute.exists() => absolute.with_file_name("").join(target),
+            Ok(_) | Err(_) => absolute,
+        };
         let existing =
             absolute.ancestors().take(created.saturating_add(1)).find(|path| path.exists());
-        access(existing.unwrap_or(&absolute), Access::WRITE_OK)
+        accessat(CWD, existing.unwrap_or(&absolute), Access::WRITE_OK, AtFlags::EACCESS)
             .map_err(|error| refused(&gotext::system_error(&error.into())))?;
     }
     Ok(Reloaded { config, commit: Box::new(|| {}) })

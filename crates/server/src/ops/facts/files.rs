@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use diagnosis::{Certificate, DATA_DIR, Descriptors, Volume};
-use rustix::fs::Access;
+use rustix::fs::{Access, AtFlags, CWD};
 use tls::{FileKind, FileStatus, Validity};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -120,6 +120,14 @@ fn check_data(config: &Config, volumes: &stages::Volumes) -> Result<(), String> 
         check_access(dir, read_write | Access::EXEC_OK)?;
     }
     check_access(&db, read_write)?;
+    let snapshots = db.parent().and_then(|dir| dir.read_dir().ok()).into_iter().flatten().flatten();
+    for path in
+        snapshots.map(|entry| entry.path()).filter(|path| path.extension() == Some("snap".as_ref()))
+    {
+        // It may have been purged meanwhile.
+        check_access(&path, Access::READ_OK)
+            .or_else(|error| if path.exists() { Err(error) } else { Ok(()) })?;
+    }
     for name in volumes.needed_segments() {
         let result = check_access(&wal.join(&name), read_write);
         // It may have been released and purged meanwhile.
@@ -151,6 +159,12 @@ fn check_next(running: &Config, next: &Config) -> Result<(), String> {
         check_access(path, Access::READ_OK)?;
     }
     listeners::check_tls(next, tls_files(next) != in_use)?;
+    // A key from a pipe cannot be read again.
+    let options = next.auth_token.split(',').chain(next.auth_token_fallback.split(','));
+    let mut keys = options.filter_map(|option| Some(Path::new(option.split_once("-key=")?.1)));
+    if keys.any(|key| key.exists() && !key.is_file() && !key.is_dir()) {
+        return Ok(());
+    }
     Tokens::of_config(next).map(drop).map_err(|error| error.of_flag())
 }
 
@@ -166,6 +180,7 @@ fn tls_files(config: &Config) -> Vec<&Path> {
 }
 
 fn check_access(path: &Path, access: Access) -> Result<(), String> {
-    rustix::fs::access(path, access)
+    // Without the flag, the kernel ignores the capabilities of a user other than root.
+    rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS)
         .map_err(|error| format!("{}: {}", absolute(path), gotext::system_error(&error.into())))
 }
