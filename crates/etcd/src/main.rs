@@ -532,6 +532,8 @@ mod tests {
         of_flags.features.clear();
         // And this one is only for `etcdctl config show`.
         of_flags.settings.clear();
+        // Only `etcdctl doctor` calls this.
+        of_flags.restart_check = None;
         assert_eq!(format!("{:?}", server::Config::new("d")), format!("{of_flags:?}"));
     }
 }
