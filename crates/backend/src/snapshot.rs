@@ -28,7 +28,8 @@ impl Snapshot {
         check.run_unless_damaged().map(|()| check.expected())
     }
 
-    /// Like [`Snapshot::verify`], and also checks each page: a damaged branch page changes no row. For a copy that may never be checked.
+    /// Like [`Snapshot::verify`], and also checks each page, because the digest misses a damaged branch page. Use it unless the caller checks
+    /// the finished copy itself.
     pub fn verify_with_pages(&self) -> Result<Option<Digest>, Error> {
         let digest = self.verify()?;
         if let Some(view) = self.check.as_ref().map(DigestCheck::view) {

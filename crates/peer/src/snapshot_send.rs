@@ -1,6 +1,6 @@
 //! Sends snapshots: the message and then the database, as a single POST body.
 //!
-//! A blocking thread reads the database, a few blocks ahead of the socket. The database and its digest are checked first, because a
+//! A blocking thread reads the database, a few blocks ahead of the socket. Its digest and pages are checked first, because a
 //! receiver that runs etcd cannot check it.
 
 use std::pin::Pin;

@@ -140,7 +140,7 @@ pub mod operations_client {
             req.extensions_mut().insert(GrpcMethod::new("retcd.v1.Operations", "Facts"));
             self.inner.unary(req, path, codec).await
         }
-        /// What this member finds out about another: a `diagnosis::PeerFacts`.
+        /// Returns the facts of another member, fetched by this one: a `diagnosis::PeerFacts`.
         pub async fn peer_facts(
             &mut self,
             request: impl tonic::IntoRequest<super::PeerFactsRequest>,
@@ -269,7 +269,7 @@ pub mod operations_server {
             &self,
             request: tonic::Request<super::FactsRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
-        /// What this member finds out about another: a `diagnosis::PeerFacts`.
+        /// Returns the facts of another member, fetched by this one: a `diagnosis::PeerFacts`.
         async fn peer_facts(
             &self,
             request: tonic::Request<super::PeerFactsRequest>,
