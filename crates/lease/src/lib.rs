@@ -47,14 +47,14 @@ use crate::expiry::ExpiryQueue;
 /// Maximum time to live of a lease, in seconds.
 pub const MAX_TTL: i64 = 9_000_000_000;
 
-/// Maximum number of leases that upstream revokes in one round: half of 1000 per second, with a round every 500 ms.
-pub const EXPIRED_PER_ROUND: usize = 500;
+/// Maximum number of leases that are revoked together. Their entries share a WAL sync, and a put waits for one round at most.
+pub const EXPIRED_PER_ROUND: usize = 128;
 
 /// If there are at least this many leases, promotion spreads their expiries.
 const SPREAD_FROM: usize = 1000;
 
-/// Maximum number of leases that expire in one second after a promotion: three quarters of those that can be revoked
-/// in a second.
+/// Maximum number of leases that expire in one second after a promotion: as in etcd, three quarters of the 1000 that it
+/// revokes in a second.
 const SPREAD_PER_SECOND: usize = 750;
 
 /// Id of a lease. 0 is no lease; negative ids are valid.

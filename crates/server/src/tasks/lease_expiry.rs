@@ -1,4 +1,7 @@
 //! Revokes expired leases and checkpoints the others, whenever this member leads. [`stages::authority`] has the rules.
+//!
+//! A round revokes up to [`lease::EXPIRED_PER_ROUND`] leases, and ends when they are applied. After a full round, the next one follows a
+//! pause as long as that round. So revocations slow down when the cluster does, where etcd has a fixed rate of 1000 a second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,26 +11,26 @@ use machine::RequestError;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
 use raft::Term;
-use tokio::sync::Semaphore;
-use tokio::time::MissedTickBehavior;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 use crate::ops;
 use crate::state::{Proposal, Refusal, Server};
 
-/// Interval between two rounds, as in etcd. A round revokes up to [`lease::EXPIRED_PER_ROUND`] leases.
+/// Interval between two rounds, as in etcd, unless more leases have expired.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of revocations in progress, as in etcd.
-const IN_FLIGHT_MAX: usize = 16;
+/// Longest pause after a full round. On a slow link a round takes long, but costs the members little.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Maximum number of checkpoints in one entry, as in etcd.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 
 /// Runs until the member stops.
 pub(crate) async fn run(server: Arc<Server>) {
-    let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let mut interval = tokio::time::interval(INTERVAL);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut next_round = Instant::now();
     loop {
-        interval.tick().await;
+        sleep_until(next_round).await;
+        let begun = Instant::now();
+        next_round = begun + INTERVAL;
         // A quarantined leader refuses renewals until it has handed over.
         if !server.raft.status.is_leader() || server.quarantine.is_active() {
             continue;
@@ -45,13 +48,14 @@ pub(crate) async fn run(server: Arc<Server>) {
                 drop(checkpointing);
             });
         }
-        for id in due.expired {
-            let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
+        let mut revocations = JoinSet::new();
+        for &id in &due.expired {
             let server = Arc::clone(&server);
-            tokio::spawn(async move {
-                revoke(&server, authority.term, id).await;
-                drop(permit);
-            });
+            revocations.spawn(async move { revoke(&server, authority.term, id).await });
+        }
+        while revocations.join_next().await.is_some() {}
+        if due.expired.len() == lease::EXPIRED_PER_ROUND {
+            next_round = Instant::now() + begun.elapsed().min(PAUSE_MAX);
         }
     }
 }
