@@ -182,15 +182,16 @@ impl Compaction {
         for row in view.rows((*after, end))? {
             let (key, value) = row?;
             seen += 1;
-            let content = self.shared.content();
+            // The index is locked only for each lookup: reading the row may wait for the disk, and a put would wait too.
+            let content = || self.shared.content();
             if let Some(hasher) = hasher {
                 hasher
-                    .add(key, &value, |user_key| content.index.kept_at(user_key, self.revision))
+                    .add(key, &value, |user_key| content().index.kept_at(user_key, self.revision))
                     .map_err(|error| error.within(&view))?;
             }
             let user_key = key_of(&value)
                 .map_err(|malformed| StorageError::row(key.revision, malformed.0).within(&view))?;
-            if !content.index.keeps(user_key, key.revision, self.revision) {
+            if !content().index.keeps(user_key, key.revision, self.revision) {
                 delete.push(key);
             }
             *after = Bound::Excluded(key.revision);

@@ -400,7 +400,7 @@ impl Solo {
         self.defragmented.clone().filter(|_| !is_running)
     }
 
-    fn step_defragmentation(&mut self, job: Job<()>) -> Result<(), Failure> {
+    fn run_background_step(&mut self, job: Job<()>) -> Result<(), Failure> {
         let mut effects = Vec::new();
         self.committer.run(job, &mut self.around, &mut effects)?;
         for effect in effects {
@@ -421,7 +421,7 @@ impl Solo {
     pub fn step_committer(&mut self) -> Result<(), Failure> {
         if self.after_commit.is_empty() {
             let Some(job) = self.jobs.pop_front() else { return self.settle() };
-            let Job::Commit { job, then } = job else { return self.step_defragmentation(job) };
+            let Job::Commit { job, then } = job else { return self.run_background_step(job) };
             self.after_commit = then.into();
             if self.plant == PlantedBug::SnapshotBeforeCommit
                 && let Some(AfterCommit::SaveSnapshot(_)) = self.after_commit.front()

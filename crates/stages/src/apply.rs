@@ -30,7 +30,7 @@ use replica::Input;
 
 use crate::commit::{AfterCommit, Job};
 use crate::defrag::{DefragPolicy, Scheduler, Stepped};
-use crate::{Environment, Volumes};
+use crate::{Environment, Volumes, compaction};
 use disk_space::DiskSpace;
 use over_quota::OverQuota;
 
@@ -47,6 +47,8 @@ pub enum Request<W> {
     HurryDefrag,
     /// The committer has finished a step of a defragmentation.
     DefragStepped(Box<Stepped<W>>),
+    /// The committer has finished a step of a compaction.
+    CompactionStepped(Box<compaction::Stepped>),
     /// Use this quota from now on.
     SetQuota(machine::Quota),
     /// Send the state to a member that is too far behind: this message, brought up to date.
@@ -83,9 +85,9 @@ pub struct Policy {
     pub snapshot_count: u64,
     /// Their size in the WAL. Whichever is reached first causes the snapshot.
     pub snapshot_bytes: u64,
-    /// Number of rows that one step of a compaction visits.
+    /// Number of rows that a compaction visits in each `compaction_pause`.
     pub compaction_batch: usize,
-    /// Pause between two steps.
+    /// See `compaction_batch`.
     pub compaction_pause: Duration,
     /// Time that a new leader adds to every lease: an election timeout, for the renewals that got lost on the way.
     pub lease_extension: Duration,
@@ -171,12 +173,7 @@ pub struct ApplyStage<W> {
     defrag: Scheduler<W>,
     /// When the due work last looked for a job.
     jobs_checked: Duration,
-    compactions: VecDeque<mvcc::Compaction>,
-    next_compaction_step: Option<Duration>,
-    /// When the first of the compactions began.
-    compaction_began: Option<Duration>,
-    /// Rows that it has removed so far.
-    compacted_rows: usize,
+    compactions: compaction::Scheduler,
     /// The index of the last raft snapshot that was taken.
     last_snapshot: u64,
     /// The same, of the last one that is complete on disk.
@@ -215,10 +212,7 @@ impl<W> ApplyStage<W> {
             is_commit_wanted: false,
             defrag: Scheduler::new(),
             jobs_checked: Duration::ZERO,
-            compactions: compaction.into_iter().collect(),
-            next_compaction_step: None,
-            compaction_began: None,
-            compacted_rows: 0,
+            compactions: compaction::Scheduler::new(compaction),
             last_snapshot,
             saved_snapshot: last_snapshot,
             is_snapshot_wanted: false,
@@ -256,7 +250,7 @@ impl<W> ApplyStage<W> {
             Order::Apply(batch) => self.apply(batch, env, output)?,
             Order::Install(snapshot) => self.install(&snapshot, env, output)?,
             Order::Leadership(term) => self.set_leadership(term, env),
-            Order::Request(request) => self.take_request(request, env),
+            Order::Request(request) => self.take_request(request, env)?,
             Order::Stop => self.is_stopping = true,
         }
         Ok(true)
@@ -288,7 +282,11 @@ impl<W> ApplyStage<W> {
     }
 
     /// Takes a request; [`ApplyStage::run_due_work`] carries it out.
-    fn take_request(&mut self, request: Request<W>, env: &impl Environment) {
+    fn take_request(
+        &mut self,
+        request: Request<W>,
+        env: &mut impl Environment,
+    ) -> Result<(), machine::Fatal> {
         match request {
             // The next job is started by the due work.
             Request::JobEnded => self.saved_snapshot = self.last_snapshot,
@@ -298,9 +296,11 @@ impl<W> ApplyStage<W> {
             Request::DefragStepped(stepped) => {
                 self.defrag.step_ended(*stepped, self.machine.applied(), env.now());
             }
+            Request::CompactionStepped(stepped) => self.compaction_stepped(*stepped, env)?,
             Request::SetQuota(quota) => self.machine.set_quota(quota),
             Request::SendSnapshot(message) => self.receivers.push(message),
         }
+        Ok(())
     }
 
     /// Applies a batch of entries.
@@ -337,7 +337,7 @@ impl<W> ApplyStage<W> {
                     Effect::EmptyEntry => self.count_leases(entry.term, env),
                     Effect::Compact(compaction) => {
                         env.compaction_begins(compaction.revision());
-                        self.compactions.push_back(compaction);
+                        self.compactions.push(compaction);
                         // etcd commits at once, so that a crash goes on with the compaction.
                         self.is_commit_wanted = true;
                     }
@@ -413,7 +413,7 @@ impl<W> ApplyStage<W> {
     /// Returns whether compactions have rows left to remove.
     #[must_use]
     pub fn is_compacting(&self) -> bool {
-        !self.compactions.is_empty()
+        self.compactions.revisions().is_some()
     }
 
     /// Returns whether a defragmentation is requested or running, or has not released the old file yet.
@@ -424,7 +424,7 @@ impl<W> ApplyStage<W> {
 
     /// Returns whether the committer has a job.
     fn has_job(&mut self) -> bool {
-        self.defrag.has_step() || self.machine.writer().is_busy()
+        self.defrag.has_step() || self.compactions.has_step() || self.machine.writer().is_busy()
     }
 
     /// Returns whether [`Order::Stop`] was carried out and the last job has ended. Then comes [`ApplyStage::last_commit`].

@@ -2,7 +2,7 @@
 //!
 //! Each commit of the database is one bolt transaction with all changes since the last commit. A raft snapshot is saved after
 //! the commit of its state, because the database must contain everything that the log forgets. The steps of a
-//! [defragmentation](crate::defrag) run between the commits.
+//! [defragmentation](crate::defrag) or a [compaction](crate::compaction) run between the commits.
 //!
 //! Any error ends the committer, and with it the member: otherwise uncommitted rows would fill the memory. The one exception
 //! is a defragmentation that failed before it changed anything.
@@ -14,7 +14,7 @@ use proto::{raftpb, walpb};
 use raft::{LogIndex, Message};
 use vfs::Dir;
 
-use crate::{Environment, apply, defrag, node, snapshot_file};
+use crate::{Environment, apply, compaction, defrag, node, snapshot_file};
 
 /// A job. `W` is a caller who waits for its end.
 #[derive(Debug)]
@@ -28,6 +28,8 @@ pub enum Job<W> {
     },
     /// Run a step of a defragmentation.
     Defragment(Box<defrag::Step<W>>),
+    /// Run a step of a compaction.
+    Compact(Box<compaction::Step>),
 }
 
 /// Work that waits for a commit.
@@ -109,6 +111,7 @@ impl Committer {
                 self.backend.check_health()?;
                 apply::Request::DefragStepped(Box::new(stepped))
             }
+            Job::Compact(step) => apply::Request::CompactionStepped(Box::new(step.run(env))),
         };
         effects.push(Effect::Node(node::Input::Apply(ended)));
         Ok(())

@@ -12,7 +12,7 @@
 //!           │
 //!           ├──────── Order ──────► ApplyStage     the state machine: rows, answers, events
 //!           │   ◄─── Applied ──────     │
-//!           │                          Job         when a commit, a raft snapshot or a defragmentation is due
+//!           │                          Job         when a commit, a raft snapshot or a background step is due
 //!           │                           ▼
 //!           └─◄── snapshot taken ── Committer      one bolt transaction for each commit; snapshots rest on it
 //! ```
@@ -21,7 +21,7 @@
 //! them out when they are to get threads of their own. [`schedule`] then decides which thread runs which stage.
 //!
 //! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
-//! when watchers get their events, [`defrag`] divides a defragmentation into steps, and [`stall`] decides when a disk counts as stalled.
+//! when watchers get their events, [`compaction`] and [`defrag`] divide their work into steps, and [`stall`] decides when a disk counts as stalled.
 //!
 //! [`WalReader`] reads old entries for followers, and [`space`] has the budget of disk space.
 //! [`authority`] decides when a leader may renew and expire leases. [`backup`] decides when a member takes full backups and archives its applied entries.
@@ -42,6 +42,7 @@ pub mod apply;
 pub mod authority;
 pub mod backup;
 pub mod commit;
+pub mod compaction;
 pub mod defrag;
 mod environment;
 pub mod log;

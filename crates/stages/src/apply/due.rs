@@ -8,7 +8,7 @@ use super::disk_space::file_bytes;
 use super::{ApplyStage, Output};
 use crate::commit::{AfterCommit, Job};
 use crate::defrag::Cancellation;
-use crate::{CompactionDone, Environment};
+use crate::{Environment, compaction};
 
 impl<W> ApplyStage<W> {
     /// Does the work that is due. Call this when no order is left. After [`super::Order::Stop`], nothing is due any more.
@@ -26,9 +26,7 @@ impl<W> ApplyStage<W> {
             }
             return Ok(());
         }
-        self.step_compaction(env)?;
-        let revisions = self.compactions.front().zip(self.compactions.back());
-        self.defrag.advance(revisions.map(|(first, last)| (first.revision(), last.revision())));
+        self.defrag.advance(self.compactions.revisions());
         if self.is_migration_due {
             self.migrate_storage(env)?;
         }
@@ -47,7 +45,8 @@ impl<W> ApplyStage<W> {
         let timeout = self.policy.request_timeout;
         let alarm = self.over_quota.as_ref().map(|over_quota| over_quota.deadline(timeout));
         let defrag = self.defrag.deadline(self.jobs_checked).filter(|_| !has_job);
-        let compaction = self.next_compaction_step.filter(|_| !self.defrag.suspends_compaction());
+        let compaction =
+            self.compactions.deadline().filter(|_| !has_job && !self.defrag.suspends_compaction());
         let due = [commit.filter(|_| !has_job), defrag, compaction, alarm];
         due.into_iter().flatten().min()
     }
@@ -69,42 +68,40 @@ impl<W> ApplyStage<W> {
         Ok(())
     }
 
-    fn step_compaction(&mut self, env: &mut impl Environment) -> Result<(), machine::Fatal> {
-        let begin = env.now();
-        if self.next_compaction_step.is_some_and(|at| at > begin)
-            || self.defrag.suspends_compaction()
-        {
-            return Ok(());
-        }
-        self.next_compaction_step = None;
-        let Some(compaction) = self.compactions.front_mut() else { return Ok(()) };
-        let began = *self.compaction_began.get_or_insert(begin);
-        let step = compaction.step(self.policy.compaction_batch)?;
-        let rows =
-            if let mvcc::CompactionStep::Delete { rows, .. } = &step { rows.len() } else { 0 };
-        self.compacted_rows += rows;
-        let revision = compaction.revision();
-        let mut pause =
-            if step.wants_pause() { self.policy.compaction_pause } else { Duration::ZERO };
-        let has_finished = step.apply(self.machine.writer()).is_break();
-        let end = env.now();
-        env.compaction_stepped(rows, end.saturating_sub(begin));
-        if rows > 0 && self.defrag.waits_for_compaction() {
+    pub(super) fn compaction_stepped(
+        &mut self,
+        stepped: compaction::Stepped,
+        env: &mut impl Environment,
+    ) -> Result<(), machine::Fatal> {
+        let (_, mut pause) = self.compaction_pace();
+        if self.defrag.waits_for_compaction() {
             // The caller of the defragmentation waits, often with a short timeout.
-            pause = pause.min(self.defrag.pause_after(end.saturating_sub(begin)));
+            pause = pause.min(self.defrag.pause_after(stepped.took));
         }
-        if has_finished {
-            self.compactions.pop_front();
+        if let Some(done) =
+            self.compactions.step_ended(stepped, self.machine.writer(), pause, env)?
+        {
             self.is_commit_wanted = true;
-            self.compaction_began = None;
-            let rows = std::mem::take(&mut self.compacted_rows);
-            let done = CompactionDone { revision, rows, took: end.saturating_sub(began) };
             env.compaction_finished(&done, &self.machine);
         }
-        if !self.compactions.is_empty() {
-            self.next_compaction_step = Some(end + pause);
-        }
         Ok(())
+    }
+
+    fn compaction_pace(&self) -> (usize, Duration) {
+        compaction::pace(self.policy.compaction_batch, self.policy.compaction_pause)
+    }
+
+    /// Returns a step of a defragmentation or a compaction, if one is due.
+    fn take_step(&mut self, is_commit_due: bool, now: Duration) -> Option<Job<W>> {
+        if let Some(step) = self.defrag.take_step(self.machine.writer(), is_commit_due, now) {
+            return Some(Job::Defragment(Box::new(step)));
+        }
+        if self.defrag.suspends_compaction() {
+            return None;
+        }
+        self.compactions
+            .take_step(self.compaction_pace(), is_commit_due, now)
+            .map(|step| Job::Compact(Box::new(step)))
     }
 
     /// Gives the committer a job, if it has none and one is due.
@@ -135,16 +132,16 @@ impl<W> ApplyStage<W> {
             || !self.after_commit.is_empty()
             || !self.receivers.is_empty();
         let is_due = is_due || is_wanted || self.disk_space.retry_at().is_some();
-        let mut step = self.defrag.take_step(self.machine.writer(), is_due, now);
+        let mut step = self.take_step(is_due, now);
         if step.is_none() && is_due {
             if self.has_space_for_commit(env, output) {
                 output.jobs.extend(self.commit(env)?);
             } else {
-                // The commit loses its turn. The end of a defragmentation frees space, whether it succeeds or fails.
-                step = self.defrag.take_step(self.machine.writer(), false, now);
+                // The commit loses its turn. The end of a defragmentation frees space, and a compaction can shrink the commit.
+                step = self.take_step(false, now);
             }
         }
-        output.jobs.extend(step.map(|step| Job::Defragment(Box::new(step))));
+        output.jobs.extend(step);
         Ok(())
     }
 
@@ -160,6 +157,7 @@ impl<W> ApplyStage<W> {
         self.pending_since = None;
         self.is_commit_wanted = false;
         self.defrag.commit_taken(bytes);
+        self.compactions.commit_taken();
         let mut then = Vec::new();
         if let Some(state) = &state
             && std::mem::take(&mut self.is_snapshot_wanted)

@@ -4,9 +4,9 @@
 //! are served from the old state until the new one is whole ([`machine::Machine::receive`]).
 
 use super::{ApplyStage, Output};
-use crate::Environment;
 use crate::commit::AfterCommit;
 use crate::defrag::Cancellation;
+use crate::{Environment, compaction};
 
 impl<W> ApplyStage<W> {
     /// Takes over the state that came with a snapshot. Only while the committer has no job.
@@ -25,8 +25,7 @@ impl<W> ApplyStage<W> {
         let mut replaced =
             self.machine.take_over(received, |rights| env.publish_permissions(rights))?;
         // The compactions of the old content are obsolete.
-        self.compactions = replaced.take_compaction().into_iter().collect();
-        self.next_compaction_step = None;
+        self.compactions = compaction::Scheduler::new(replaced.take_compaction());
         self.pending_since = None;
         self.last_snapshot = index.0;
         self.saved_snapshot = index.0;

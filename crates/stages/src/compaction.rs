@@ -1,0 +1,182 @@
+//! Compactions in the background: short steps that take turns with the commits.
+//!
+//! A compaction reads every row up to its revision, from disk if the database is larger than the page cache. So the committer runs
+//! each [`Step`], and the apply stage only buffers the deletions that come back in [`Stepped`]. The apply stage owns the `Scheduler`.
+//! The compaction travels with its step, and no database is installed or defragmented meanwhile.
+//!
+//! A compaction visits `Policy::compaction_batch` rows in each `Policy::compaction_pause`. It divides them into short steps, because a
+//! thread that is woken for a put may have to wait for the step's core. A step that takes more than half of its interval is followed by a
+//! pause of its own length, up to a full interval. A step that had to wait for a commit is larger, so that a compaction keeps its pace
+//! under load. A row that cannot be read stops the member.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use mvcc::{Compaction, CompactionStep, StorageError};
+
+use crate::{CompactionDone, Environment};
+
+/// Largest size of a delayed step, in normal steps.
+const CATCH_UP_FACTOR_MAX: u32 = 64;
+
+/// Rows that take about a millisecond in a large index.
+const STEP_ROWS: usize = 200;
+
+/// Most steps for one batch. The default pause then gives an interval that timers can still keep.
+const STEPS_PER_BATCH_MAX: u8 = 5;
+
+/// Returns the rows of a step, and the time from its start to that of the next.
+pub(crate) fn pace(batch: usize, pause: Duration) -> (usize, Duration) {
+    let steps = u8::try_from(batch / STEP_ROWS).unwrap_or(u8::MAX).clamp(1, STEPS_PER_BATCH_MAX);
+    (batch.div_ceil(steps.into()), pause / steps.into())
+}
+
+/// A step, for the committer.
+#[derive(Debug)]
+pub struct Step {
+    compaction: Compaction,
+    rows: usize,
+}
+
+/// The result of a step, for the apply stage.
+#[derive(Debug)]
+pub struct Stepped {
+    compaction: Compaction,
+    result: Result<CompactionStep, StorageError>,
+    pub(crate) took: Duration,
+}
+
+impl Step {
+    pub(crate) fn run(mut self, env: &impl Environment) -> Stepped {
+        let begin = env.now();
+        let result = self.compaction.step(self.rows);
+        Stepped { compaction: self.compaction, result, took: env.now().saturating_sub(begin) }
+    }
+}
+
+/// Runs the unfinished compactions in order. See the [module's documentation](self).
+#[derive(Debug, Default)]
+pub(crate) struct Scheduler {
+    waiting: VecDeque<Compaction>,
+    /// The revision of the compaction that the committer has.
+    stepping: Option<i64>,
+    /// Whether the last job was a commit, so that a step goes before the next commit.
+    has_turn: bool,
+    /// End of the pause; `None` before the first step of a compaction.
+    next_step: Option<Duration>,
+    /// When the first compaction began, and the rows that it has removed so far.
+    progress: Option<(Duration, usize)>,
+}
+
+impl Scheduler {
+    pub(crate) fn new(interrupted: Option<Compaction>) -> Self {
+        Self { waiting: interrupted.into_iter().collect(), ..Self::default() }
+    }
+
+    pub(crate) fn push(&mut self, compaction: Compaction) {
+        self.waiting.push_back(compaction);
+    }
+
+    pub(crate) fn has_step(&self) -> bool {
+        self.stepping.is_some()
+    }
+
+    /// Returns the revisions of the first and the last unfinished compaction.
+    pub(crate) fn revisions(&self) -> Option<(i64, i64)> {
+        let first = self.stepping.or(self.waiting.front().map(Compaction::revision))?;
+        Some((first, self.waiting.back().map_or(first, Compaction::revision)))
+    }
+
+    /// Returns when the next step is due, if the committer has no job.
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        self.waiting.front().map(|_| self.next_step.unwrap_or_default())
+    }
+
+    pub(crate) fn commit_taken(&mut self) {
+        self.has_turn = true;
+    }
+
+    /// Returns the next step, if one is due. Call it only while the committer has no job.
+    pub(crate) fn take_step(
+        &mut self,
+        (rows, interval): (usize, Duration),
+        is_commit_due: bool,
+        now: Duration,
+    ) -> Option<Step> {
+        let delay = now.checked_sub(self.next_step.unwrap_or(now))?;
+        if is_commit_due && !self.has_turn {
+            return None;
+        }
+        let compaction = self.waiting.pop_front()?;
+        (self.stepping, self.has_turn) = (Some(compaction.revision()), false);
+        self.progress.get_or_insert((now, 0));
+        let missed =
+            (1..CATCH_UP_FACTOR_MAX).filter(|&steps| interval.saturating_mul(steps) < delay);
+        Some(Step { compaction, rows: rows.saturating_mul(1 + missed.count()) })
+    }
+
+    /// Buffers the deletions of a step. Returns the summary if the compaction has finished.
+    pub(crate) fn step_ended(
+        &mut self,
+        stepped: Stepped,
+        writer: &mut backend::Writer,
+        interval: Duration,
+        env: &mut impl Environment,
+    ) -> Result<Option<CompactionDone>, StorageError> {
+        let Stepped { compaction, result, took } = stepped;
+        let (step, begin) = (result?, env.now());
+        let rows = if let CompactionStep::Delete { rows, .. } = &step { rows.len() } else { 0 };
+        let pause = match step.wants_pause() {
+            true => interval.saturating_sub(took).max(took.min(interval)),
+            false => Duration::ZERO,
+        };
+        let has_finished = step.apply(writer).is_break();
+        let end = env.now();
+        env.compaction_stepped(rows, end.saturating_sub(begin));
+        self.stepping = None;
+        let (began, earlier_rows) = self.progress.take().unwrap_or((begin, 0));
+        if has_finished {
+            self.next_step = None;
+            let (revision, took) = (compaction.revision(), end.saturating_sub(began));
+            return Ok(Some(CompactionDone { revision, rows: earlier_rows + rows, took }));
+        }
+        self.waiting.push_front(compaction);
+        (self.next_step, self.progress) = (Some(end + pause), Some((began, earlier_rows + rows)));
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PACE: (usize, Duration) = (200, Duration::from_millis(2));
+
+    fn scheduler() -> Scheduler {
+        let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
+        let (mut writer, reader) =
+            backend::open(&vfs::sim::SimDisk::new().dir(), &options).unwrap();
+        let rules = machine::Version::EMULATED[0].mvcc_rules();
+        let mut store = mvcc::Store::open(reader, rules).unwrap().store;
+        Scheduler::new(Some(store.compact(&mut writer, 1).unwrap()))
+    }
+
+    #[test]
+    fn compaction_keeps_the_rate_of_its_flags_in_shorter_steps() {
+        let ms = Duration::from_millis;
+        assert_eq!(pace(1000, ms(10)), PACE);
+        assert_eq!(pace(1, ms(1000)), (1, ms(1000)));
+        assert_eq!(pace(100_000, ms(10)), (20_000, ms(2)));
+    }
+
+    #[test]
+    fn compaction_takes_turns_with_commits_and_makes_up_for_the_delay() {
+        let (mut scheduler, ms) = (scheduler(), Duration::from_millis);
+        scheduler.next_step = Some(ms(100));
+        assert!(scheduler.take_step(PACE, false, ms(99)).is_none());
+        assert!(scheduler.take_step(PACE, true, ms(100)).is_none());
+        scheduler.commit_taken();
+        assert_eq!(scheduler.take_step(PACE, true, ms(121)).unwrap().rows, 11 * 200);
+        assert_eq!((scheduler.revisions(), scheduler.deadline()), (Some((1, 1)), None));
+    }
+}
