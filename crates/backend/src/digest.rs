@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 use vfs::File;
 
-use crate::schema::Bucket;
+use crate::schema::{Bucket, RowKey};
 use crate::shared::Shared;
 use crate::{Error, Reader, Snapshot, View, Writer};
 pub(crate) use record::RecordFile;
@@ -54,12 +54,26 @@ impl Digest {
         Ok(sum)
     }
 
-    /// Checks that a copy of a database has the rows that its source should have.
-    pub fn check_copy(self, copy: &View) -> Result<(), Error> {
-        match Self::compute(copy)? {
-            found if found == self => Ok(()),
-            found => Err(Error::CopyDamaged { expected: self, found }),
+    /// Like [`Digest::compute`], and in the same pass checks each page and calls `check_row`.
+    pub(crate) fn compute_checked<E: From<Error>>(
+        view: &View,
+        mut check_row: impl FnMut(RowKey, &[u8]) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        let (mut sum, mut rows) = (Self::default(), Ok(()));
+        let problems = view.check_visiting_rows(&mut |key, value| {
+            sum = sum.plus(Self::of_row(key, value));
+            if rows.is_ok() {
+                let decoded = RowKey::decode(key)
+                    .map_err(|bad| view.corrupt(Bucket::Key, key, bad.to_string()).into());
+                rows = decoded.and_then(|key| check_row(key, value));
+            }
+        });
+        view.release_memory();
+        if let Some(problem) = problems.into_iter().next() {
+            return Err(view.damaged(problem).into());
         }
+        view.tree_bucket(Bucket::Key)?;
+        rows.map(|()| sum)
     }
 
     pub(crate) fn plus(self, other: Self) -> Self {
@@ -267,6 +281,19 @@ impl DigestCheck {
         });
         found?;
         if is_damaged { Err(Error::DigestMismatch) } else { Ok(()) }
+    }
+
+    /// Like [`DigestCheck::run_unless_damaged`], and also checks each page. An intact database is read only once.
+    pub(crate) fn run_with_pages(&self) -> Result<(), Error> {
+        if self.expected.is_some_and(|expected| expected.integrity.is_damaged) {
+            return Err(Error::DigestMismatch);
+        }
+        let found = Digest::compute_checked(&self.view, |_, _| Ok::<(), Error>(()));
+        if found.as_ref().is_ok_and(|&found| self.expected().is_none_or(|sum| sum == found)) {
+            return Ok(());
+        }
+        // Only the digest's own pass can tell whether rows are affected, and records that.
+        self.run_unless_damaged().and(found.map(drop))
     }
 
     /// Like [`DigestCheck::run`], but logs a new finding, and fails at once if the last check has failed.

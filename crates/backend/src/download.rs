@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 use vfs::{Dir, File, OpenMode};
 
-use crate::{Error, View, check_received, snapshot_db_name};
+use crate::schema::RowKey;
+use crate::{Digest, Error, View, check_received, snapshot_db_name};
 
 /// The file is synced each time it has grown by this much. A single sync of gigabytes would keep the disk busy for seconds, and
 /// every WAL sync on the same disk would wait for it.
@@ -81,9 +82,13 @@ impl Download {
         self.file.sync_all()
     }
 
-    /// Checks each page and the consistent index. Returns a view, with which the caller checks the rows.
-    pub fn check(&self) -> Result<View, Error> {
-        check_received(&self.dir, &self.name, self.index)
+    /// Checks the file with [`check_received`]. Returns a view, with which the caller checks the small buckets.
+    pub fn check<E: From<Error>>(
+        &self,
+        digest: Option<Digest>,
+        check_row: impl Fn(&View, RowKey, &[u8]) -> Result<(), E>,
+    ) -> Result<View, E> {
+        check_received(&self.dir, &self.name, (self.index, digest), check_row)
     }
 
     /// Gives the file its final name, or discards it if an earlier copy has that name. The name is durable on return.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use vfs::{Dir, OpenMode};
 
 use crate::error::io_error;
-use crate::schema::{Bucket, meta};
+use crate::schema::{Bucket, RowKey, meta};
 use crate::shared::{Reader, Shared};
-use crate::{Error, View, Writer};
+use crate::{Digest, Error, View, Writer};
 
 /// Name of the database in the snapshot directory.
 pub const DB_FILE: &str = "db";
@@ -89,19 +89,26 @@ pub fn open_view(dir: &Arc<dyn Dir>, name: &str) -> Result<View, Error> {
     Ok(View::new(db.read(), None, Arc::default()))
 }
 
-/// Opens the database received with the raft snapshot at `snapshot_index`, under any name, and checks each of its pages.
+/// Opens a copy of a database under any name, and checks it in one pass: each page, each row of the `key` bucket with `check_row`, and
+/// the `digest` of its source.
 ///
 /// # Errors
-/// The first problem found, or [`Error::SnapshotMismatch`] if the database is older than the snapshot.
-pub fn check_received(dir: &Arc<dyn Dir>, name: &str, snapshot_index: u64) -> Result<View, Error> {
+/// The first problem found, or [`Error::SnapshotMismatch`] if the database is older than `snapshot_index`.
+pub fn check_received<E: From<Error>>(
+    dir: &Arc<dyn Dir>,
+    name: &str,
+    (snapshot_index, digest): (u64, Option<Digest>),
+    check_row: impl Fn(&View, RowKey, &[u8]) -> Result<(), E>,
+) -> Result<View, E> {
     let view = open_view(dir, name)?;
-    if let Some(problem) = view.check().into_iter().next() {
-        return Err(view.damaged(problem));
+    let found = Digest::compute_checked(&view, |key, value| check_row(&view, key, value))?;
+    if let Some(expected) = digest.filter(|&expected| expected != found) {
+        return Err(Error::CopyDamaged { expected, found }.into());
     }
     let consistent_index = meta::consistent_index(&view)?;
     if consistent_index < snapshot_index {
         let file = dir.path().join(name).display().to_string();
-        return Err(Error::SnapshotMismatch { file, consistent_index, snapshot_index });
+        return Err(Error::SnapshotMismatch { file, consistent_index, snapshot_index }.into());
     }
     Ok(view)
 }

@@ -31,13 +31,8 @@ impl Snapshot {
     /// Like [`Snapshot::verify`], and also checks each page, because the digest misses a damaged branch page. Use it unless the caller checks
     /// the finished copy itself.
     pub fn verify_with_pages(&self) -> Result<Option<Digest>, Error> {
-        let digest = self.verify()?;
-        if let Some(view) = self.check.as_ref().map(DigestCheck::view) {
-            let problem = view.check().into_iter().next();
-            view.release_memory();
-            problem.map_or(Ok(()), |problem| Err(view.damaged(problem)))?;
-        }
-        Ok(digest)
+        let Some(check) = &self.check else { return Ok(None) };
+        check.run_with_pages().map(|()| check.expected())
     }
 
     /// Length of the whole stream.

@@ -304,6 +304,14 @@ impl View {
         self.tree.check()
     }
 
+    /// Like [`View::check`], and passes each row of the `key` bucket to `visit`.
+    pub(crate) fn check_visiting_rows(
+        &self,
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Vec<bolt::Problem> {
+        self.tree.check_visiting(Bucket::Key.name().as_bytes(), visit)
+    }
+
     /// Checks about `bytes` more bytes of the committed tree against the disk. See [`bolt::Scrub::step`].
     pub fn scrub(&self, scrub: &mut bolt::Scrub, bytes: u64) -> Result<Option<u64>, Error> {
         Ok(scrub.step(&self.tree, bytes)?)

@@ -37,9 +37,24 @@ struct Subtree<'a> {
     page: PageId,
     from: Option<&'a [u8]>,
     until: Option<&'a [u8]>,
+    place: Place,
 }
 
-struct Check<'a> {
+/// The tree that a page belongs to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// The list of top-level buckets.
+    Root,
+    /// The bucket of the [`Visitor`].
+    Visited,
+    Other,
+}
+
+/// The name of a top-level bucket, and a function that gets each of its keys with the value, in order.
+pub(crate) type Visitor<'v> = (&'v [u8], &'v mut dyn FnMut(&[u8], &[u8]));
+
+struct Check<'a, 'v> {
+    visitor: Option<Visitor<'v>>,
     snapshot: &'a Snapshot,
     reached: PageBits,
     todo: Vec<Subtree<'a>>,
@@ -47,12 +62,16 @@ struct Check<'a> {
 }
 
 /// Checks a whole state or, if `start` is given, the tree below this page and the buckets in it.
-pub(crate) fn check(snapshot: &Snapshot, start: Option<PageId>) -> Vec<Problem> {
+pub(crate) fn check(
+    snapshot: &Snapshot,
+    start: Option<PageId>,
+    visitor: Option<Visitor<'_>>,
+) -> Vec<Problem> {
     let mut reached = PageBits::default();
     reached.grow(snapshot.meta.high_water.0);
     let page = start.unwrap_or(snapshot.meta.root);
-    let todo = vec![Subtree { page, from: None, until: None }];
-    let mut check = Check { snapshot, reached, todo, problems: Vec::new() };
+    let todo = vec![Subtree { page, from: None, until: None, place: Place::Root }];
+    let mut check = Check { visitor, snapshot, reached, todo, problems: Vec::new() };
     if let Some(start) = start
         && start.0 < snapshot.meta.high_water.0
         && freelist::pages_in_use(snapshot).is_ok_and(|used| !used.contains(start.0))
@@ -73,7 +92,7 @@ pub(crate) fn check(snapshot: &Snapshot, start: Option<PageId>) -> Vec<Problem> 
     check.problems
 }
 
-impl<'a> Check<'a> {
+impl<'a> Check<'a, '_> {
     fn report(&mut self, damage: Damage) {
         if self.problems.len() < PROBLEMS_MAX {
             self.problems.push(Problem { page: damage.page.0, what: damage.what });
@@ -108,29 +127,51 @@ impl<'a> Check<'a> {
             }
         }
         match page.kind {
-            Kind::Branch => self.visit_children(&page, subtree.until),
-            Kind::Leaf => self.visit_buckets(&page),
+            Kind::Branch => self.visit_children(&page, subtree),
+            Kind::Leaf => self.visit_leaf(&page, subtree.place),
         }
     }
 
-    fn visit_children(&mut self, page: &Page<'a>, until: Option<&'a [u8]>) -> Result<(), Damage> {
+    fn visit_children(&mut self, page: &Page<'a>, subtree: &Subtree<'a>) -> Result<(), Damage> {
         for index in (0..page.count).rev() {
-            let next = if index + 1 < page.count { Some(page.key(index + 1)?) } else { until };
+            let next =
+                if index + 1 < page.count { Some(page.key(index + 1)?) } else { subtree.until };
             self.todo.push(Subtree {
                 page: page.child(index)?,
                 from: Some(page.key(index)?),
                 until: next,
+                place: subtree.place,
             });
         }
         Ok(())
     }
 
-    fn visit_buckets(&mut self, page: &Page<'a>) -> Result<(), Damage> {
+    fn visit_leaf(&mut self, page: &Page<'a>, place: Place) -> Result<(), Damage> {
+        if place == Place::Visited {
+            self.visit_values(page)?;
+        }
         for index in (0..page.count).filter(|&index| page.leaf_is_bucket(index)) {
-            let bucket = self.snapshot.root_bucket().open(page.id, page.leaf(index)?.value)?;
-            if let Root::Page(root) = bucket.root {
-                self.todo.push(Subtree { page: root, from: None, until: None });
+            let element = page.leaf(index)?;
+            let is_visited = place == Place::Root
+                && self.visitor.as_ref().is_some_and(|(name, _)| *name == element.key);
+            match self.snapshot.root_bucket().open(page.id, element.value)?.root {
+                Root::Page(page) => {
+                    let place = if is_visited { Place::Visited } else { Place::Other };
+                    self.todo.push(Subtree { page, from: None, until: None, place });
+                }
+                Root::Inline(leaf) if is_visited => self.visit_values(&leaf)?,
+                Root::Inline(_) => {}
             }
+        }
+        Ok(())
+    }
+
+    /// A nested bucket has an empty value, as for a cursor.
+    fn visit_values(&mut self, leaf: &Page<'a>) -> Result<(), Damage> {
+        let Some((_, visit)) = &mut self.visitor else { return Ok(()) };
+        for index in 0..leaf.count {
+            let element = leaf.leaf(index)?;
+            visit(element.key, if leaf.leaf_is_bucket(index) { &[] } else { element.value });
         }
         Ok(())
     }

@@ -442,14 +442,10 @@ impl Db {
 /// lack of address space.
 const RESERVE_BYTES_MAX: u64 = 1 << 40;
 
-/// Returns the length of the memory map for `needed` bytes: powers of two from 32 KiB to 1 GiB, then whole GiB, as in bbolt.
+/// Returns the length of the memory map for `needed` bytes. It doubles, because every page is faulted in again after a new map.
 fn map_len_bytes(needed: u64) -> u64 {
-    const GIB: u64 = 1 << 30;
-    if needed <= GIB {
-        needed.next_power_of_two().max(32 << 10)
-    } else {
-        needed.div_ceil(GIB) * GIB
-    }
+    let doubled = needed.min(RESERVE_BYTES_MAX).next_power_of_two().max(32 << 10);
+    needed.max(1).next_multiple_of(doubled)
 }
 
 /// Reads both meta pages. The position of the second depends on the page size: if the first meta is invalid, all

@@ -90,7 +90,8 @@ pub(crate) fn pages_in_use(snapshot: &Snapshot) -> Result<PageBits, Damage> {
         mark_reached(&mut used, page.id, page.pages())?;
         match page.kind {
             Kind::Branch => {
-                for index in 0..page.count {
+                // The first child is visited first: the kernel reads ahead only in that direction.
+                for index in (0..page.count).rev() {
                     todo.push(page.child(index)?);
                 }
             }

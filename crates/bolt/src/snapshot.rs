@@ -262,7 +262,12 @@ impl ReadTx {
 
     /// Takes the file's pages out of the process's resident memory, after a pass over all of them.
     pub fn release_memory(&self) {
-        self.snapshot.view.map.release(0, self.snapshot.used_bytes);
+        // The kernel locks the process's mappings during a call, which delays threads that allocate memory.
+        const STEP_BYTES: usize = 16 << 20;
+        let used_bytes = self.snapshot.used_bytes;
+        for offset in (0..used_bytes).step_by(STEP_BYTES) {
+            self.snapshot.view.map.release(offset, STEP_BYTES.min(used_bytes - offset));
+        }
     }
 
     /// Path of the file, for messages.
@@ -293,13 +298,24 @@ impl ReadTx {
     /// Reads every page. Returns at most [`check::PROBLEMS_MAX`] problems.
     #[must_use]
     pub fn check(&self) -> Vec<Problem> {
-        check::check(&self.snapshot, None)
+        check::check(&self.snapshot, None, None)
+    }
+
+    /// Like [`Self::check`], and passes each key and value of a top-level bucket to `visit`, so that a large file is read only once. If
+    /// there are problems, `visit` may have missed entries.
+    #[must_use]
+    pub fn check_visiting(
+        &self,
+        bucket: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Vec<Problem> {
+        check::check(&self.snapshot, None, Some((bucket, visit)))
     }
 
     /// Like [`Self::check`], but only for the tree below this page and the buckets in it.
     #[must_use]
     pub fn check_from(&self, page: u64) -> Vec<Problem> {
-        check::check(&self.snapshot, Some(PageId(page)))
+        check::check(&self.snapshot, Some(PageId(page)), None)
     }
 
     /// Returns a stream of the database file (bbolt's `Tx.WriteTo`), as etcd sends it for snapshots. It keeps this state in use.

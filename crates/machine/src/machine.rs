@@ -349,18 +349,35 @@ impl Received {
     }
 }
 
-/// Reads all rows that [`Machine::receive`] will read, and discards them. Checks a database on arrival, while the
-/// transfer can still be refused.
+/// Reads all rows that [`Machine::receive`] will read, and discards them.
 ///
 /// # Errors
 /// The first row that etcd could not have written.
 pub fn check_rows(view: &View) -> Result<(), OpenError> {
+    check_small_buckets(view)?;
+    Ok(mvcc::check_rows(view)?)
+}
+
+/// Checks a database on arrival, while the transfer can still be refused: its pages, its rows, and the sender's digest.
+///
+/// # Errors
+/// The first problem.
+pub fn check_download(
+    download: &backend::Download,
+    digest: Option<backend::Digest>,
+) -> Result<(), OpenError> {
+    let check_row =
+        |view: &View, key, value: &[u8]| Ok::<(), OpenError>(mvcc::check_row(view, key, value)?);
+    check_small_buckets(&download.check(digest, check_row)?)
+}
+
+fn check_small_buckets(view: &View) -> Result<(), OpenError> {
     Membership::load(view)?;
     Alarms::load(view)?;
     rows::auth::users(view)?;
     rows::auth::roles(view)?;
     Lessor::open(lease::Config::default(), view)?;
-    Ok(mvcc::check_rows(view)?)
+    Ok(())
 }
 
 /// The replaced state. Dropping it frees its index and unmaps its file, which takes long if they are large.

@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 
 use backend::{
     View,
-    schema::{Revision, meta},
+    schema::{Revision, RowKey, meta},
 };
 use bytes::Bytes;
 
-use self::batch::{BATCH_BYTES, Batch};
+use self::batch::{BATCH_BYTES, BATCH_BYTES_MAX, BATCH_BYTES_PER_KEY, Batch};
 use crate::{
     Compaction, FIRST_REVISION, StorageError, Store,
     index::{KeyIndex, RestoredChange, RestoredRow},
@@ -87,13 +87,21 @@ impl Loaded {
 pub fn check_rows(view: &View) -> Result<(), StorageError> {
     for row in view.rows(..)? {
         let (key, value) = row?;
-        RowView::parse(&value)
-            .map_err(|malformed| StorageError::row(key.revision, malformed.0).within(view))?;
+        check_row(view, key, &value)?;
     }
     Ok(())
 }
 
-/// `batch_bytes` is the memory for a batch.
+/// Like [`check_rows`], for a row that the caller has read from `view`.
+///
+/// # Errors
+/// If etcd could not have written the row.
+pub fn check_row(view: &View, key: RowKey, value: &[u8]) -> Result<(), StorageError> {
+    let malformed = |what| StorageError::row(key.revision, what).within(view);
+    RowView::parse(value).map(drop).map_err(|error| malformed(error.0))
+}
+
+/// `batch_bytes` is the memory for the first batch.
 fn restore(view: &View, batch_bytes: usize) -> Result<Loaded, StorageError> {
     let finished = meta::finished_compaction(view)?.unwrap_or(NEVER_COMPACTED);
     let scheduled = meta::scheduled_compaction(view)?.unwrap_or(NEVER_COMPACTED);
@@ -116,7 +124,10 @@ fn restore(view: &View, batch_bytes: usize) -> Result<Loaded, StorageError> {
             (RestoredChange::Put { create_revision, version }, lease)
         };
         builder.batch.push(pair.key, RestoredRow { revision: key.revision, change }, lease);
-        if builder.batch.is_full(batch_bytes) {
+        // Each merge copies the index. Batches grow with it, or the time would be quadratic.
+        if builder.batch.is_full(
+            batch_bytes.max(builder.index.live() * BATCH_BYTES_PER_KEY).min(BATCH_BYTES_MAX),
+        ) {
             builder.merge_batch();
         }
     }

@@ -224,10 +224,8 @@ fn write_and_check(
     let start = Instant::now();
     download.sync().map_err(save)?;
     shared.options.metrics.snap_db_fsync.observe(start.elapsed());
-    // Takes a few seconds per gigabyte; the sender waits for minutes.
-    let view = download.check().map_err(save)?;
-    machine::check_rows(&view).map_err(save)?;
-    digest.map_or(Ok(()), |digest| digest.check_copy(&view)).map_err(save)
+    // Reads the whole file. The sender waits for a time that grows with its size.
+    machine::check_download(download, digest).map_err(save)
 }
 
 fn save(error: impl std::fmt::Display) -> ReceiveError {

@@ -33,9 +33,10 @@ const BLOCK_BYTES: usize = 128 * 1024;
 const BLOCKS_AHEAD: usize = 4;
 /// If the body makes no progress for this long, or for the write timeout if that is longer, sending has failed.
 const STALL_LIMIT: Duration = Duration::from_secs(30);
-/// Time for the response after the last byte. The peer first makes the database durable, which can take long for gigabytes.
-/// Meanwhile raft sends nothing to that peer.
+/// Time for the response after the last byte, if the database is small. Meanwhile raft sends nothing to that peer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(300);
+/// The peer syncs the database and reads it again before it responds. It gets time for that at this rate, in bytes per second.
+const CHECK_RATE_MIN: u64 = 25_000_000;
 /// Time to read the body of the response, which is short.
 const ANSWER_BODY_LIMIT: Duration = Duration::from_secs(5);
 /// Time before raft may try again to send a database that is damaged.
@@ -158,6 +159,7 @@ impl Sending {
         encode_sized(message, &mut head);
         let (progress, progressed) =
             watch::channel(Progress { at: Instant::now(), is_read: false });
+        let answer_limit = ANSWER_LIMIT + Duration::from_secs(db.len_bytes() / CHECK_RATE_MIN);
         let body = Blocks { head: head.freeze(), blocks: read_ahead(db), progress };
         let request =
             client::request(Method::POST, url, "/raft/snapshot", headers, Body::new(body))
@@ -166,7 +168,7 @@ impl Sending {
         let stall_limit = STALL_LIMIT.max(self.shared.options.dialler.timeouts.write);
         let (response, connection) = tokio::select! {
             sent = client.send(url, request) => sent?,
-            limit = stalled(progressed, stall_limit) => return Err(CallError::TimedOut(limit).into()),
+            limit = stalled(progressed, stall_limit, answer_limit) => return Err(CallError::TimedOut(limit).into()),
         };
         let read = timeout(ANSWER_BODY_LIMIT, client.read(url, response, connection)).await;
         check(&read.map_err(|_| CallError::TimedOut(ANSWER_BODY_LIMIT))??)
@@ -190,16 +192,20 @@ struct Progress {
 }
 
 /// Returns when there was no progress for too long; the result is the limit that was exceeded.
-async fn stalled(mut progressed: watch::Receiver<Progress>, stall_limit: Duration) -> Duration {
+async fn stalled(
+    mut progressed: watch::Receiver<Progress>,
+    stall_limit: Duration,
+    answer_limit: Duration,
+) -> Duration {
     loop {
         let Progress { at, is_read } = *progressed.borrow_and_update();
-        let limit = if is_read { ANSWER_LIMIT } else { stall_limit };
+        let limit = if is_read { answer_limit } else { stall_limit };
         tokio::select! {
             () = sleep_until(at + limit) => return limit,
             changed = progressed.changed() => if changed.is_err() {
                 // The body was dropped, whether it was sent completely or not. Only the response can still arrive.
-                sleep_until(at + ANSWER_LIMIT).await;
-                return ANSWER_LIMIT;
+                sleep_until(at + answer_limit).await;
+                return answer_limit;
             },
         }
     }

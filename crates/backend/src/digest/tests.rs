@@ -84,7 +84,9 @@ fn flipped_byte_is_found_through_restarts_defragmentations_and_copies() {
     let mut writer = open(&dir, true);
     let reader = writer.reader();
     assert!(reader.integrity().is_damaged);
-    assert!(matches!(digest.check_copy(&reader.view()), Err(Error::CopyDamaged { .. })));
+    std::fs::copy(&path, path.with_file_name("copy")).unwrap();
+    let copy = crate::check_received(&dir, "copy", (0, Some(digest)), |_, _, _| Ok(()));
+    assert!(matches!(copy, Err(Error::CopyDamaged { .. })));
 
     writer.delete_row(row(2));
     commit(&mut writer);

@@ -78,9 +78,23 @@ pub(crate) fn read_model(tx: &ReadTx) -> Result<Model, Error> {
     let mut model = Model::default();
     for name in tx.buckets()? {
         let bucket = tx.bucket(name)?.expect("a listed bucket is there");
-        model.rows.insert(name.to_vec(), Row::Bucket(read_bucket(&bucket)?));
+        let content = read_bucket(&bucket)?;
+        check_visit(tx, name, &content);
+        model.rows.insert(name.to_vec(), Row::Bucket(content));
     }
     Ok(model)
+}
+
+/// The integrity check must visit the same entries as a cursor: a digest is computed both ways.
+fn check_visit(tx: &ReadTx, name: &[u8], content: &Model) {
+    let (mut expected, mut is_equal) = (content.rows.iter(), true);
+    let problems = tx.check_visiting(name, &mut |key, value| {
+        is_equal &= expected.next().is_some_and(|(found, row)| match row {
+            Row::Value(stored) => found == key && stored == value,
+            Row::Bucket(_) => found == key && value.is_empty(),
+        });
+    });
+    assert!(!problems.is_empty() || (is_equal && expected.next().is_none()), "bucket {name:?}");
 }
 
 fn read_bucket(bucket: &Bucket<'_>) -> Result<Model, Error> {

@@ -97,7 +97,13 @@ impl Databases {
 
 impl Database {
     fn open(snap: &Arc<dyn Dir>, file: String) -> Result<Self, Box<dyn std::error::Error>> {
-        let view = backend::check_received(snap, &file, 0)?;
+        let view =
+            backend::check_received(
+                snap,
+                &file,
+                (0, None),
+                |_, _, _| Ok::<(), backend::Error>(()),
+            )?;
         machine::check_rows(&view)?;
         let index = meta::consistent_index(&view)?;
         if index > INDEX_MAX {

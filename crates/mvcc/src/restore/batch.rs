@@ -11,6 +11,12 @@ use crate::index::{RestoredChange, RestoredRow};
 /// To merge a batch, the whole index is copied, leaf by leaf. So the fewer batches, the faster.
 pub(super) const BATCH_BYTES: usize = 36 << 20;
 
+/// Memory for a batch, for each key in the index: about a quarter of what a key of Kubernetes takes there.
+pub(super) const BATCH_BYTES_PER_KEY: usize = 24;
+
+/// Limit of that growth. A batch counts its bytes with 32 bits.
+pub(super) const BATCH_BYTES_MAX: usize = 512 << 20;
+
 /// Rows in the order of their revisions. Keys are copied, because reading them in the database in their own order takes longer.
 #[derive(Debug, Default)]
 pub(super) struct Batch {

@@ -263,12 +263,11 @@ fn sync_and_check(transfer: &Transfer) -> Result<bool, Violation> {
     if downloads.any(|download| download.sync().is_err()) {
         return Ok(false);
     }
-    let checked = match transfer.download.check() {
-        Ok(view) => machine::check_rows(&view).map_err(|error| error.to_string()),
+    let checked = match machine::check_download(&transfer.download, None) {
         Err(error) if error.source().is_some_and(|source| source.is::<io::Error>()) => {
             return Ok(false);
         }
-        Err(error) => Err(error.to_string()),
+        checked => checked.map_err(|error| error.to_string()),
     };
     checked.or_else(|why| broken("received databases pass their check", why)).map(|()| true)
 }

@@ -115,9 +115,9 @@ impl Capture {
         let len_bytes = database.len_bytes();
         let file = dir.open(&name, OpenMode::Truncate)?;
         let copied = copy(database, &*file, &**dir, is_cancelled).and_then(|sha256| {
-            let copy = backend::check_received(dir, &name, point.index)?;
-            digest.map_or(Ok(()), |digest| digest.check_copy(&copy))?;
-            drop(copy);
+            backend::check_received(dir, &name, (point.index, digest), |_, _, _| {
+                Ok::<(), SpoolError>(())
+            })?;
             file.write_at(&sha256, len_bytes)?;
             Ok(sha256)
         });

@@ -31,8 +31,11 @@ use crate::state::Server;
 use crate::tasks::corruption::{CLUSTER_ID, hash_request};
 use crate::tasks::peer_status;
 
-/// Timeout for a member's hash. The member may have to read its whole database from disk.
+/// Timeout for the hash of a small database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A member may have to read its whole database from disk twice. It gets time for that at this rate, in bytes per second.
+const HASH_RATE_MIN: u64 = 25_000_000;
 
 /// Requests to a member that has not applied the revision yet, one heartbeat interval apart.
 const REQUESTS_MAX: usize = 10;
@@ -121,7 +124,9 @@ async fn ask(
             if checks_digest {
                 request = request.with_header(CHECK_DIGEST, HeaderValue::from_static("1"));
             }
-            let response = match server.peers.client().call(url, request, HASH_TIMEOUT).await {
+            let bytes = server.storage.backend.view().size().in_use_bytes;
+            let timeout = HASH_TIMEOUT + Duration::from_secs(bytes / HASH_RATE_MIN);
+            let response = match server.peers.client().call(url, request, timeout).await {
                 Ok(response) => response,
                 Err(error) => {
                     tracing::debug!(url, error = %error, "failed to get a member's hash");
