@@ -15,6 +15,7 @@ storage:
 
 # etcd flags as environment variables: ETCD_AUTO_COMPACTION_RETENTION is --auto-compaction-retention.
 # They override the variables that the chart sets, such as ETCD_SCRUB_INTERVAL=24h and ETCD_AUTO_DISALARM=true in a new release.
+# A new cluster has the version ETCD_INITIAL_CLUSTER_VERSION=3.7; ETCD_EMULATED_VERSION upgrades an existing one.
 settings:
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h

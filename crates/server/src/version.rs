@@ -3,7 +3,8 @@
 //! Clients and peers use a member's version to decide which requests it understands. So a member reports the etcd version
 //! that it emulates. This version is chosen at the start and does not change while the member runs. It comes from the data
 //! directory (`::bootstrap`), from the cluster that the member joins (`crate::member::joining`), or from
-//! `--emulated-version`; the default is [`NEW_CLUSTER`]. Afterwards it is in `Server` and in the state machine.
+//! `--emulated-version`; a new cluster has `--initial-cluster-version`.
+//! Afterwards it is in `Server` and in the state machine.
 
 pub use machine::Version;
 

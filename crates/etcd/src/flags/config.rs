@@ -138,6 +138,10 @@ pub(super) fn build(
         "" => None,
         text => Some(server::version::parse_emulated(text)?),
     };
+    let initial_cluster_version =
+        server::version::parse_emulated(&get.text("initial-cluster-version")).map_err(|error| {
+            error.replacen("--emulated-version", "--initial-cluster-version", 1)
+        })?;
     warn_about_deprecated_flags(values, emulated_version, notices);
     let gates = Gates::of(&get)?;
     let (rate_limits, address_rate_limits) = parse_rate_limits(&get.exact_list("rate-limits"))?;
@@ -299,6 +303,7 @@ pub(super) fn build(
         initial_cluster_token: get.text("initial-cluster-token"),
         auto_join: auto_join::build(&get, discovery.is_some())?,
         emulated_version,
+        initial_cluster_version,
         force_new_cluster: get.boolean("force-new-cluster")?,
         max_learners: usize::try_from(get.integer::<i64>("max-learners")?)
             .map_err(|_| "membership: too many learner members in cluster".to_owned())?,

@@ -13,7 +13,7 @@ fn example(flag: &Flag) -> (String, String) {
     match (flag.name, flag.kind) {
         ("cors", _) => same("http://a.example:7"),
         ("feature-gates", _) => same("InitialCorruptCheck=true"),
-        ("emulated-version", _) => same("3.6"),
+        ("emulated-version" | "initial-cluster-version", _) => same("3.6"),
         (_, Kind::Text) => same("some text"),
         (_, Kind::Bool) => {
             let other = if flag.default == "true" { "false" } else { "true" };

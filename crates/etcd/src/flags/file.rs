@@ -251,7 +251,9 @@ fn flag_of(key: &str) -> Option<(&'static Flag, &str)> {
 pub(super) fn text_of(flag: &Flag, node: &Node) -> Option<String> {
     let scalar = node.resolve();
     match flag.kind {
-        Kind::Text if flag.name == "emulated-version" => version_text(node),
+        Kind::Text if matches!(flag.name, "emulated-version" | "initial-cluster-version") => {
+            version_text(node)
+        }
         // Hours, revisions, bytes and counts. etcd refuses a number without quotes.
         Kind::Text
             if matches!(

@@ -459,9 +459,10 @@ pub(super) const FLAGS: &[Flag] = &[
         Text,
         "",
         Full,
-        "etcd version to emulate: 3.5, 3.6 or 3.7. Default: the cluster's; 3.5 for a new one.",
+        "etcd version to emulate: 3.5, 3.6 or 3.7. Default: the cluster's.",
     )
     .retcd_only(),
+    flag("initial-cluster-version", Text, "3.5", Full, "etcd version of a new cluster: 3.5, 3.6 or 3.7. A member that has data, restores a backup or joins a cluster ignores it.").retcd_only(),
     flag("auto-join", Bool, "false", Full, "Without data, join the running cluster of --initial-cluster as a learner under a new ID, and then become a voter.").retcd_only(),
     flag("auto-join-bootstrap", Bool, "true", Full, "Let the first member of --initial-cluster bootstrap a cluster when all its members report that they have no data.").retcd_only(),
     flag("auto-join-after-removal", Bool, "false", Full, "After a removal from the cluster, move the data aside at the next start and join again.").retcd_only(),

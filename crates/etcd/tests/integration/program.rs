@@ -836,6 +836,18 @@ fn is_served_after_abandoned_calls(address: &str, count: u32) -> bool {
     false
 }
 
+#[test]
+fn initial_cluster_version_applies_only_to_a_new_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut new = member(dir.path(), "m", &["--initial-cluster-version=3.6"]);
+    assert_eq!(new.line("chose the etcd version of the new cluster")["version"], "3.6");
+    new.line("cluster version is updated");
+    drop(new);
+    let mut restarted = member(dir.path(), "m", &["--initial-cluster-version=3.7"]);
+    let started = restarted.line("starting etcd server");
+    assert!(started["local-server-version"].as_str().unwrap().starts_with("3.6."), "{started}");
+}
+
 /// Some twenty calls that reached their deadline together ended the connection, with all its watches.
 #[test]
 fn grpc_connection_survives_a_thousand_abandoned_calls() {

@@ -29,6 +29,7 @@ impl Config {
             initial_cluster_token: "etcd-cluster".to_owned(),
             auto_join: None,
             emulated_version: None,
+            initial_cluster_version: crate::version::NEW_CLUSTER,
             force_new_cluster: false,
             max_learners: 1,
             snapshot_count: None,

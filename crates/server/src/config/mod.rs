@@ -130,6 +130,8 @@ pub struct Config {
     pub auto_join: Option<AutoJoin>,
     /// The etcd version to emulate; `None` for that of the cluster.
     pub emulated_version: Option<Version>,
+    /// The etcd version of a new cluster, unless [`Config::emulated_version`] is set.
+    pub initial_cluster_version: Version,
     /// Whether to continue as a cluster of one, without the other members.
     pub force_new_cluster: bool,
     /// Maximum number of learners, since 3.6.

@@ -18,10 +18,9 @@ use crate::config::{Config, V2Api};
 use crate::observe::log_format;
 use crate::observe::raft_log;
 use crate::tasks::corruption::InitialCheckError;
-use crate::version;
 
-/// The largest quota that etcd recommends.
-const QUOTA_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
+/// The largest recommended quota: room for the 30 GB that `bench large` measures. etcd recommends 8 GiB.
+const QUOTA_BYTES_MAX: u64 = 40 << 30;
 
 /// Pause between two attempts to lock the database, as in bbolt.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
@@ -166,7 +165,7 @@ pub(crate) fn open(
         took = gotext::format_duration(begun.elapsed()),
         "opened backend db"
     );
-    log_opened(config, &member);
+    log_opened(config, &member, joining.is_some());
     defragment(config, &mut member)?;
     Ok(member)
 }
@@ -310,7 +309,7 @@ fn parent_and_name(path: &Path) -> Result<(PathBuf, String), StartError> {
 fn options(config: &Config, joining: Option<&Joining>, seed: u64) -> Options {
     let version = match joining {
         Some(joining) => joining.version,
-        None => config.emulated_version.unwrap_or(version::NEW_CLUSTER),
+        None => config.emulated_version.unwrap_or(config.initial_cluster_version),
     };
     let mut machine = machine::Options::new(0, version);
     machine.learners_max = config.max_learners;
@@ -352,7 +351,7 @@ fn options(config: &Config, joining: Option<&Joining>, seed: u64) -> Options {
     }
 }
 
-fn log_opened(config: &Config, member: &Member) {
+fn log_opened(config: &Config, member: &Member, is_joining: bool) {
     let version = member.machine.version();
     let cluster_version = member.machine.membership().version();
     if config.auth_token.split(',').next() == Some("simple") {
@@ -364,6 +363,13 @@ fn log_opened(config: &Config, member: &Member) {
         cluster_version = cluster_version.map_or_else(|| "to_be_decided".to_owned(), |v| v.to_string()),
         "starting etcd server"
     );
+    if matches!(member.origin, Origin::New) && !is_joining {
+        tracing::info!(
+            version = version.major_minor(),
+            advice = "--initial-cluster-version chooses 3.5, 3.6 or 3.7 at the first start; --emulated-version upgrades a cluster later. Kubernetes streams its lists only from 3.7",
+            "chose the etcd version of the new cluster"
+        );
+    }
     tracing::info!(current_rev = member.machine.revision(), "kvstore restored");
     for id in member.machine.corrected_voters() {
         tracing::warn!(member_id = format!("{id:x}"), "Syncing member in v3store");
