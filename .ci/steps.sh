@@ -343,6 +343,7 @@ step_bench() {
         --load-keys 20000 --load-rounds 1
     "$bin/bench" defrag real "$bin/etcd" --file-mb 60 --rate 500 --seconds 1 --folder "$scratch"
     "$bin/bench" backup real "$bin/etcd" --file-mb 5 --rate 100 --seconds 0.5 --rounds 1 --folder "$scratch"
-    "$bin/bench" large real "$bin/etcd" --data-mb 10 --connections 30 --leases 200 --rate 100 --folder "$scratch"
+    "$bin/bench" large ours-3.7 --restart-with etcd-3.7 --data-mb 30 --connections 30 --leases 500 --rate 100 --seconds 0.5 \
+        --folder "$scratch"
     "$bin/bench" rate-limit "$bin/etcd" --rate 100 --limit 10 --rounds 1 --seconds 0.5 --folder "$scratch"
 }

@@ -22,10 +22,9 @@ use crate::background::Background;
 use crate::dataset::Dataset;
 use crate::grpc::{self, Connection};
 use crate::steady_puts::{longest_pause, p99, put_until};
-use crate::{load, report};
+use crate::{load, process, report};
 
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
-const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
 
 /// Keys of a dataset: more than any run stores.
 const KEYS_MAX: usize = 99_999_999;
@@ -81,27 +80,40 @@ struct Figures {
     pause: Duration,
 }
 
+impl Figures {
+    fn column(&self, server: &str) -> report::Column {
+        let time = report::duration;
+        let cells = [
+            (
+                "file before (in use)",
+                format!("{:.0} MB ({:.0} MB)", self.file_before, self.in_use_before),
+            ),
+            ("file after", format!("{:.0} MB", self.file_after)),
+            ("file after / live data in pages", format!("{:.2}", self.file_after / self.live)),
+            (
+                "file after / bytes of keys and values",
+                format!("{:.2}", self.file_after / self.keys_and_values),
+            ),
+            ("duration", time(self.took)),
+            ("failed puts", format!("{} of {}", self.failed, self.puts)),
+            ("put p99 without a rewrite", time(self.p99_before)),
+            ("put p99 during the rewrite", time(self.p99_during)),
+            ("longest write pause", time(self.pause)),
+        ];
+        report::Column {
+            name: server.to_owned(),
+            cells: cells.map(|(row, cell)| (row.to_owned(), cell)).into(),
+        }
+    }
+}
+
 /// Runs both servers and prints the table.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let measure = |server: &str| {
         crate::in_folder(&arguments.folder, false, |folder| run_in(folder, server, arguments))
     };
     let (first, second) = (measure(&arguments.first)?, measure(&arguments.second)?);
-    let time = report::duration;
-    let row = report::side_by_side((&arguments.first, &first), (&arguments.second, &second));
-    row("file before (in use)", &|f| {
-        format!("{:.0} MB ({:.0} MB)", f.file_before, f.in_use_before)
-    });
-    row("file after", &|f| format!("{:.0} MB", f.file_after));
-    row("file after / live data in pages", &|f| format!("{:.2}", f.file_after / f.live));
-    row("file after / bytes of keys and values", &|f| {
-        format!("{:.2}", f.file_after / f.keys_and_values)
-    });
-    row("duration", &|f| time(f.took));
-    row("failed puts", &|f| format!("{} of {}", f.failed, f.puts));
-    row("put p99 without a rewrite", &|f| time(f.p99_before));
-    row("put p99 during the rewrite", &|f| time(f.p99_during));
-    row("longest write pause", &|f| time(f.pause));
+    report::print_columns(&[first.column(&arguments.first), second.column(&arguments.second)]);
     report::print_line(&format!(
         "\n{}: p99 is {:.2} times that without a rewrite (goal: at most 2); the longest pause is 1/{:.0} of {}'s (goal: 1/50)",
         arguments.second,
@@ -139,9 +151,10 @@ async fn measure(member: &Member, arguments: &Arguments) -> Result<Figures> {
     sleep(arguments.seconds).await;
     let before = status(&connection).await?;
     let begun = Instant::now();
-    let _: pb::DefragmentResponse = connection.call(DEFRAGMENT, &pb::DefragmentRequest {}).await?;
+    let _: pb::DefragmentResponse =
+        connection.call(grpc::DEFRAGMENT, &pb::DefragmentRequest {}).await?;
     let took = begun.elapsed();
-    while has_deleted_database(member.pid())? {
+    while process::has_deleted_database(member.pid())? {
         sleep(POLL_INTERVAL).await;
     }
     let rewrite = begun..Instant::now();
@@ -196,12 +209,4 @@ async fn delete_and_compact(connection: &Connection, dataset: &Dataset, keys: us
     let revision = status(connection).await?.header.context("a status has no header")?.revision;
     let request = pb::CompactionRequest { revision, physical: true };
     connection.call::<pb::CompactionResponse>(grpc::COMPACT, &request).await.map(drop)
-}
-
-/// Returns true while the process still has a replaced database open.
-fn has_deleted_database(pid: u32) -> Result<bool> {
-    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).context("list open files")?;
-    // A descriptor that was closed meanwhile has no target.
-    let mut targets = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
-    Ok(targets.any(|target| target.ends_with("db (deleted)")))
 }

@@ -30,16 +30,20 @@ const SMALL_STREAM_WINDOW_BYTES: u32 = 65_535;
 
 /// The gRPC status code `Unavailable`.
 const UNAVAILABLE: u16 = 14;
+const UNIMPLEMENTED: u16 = 12;
 
 // Paths of methods.
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(crate) const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub(crate) const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 pub(crate) const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 pub(crate) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+pub(crate) const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
+pub(crate) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Why a call returned no message.
@@ -71,6 +75,10 @@ impl CallError {
             }
             Self::Status { .. } | Self::Malformed(_) => false,
         }
+    }
+
+    pub(crate) fn is_unimplemented(&self) -> bool {
+        matches!(self, Self::Status { code: UNIMPLEMENTED, .. })
     }
 
     /// Returns true if grpc-go reports this error as `Unavailable`, on which etcd's client retries reads.

@@ -1,8 +1,10 @@
-//! The requests of a Kubernetes cluster, as its API servers send them. Each connection is an API server.
+//! The requests of a Kubernetes cluster, as the API servers of version 1.37 send them. Each connection is an API server.
 //!
 //! A node renews its Lease object every ten seconds, and those heartbeats are half of all requests: a cluster sends a request a second
 //! for every five nodes. [`MIX`] has the rest, which is a model and not a recording. Each API server watches pods, nodes and Lease
 //! objects with `prev_kv`. The history is compacted every two seconds instead of every five minutes, so that a short run has compactions.
+//!
+//! Lists use RangeStream, and Range if the server does not implement it, as before etcd 3.7. An API server lists each resource when it starts.
 //!
 //! The run fails unless each watcher receives an event for each update.
 
@@ -30,6 +32,10 @@ const EVENT_BYTES: usize = 600;
 /// An API server attaches this many events to a lease.
 const EVENTS_PER_LEASE: usize = 1000;
 const PAGE_KEYS: i64 = 500;
+/// Without RangeStream, the watch cache is filled in pages of this size.
+const INITIAL_PAGE_KEYS: i64 = 10_000;
+/// The API servers agree on each compaction through this key.
+const COMPACT_REV_KEY: &str = "compact_rev_key";
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 /// Objects in a transaction of the setup.
 const SETUP_BATCH: usize = 100;
@@ -44,8 +50,10 @@ enum Operation {
     CreateEvent,
     GetPod,
     ListPods,
-    CountPods,
-    RequestProgress,
+    /// Estimates the size of a resource that has no watch cache.
+    ListEventKeys,
+    /// A consistent read from the watch cache: gets the current revision, and requests progress.
+    ConsistentRead,
 }
 
 /// The operations among every 200.
@@ -56,8 +64,8 @@ const MIX: [(Operation, usize); 8] = [
     (Operation::CreateEvent, 36),
     (Operation::GetPod, 10),
     (Operation::ListPods, 1),
-    (Operation::CountPods, 1),
-    (Operation::RequestProgress, 4),
+    (Operation::ListEventKeys, 1),
+    (Operation::ConsistentRead, 4),
 ];
 
 /// Coprime to 200, so that steps of this length visit all of [`MIX`], and spread each operation evenly.
@@ -80,6 +88,8 @@ struct ApiServer {
     events: Rc<Cell<usize>>,
     /// The lease of new events, and the number of events on it.
     lease: Cell<(i64, usize)>,
+    /// False once RangeStream was refused.
+    has_range_stream: Cell<bool>,
 }
 
 struct Cluster {
@@ -96,6 +106,7 @@ struct Cluster {
     next_page: RefCell<Bytes>,
     /// When the last compaction began, and the revision for the next one.
     compaction: Cell<(Instant, i64)>,
+    compact_key_revision: Cell<i64>,
 }
 
 /// Stores the objects, starts the watches and runs the load.
@@ -176,6 +187,7 @@ impl Cluster {
             revision: Cell::new(0),
             next_page: RefCell::default(),
             compaction: Cell::new((Instant::now(), 0)),
+            compact_key_revision: Cell::new(0),
         };
         let resources = [&cluster.leases, &cluster.pods, &cluster.nodes];
         let first = connections.first().context("no connection")?;
@@ -186,6 +198,10 @@ impl Cluster {
         for connection in connections {
             cluster.servers.push(ApiServer::start(connection, resources, revision + 1).await?);
         }
+        let claim = pb::RangeRequest { key: COMPACT_REV_KEY.into(), ..Default::default() };
+        let claim: pb::RangeResponse =
+            cluster.servers[0].connection.call(grpc::RANGE, &claim).await?;
+        cluster.compact_key_revision.set(claim.kvs.first().map_or(0, |kv| kv.mod_revision));
         cluster.next_page.replace(cluster.pods.key(0));
         cluster.compaction.set((Instant::now(), revision));
         Ok(cluster)
@@ -197,6 +213,11 @@ impl Cluster {
         let (compacted, revision) = self.compaction.get();
         if compacted.elapsed() >= COMPACTION_INTERVAL && revision < self.revision.get() {
             self.compaction.set((Instant::now(), self.revision.get()));
+            let (key, value) = (COMPACT_REV_KEY.into(), revision.to_string().into());
+            let put = pb::PutRequest { key, value, ..Default::default() };
+            let claimed = server.guarded_put(put, self.compact_key_revision.get()).await?;
+            let Some(claimed) = claimed else { return Ok(()) };
+            self.compact_key_revision.set(claimed);
             let request = pb::CompactionRequest { revision, physical: false };
             return server
                 .connection
@@ -214,11 +235,16 @@ impl Cluster {
                 server.range(&pb::RangeRequest { key, ..Default::default() }).await.map(drop)
             }
             Operation::ListPods => self.list_pods(server).await,
-            Operation::CountPods => server
-                .range(&pb::RangeRequest { count_only: true, ..self.pods.range() })
-                .await
-                .map(drop),
-            Operation::RequestProgress => {
+            Operation::ListEventKeys => {
+                let (key, range_end) = ("/registry/events/".into(), "/registry/events0".into());
+                let request =
+                    pb::RangeRequest { key, range_end, keys_only: true, ..Default::default() };
+                server.connection.call::<pb::RangeResponse>(grpc::RANGE, &request).await.map(drop)
+            }
+            Operation::ConsistentRead => {
+                let request =
+                    pb::RangeRequest { key: "/registry/pods".into(), ..Default::default() };
+                server.connection.call::<pb::RangeResponse>(grpc::RANGE, &request).await?;
                 let request_union =
                     Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
                 Ok(server.watch.borrow_mut().send(frame(&pb::WatchRequest { request_union }))?)
@@ -258,9 +284,7 @@ impl Cluster {
     async fn list_pods(&self, server: &ApiServer) -> Result<()> {
         let (key, revision) = (self.next_page.borrow().clone(), self.compaction.get().1);
         let request = pb::RangeRequest { key, revision, limit: PAGE_KEYS, ..self.pods.range() };
-        let page = server.range(&request).await?;
-        let last = page.kvs.last().filter(|_| page.more);
-        let next = last.map(|last| [&last.key[..], b"\0"].concat().into());
+        let next = server.list(&request).await?;
         self.next_page.replace(next.unwrap_or_else(|| self.pods.key(0)));
         Ok(())
     }
@@ -289,7 +313,59 @@ impl ApiServer {
         let events = Rc::default();
         spawn_local(count_events(incoming, Rc::clone(&events)));
         let lease = Cell::new((grant(&connection).await?, 0));
-        Ok(Self { connection, watch: RefCell::new(watch), events, lease })
+        let server = Self {
+            connection,
+            watch: RefCell::new(watch),
+            events,
+            lease,
+            has_range_stream: Cell::new(true),
+        };
+        for resource in resources {
+            let mut request = pb::RangeRequest { revision: start_revision - 1, ..resource.range() };
+            while let Some(next) = server.list(&request).await? {
+                request.key = next;
+            }
+        }
+        Ok(server)
+    }
+
+    /// Reads a page, or without a limit as much as the server sends at once. Returns the first key of the next page.
+    async fn list(&self, request: &pb::RangeRequest) -> Result<Option<Bytes>> {
+        let streamed = match self.has_range_stream.get() {
+            true => self.range_stream(request).await?,
+            false => None,
+        };
+        let page = match streamed {
+            Some(page) => page,
+            None => {
+                self.has_range_stream.set(false);
+                let limit = if request.limit == 0 { INITIAL_PAGE_KEYS } else { request.limit };
+                self.range(&pb::RangeRequest { limit, ..request.clone() }).await?
+            }
+        };
+        let last = page.kvs.last().context("a list has no keys")?;
+        Ok(page.more.then(|| [&last.key[..], b"\0"].concat().into()))
+    }
+
+    /// Returns the last key of the stream and its `more`; `None` if the server does not implement the method.
+    async fn range_stream(&self, request: &pb::RangeRequest) -> Result<Option<pb::RangeResponse>> {
+        let call = self
+            .connection
+            .send(&self.connection.method(grpc::RANGE_STREAM), frame(request))
+            .await?;
+        let mut incoming = match call.response().await {
+            Err(error) if error.is_unimplemented() => return Ok(None),
+            incoming => incoming?,
+        };
+        let mut end = pb::RangeResponse::default();
+        while let Some(message) = incoming.next().await? {
+            let mut chunk =
+                pb::RangeStreamResponse::decode(message)?.range_response.unwrap_or_default();
+            end.kvs = chunk.kvs.pop().or(end.kvs.pop()).into_iter().collect();
+            end.more = chunk.more;
+        }
+        incoming.finish().await?;
+        Ok(Some(end))
     }
 
     async fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse> {

@@ -22,7 +22,7 @@
 //!   and run [`bad_clients`] in the [`background`];
 //! - [`defrag`]: the latency of puts and the size of the file when a database is defragmented;
 //! - [`backup`]: the size and cost of an encrypted backup of [`pods`], and the time of its restore;
-//! - [`large`]: a compaction, a new member and expiring leases in a large cluster;
+//! - [`large`]: each kind of background work in a large cluster;
 //! - [`rate_limit`]: what a refused client costs another. These four measure [`steady_puts`].
 //!
 //! A workload runs on one thread, so that on a machine with two cores the server has a core to itself.
@@ -91,7 +91,7 @@ enum Command {
     Defrag(defrag::Arguments),
     /// A compressed and encrypted backup under a steady rate of puts, and its restore beside that of a plain file.
     Backup(backup::Arguments),
-    /// A compaction, a new member and expiring leases in a large cluster, on two servers in turn.
+    /// Requests, background work and restarts in a large cluster, on each server in turn.
     Large(large::Arguments),
     /// The latency of a client beside one that far exceeds its rate limit.
     RateLimit(rate_limit::Arguments),

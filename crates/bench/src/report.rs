@@ -159,12 +159,46 @@ pub(crate) fn duration(duration: std::time::Duration) -> String {
     time(duration.as_secs_f64() * 1e6)
 }
 
-/// Prints the head of a table with the figures of two named servers, and returns a function that prints a row.
-pub(crate) fn side_by_side<'a, F>(
-    first: (&str, &'a F),
-    second: (&str, &'a F),
-) -> impl Fn(&str, &dyn Fn(&F) -> String) + use<'a, F> {
-    print_line(&format!("| | {} | {} |\n| --- | --- | --- |", first.0, second.0));
-    let (first, second) = (first.1, second.1);
-    move |name, cell| print_line(&format!("| {name} | {} | {} |", cell(first), cell(second)))
+/// The named figures of one server.
+pub(crate) struct Column {
+    pub(crate) name: String,
+    pub(crate) cells: Vec<(String, String)>,
+}
+
+impl Column {
+    pub(crate) fn new(name: &str) -> Self {
+        Self { name: name.to_owned(), cells: Vec::new() }
+    }
+
+    /// Adds a figure, and shows it as progress.
+    pub(crate) fn add(&mut self, row: &str, cell: String) {
+        eprintln!("{}: {row}: {cell}", self.name);
+        self.cells.push((row.to_owned(), cell));
+    }
+}
+
+/// Prints a table with the rows of the longest column.
+pub(crate) fn print_columns(columns: &[Column]) {
+    print_head(std::iter::once("").chain(columns.iter().map(|column| column.name.as_str())));
+    let longest = columns.iter().map(|column| &column.cells).max_by_key(|cells| cells.len());
+    for (row, _) in longest.into_iter().flatten() {
+        let cells = columns.iter().map(|column| {
+            column.cells.iter().find(|(name, _)| name == row).map_or("", |(_, cell)| cell)
+        });
+        print_row(std::iter::once(row.as_str()).chain(cells));
+    }
+}
+
+/// Prints the head of a Markdown table.
+pub(crate) fn print_head<T: AsRef<str>>(titles: impl IntoIterator<Item = T>) {
+    let titles: Vec<T> = titles.into_iter().collect();
+    print_row(&titles);
+    print_row(titles.iter().map(|_| "---"));
+}
+
+/// Prints a row of a Markdown table.
+pub(crate) fn print_row<T: AsRef<str>>(cells: impl IntoIterator<Item = T>) {
+    print_line(
+        &cells.into_iter().fold("|".to_owned(), |row, cell| row + " " + cell.as_ref() + " |"),
+    );
 }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use bytes::Bytes;
 use tokio::time::sleep;
 
 use crate::access::Access;
@@ -32,8 +33,19 @@ pub(crate) async fn put_until(
     rate: f64,
     stop: Stop,
 ) -> Result<Vec<Put>> {
+    call_until(endpoint, grpc::PUT, move |number| frame(&keys.put(number)), rate, stop).await
+}
+
+/// Like [`put_until`], for any unary method. `request` returns the framed request with a number.
+pub(crate) async fn call_until(
+    endpoint: &str,
+    method: &'static str,
+    request: impl Fn(usize) -> Bytes + 'static,
+    rate: f64,
+    stop: Stop,
+) -> Result<Vec<Put>> {
     let connection = Connection::open(endpoint, &Access::default()).await?;
-    let target = connection.method(grpc::PUT);
+    let target = connection.method(method);
     let (puts, next) = (Rc::new(RefCell::new(Vec::new())), Cell::new(0));
     let plan = Plan {
         clients: CALLERS,
@@ -45,7 +57,7 @@ pub(crate) async fn put_until(
     };
     let recorded = Rc::clone(&puts);
     let load = load::drive(&plan, None, Recording::ByOperation, move |call| {
-        let request = frame(&keys.put(next.replace(next.get() + 1)));
+        let request = request(next.replace(next.get() + 1));
         let (connection, target, puts) = (connection.clone(), target.clone(), Rc::clone(&recorded));
         async move {
             let is_ok = connection.unary(&target, request).await.is_ok();

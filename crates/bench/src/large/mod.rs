@@ -1,0 +1,148 @@
+//! `bench large`: a cluster with much data and many connections, during each kind of background work.
+//!
+//! ```text
+//! fill ─► requests ─► leases ─► backup ─► scrub ─► restart ─► compaction ─► new-member ─► defrag
+//! ```
+//!
+//! The fill creates one of the [`objects`] for every 3,000 bytes of the requested size, and then updates a fiftieth of them until the
+//! database has that size. The compaction removes these old revisions. [`steps`] run beside puts of 10,000 objects from all over the key
+//! space, and beside idle watches. Times depend on the machine, so they are only printed; the command fails if a step does.
+
+mod leases;
+mod objects;
+mod steps;
+
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::ValueEnum as _;
+use testkit::cluster::Kind;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use self::steps::Run;
+use crate::{load, process, report};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time after which a step counts as hung.
+const STEP_TIMEOUT: Duration = Duration::from_secs(7200);
+
+/// Settings of a run.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The servers, which run in turn: each a binary, `real`, `etcd-3.7` or `ours`.
+    #[arg(required = true)]
+    servers: Vec<String>,
+    /// Size of each member's database in megabytes. 30000 gives 10 million keys.
+    #[arg(long, default_value_t = 8000, value_parser = clap::value_parser!(u16).range(1..))]
+    data_mb: u16,
+    /// Members of the cluster.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
+    members: u8,
+    /// The steps after the fill (comma-separated). The default is all of them.
+    #[arg(long, value_delimiter = ',')]
+    steps: Vec<Step>,
+    /// Also restart this server on the same data, for a comparison without a second fill. It must open the cluster's version.
+    #[arg(long)]
+    restart_with: Option<String>,
+    /// Connections with a watch each, spread over the members.
+    #[arg(long, default_value_t = 5000)]
+    connections: usize,
+    /// Leases that expire together, each with a key.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    leases: u32,
+    /// Puts or gets per second. A new member joins under five times as many puts.
+    #[arg(long, default_value = "1000", value_parser = load::parse_rate)]
+    rate: f64,
+    /// Seconds of each measurement without background work.
+    #[arg(long, default_value = "10", value_parser = load::parse_seconds)]
+    seconds: Duration,
+    /// Parent of the data directories. It needs space for one database per member, and for one more.
+    #[arg(long, default_value = ".")]
+    folder: PathBuf,
+}
+
+impl Arguments {
+    fn selects(&self, step: Step) -> bool {
+        self.steps.is_empty() || self.steps.contains(&step)
+    }
+}
+
+/// The steps, in the order in which they run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Step {
+    /// Gets and puts without background work.
+    Requests,
+    /// Leases expire together.
+    Leases,
+    /// The stream of `etcdctl snapshot save`.
+    Backup,
+    /// A restart with scrubbing, until the rows are checked. Only retcd has it.
+    Scrub,
+    /// Two restarts, with and without the database in the page cache.
+    Restart,
+    /// A compaction of all old revisions.
+    Compaction,
+    /// A learner catches up, and is removed again.
+    NewMember,
+    /// A defragmentation of the leader.
+    Defrag,
+}
+
+/// Runs the servers and prints the table. If a step fails, the table has the figures until then, and the other servers still run.
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    process::raise_descriptor_limit()?;
+    let kinds: Vec<Kind> =
+        arguments.servers.iter().map(|server| Kind::parse(server)).collect::<Result<_>>()?;
+    let (mut columns, mut outcome) = (Vec::new(), Ok(()));
+    for kind in kinds {
+        let mut column = report::Column::new(&kind.label);
+        let result = crate::in_folder(&arguments.folder, false, |folder| {
+            crate::block_on(measure(folder, kind, arguments, &mut column))
+        });
+        outcome = outcome.and(result.with_context(|| format!("run {}", column.name)));
+        columns.push(column);
+    }
+    report::print_columns(&columns);
+    outcome
+}
+
+async fn measure(
+    folder: &Path,
+    kind: Kind,
+    arguments: &Arguments,
+    figures: &mut report::Column,
+) -> Result<()> {
+    let mut run = Run::start(folder, kind, arguments, figures).await?;
+    timeout(STEP_TIMEOUT, run.fill()).await?.context("fill the database")?;
+    for &step in Step::value_variants() {
+        if arguments.selects(step) {
+            timeout(STEP_TIMEOUT, run.step(step))
+                .await?
+                .with_context(|| format!("step {step:?}"))?;
+        }
+    }
+    run.finish();
+    Ok(())
+}
+
+/// Runs `work` for each number below `count`, on this many tasks.
+async fn for_each(
+    count: usize,
+    callers: usize,
+    work: impl AsyncFn(usize) -> Result<()> + 'static,
+) -> Result<()> {
+    let (work, mut tasks) = (Rc::new(work), JoinSet::new());
+    for first in 0..callers {
+        let work = Rc::clone(&work);
+        tasks.spawn_local(async move {
+            for number in (first..count).step_by(callers) {
+                work(number).await?;
+            }
+            Ok(())
+        });
+    }
+    tasks.join_all().await.into_iter().collect()
+}
