@@ -101,7 +101,8 @@ pub(crate) fn choose(
     fallback: Version,
 ) -> Result<Version, Error> {
     let StoredVersions { cluster, downgrade_target } = stored;
-    let Some(cluster) = cluster.map(Version::of_cluster) else {
+    let Some(cluster) = cluster.map(Version::of_cluster).filter(|cluster| cluster.is_decided())
+    else {
         return Ok(asked.unwrap_or(fallback));
     };
     match asked {

@@ -18,7 +18,8 @@ ETCD_LISTEN_PEER_URLS: {{ $scheme }}://0.0.0.0:2380
 ETCD_INITIAL_ADVERTISE_PEER_URLS: {{ $scheme }}://{{ $own }}:2380
 ETCD_LISTEN_METRICS_URLS: http://0.0.0.0:2381
 ETCD_INITIAL_CLUSTER_TOKEN: "{{ .Release.Namespace }}-{{ .Release.Name }}"
-{{- if not (hasKey (.Values.settings | default dict) "ETCD_ENABLE_V2") }}
+{{- $v2 := pick (.Values.settings | default dict) "ETCD_ENABLE_V2" "ETCD_CFG_ENABLE_V2" | values | toStrings | join " " | lower }}
+{{- if not (regexMatch "\\b(1|t|true|yes)\\b" $v2) }}
 # Only a new cluster reads this, so existing volumes and restored backups keep their version.
 ETCD_INITIAL_CLUSTER_VERSION: "3.7"
 {{- end }}

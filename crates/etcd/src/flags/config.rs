@@ -138,10 +138,10 @@ pub(super) fn build(
         "" => None,
         text => Some(server::version::parse_emulated(text)?),
     };
-    let initial_cluster_version =
-        server::version::parse_emulated(&get.text("initial-cluster-version")).map_err(|error| {
-            error.replacen("--emulated-version", "--initial-cluster-version", 1)
-        })?;
+    let initial_cluster_version = get
+        .optional("initial-cluster-version")
+        .map_or(Ok(server::version::NEW_CLUSTER), |text| server::version::parse_emulated(&text))
+        .map_err(|error| error.replacen("--emulated-version", "--initial-cluster-version", 1))?;
     warn_about_deprecated_flags(values, emulated_version, notices);
     let gates = Gates::of(&get)?;
     let (rate_limits, address_rate_limits) = parse_rate_limits(&get.exact_list("rate-limits"))?;

@@ -667,7 +667,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Duration,
         "0",
         Full,
-        "Pause between two compaction batches (0: 10ms).",
+        "Interval between two compaction batches (0: 10ms).",
     )
     .since(6),
     flag(

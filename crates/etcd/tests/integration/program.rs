@@ -619,7 +619,7 @@ fn log_messages_are_those_of_etcd_without_passwords() {
         "audit",
         &[
             "--snapshot-count=5",
-            "--quota-backend-bytes=9000000000",
+            "--quota-backend-bytes=50000000000",
             "--log-level=debug",
             "--emulated-version=3.7",
         ],
@@ -655,7 +655,7 @@ fn log_messages_are_those_of_etcd_without_passwords() {
     });
     for (message, level, value) in [
         ("simple token is not cryptographically signed", "warn", None),
-        ("quota exceeds the maximum value", "warn", Some(("quota-size", "9.0 GB"))),
+        ("quota exceeds the maximum value", "warn", Some(("quota-size", "50 GB"))),
         ("added member", "info", Some(("added-peer-is-learner", "false"))),
         ("elected leader", "info", Some(("logger", "raft"))),
         ("grpc service status changed", "info", Some(("status", "SERVING"))),
@@ -840,12 +840,38 @@ fn is_served_after_abandoned_calls(address: &str, count: u32) -> bool {
 fn initial_cluster_version_applies_only_to_a_new_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let mut new = member(dir.path(), "m", &["--initial-cluster-version=3.6"]);
-    assert_eq!(new.line("chose the etcd version of the new cluster")["version"], "3.6");
+    assert_eq!(
+        new.line("bootstrapping a cluster, which gets the lowest etcd version of its members")["version"],
+        "3.6"
+    );
     new.line("cluster version is updated");
     drop(new);
     let mut restarted = member(dir.path(), "m", &["--initial-cluster-version=3.7"]);
     let started = restarted.line("starting etcd server");
     assert!(started["local-server-version"].as_str().unwrap().starts_with("3.6."), "{started}");
+}
+
+/// The cluster has no version yet, because its second member never starts.
+#[test]
+fn restart_before_the_cluster_has_a_version_keeps_that_of_the_first_start() {
+    let (own, absent) = (free_url(), free_url());
+    let cluster = [
+        format!("--initial-cluster=m={own},absent={absent}"),
+        format!("--initial-advertise-peer-urls={own}"),
+    ];
+    for (first, second) in [("3.5", "3.7"), ("3.7", "3.5")] {
+        let dir = tempfile::tempdir().unwrap();
+        for asked in [first, second] {
+            let flag = format!("--initial-cluster-version={asked}");
+            let mut etcd = member(dir.path(), "m", &[&cluster[0], &cluster[1], &flag]);
+            let started = etcd.line("starting etcd server");
+            assert!(
+                started["local-server-version"].as_str().unwrap().starts_with(first),
+                "{started}"
+            );
+            etcd.line("serving peer traffic");
+        }
+    }
 }
 
 /// Some twenty calls that reached their deadline together ended the connection, with all its watches.

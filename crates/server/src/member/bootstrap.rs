@@ -12,6 +12,7 @@ use machine::Quota;
 use vfs::Dir;
 use vfs::real::{RealDir, Syncs};
 
+use super::initial_version;
 use super::joining::{JoinError, Joining};
 use super::signal::Stop;
 use crate::config::{Config, V2Api};
@@ -154,6 +155,12 @@ pub(crate) fn open(
         tracing::warn!("ignored enable-v2: etcd {version} has no v2 API");
     }
     let mut member = prepared.finish()?;
+    let is_founder = matches!(member.origin, Origin::New) && joining.is_none();
+    if is_founder {
+        let failed =
+            |source| StartError::System { what: "record the initial cluster version", source };
+        initial_version::record(config, version).map_err(failed)?;
+    }
     keep_digest(config, &mut member)?;
     if config.unsafe_no_fsync {
         tracing::warn!(
@@ -165,7 +172,7 @@ pub(crate) fn open(
         took = gotext::format_duration(begun.elapsed()),
         "opened backend db"
     );
-    log_opened(config, &member, joining.is_some());
+    log_opened(config, &member, is_founder);
     defragment(config, &mut member)?;
     Ok(member)
 }
@@ -309,7 +316,7 @@ fn parent_and_name(path: &Path) -> Result<(PathBuf, String), StartError> {
 fn options(config: &Config, joining: Option<&Joining>, seed: u64) -> Options {
     let version = match joining {
         Some(joining) => joining.version,
-        None => config.emulated_version.unwrap_or(config.initial_cluster_version),
+        None => config.emulated_version.unwrap_or_else(|| initial_version::choose(config)),
     };
     let mut machine = machine::Options::new(0, version);
     machine.learners_max = config.max_learners;
@@ -351,7 +358,7 @@ fn options(config: &Config, joining: Option<&Joining>, seed: u64) -> Options {
     }
 }
 
-fn log_opened(config: &Config, member: &Member, is_joining: bool) {
+fn log_opened(config: &Config, member: &Member, is_founder: bool) {
     let version = member.machine.version();
     let cluster_version = member.machine.membership().version();
     if config.auth_token.split(',').next() == Some("simple") {
@@ -363,11 +370,11 @@ fn log_opened(config: &Config, member: &Member, is_joining: bool) {
         cluster_version = cluster_version.map_or_else(|| "to_be_decided".to_owned(), |v| v.to_string()),
         "starting etcd server"
     );
-    if matches!(member.origin, Origin::New) && !is_joining {
+    if is_founder {
         tracing::info!(
             version = version.major_minor(),
-            advice = "--initial-cluster-version chooses 3.5, 3.6 or 3.7 at the first start; --emulated-version upgrades a cluster later. Kubernetes streams its lists only from 3.7",
-            "chose the etcd version of the new cluster"
+            advice = "To choose 3.5, 3.6 or 3.7, set --initial-cluster-version on all members before their first start. Kubernetes streams its lists only from 3.7",
+            "bootstrapping a cluster, which gets the lowest etcd version of its members"
         );
     }
     tracing::info!(current_rev = member.machine.revision(), "kvstore restored");

@@ -16,6 +16,7 @@ pub(crate) mod bootstrap;
 #[cfg(test)]
 pub(crate) mod faulty;
 pub(crate) mod first_election;
+mod initial_version;
 pub(crate) mod joining;
 mod process;
 pub(crate) mod publish;

@@ -122,6 +122,10 @@ fn compaction_recovers_from_a_deletion_whose_tombstones_do_not_fit() {
     // A compaction keeps the tombstones of its own revision.
     assert!(delete(&mut member, 0, 1));
     compact(&mut member);
+    // Each step of the compaction is a job of the committer.
+    for _ in 0..20 {
+        member.step_committer().unwrap();
+    }
     member.pass_time(Duration::from_secs(1));
     disarm(&mut member);
     assert_eq!(member.machine().writer().pending_ops(), 0);
