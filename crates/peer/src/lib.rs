@@ -94,7 +94,7 @@ pub use self::poller::{Polled, Poller};
 pub use self::serve::{serve, serve_with_timeouts};
 pub use self::size_limits::SizeLimits;
 use self::status::LogThrottle;
-pub use self::timeouts::Timeouts;
+pub use self::timeouts::{Timeouts, time_to_read};
 use self::urls::Urls;
 
 /// Limit on members known only from their requests. A cluster has a handful of members, so more than this are not genuine.

@@ -35,8 +35,6 @@ const BLOCKS_AHEAD: usize = 4;
 const STALL_LIMIT: Duration = Duration::from_secs(30);
 /// Time for the response after the last byte, if the database is small. Meanwhile raft sends nothing to that peer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(300);
-/// The peer syncs the database and reads it again before it responds. It gets time for that at this rate, in bytes per second.
-const CHECK_RATE_MIN: u64 = 25_000_000;
 /// Time to read the body of the response, which is short.
 const ANSWER_BODY_LIMIT: Duration = Duration::from_secs(5);
 /// Time before raft may try again to send a database that is damaged.
@@ -159,7 +157,7 @@ impl Sending {
         encode_sized(message, &mut head);
         let (progress, progressed) =
             watch::channel(Progress { at: Instant::now(), is_read: false });
-        let answer_limit = ANSWER_LIMIT + Duration::from_secs(db.len_bytes() / CHECK_RATE_MIN);
+        let answer_limit = ANSWER_LIMIT + super::time_to_read(db.len_bytes());
         let body = Blocks { head: head.freeze(), blocks: read_ahead(db), progress };
         let request =
             client::request(Method::POST, url, "/raft/snapshot", headers, Body::new(body))

@@ -18,7 +18,7 @@
 //! ```
 //!
 //! While the member knows of no other, [`NodeLoop`] runs the log writer and the apply stage itself ([`node`] says why), and hands
-//! them out when they are to get threads of their own. [`schedule`] then decides which thread runs which stage.
+//! them out when it learns of another member. [`schedule`] then decides which thread runs which stage.
 //!
 //! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
 //! when watchers get their events, [`compaction`] and [`defrag`] divide their work into steps, and [`stall`] decides when a disk counts as stalled.

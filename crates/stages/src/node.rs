@@ -102,7 +102,7 @@ pub enum Effect<W> {
     Fetch(raft::Fetch),
     /// For the apply stage, once it does not run inline.
     Apply(Order<W>),
-    /// Give the log writer and the apply stage threads of their own. They hold work already.
+    /// Run the log writer and the apply stage on the workers from now on. They hold work already.
     StartThreads(Box<(LogWriter, ApplyStage<W>)>),
     /// Output of the apply stage while it runs inline. The node loop has already taken the `inputs` for raft.
     Applied(Output<W>),
@@ -131,7 +131,7 @@ pub enum Failure {
 enum Stages<W> {
     /// The node loop runs them itself.
     Inline(Box<(LogWriter, ApplyStage<W>)>),
-    /// They have threads of their own.
+    /// They run on the workers.
     Threads,
 }
 
@@ -511,7 +511,7 @@ impl<W> NodeLoop<W> {
         }
     }
 
-    /// Gives the log writer and the apply stage away, to run in threads of their own, if the node loop has them. For a
+    /// Gives the log writer and the apply stage away, to run on the workers, if the node loop has them. For a
     /// member that knows at its start that it is not alone; afterwards the node loop decides itself.
     pub fn take_stages(&mut self) -> Option<Box<(LogWriter, ApplyStage<W>)>> {
         match mem::replace(&mut self.stages, Stages::Threads) {

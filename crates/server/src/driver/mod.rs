@@ -5,7 +5,7 @@
 //!                  ▲     (one write and one fdatasync a batch)  │
 //!                  │                                            ├──► watch
 //!                  └──────────────── committer ◄────────────────┘
-//!                       (bolt commits, raft snapshots, defragmentation)
+//!                       (bolt commits, raft snapshots, compaction, defragmentation)
 //! ```
 //!
 //! The crate `stages` contains the logic of each stage. The modules [`node_loop`], [`log_writer`], [`apply`], [`committer`]

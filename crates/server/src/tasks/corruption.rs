@@ -319,7 +319,9 @@ async fn ask(server: &Server, revision: i64) -> Vec<Peer> {
         client: server.peers.client(),
         cluster_id: server.local.cluster_id,
         member_id: server.local.member_id,
-        limit: server.config.request_timeout(),
+        // The check at start gets no such time: a peer that hangs would delay the start.
+        limit: server.config.request_timeout()
+            + peer::time_to_read(server.storage.backend.view().size().in_use_bytes),
     };
     hash_client.peers(&members, revision).await
 }

@@ -48,7 +48,7 @@ pub(super) const KEYS: &[Metric] = &[
     ),
     histogram(
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
-        "Duration of compaction batches.",
+        "Time for which a compaction step delays applying entries.",
         |s| &s.metrics.applying.compaction_steps,
     ),
     histogram(

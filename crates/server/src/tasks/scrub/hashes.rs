@@ -34,9 +34,6 @@ use crate::tasks::peer_status;
 /// Timeout for the hash of a small database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A member may have to read its whole database from disk twice. It gets time for that at this rate, in bytes per second.
-const HASH_RATE_MIN: u64 = 25_000_000;
-
 /// Requests to a member that has not applied the revision yet, one heartbeat interval apart.
 const REQUESTS_MAX: usize = 10;
 
@@ -125,7 +122,7 @@ async fn ask(
                 request = request.with_header(CHECK_DIGEST, HeaderValue::from_static("1"));
             }
             let bytes = server.storage.backend.view().size().in_use_bytes;
-            let timeout = HASH_TIMEOUT + Duration::from_secs(bytes / HASH_RATE_MIN);
+            let timeout = HASH_TIMEOUT + peer::time_to_read(bytes);
             let response = match server.peers.client().call(url, request, timeout).await {
                 Ok(response) => response,
                 Err(error) => {
