@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod candidate;
-mod cluster;
 mod exploration;
 mod hostile;
 mod learner;

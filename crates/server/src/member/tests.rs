@@ -92,6 +92,18 @@ fn kind(step: Step, name: &str) -> (Step, String) {
     (step, part.unwrap_or(name).to_owned())
 }
 
+/// Returns whether a member must stop when this kind of operation fails.
+fn must_stop((step, file): &(Step, String), error: io::ErrorKind) -> bool {
+    match (step, file.as_str()) {
+        // After any error but a full disk, it is unknown which of the two files is the database.
+        (Step::Rename, "db.tmp") => error != io::ErrorKind::StorageFull,
+        // Until then, the copy of a defragmentation can be thrown away.
+        (_, "db.tmp") => false,
+        // The WAL, the database, a raft snapshot or their directories: the member no longer knows what is durable.
+        (_, _) => true,
+    }
+}
+
 /// Runs a member on a disk. `failing`: the kind of operation that fails once, the number of such operations before that, and
 /// the error. Returns how often each kind of operation occurred, and the failure that ended the member, if any.
 async fn work(
@@ -104,6 +116,7 @@ async fn work(
     let (mut member, routes) = start(config, &disk, is_alone).await;
     let steps = Arc::new(Mutex::new(BTreeMap::new()));
     let (counted, what) = (Arc::clone(&steps), format!("alone: {is_alone}, {failing:?}"));
+    let fatal = failing.clone().filter(|(kind, _, error)| must_stop(kind, *error));
     disk.set_rule(move |step, name| {
         let kind = kind(step, name);
         let mut counted = counted.lock().unwrap();
@@ -113,12 +126,28 @@ async fn work(
             Some((failing, after, error)) if *failing == kind && *count == after + 1 => {
                 Err((*error).into())
             }
+            // The WAL repeats the write if it can free its next segment, so the volume must stay full.
+            Some((failing, after, io::ErrorKind::StorageFull))
+                if *failing == kind && kind.1 == ".wal" && *count > *after =>
+            {
+                Err(io::ErrorKind::StorageFull.into())
+            }
             Some(_) | None => Ok(()),
         }
     });
     let ended = tokio::time::timeout(PATIENCE, outcome(&mut member, &routes)).await;
-    let ended = ended.unwrap_or_else(|_| panic!("the member serves and cannot commit: {what}"));
+    let mut ended = ended.unwrap_or_else(|_| panic!("the member serves and cannot commit: {what}"));
+    disk.set_rule(|_, _| Ok(()));
     let steps = steps.lock().unwrap().clone();
+    // Timing decides how often an operation occurs, so a late one may be missing in this run.
+    let is_fatal =
+        fatal.is_some_and(|(kind, after, _)| steps.get(&kind).is_some_and(|&count| count > after));
+    if is_fatal && ended.is_none() {
+        // A raft snapshot is saved after the commit that the last request waited for.
+        let failed = tokio::time::timeout(PATIENCE, unconnected::failed(&mut member)).await;
+        ended = Some(failed.unwrap_or_else(|_| panic!("the member must stop: {what}")));
+    }
+    assert!(is_fatal || ended.is_none(), "the member must go on: {what}: {ended:?}");
     if ended.is_none() {
         member.stop().await;
     }
@@ -139,27 +168,24 @@ async fn fail_each_step(is_alone: bool, error: io::ErrorKind) {
                 let cause = io::Error::from(error).to_string();
                 assert!(failure.to_string().contains(&cause), "{what}");
             }
-            // If there is no space for the copy, only the defragmentation fails.
-            let is_refused = error == io::ErrorKind::StorageFull && kind.1 == "db.tmp";
-            assert!(!is_refused || ended.is_none(), "{what}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disk_failure_of_single_member_ends_it_or_commits_continue() {
+async fn disk_failure_stops_a_single_member_unless_the_file_is_disposable() {
     let _watchdog = testenv::watchdog();
     fail_each_step(true, io::ErrorKind::TimedOut).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disk_failure_of_cluster_member_ends_it_or_commits_continue() {
+async fn disk_failure_stops_a_cluster_member_unless_the_file_is_disposable() {
     let _watchdog = testenv::watchdog();
     fail_each_step(false, io::ErrorKind::TimedOut).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disk_full_ends_the_member_or_only_the_defragmentation() {
+async fn disk_full_stops_a_member_unless_the_file_is_disposable() {
     let _watchdog = testenv::watchdog();
     fail_each_step(true, io::ErrorKind::StorageFull).await;
 }
