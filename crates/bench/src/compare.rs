@@ -375,28 +375,22 @@ fn short(value: f64) -> String {
 
 /// A Markdown table: each figure as `reference → subject (ratio)`.
 fn table(comparison: &Comparison) -> String {
-    let mut out =
-        format!("{} → {} (ratio of medians)\n\n| row |", comparison.reference, comparison.subject);
-    for (_, heading) in FIGURES {
-        let _ = write!(out, " {heading} |");
-    }
-    out.push_str("\n| --- |");
-    out.push_str(&" --- |".repeat(FIGURES.len()));
+    let has_figure = |key| comparison.rows.iter().any(|row| row.figures.contains_key(key));
+    let columns: Vec<_> = FIGURES.iter().filter(|(key, _)| has_figure(key)).collect();
+    let cell = |figure: &Compared| {
+        let ratio = figure.ratio.map_or(String::new(), |ratio| format!(" (**{ratio:.2}**)"));
+        format!("{} → {}{ratio}", short(figure.reference), short(figure.subject))
+    };
+    let mut lines = vec![
+        format!("{} → {} (ratio of medians)\n", comparison.reference, comparison.subject),
+        report::table_head("row", columns.iter().map(|(_, heading)| *heading)),
+    ];
     for row in &comparison.rows {
-        let _ = write!(out, "\n| {} |", row.row);
-        for (key, _) in FIGURES {
-            match row.figures.get(key) {
-                Some(figure) => {
-                    let (reference, subject) = (short(figure.reference), short(figure.subject));
-                    let ratio =
-                        figure.ratio.map_or(String::new(), |ratio| format!(" (**{ratio:.2}**)"));
-                    let _ = write!(out, " {reference} → {subject}{ratio} |");
-                }
-                None => out.push_str(" |"),
-            }
-        }
+        let cells =
+            columns.iter().map(|(key, _)| row.figures.get(key).map(cell).unwrap_or_default());
+        lines.push(report::table_row(row.row, cells));
     }
-    out
+    lines.join("\n")
 }
 
 #[cfg(test)]

@@ -179,26 +179,23 @@ impl Column {
 
 /// Prints a table with the rows of the longest column.
 pub(crate) fn print_columns(columns: &[Column]) {
-    print_head(std::iter::once("").chain(columns.iter().map(|column| column.name.as_str())));
+    print_line(&table_head("", columns.iter().map(|column| column.name.as_str())));
     let longest = columns.iter().map(|column| &column.cells).max_by_key(|cells| cells.len());
     for (row, _) in longest.into_iter().flatten() {
         let cells = columns.iter().map(|column| {
             column.cells.iter().find(|(name, _)| name == row).map_or("", |(_, cell)| cell)
         });
-        print_row(std::iter::once(row.as_str()).chain(cells));
+        print_line(&table_row(row, cells));
     }
 }
 
-/// Prints the head of a Markdown table.
-pub(crate) fn print_head<T: AsRef<str>>(titles: impl IntoIterator<Item = T>) {
-    let titles: Vec<T> = titles.into_iter().collect();
-    print_row(&titles);
-    print_row(titles.iter().map(|_| "---"));
+/// Returns the first two lines of a Markdown table. The first column has the names of the rows.
+pub(crate) fn table_head<'a>(corner: &str, titles: impl IntoIterator<Item = &'a str>) -> String {
+    let titles: Vec<&str> = titles.into_iter().collect();
+    format!("{}\n{}", table_row(corner, &titles), table_row("---", titles.iter().map(|_| "---")))
 }
 
-/// Prints a row of a Markdown table.
-pub(crate) fn print_row<T: AsRef<str>>(cells: impl IntoIterator<Item = T>) {
-    print_line(
-        &cells.into_iter().fold("|".to_owned(), |row, cell| row + " " + cell.as_ref() + " |"),
-    );
+/// Returns a row of a Markdown table.
+pub(crate) fn table_row<T: AsRef<str>>(name: &str, cells: impl IntoIterator<Item = T>) -> String {
+    cells.into_iter().fold(format!("| {name} |"), |row, cell| row + " " + cell.as_ref() + " |")
 }

@@ -123,8 +123,7 @@ pub(super) fn one_line(figures: &Figures) -> String {
 
 /// The first two lines of the table.
 pub(super) fn table_head() -> String {
-    let headings = COLUMNS.map(|column| column.heading).join(" | ");
-    format!("| condition | {headings} |\n|{}", " --- |".repeat(COLUMNS.len() + 1))
+    crate::report::table_head("condition", COLUMNS.map(|column| column.heading))
 }
 
 /// A line of the table: each cell is `reference → subject`, and is marked if the subject is worse beyond noise.
@@ -133,8 +132,7 @@ pub(super) fn table_row(
     reference: Option<&Figures>,
     subject: Option<&Figures>,
 ) -> String {
-    let cells = COLUMNS.map(|column| column.cell(reference, subject));
-    format!("| {name} | {} |", cells.join(" | "))
+    crate::report::table_row(name, COLUMNS.map(|column| column.cell(reference, subject)))
 }
 
 /// A list item for each figure of this condition that has no column.
