@@ -126,7 +126,7 @@ const LAYERS: &[Layer] = &[
         ],
         kind: Kind::Shell,
     },
-    // Combines the parts, so it uses all of them. It does not use `client`, because it never calls itself.
+    // Combines the parts, so it uses all of them.
     Layer {
         name: "server",
         uses: &[
@@ -336,6 +336,10 @@ pub(crate) fn run(root: &Path) -> Result<()> {
                 }
             }
         }
+    }
+    // Tests enable a feature of their own crate with a dev-dependency on it.
+    for (name, used) in &mut graph {
+        used.remove(name);
     }
     for &name in graph.keys() {
         if has_path(&graph, name, name) {

@@ -8,15 +8,18 @@
 //! - Opening a store uses no network and creates nothing. Reading needs no write permission.
 //! - Objects move in pieces of 8 MiB, and each step has the timeout of the [`Options`]. An object appears completely or not at all.
 //! - `codec` compresses and encrypts. A [`Store`] has only public keys; a [`BlockingStore`] decrypts.
+//! - Without the features `s3` and `compression`, the modules in `left_out` refuse the settings that need them.
 //! - Dropping a future cancels it. [`archive::Catalog::prune`] later finds the objects that an interrupted call has left.
 //! - Errors and `Debug` output never contain credentials. They also omit URLs that failed to parse, and the bodies of error
 //!   responses, in which servers echo the key and the session token.
 
 mod backend;
 mod blocking;
+#[cfg_attr(not(feature = "compression"), path = "left_out/codec.rs")]
 mod codec;
 mod folder;
 mod location;
+#[cfg_attr(not(feature = "s3"), path = "left_out/s3.rs")]
 mod s3;
 mod store;
 mod worker;
@@ -40,6 +43,8 @@ const OBJECTS_MAX: usize = 1_000_000;
 
 /// Most requests at once, when manifests are read.
 const REQUESTS_MAX: usize = 8;
+
+const WITHOUT_S3: &str = "this build lacks the Cargo feature s3";
 
 /// Looks up an environment variable.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;

@@ -73,6 +73,9 @@ fn is_path(text: &str) -> bool {
 }
 
 fn bucket(rest: &str) -> Result<Place, &'static str> {
+    if !cfg!(feature = "s3") {
+        return Err(crate::WITHOUT_S3);
+    }
     if rest.contains(['@', '?', '#']) {
         return Err("it must not contain credentials or parameters; set AWS_ACCESS_KEY_ID and \
                     AWS_SECRET_ACCESS_KEY instead");
@@ -86,7 +89,7 @@ fn bucket(rest: &str) -> Result<Place, &'static str> {
         );
     }
     let prefix = prefix.trim_matches('/');
-    if prefix.len() > 800 || object_store::path::Path::parse(prefix).is_err() {
+    if prefix.len() > 800 || !crate::s3::is_prefix(prefix) {
         return Err("the prefix is too long, or contains `//`, `.`, `..` or a control character");
     }
     let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };

@@ -30,7 +30,7 @@ mod db;
 mod error;
 mod free;
 mod freelist;
-#[doc(hidden)]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod meta;
 mod page;

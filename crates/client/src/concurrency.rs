@@ -12,11 +12,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
-    WatchCreateRequest, WatchResponse, request_op, response_op,
+    RangeRequest, RangeResponse, ResponseHeader, TxnRequest, WatchCreateRequest, WatchResponse,
+    response_op,
 };
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
@@ -27,6 +26,7 @@ use tonic::Code;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::prefix_end;
+use crate::requests::{Condition, Get, Put, Txn};
 use crate::retry::Policy;
 use crate::watch::Watch;
 
@@ -99,20 +99,9 @@ impl Client {
 
     /// Creates a candidate's key, unless it exists. Returns the key's create revision, and the revision of the answer.
     async fn join(&self, key: Bytes, lease: i64, value: Bytes) -> Result<(i64, i64)> {
-        let op = |request| RequestOp { request: Some(request) };
-        let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        let request = TxnRequest {
-            compare: vec![Compare {
-                result: CompareResult::Equal.into(),
-                target: CompareTarget::Create.into(),
-                key,
-                range_end: Bytes::new(),
-                target_union: Some(TargetUnion::CreateRevision(0)),
-            }],
-            success: vec![op(request_op::Request::RequestPut(put))],
-            failure: vec![op(request_op::Request::RequestRange(own))],
-        };
+        let put = Put::new(&key, value).lease(lease);
+        let txn = Txn::new().when(Condition::absent(&key)).and_then(put).or_else(Get::new(&key));
+        let request = TxnRequest::from(txn);
         // A repetition finds the key that the first attempt has created.
         let joined = self.call(Policy::Repeatable, request, |transport, request| async move {
             KvClient::new(transport).txn(request).await

@@ -198,7 +198,7 @@ impl KeepAlive {
     }
 }
 
-fn lease_not_found() -> Error {
+pub(crate) fn lease_not_found() -> Error {
     let error = rpc::errors::Error::LeaseNotFound;
     Error::rpc(error.code(rpc::errors::DEFAULT_MINOR), error.message())
 }

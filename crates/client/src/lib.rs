@@ -1,4 +1,7 @@
-//! A small etcd client, used by `etcdctl`, the gRPC proxy and v3 discovery.
+//! An etcd client, used by applications, `etcdctl`, the gRPC proxy and v3 discovery.
+//!
+//! [`Client::execute`] sends a [`Get`], [`Put`], [`Delete`] or [`Txn`], or starts a [`Watch`]. [`Session`], [`Lock`] and [`Leadership`] keep a
+//! lease alive. The other methods of [`Client`] take and return etcd's protobuf messages.
 //!
 //! Its visible behaviour is that of etcd's own client library:
 //!
@@ -37,21 +40,32 @@ mod maintenance;
 mod metrics;
 mod operations;
 mod preface;
+mod requests;
 pub mod retry;
+mod session;
 mod srv;
 mod transport;
 mod watch;
 
+pub use bytes::Bytes;
 pub use client::{Client, Options, Streaming};
 pub use concurrency::{Held, Leaders};
-pub use dial::{ProxyFailure, on_proxy_warning};
+pub use dial::{ProxyFailure, Service as SrvRecord, on_proxy_warning};
 pub use endpoint::{Address, Endpoint, Scheme};
 pub use error::{Error, Result};
 pub use http1::{HttpConnection, HttpError, HttpRequest, HttpResponse, send_http1};
 pub use kv::{prefix_end, range_of_prefix};
 pub use lease::{KeepAlive, KeepAliveSender};
+pub use proto::etcdserverpb::compare::CompareResult;
+pub use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+pub use requests::{Condition, Delete, Get, Keys, Operation, Put, Txn, WatchKeys};
 pub use retry::{FailedAttempt, Observer};
+pub use rpc::errors::Error as EtcdError;
+pub use rpc::operations::UsageRequest;
+pub use session::{Leadership, Lock, Loss, Session};
 pub use srv::{DiscoveredEndpoint, find_endpoints, find_endpoints_with};
+pub use tls::{Connector as TlsConnector, Validity as CertificateValidity};
+pub use tokio_stream::Stream;
 pub use tonic::Code;
 pub use transport::{ConnectionEvent, ConnectionObserver, Transport};
 pub use watch::{Watch, WatchSender, Watcher};

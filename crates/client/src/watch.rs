@@ -10,6 +10,8 @@
 //! blocks the other watches of its watcher.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -123,7 +125,7 @@ impl Watcher {
     }
 }
 
-/// A watch. If it is dropped, it is canceled on the server when its next response arrives.
+/// A watch, which is a `Stream` and resumes after a lost connection. If it is dropped, it is canceled on the server when its next response arrives.
 #[derive(Debug)]
 pub struct Watch {
     responses: mpsc::Receiver<Result<WatchResponse>>,
@@ -136,6 +138,14 @@ impl Watch {
     /// final response with `canceled`. Returns `None` after the end.
     pub async fn next(&mut self) -> Option<Result<WatchResponse>> {
         self.responses.recv().await
+    }
+}
+
+impl tokio_stream::Stream for Watch {
+    type Item = Result<WatchResponse>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.responses.poll_recv(context)
     }
 }
 

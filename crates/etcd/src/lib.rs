@@ -5,6 +5,7 @@
 pub mod descriptors;
 pub mod discovery;
 pub mod flags;
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod gateway;
 pub mod grpc_proxy;

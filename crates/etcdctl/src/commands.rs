@@ -26,7 +26,6 @@ mod top;
 pub(crate) mod txn;
 mod watch;
 
-pub(crate) use auth::prefix_end;
 pub(crate) use member::check_urls;
 
 use std::future::Future;

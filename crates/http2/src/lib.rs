@@ -29,6 +29,7 @@
 
 mod connection;
 mod frame;
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod hpack;
 pub mod lending;

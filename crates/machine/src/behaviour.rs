@@ -31,6 +31,8 @@ pub(crate) const RELEASES: &[Release] = &[
 /// Turns each row, a name and a range of minor versions of etcd 3, into a method of [`Version`].
 macro_rules! behaviours {
     ($($(#[$doc:meta])+ $name:ident: $minors:pat,)+) => {
+        // The library re-exports `Version`, and promises none of these methods.
+        #[doc(hidden)]
         impl Version {
             $(
                 $(#[$doc])+
@@ -211,6 +213,7 @@ behaviours! {
     restore_requires_data_dir: 0..=5,
 }
 
+#[doc(hidden)]
 impl Version {
     /// Returns true if this version has the feature gate, which must be a gate of the newest version.
     #[must_use]

@@ -279,6 +279,7 @@ impl Decoder {
     }
 
     /// Returns the memory used by a message that has not arrived completely.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn gathered_bytes(&self) -> usize {
         self.input.gathered.capacity()
     }

@@ -47,6 +47,7 @@ mod client;
 mod codec;
 mod dial;
 mod forwarded;
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod headers;
 mod incoming;

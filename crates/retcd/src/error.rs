@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use server::Failure;
+
 /// Why a member did not start, or why it stopped.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -21,6 +23,24 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the stage and the cause of [`Error::Failed`].
+    #[must_use]
+    pub fn failure(&self) -> Option<&Failure> {
+        if let Self::Failed(failure) = self { failure.downcast_ref() } else { None }
+    }
+
+    /// Returns the error of the operating system behind this one, such as `AddrInUse` or `StorageFull`, if the cause has kept it.
+    #[must_use]
+    pub fn io_error(&self) -> Option<&std::io::Error> {
+        let first: &(dyn std::error::Error + 'static) = match self {
+            Self::Start(error) => &**error,
+            Self::Failed(_) => &*self.failure()?.cause,
+            Self::Config(_) | Self::Removed => return None,
+        };
+        std::iter::successors(Some(first), |error| error.source())
+            .find_map(|error| error.downcast_ref())
+    }
+
     pub(crate) fn start(error: server::StartError) -> Self {
         Self::Start(Arc::new(error))
     }
@@ -30,12 +50,12 @@ impl Error {
         Self::start(server::StartError::System { what, source })
     }
 
-    pub(crate) fn failed(failure: server::Failure) -> Self {
+    pub(crate) fn failed(failure: Failure) -> Self {
         Self::Failed(Arc::new(failure))
     }
 
     /// The supervisor ended without a result, which only a panic can cause.
     pub(crate) fn supervisor_panicked() -> Self {
-        Self::failed(server::Failure { stage: "supervisor", cause: "panicked".into() })
+        Self::failed(Failure { stage: "supervisor", cause: "panicked".into() })
     }
 }

@@ -13,6 +13,17 @@
 //! A [`Builder`] has the settings, and starts a [`Member`]. [`start_cluster`] starts several members that form one cluster. The
 //! manual's page `docs/embedding.md` shows both.
 //!
+//! # Compatibility
+//!
+//! Code that builds with one release of this crate builds with every later one. That covers all that it re-exports, such as [`client`] and
+//! [`config`]. The other crates of the workspace are internal. [`config::Config`] gains fields, so start from the builder or
+//! from `Config::new` instead of listing them all.
+//!
+//! # Features
+//!
+//! `s3`, `backup-compression` (which includes encryption) and `tracing` are on by default. A member that is configured to use a feature
+//! that was left out does not start.
+//!
 //! # Ownership
 //!
 //! Each member has its own threads, including a tokio runtime. So it keeps running while the application blocks its own runtime or
@@ -35,8 +46,8 @@ pub use builder::{Builder, start_cluster};
 pub use client;
 pub use error::Error;
 pub use member::Member;
-pub use proto::{etcdserverpb, mvccpb};
-pub use server::config;
+pub use proto::{authpb, etcdserverpb, membershippb, mvccpb, v3electionpb, v3lockpb};
+pub use server::{Failure, config};
 
 #[cfg(test)]
 mod tests;

@@ -1,3 +1,6 @@
+mod client_api;
+mod settings;
+
 use std::fmt::Debug;
 use std::net::TcpListener;
 use std::time::Duration;
@@ -46,9 +49,14 @@ fn member_and_its_futures_can_move_between_threads() {
 #[test]
 fn manual_shows_the_examples() {
     let page = include_str!("../../../docs/embedding.md");
-    for example in
-        [include_str!("../examples/single_member.rs"), include_str!("../examples/three_members.rs")]
-    {
+    let examples = [
+        include_str!("../examples/single_member.rs"),
+        include_str!("../examples/three_members.rs"),
+        include_str!("../examples/keys.rs"),
+        include_str!("../examples/leader_election.rs"),
+    ];
+    assert_eq!(page.matches("```rust").count(), examples.len());
+    for example in examples {
         let (_comment, code) = example.split_once("\n\n").unwrap();
         assert!(page.contains(code), "{code}");
     }

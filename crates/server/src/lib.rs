@@ -26,6 +26,7 @@
 mod access;
 pub mod config;
 mod driver;
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod grpc;
 mod http;

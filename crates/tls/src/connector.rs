@@ -64,6 +64,7 @@ impl Connector {
 
     /// Returns true if the server of a connection from [`Self::connect`] has a verified certificate with an allowed name.
     #[must_use]
+    #[doc(hidden)]
     pub fn has_allowed_name(&self, stream: &Stream) -> bool {
         let Stream::Dialled(stream) = stream else { return false };
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
@@ -84,6 +85,7 @@ impl Connector {
 
     /// Reloads the files that have changed, and describes all. Blocks.
     #[must_use]
+    #[doc(hidden)]
     pub fn files(&self) -> Vec<FileStatus> {
         self.files.status()
     }
@@ -93,6 +95,7 @@ impl Connector {
     /// # Errors
     /// The server sends nothing for too long, does not use TLS, or has a certificate that is not trusted, not allowed, or
     /// for another host.
+    #[doc(hidden)]
     pub async fn connect(&self, socket: impl Into<Socket>, name: &str) -> io::Result<Stream> {
         let name = self.files.settings.server_name.as_deref().unwrap_or(name);
         // The zone of an IPv6 address is not part of a certificate.

@@ -31,6 +31,7 @@ mod connector;
 mod crl;
 mod file_backed;
 mod files;
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod generated;
 mod go_errors;

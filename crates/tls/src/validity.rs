@@ -42,6 +42,7 @@ impl Validity {
 
     /// Returns that of the server's certificate on a dialled connection.
     #[must_use]
+    #[doc(hidden)]
     pub fn of_server(stream: &Stream) -> Option<Self> {
         let Stream::Dialled(stream) = stream else { return None };
         Self::of(stream.get_ref().1.peer_certificates()?.first()?)

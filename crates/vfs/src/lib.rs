@@ -1,18 +1,23 @@
 //! The file system interface of the storage crates: directories, and files with positioned reads and writes.
 //!
 //! All disk access below `server` goes through [`Dir`] and [`File`]. [`real`] implements them with the operating system;
-//! [`sim`] simulates a disk that distinguishes written from durable data, so that a simulated crash can lose or tear writes.
+//! `sim` (with the feature `simulation`) simulates a disk that distinguishes written from durable data, so that a simulated crash can lose or tear writes.
 //! [`overlay`] keeps all changes to a directory in memory, to try out what they would lead to.
 //!
 //! Invariants
 //! - written data are durable only after [`File::sync_data`], and new, renamed or removed names only after [`Dir::sync`];
 //! - calls may block; this crate starts no threads and reads no clock.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("retcd builds only for Linux.");
+
 mod dir;
 mod file;
 pub mod overlay;
 pub mod real;
+#[cfg(any(test, feature = "simulation"))]
 pub mod sim;
+#[cfg(any(test, feature = "simulation"))]
 pub mod suite;
 
 pub use dir::{Dir, Entry, OpenMode};

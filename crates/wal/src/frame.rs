@@ -83,6 +83,7 @@ impl Encoder {
     }
 
     /// Adds a record of any type with any data, for tests of the reader.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn raw(&mut self, kind: i64, data: &[u8]) {
         self.record(kind, Some([data, &[]]));
     }

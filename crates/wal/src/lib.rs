@@ -28,7 +28,7 @@
 mod entry_reader;
 mod error;
 mod frame;
-#[doc(hidden)]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod log;
 mod needed;

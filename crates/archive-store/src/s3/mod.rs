@@ -180,6 +180,11 @@ fn bucket_url(
     checked_url("S3 endpoint for a bucket in the host name", &url)
 }
 
+/// Returns true if the text can begin the name of an object.
+pub(crate) fn is_prefix(prefix: &str) -> bool {
+    Path::parse(prefix).is_ok()
+}
+
 /// Validates and normalises a URL, because `object_store` panics on an invalid one. The error does not quote it.
 pub(crate) fn checked_url(setting: &str, text: &str) -> Result<String, Error> {
     let text = if text.contains("://") { text.to_owned() } else { format!("https://{text}") };

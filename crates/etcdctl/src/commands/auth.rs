@@ -274,23 +274,11 @@ fn permission_range<B: AsRef<[u8]>>(
         }
         Some(end) => end.as_ref().to_vec(),
         None if by_prefix && from_key => return Err(Failure::arguments(both)),
-        None if by_prefix => prefix_end(key),
+        None if by_prefix => client::prefix_end(key).to_vec(),
         None if from_key => OPEN_END.to_vec(),
         None => Vec::new(),
     };
     Ok((key.to_vec(), end))
-}
-
-/// The range end for all keys with a prefix: the prefix up to its last byte below 0xff, with that byte increased by one.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let Some(place) = prefix.iter().rposition(|byte| *byte < 0xff) else {
-        return OPEN_END.to_vec();
-    };
-    let mut end = prefix[..=place].to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    end
 }
 
 /// Asks for a new password twice. With `--interactive=false`, reads it from standard input.

@@ -12,10 +12,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Client;
+use client::{Client, Delete, Get, Keys};
 use gotext::strconv;
 use pflag::Flags;
-use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
+use proto::etcdserverpb::CompactionRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 
@@ -169,9 +169,8 @@ pub(super) fn datascale(invocation: &Invocation<'_>) -> Outcome {
 
 /// Refuses to run if there are keys with this prefix, since the check deletes them. `quote` surrounds the command in the advice.
 async fn refuse_existing_keys(globals: &Globals, prefix: &str, quote: &str) -> Outcome {
-    let (key, range_end) = client::range_of_prefix(prefix.to_owned().into());
-    let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
-    let found = globals.client().await?.range(request).await.map_err(Failure::error)?;
+    let request = Get::new(Keys::prefix(prefix)).limit(1);
+    let found = globals.client().await?.execute(request).await.map_err(Failure::error)?;
     if found.kvs.is_empty() {
         return Ok(());
     }
@@ -232,9 +231,7 @@ async fn measure(
 
 /// Deletes all keys of the check. Returns the revision.
 async fn delete(client: &Client, prefix: &str) -> client::Result<i64> {
-    let (key, range_end) = client::range_of_prefix(prefix.to_owned().into());
-    let request = DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() };
-    let response = client.delete_range(request).await?;
+    let response = client.execute(Delete::new(Keys::prefix(prefix))).await?;
     Ok(response.header.map_or(0, |header| header.revision))
 }
 

@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, Held};
-use rpc::errors::Error as Etcd;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::Instant;
 
 use super::{Outcome, run, show, text};
 use crate::command_line::Invocation;
@@ -26,9 +24,6 @@ use crate::{Exit, Failure};
 
 /// Time to live of a session in seconds, for an election and for a lock whose `--ttl` is not positive.
 const SESSION_TTL: i64 = 60;
-
-/// Pause after a renewal or a watch that was refused.
-const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) fn lock(invocation: &Invocation<'_>) -> Outcome {
     let [name, command @ ..] = invocation.arguments.as_slice() else {
@@ -42,7 +37,7 @@ pub(super) fn lock(invocation: &Invocation<'_>) -> Outcome {
         let held = async {
             let held = session.acquire(name, Bytes::new(), "mutex: session is expired").await?;
             if !command.is_empty() {
-                return run_command(command, &held, session.lost(&held)).await;
+                return run_command(command, &held, session.lease.lost(&held)).await;
             }
             let found = session.client.get(held.key.clone()).await.map_err(Failure::error)?;
             if found.kvs.is_empty() {
@@ -131,15 +126,12 @@ async fn until_interrupted(
     }
 }
 
-/// A lease that is renewed in the background, and the signals by which the user ends the command.
+/// A session, and the signals by which the user ends the command.
 struct Session {
     client: Client,
-    lease: i64,
-    ttl: Duration,
+    lease: client::Session,
     /// Time limit of the call that ends the session.
     close_timeout: Duration,
-    /// When the last successful renewal was requested. Has no sender any more when the lease has ended.
-    renewed: tokio::sync::watch::Receiver<Instant>,
     interrupted: Interrupted,
 }
 
@@ -147,88 +139,34 @@ impl Session {
     async fn open(globals: &Globals, ttl: i64) -> Result<Self, Failure> {
         let client = globals.client_without_timeout().await?;
         let interrupted = interruptions()?;
-        let requested = Instant::now();
-        let granting = client.lease_grant(ttl, 0);
-        let granted = unless_interrupted(&interrupted, granting).await?.map_err(Failure::error)?;
-        let mut renewals = client.lease_keep_alive(granted.id);
-        let (renewal, renewed) = tokio::sync::watch::channel(requested);
-        tokio::spawn(async move {
-            // Go on after an error: the lease may live as long as a command that needs it.
-            while let Some(answer) = renewals.next().await {
-                match answer {
-                    Ok(_) => drop(renewal.send_replace(renewals.requested_at())),
-                    Err(_) => tokio::time::sleep(RENEWAL_PAUSE).await,
-                }
-            }
-        });
-        Ok(Self {
-            client,
-            lease: granted.id,
-            ttl: Duration::from_secs(granted.ttl.unsigned_abs()),
-            close_timeout: globals.command_timeout,
-            renewed,
-            interrupted,
-        })
+        let opening = client::Session::open(&client, Duration::from_secs(ttl.unsigned_abs()));
+        let lease = unless_interrupted(&interrupted, opening).await?.map_err(Failure::error)?;
+        Ok(Self { client, lease, close_timeout: globals.command_timeout, interrupted })
     }
 
     /// Waits for the lock or the leadership. Fails if the user interrupts the wait, or with `expired` if the lease ends.
     async fn acquire(&self, name: &[u8], value: Bytes, expired: &str) -> Result<Held, Failure> {
-        let acquiring = async {
-            let held = self.client.acquire(name, self.lease, value).await?;
-            // A lease can outlast an outage during the wait. Its next renewal shows for how long the lock is safe.
-            let mut renewed = self.renewed.clone();
-            let is_alive = renewed.wait_for(|at| at.elapsed() < self.ttl).await.is_ok();
-            Ok::<_, client::Error>(held.filter(|_| is_alive))
-        };
-        let held = unless_interrupted(&self.interrupted, acquiring).await?;
+        let held = unless_interrupted(&self.interrupted, self.lease.acquire(name, value)).await?;
         held.map_err(Failure::error)?.ok_or_else(|| Failure::error(expired))
     }
 
     /// Waits until the user interrupts the command. Fails if the lock or the leadership is lost first.
     async fn hold_until_interrupted(&self, held: &Held, complaint: &str) -> Outcome {
         let losing = async {
-            self.lost(held).await;
+            self.lease.lost(held).await;
             Err(Failure::error(complaint))
         };
         until_interrupted(self.interrupted.clone(), losing).await
     }
 
-    /// Waits until the lock or the leadership is lost, or may be lost because no member has renewed the lease in time. Returns the
-    /// reason.
-    async fn lost(&self, held: &Held) -> &'static str {
-        let mut renewed = self.renewed.clone();
-        let expiring = async {
-            loop {
-                let end = *renewed.borrow_and_update() + self.ttl;
-                match tokio::time::timeout_at(end, renewed.changed()).await {
-                    Ok(Ok(())) => {}
-                    Ok(Err(_)) => return "its lease has expired or was revoked",
-                    Err(_) => return "its lease could not be renewed within the TTL",
-                }
-            }
-        };
-        let deleted = async {
-            // An error does not show that the key is gone, and the renewals still limit the time.
-            while self.client.wait_until_lost(held).await.is_err() {
-                tokio::time::sleep(RENEWAL_PAUSE).await;
-            }
-            "its key was deleted, or its lease has ended"
-        };
-        tokio::select! {
-            reason = expiring => reason,
-            reason = deleted => reason,
-        }
-    }
-
     /// Revokes the lease, and with it the lock, the leadership, or the place in the queue. Returns `ended`, or why that
     /// failed.
     async fn close(self, ended: Outcome) -> Outcome {
-        let client = self.client.with_timeout(Some(self.close_timeout));
-        match client.lease_revoke(self.lease).await {
-            Ok(_) => ended,
-            Err(error) if error.etcd() == Some(Etcd::LeaseNotFound) => {
-                // Without the second condition, this may be the repetition of a call that succeeded.
-                if ended.is_ok() && self.renewed.has_changed().is_err() {
+        let has_expired = self.lease.has_ended();
+        match self.lease.close_within(self.close_timeout).await {
+            Ok(was_alive) => {
+                // Without a failed renewal, a missing lease may be the repetition of a call that succeeded.
+                if ended.is_ok() && !was_alive && has_expired {
                     terminal::error_line("the lease expired before the end");
                 }
                 ended
@@ -257,7 +195,7 @@ async fn unless_interrupted<T>(
 async fn run_command(
     command: &[Vec<u8>],
     held: &Held,
-    lost: impl Future<Output = &str>,
+    lost: impl Future<Output = client::Loss>,
 ) -> Outcome {
     let words: Vec<std::ffi::OsString> =
         command.iter().cloned().map(OsStringExt::from_vec).collect();

@@ -10,7 +10,6 @@ use proto::etcdserverpb as pb;
 use serde::Serialize;
 
 use super::{Format, Style, fields, json};
-use crate::commands::prefix_end;
 use crate::{Exit, Failure};
 
 /// An answer to print, by command.
@@ -94,7 +93,7 @@ fn role(name: &str, permissions: &[Permission]) -> Vec<u8> {
             };
             out.push(b'\t');
             out.extend_from_slice(&parts.concat());
-            if !end.is_empty() && prefix_end(key) == **end {
+            if !end.is_empty() && client::prefix_end(key) == **end {
                 out.extend_from_slice(&[b" (prefix ", &**key, b")"].concat());
             }
             out.push(b'\n');

@@ -1,5 +1,6 @@
 //! The state of a connection. [`receive`] takes the client's frames, [`send`] writes responses.
 
+#[cfg(any(test, feature = "fuzzing"))]
 mod invariants;
 mod receive;
 mod send;

@@ -36,6 +36,7 @@ impl Decoder {
     }
 
     /// Panics if the table is larger than the peer was told.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn check(&self) {
         self.table.check();
     }

@@ -133,6 +133,7 @@ impl DynamicTable {
     }
 
     /// Panics if the sizes are wrong.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(super) fn check(&self) {
         assert_eq!(self.size, self.fields.iter().map(Field::size).sum::<usize>());
         assert!(self.size <= self.max && self.max <= self.limit);

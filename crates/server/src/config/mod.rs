@@ -14,10 +14,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use machine::Version;
-
 pub use address::{Url, UrlError, parse_initial_cluster};
 pub use auto_join::{AutoJoin, JoinPassword};
+pub use diagnosis::Setting;
+pub use machine::Version;
 pub use operations::{
     AuditLog, AuditOutput, AuditOutputs, AutoDefrag, Backup, BackupOptions, Reloaded, Reloader,
 };
@@ -25,7 +25,10 @@ pub use otlp::PER_MILLION_MAX as TRACES_PER_MILLION_MAX;
 pub use peer::Timeouts as PeerTimeouts;
 pub(crate) use rate_limit::AnyRateLimit;
 pub use rate_limit::{AddressRateLimit, RateLimit, RateLimitScope, parse_rate_limits};
-pub use tls::{Pair as TlsPair, Settings as TlsSettings};
+pub use tls::{
+    Ciphers as TlsCiphers, Error as TlsError, Names as TlsNames, Pair as TlsPair,
+    Settings as TlsSettings, Version as TlsVersion, Versions as TlsVersions,
+};
 
 /// Interval at which a leader checkpoints the remaining time of long leases, as in etcd.
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -283,7 +286,7 @@ pub struct Config {
     /// Reads the whole configuration as the next start would, for `etcdctl doctor`; `None` if no file is part of it.
     pub restart_check: Option<Reloader>,
     /// All flags with their sources, for `etcdctl config show`.
-    pub settings: Vec<diagnosis::Setting>,
+    pub settings: Vec<Setting>,
     /// The feature gates, for the log and the metrics.
     pub features: Vec<Feature>,
     /// The command line without passwords, as the debug endpoints show it.

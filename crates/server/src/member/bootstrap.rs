@@ -79,6 +79,9 @@ pub enum StartError {
     /// `--distributed-tracing-address` is invalid.
     #[error(transparent)]
     Tracing(#[from] otlp::AddressError),
+    /// Traces are configured in a build without their exporter.
+    #[error("this build lacks the Cargo feature tracing")]
+    TracingLeftOut,
     /// An output of the audit log cannot be opened.
     #[error("{0}")]
     Audit(String),
@@ -116,6 +119,7 @@ impl From<crate::observe::traces::SetupError> for StartError {
         match error {
             SetupError::Address(error) => error.into(),
             SetupError::Encryption(error) => error.into(),
+            SetupError::LeftOut => Self::TracingLeftOut,
         }
     }
 }

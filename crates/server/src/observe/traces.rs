@@ -79,6 +79,8 @@ pub(crate) enum SetupError {
     Address(#[from] otlp::AddressError),
     #[error(transparent)]
     Encryption(#[from] otlp::EncryptionError),
+    #[error("the exporter is not built in")]
+    LeftOut,
 }
 
 /// Refuses settings with which spans could not be exported. Does not connect to the collector.
@@ -89,8 +91,12 @@ pub(crate) fn check(config: &Tracing) -> Result<(), SetupError> {
 }
 
 /// Reads the environment variables that etcd's exporter uses.
-fn environment() -> Result<otlp::Environment, otlp::EncryptionError> {
-    otlp::Environment::read(|name| std::env::var(name).ok())
+fn environment() -> Result<otlp::Environment, SetupError> {
+    // The exporter is then unreachable, and the linker leaves it out.
+    if !cfg!(feature = "otlp-export") {
+        return Err(SetupError::LeftOut);
+    }
+    Ok(otlp::Environment::read(|name| std::env::var(name).ok())?)
 }
 
 /// Starts the spans of calls.

@@ -12,12 +12,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use client::Code;
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use proto::etcdserverpb::request_op::Request;
+use client::{CompareResult, Condition, Delete, Get, Put};
 use proto::etcdserverpb::response_op::Response;
-use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
-};
+use proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
 use proto::mvccpb::KeyValue;
 use rpc::errors::Error as Etcd;
 
@@ -246,28 +243,20 @@ impl Queued {
     }
 
     fn guard(&self) -> Compare {
-        Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: self.step.key.clone(),
-            range_end: Bytes::new(),
-            target_union: Some(TargetUnion::ModRevision(self.step.guard)),
-        }
+        Condition::mod_revision(&self.step.key, CompareResult::Equal, self.step.guard).into()
     }
 
     fn write(&self) -> RequestOp {
-        let Step { verdict, key, value, lease, .. } = self.step.clone();
-        let request = if verdict == Verdict::Delete {
-            Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() })
+        let Step { verdict, key, value, lease, .. } = &self.step;
+        if *verdict == Verdict::Delete {
+            Delete::new(key).into()
         } else {
-            Request::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
-        };
-        RequestOp { request: Some(request) }
+            Put::new(key, value).lease(*lease).into()
+        }
     }
 
     fn read(&self) -> RequestOp {
-        let range = RangeRequest { key: self.step.key.clone(), ..RangeRequest::default() };
-        RequestOp { request: Some(Request::RequestRange(range)) }
+        Get::new(&self.step.key).into()
     }
 
     /// Returns true if the key is in the state that the step would produce.

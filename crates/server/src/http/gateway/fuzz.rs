@@ -77,7 +77,6 @@ fn check(dialect: Dialect, descriptor: &MessageDescriptor, message: &Bytes) {
 }
 
 /// Returns the gateway's path for a gRPC method.
-#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn posted_to(grpc_path: &str) -> Option<&'static str> {
     routes::ROUTES.iter().find(|(_, known)| *known == grpc_path).map(|(path, _)| *path)
 }

@@ -24,6 +24,7 @@
 //! 3.6 opens the stream and sends nothing.
 
 mod errors;
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 mod headers;
 mod messages;

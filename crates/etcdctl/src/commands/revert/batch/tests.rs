@@ -3,6 +3,9 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use proto::etcdserverpb::{RangeResponse, ResponseHeader, ResponseOp};
 
+use proto::etcdserverpb::compare::TargetUnion;
+use proto::etcdserverpb::request_op::Request;
+
 use super::*;
 
 /// A store that executes the transactions of a [`Batch`].

@@ -1,0 +1,95 @@
+use client::{
+    CompareResult, Condition, Get, Keys, Leadership, Lock, Loss, Put, Session, SortOrder,
+    SortTarget, Txn, WatchKeys,
+};
+use tokio_stream::StreamExt as _;
+
+use super::*;
+
+const TTL: Duration = Duration::from_secs(600);
+
+#[tokio::test]
+async fn ranges_select_their_keys() {
+    let member = ready(Member::builder()).await;
+    let client = connect(&member).await;
+    for key in ["a", "a/1", "a/2", "b"] {
+        client.put(key, key).await.unwrap();
+    }
+    let keys = async |get: Get| {
+        let kvs = client.execute(get).await.unwrap().kvs;
+        kvs.iter().map(|kv| str::from_utf8(&kv.key).unwrap()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(keys(Get::new("a")).await, "a");
+    assert_eq!(keys(Get::new(Keys::prefix("a/"))).await, "a/1 a/2");
+    assert_eq!(keys(Get::new(Keys::range("", "a/2"))).await, "a a/1");
+    assert_eq!(keys(Get::new(Keys::range("a", ""))).await, "");
+    assert_eq!(keys(Get::new(Keys::range("a", [0]))).await, "");
+    assert_eq!(keys(Get::new(Keys::starting_at("a/2"))).await, "a/2 b");
+    let all = || Get::new(Keys::prefix(""));
+    assert_eq!(keys(all().revision(3)).await, "a a/1");
+    assert_eq!(keys(all().sort(SortTarget::Key, SortOrder::Descend).limit(1)).await, "b");
+
+    let changed = Condition::value("a", CompareResult::NotEqual, "a");
+    let txn = Txn::new().when(changed).and_then(Put::new("x", "")).or_else(Put::new("y", ""));
+    assert!(!client.execute(txn).await.unwrap().succeeded);
+    assert_eq!(keys(Get::new(Keys::starting_at("x"))).await, "y");
+}
+
+#[tokio::test]
+async fn watch_stream_resumes_after_a_restart_of_the_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = ready(Member::builder().data_dir(dir.path())).await;
+    let (client, url) = (connect(&member).await, member.client_url().to_owned());
+    let watch = client.execute(WatchKeys::new("key").start_revision(1)).await.unwrap();
+    client.put("key", "1").await.unwrap();
+    drop(member);
+    let member = ready(Member::builder().data_dir(dir.path()).listen_client_url(&url)).await;
+    connect(&member).await.put("key", "2").await.unwrap();
+
+    let (mut events, mut values) = (watch.map(|response| response.unwrap().events), Vec::new());
+    while values.len() < 2 {
+        let events = timeout(TIMEOUT, events.next()).await.unwrap().unwrap();
+        values.extend(events.into_iter().map(|event| event.kv.unwrap().value));
+    }
+    assert_eq!(values, ["1", "2"]);
+}
+
+#[tokio::test]
+async fn lock_passes_over_a_cancelled_waiter_and_a_dropped_holder() {
+    let member = ready(Member::builder()).await;
+    let client = connect(&member).await;
+    let first = Lock::acquire(&client, "lock", TTL).await.unwrap();
+    let has_waiter =
+        async { while client.execute(Get::new(Keys::prefix("lock/"))).await.unwrap().count < 2 {} };
+    tokio::select! {
+        second = Lock::acquire(&client, "lock", TTL) => panic!("two holders: {second:?}"),
+        () = has_waiter => {}
+    }
+    let (condition, token) = (first.condition(), first.held().revision);
+    drop(first);
+    let third = timeout(TIMEOUT, Lock::acquire(&client, "lock", TTL)).await.unwrap().unwrap();
+    assert!(third.held().revision > token);
+    assert!(!client.execute(Txn::new().when(condition)).await.unwrap().succeeded);
+    third.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn leader_cannot_proclaim_after_its_key_was_deleted() {
+    let member = ready(Member::builder()).await;
+    let client = connect(&member).await;
+    let leader = Leadership::campaign(&client, "election", "first", TTL).await.unwrap();
+    assert!(leader.proclaim("second").await.unwrap());
+    let seen = client.leaders(b"election").next().await.unwrap().kvs.remove(0);
+    assert_eq!(seen.value, "second");
+    client.delete(seen.key).await.unwrap();
+    assert_eq!(timeout(TIMEOUT, leader.lost()).await.unwrap(), Loss::KeyDeleted);
+    assert!(!leader.proclaim("third").await.unwrap());
+}
+
+#[tokio::test]
+async fn session_expires_when_its_member_is_gone() {
+    let member = ready(Member::builder()).await;
+    let session = Session::open(&connect(&member).await, Duration::from_millis(1)).await.unwrap();
+    drop(member);
+    assert_eq!(timeout(TIMEOUT, session.expired()).await.unwrap(), Loss::NotRenewed);
+}
