@@ -36,12 +36,14 @@ select_steps() {
 }
 
 run_schedule() {
-    local stage
+    local stage null
     touch "$scratch"/{times,notices,failed}
-    restore_dev_null "at the start"
+    [ -c /dev/null ] || notice "/dev/null is not a device on this machine, which makes cargo fail in surprising ways"
     for stage in "${schedule[@]}"; do
+        null=$(stat -c %F /dev/null)
         run_stage "$stage"
-        restore_dev_null "after $stage"
+        # A command that renames its output file replaces the device, as etcd's `etcdctl snapshot save /dev/null` does.
+        [ "$null" != "character special file" ] || [ -c /dev/null ] || fail "one of these steps has replaced /dev/null: $stage"
     done
 }
 
@@ -107,13 +109,3 @@ print_summary() { cat "$scratch/times" "$scratch/notices"; }
 
 # For CPU-bound steps, which must not delay the timing-sensitive steps of their stage.
 lower_priority() { renice -n 19 -p "$BASHPID" >/dev/null; }
-
-# On some machines /dev/null is a regular file, so the discarded output of one command becomes the input of the next.
-# `cargo metadata` then fails, because it has rustc read source code from there.
-restore_dev_null() {
-    if [ ! -c /dev/null ]; then
-        rm -f /dev/null
-        mknod -m 666 /dev/null c 1 3 || fail "/dev/null is not a device $1, and cannot be recreated"
-        notice "/dev/null was not a device $1: recreated"
-    fi
-}

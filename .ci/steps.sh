@@ -9,14 +9,19 @@ step_format() {
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
     shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test tests/{embedding,status-page}/run \
-        crates/testkit/tests/fixtures/released/add tests/kubernetes/{cluster,add-volumes,scripts/*}
+        crates/testkit/tests/fixtures/released/{add,interface} tests/kubernetes/{cluster,add-volumes,scripts/*}
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
     conda_install ruff ruff
     local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml)
     "${ruff[@]}" tests/kubernetes/{run,*.py}
-    "${ruff[@]}" --ignore ANN tests/{chart,pki,doctor}/run tests/doctor/*.py
+    "${ruff[@]}" --ignore ANN tests/{api,chart,pki,doctor}/run tests/doctor/*.py
+}
+
+step_dependencies() {
+    conda_install cargo-deny cargo-deny
+    cargo deny --locked check licenses bans sources
 }
 
 step_lint() {
@@ -27,6 +32,12 @@ step_lint() {
 step_documentation() {
     lower_priority
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items
+}
+
+# The API of the crate retcd has only additions. After `documentation`, which has checked the same crates.
+step_library() {
+    lower_priority
+    tests/api/run
 }
 
 step_chores() {
@@ -79,7 +90,7 @@ step_tests() {
 
 # Releases, packages and the manual
 
-# Data directories, commands and flags of earlier releases still work.
+# More data of earlier releases. `tests` and `library` check the same promises with the files in the repository.
 step_released() {
     has_shared released released || return 0
     "$shared/released/check" "$bin"
@@ -234,8 +245,10 @@ step_status_page() {
 
 # The examples of the crate retcd, and a project outside the workspace that depends on it by git URL.
 step_embedding() {
-    timeout 120 "$bin/examples/single_member"
-    timeout 120 "$bin/examples/three_members"
+    local example
+    for example in single_member three_members keys leader_election; do
+        timeout 120 "$bin/examples/$example"
+    done
     lower_priority
     tests/embedding/run
 }

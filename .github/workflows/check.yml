@@ -1,4 +1,4 @@
-# Formatting, lints and tests. The full suite, .ci/run, needs Debian and root.
+# Runs .ci/run. It needs Debian, and root with namespaces, loop devices and cgroups, so it gets a privileged container.
 name: check
 
 on:
@@ -17,22 +17,18 @@ jobs:
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    env:
-      # Both save disk space.
-      CARGO_INCREMENTAL: "0"
-      CARGO_PROFILE_TEST_DEBUG: "0"
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Install the toolchain and the shells of the completion tests
-        run: |
-          rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
-          rustup default 1.95
-          sudo apt-get -q update
-          sudo apt-get -q install -y --no-install-recommends fish zsh
-      # GitHub sets CI=true, so a missing prerequisite fails its test unless it is listed here. Only .ci/run provides these.
-      - name: cargo xtask check
-        env:
-          RETCD_OPTIONAL: etcd root shared weed
-        run: cargo xtask check
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/micromamba
+          init-shell: none
+      - name: .ci/run
+        run: >
+          docker run --rm --init --privileged --cgroupns=host
+          --volume "$PWD:/retcd" --workdir /retcd --volume "$RUNNER_TEMP/micromamba:/usr/local/bin/micromamba:ro"
+          --volume /tmp --volume /dev:/dev rust:1.95-bookworm
+          bash -c 'git config --global safe.directory "*" && rustup component add clippy rustfmt
+          && micromamba create -y -q -p /usr/local/go-env -c conda-forge go-nocgo && PATH=$PATH:/usr/local/go-env/bin .ci/run'

@@ -1,20 +1,8 @@
-//! Checks dependencies: their licence and source, banned crates, and duplicate versions.
+//! Checks that each dependency with two versions has a reason for that.
 
 use std::collections::BTreeMap;
 
-use super::licence;
-use crate::metadata::{Metadata, Package};
-
-const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
-
-/// Crates that must not be used, with the reason.
-const BANNED: &[(&str, &str)] = &[
-    ("openssl", "TLS is rustls; a system library would have to be installed"),
-    ("openssl-sys", "TLS is rustls; a system library would have to be installed"),
-    ("native-tls", "TLS is rustls"),
-    ("protobuf-src", "messages are compiled by protox; a build needs no protoc"),
-    ("failure", "unmaintained"),
-];
+use crate::metadata::Metadata;
 
 /// Crates that are used in two versions, with the reason. An entry that is no longer needed is an error too.
 const DUPLICATES: &[(&str, &str)] = &[
@@ -45,7 +33,6 @@ pub(super) fn check(metadata: &Metadata, complaints: &mut Vec<String>) {
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for package in metadata.reachable() {
         versions.entry(&package.name).or_default().push(&package.version);
-        check_package(package, complaints);
     }
     for (name, versions) in &versions {
         let is_known = DUPLICATES.iter().any(|(known, _)| known == name);
@@ -59,25 +46,5 @@ pub(super) fn check(metadata: &Metadata, complaints: &mut Vec<String>) {
                 "{name} is not there twice any more: take it off the list of duplicates"
             ));
         }
-    }
-}
-
-fn check_package(package: &Package, complaints: &mut Vec<String>) {
-    let name = format!("{} {}", package.name, package.version);
-    match package.license.as_deref() {
-        Some(expression) if licence::is_allowed(expression) => {}
-        Some(expression) => {
-            complaints.push(format!("{name}: licence {expression:?} is not on the list"))
-        }
-        None => complaints.push(format!("{name} names no licence")),
-    }
-    // Our own crates come from paths.
-    if let Some(source) = &package.source
-        && source != CRATES_IO
-    {
-        complaints.push(format!("{name} comes from {source}, not from crates.io"));
-    }
-    if let Some((_, reason)) = BANNED.iter().find(|(banned, _)| *banned == package.name) {
-        complaints.push(format!("{name} is banned: {reason}"));
     }
 }

@@ -1,13 +1,12 @@
-//! Checks that the compiler does not make: licences, sources and versions of dependencies, and rules for our own files.
+//! Checks that the compiler does not make: duplicate versions of dependencies, and rules for our own files.
 //!
-//! Needs no other program. `deny.toml` has the same rules for cargo-deny, which also checks advisories, if it is installed.
+//! Needs no other program. cargo-deny checks licences, sources and bans, by `deny.toml`.
 
 mod advisories;
 mod bans;
 mod comments;
 mod dependencies;
 mod files;
-mod licence;
 mod links;
 mod versions;
 

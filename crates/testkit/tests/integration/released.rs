@@ -1,4 +1,4 @@
-//! The upgrade promise: the current server opens the data directories of earlier releases. `fixtures/released/add` wrote them.
+//! The upgrade promise: the current binaries open the data of earlier releases, and have their commands. See `fixtures/released`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,25 +22,32 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/rele
 /// The revision of the last write.
 const REVISION: i64 = 154;
 
+/// Returns the files whose names end like this.
+fn files(suffix: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().path());
+    let found: Vec<PathBuf> =
+        paths.filter(|path| path.to_str().unwrap().ends_with(suffix)).collect();
+    assert!(!found.is_empty(), "no {suffix} in {FIXTURES}");
+    found
+}
+
 /// Returns the archives of the v2 API, or all others.
 fn archives(is_v2: bool) -> Vec<PathBuf> {
-    let paths = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().path());
-    let is_wanted = |path: &PathBuf| {
-        let name = path.to_str().unwrap();
-        name.ends_with(".tar.gz") && name.ends_with("-v2.tar.gz") == is_v2
-    };
-    let found: Vec<PathBuf> = paths.filter(is_wanted).collect();
-    assert!(!found.is_empty(), "no archives in {FIXTURES}");
-    found
+    let is_wanted = |path: &PathBuf| path.to_str().unwrap().ends_with("-v2.tar.gz") == is_v2;
+    files(".tar.gz").into_iter().filter(is_wanted).collect()
+}
+
+fn output_of(command: &mut Command) -> String {
+    let output = command.timed_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// Unpacks an archive, and returns the options of a member that uses it.
 fn unpack(archive: &Path) -> (TempDir, Options) {
     eprintln!("checking {}", archive.display());
     let folder = tempfile::tempdir().unwrap();
-    let mut tar = Command::new("tar");
-    let output = tar.arg("-xzf").arg(archive).current_dir(&folder).timed_output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    output_of(Command::new("tar").arg("-xzf").arg(archive).current_dir(&folder));
     let options = Options::new(&programs::ours().unwrap().etcd, &folder.path().join("data"));
     (folder, options)
 }
@@ -172,5 +179,44 @@ fn released_data_directories_keep_their_v2_keys() {
             assert_eq!(found.collect::<BTreeMap<_, _>>(), expected);
             member.stop().unwrap();
         }
+    }
+}
+
+#[test]
+fn released_backups_restore_to_a_revision() {
+    let etcdutl = programs::ours().unwrap().etcd.with_file_name("etcdutl");
+    for archive in files("-backups.tgz") {
+        for revision in [30, 61] {
+            let (folder, options) = unpack(&archive);
+            let restore =
+                format!("snapshot restore backups --to-revision {revision} --data-dir data");
+            output_of(Command::new(&etcdutl).args(restore.split(' ')).current_dir(&folder));
+            let member = Member::start(&options).unwrap();
+            let all = pb::RangeRequest { range_end: "\0".into(), ..get("\0", 0) };
+            let found = common::runtime().block_on(async {
+                Api::connect(&member.url()).await.unwrap().range(all).await.unwrap().kvs
+            });
+            let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+            let found: BTreeMap<_, _> =
+                found.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect();
+            let expected = (1..revision).map(|i| (format!("key/{}", i % 20), format!("value {i}")));
+            assert_eq!(found, expected.collect());
+        }
+    }
+}
+
+#[test]
+fn released_commands_and_flags_still_exist() {
+    let binaries = programs::ours().unwrap().etcd.with_file_name("");
+    let current = output_of(Command::new(format!("{FIXTURES}/interface")).arg(binaries));
+    for list in files(".interface.gz") {
+        let released = output_of(Command::new("gzip").arg("-dc").arg(&list));
+        let gone: Vec<&str> =
+            released.lines().filter(|line| !current.lines().any(|own| own == *line)).collect();
+        assert!(
+            released.contains("etcdctl member add --learner") && gone.is_empty(),
+            "{}: {gone:?}",
+            list.display()
+        );
     }
 }
