@@ -105,6 +105,7 @@ impl Session {
     }
 
     /// Calls [`Client::acquire`] with this lease. If it fails or is cancelled, the session keeps its place in the queue until it ends.
+    /// The place belongs to the session, so two calls with one name do not exclude each other.
     pub async fn acquire(&self, name: &[u8], value: Bytes) -> Result<Option<Held>> {
         let held = self.client.acquire(name, self.lease, value).await?;
         // A lease can outlast an outage during the wait. Its next renewal shows for how long the lock is safe.

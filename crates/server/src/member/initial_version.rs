@@ -29,7 +29,7 @@ pub(super) fn record(config: &Config, version: Version) -> io::Result<()> {
     if version == NEW_CLUSTER || config.emulated_version.is_some() {
         return Ok(());
     }
-    let dir = RealDir::open(&config.member_dir())?;
+    let dir = RealDir::open(config.member_dir())?;
     let file = dir.open(FILE, OpenMode::Truncate)?;
     file.write_at(version.major_minor().as_bytes(), 0)?;
     file.sync_all()?;
