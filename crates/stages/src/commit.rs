@@ -2,7 +2,7 @@
 //!
 //! Each commit of the database is one bolt transaction with all changes since the last commit. A raft snapshot is saved after
 //! the commit of its state, because the database must contain everything that the log forgets. The steps of a
-//! [defragmentation](crate::defrag) or a [compaction](crate::compaction) run between the commits.
+//! [defragmentation](crate::defrag) or a [compaction] run between the commits.
 //!
 //! Any error ends the committer, and with it the member: otherwise uncommitted rows would fill the memory. The one exception
 //! is a defragmentation that failed before it changed anything.
