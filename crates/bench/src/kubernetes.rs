@@ -364,8 +364,11 @@ impl ApiServer {
             end.kvs = chunk.kvs.pop().or(end.kvs.pop()).into_iter().collect();
             end.more = chunk.more;
         }
-        incoming.finish().await?;
-        Ok(Some(end))
+        match incoming.finish().await {
+            // Over TLS, etcd sends its refusal in the trailers.
+            Err(error) if error.is_unimplemented() => Ok(None),
+            finished => Ok(finished.map(|()| Some(end))?),
+        }
     }
 
     async fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse> {
