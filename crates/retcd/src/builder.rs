@@ -177,7 +177,7 @@ impl Builder {
         if interval.is_zero() {
             self.invalid.get_or_insert("the interval between backups is zero".to_owned());
         }
-        self.config.backup = Some(Backup {
+        let backup = Backup {
             url: url.into(),
             interval,
             retention: BACKUPS_KEPT,
@@ -186,7 +186,11 @@ impl Builder {
             s3_endpoint_ca: None,
             s3_region: None,
             s3_instance_credentials: false,
-        });
+        };
+        if let Err(reason) = backup.check() {
+            self.invalid.get_or_insert(reason);
+        }
+        self.config.backup = Some(backup);
         self
     }
 
@@ -227,6 +231,12 @@ impl Builder {
         let Self { mut config, invalid, is_client_tls_required, is_peer_tls_required } = self;
         if let Some(reason) = invalid {
             return Err(Error::Config(reason));
+        }
+        // A member would start and only log this, and no later attempt could succeed without the feature.
+        if !cfg!(all(feature = "s3", feature = "backup-compression"))
+            && let Some(backup) = &config.backup
+        {
+            backup.check().and(config.backup_options.check()).map_err(Error::Config)?;
         }
         if is_client_tls_required {
             require_tls(&mut config.listen_client_urls)?;

@@ -14,6 +14,11 @@ async fn builder_sets_version_quota_and_backups() {
         }
     };
     timeout(TIMEOUT, saved).await.unwrap();
+    assert!(
+        start_error(Member::builder().backups("s3:/bucket", TIMEOUT))
+            .await
+            .contains("invalid backup URL")
+    );
     assert!(start_error(Member::builder().emulated_version("3.8")).await.contains("not \"3.8\""));
 }
 
