@@ -118,6 +118,10 @@ async fn work(
     let (counted, what) = (Arc::clone(&steps), format!("alone: {is_alone}, {failing:?}"));
     let fatal = failing.clone().filter(|(kind, _, error)| must_stop(kind, *error));
     disk.set_rule(move |step, name| {
+        // Another thread reserves the next WAL segment, before or after the rule is set. The WAL works without it.
+        if matches!(name, "0.tmp" | "1.tmp") {
+            return Ok(());
+        }
         let kind = kind(step, name);
         let mut counted = counted.lock().unwrap();
         let count = counted.entry(kind.clone()).or_insert(0);
