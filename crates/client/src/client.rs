@@ -24,6 +24,9 @@ const CLIENT_API_VERSION: &str = "3.5";
 /// Maximum size of a request. Same as in etcd's client: larger requests fail before they are sent.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 
+/// Longer timeouts are shortened to this, because neither the clock nor the header `grpc-timeout` can hold every duration.
+const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
 /// Settings of a [`Client`]. `Default` has those of etcdctl.
 #[derive(Clone)]
 pub struct Options {
@@ -38,6 +41,7 @@ pub struct Options {
     /// Timeout for that first authentication. A proxy gets a part of it before a direct connection is tried too.
     pub dial_timeout: Duration,
     /// Time without incoming data on a connection after which the client sends a keep-alive ping. At least 10 s, as in gRPC.
+    /// Without pings, calls and watches on a frozen member wait for ever.
     pub keepalive_time: Option<Duration>,
     /// How long to wait for the response to that ping before the connection is closed. Zero means 20 s, as in gRPC.
     pub keepalive_timeout: Duration,
@@ -65,7 +69,7 @@ impl Default for Options {
             server_name: None,
             user: None,
             dial_timeout: Duration::from_secs(2),
-            keepalive_time: None,
+            keepalive_time: Some(Duration::from_secs(10)),
             keepalive_timeout: Duration::from_secs(6),
             keepalive_while_idle: false,
             timeout: None,
@@ -207,7 +211,7 @@ impl Client {
 
     /// Returns the deadline of a unary call that starts now.
     fn call_deadline(&self) -> Option<Instant> {
-        let of_call = self.timeout.map(|timeout| Instant::now() + timeout);
+        let of_call = self.timeout.map(|timeout| Instant::now() + timeout.min(TIMEOUT_MAX));
         of_call.into_iter().chain(self.deadline).min()
     }
 
@@ -371,7 +375,7 @@ impl Client {
         let Some(deadline) = deadline else {
             return Ok(invoke(self.transport(), request).await?.into_inner());
         };
-        request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+        request.set_timeout(deadline.saturating_duration_since(Instant::now()).min(TIMEOUT_MAX));
         match tokio::time::timeout_at(deadline, invoke(self.transport(), request)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             // The server also checks the deadline, possibly slightly earlier than this client.

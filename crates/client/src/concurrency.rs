@@ -38,7 +38,7 @@ const LEADERLESS_PAUSE: Duration = Duration::from_millis(100);
 pub struct Held {
     /// The candidate's key.
     pub key: Bytes,
-    /// Revision of the store at which it was the oldest.
+    /// Revision of the store at which it was the oldest. It is higher than that of all earlier holders.
     pub revision: i64,
 }
 
@@ -53,7 +53,7 @@ impl Client {
         let sign = if lease < 0 { "-" } else { "" };
         let own = format!("{sign}{:x}", lease.unsigned_abs());
         let key = Bytes::from([prefix.as_slice(), own.as_bytes()].concat());
-        let (created, joined) = self.join(key.clone(), lease, value).await?;
+        let created = self.join(key.clone(), lease, value).await?;
         let older = RangeRequest {
             limit: 1,
             // If the candidates leave in order, the newest of the older keys is the last to go.
@@ -61,18 +61,11 @@ impl Client {
             max_create_revision: created - 1,
             ..keys_below(&prefix)
         };
-        let mut has_waited = false;
         loop {
             let other = first_of(self.range(older.clone()).await?);
             // Read second: a key that exists now has existed all the time.
             let Some(revision) = self.still_exists(&key, created).await? else { return Ok(None) };
-            let Some((header, other)) = other else {
-                return Ok(Some(Held {
-                    key,
-                    revision: if has_waited { revision } else { joined },
-                }));
-            };
-            has_waited = true;
+            let Some((header, other)) = other else { return Ok(Some(Held { key, revision })) };
             tokio::select! {
                 deleted = self.wait_until_deleted(other.key, revision_of(header)) => deleted?,
                 deleted = self.wait_until_deleted(key.clone(), revision) => deleted?,
@@ -97,8 +90,8 @@ impl Client {
             .map(|(header, _)| revision_of(header)))
     }
 
-    /// Creates a candidate's key, unless it exists. Returns the key's create revision, and the revision of the answer.
-    async fn join(&self, key: Bytes, lease: i64, value: Bytes) -> Result<(i64, i64)> {
+    /// Creates a candidate's key, unless it exists. Returns the key's create revision.
+    async fn join(&self, key: Bytes, lease: i64, value: Bytes) -> Result<i64> {
         let put = Put::new(&key, value).lease(lease);
         let txn = Txn::new().when(Condition::absent(&key)).and_then(put).or_else(Get::new(&key));
         let request = TxnRequest::from(txn);
@@ -112,7 +105,7 @@ impl Client {
             Some(response_op::Response::ResponseRange(range)) => first_of(range),
             _ => None,
         };
-        Ok((found.map_or(revision, |(_, kv)| kv.create_revision), revision))
+        Ok(found.map_or(revision, |(_, kv)| kv.create_revision))
     }
 
     /// Waits until a key that existed at `revision` is deleted. May return earlier, so the caller must read again.

@@ -246,9 +246,13 @@ pub trait Operation {
 }
 
 impl Client {
-    /// Sends a [`Get`], [`Put`], [`Delete`], [`Txn`] or [`WatchKeys`].
+    /// Sends a [`Get`], [`Put`], [`Delete`], [`Txn`] or [`WatchKeys`]. A watch exists when this returns, so it sees all later writes.
     pub async fn execute<T: Operation>(&self, operation: T) -> Result<T::Response> {
         operation.send(self).await
+    }
+
+    async fn confirmed_watch(&self, request: WatchCreateRequest) -> Result<Watch> {
+        self.in_time(self.watch(request).await?.confirmed()).await
     }
 }
 
@@ -280,7 +284,7 @@ operation!(Get, RangeRequest, range -> RangeResponse, in a txn as RequestRange);
 operation!(Put, PutRequest, put_with -> PutResponse, in a txn as RequestPut);
 operation!(Delete, DeleteRangeRequest, delete_range -> DeleteRangeResponse, in a txn as RequestDeleteRange);
 operation!(Txn, TxnRequest, txn -> TxnResponse, in a txn as RequestTxn);
-operation!(WatchKeys, WatchCreateRequest, watch -> Watch);
+operation!(WatchKeys, WatchCreateRequest, confirmed_watch -> Watch);
 
 impl From<Condition> for Compare {
     fn from(condition: Condition) -> Self {

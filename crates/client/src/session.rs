@@ -55,11 +55,13 @@ impl fmt::Display for Loss {
 }
 
 impl Session {
-    /// Grants a lease, and starts to renew it. The TTL is rounded up to seconds, and to the server's minimum.
+    /// Grants a lease, and starts to renew it. The TTL is rounded up to seconds, and to the server's minimum. The client's deadline
+    /// applies only to this call.
     pub async fn open(client: &Client, ttl: Duration) -> Result<Self> {
         let seconds = ttl.as_secs().saturating_add((ttl.subsec_nanos() > 0).into());
         let requested = Instant::now();
         let granted = client.lease_grant(seconds.try_into().unwrap_or(i64::MAX), 0).await?;
+        let client = client.clone().with_deadline(None);
         let mut renewals = client.lease_keep_alive(granted.id);
         let (renewal, renewed) = watch::channel(requested);
         let renewer = tokio::spawn(async move {
@@ -72,7 +74,7 @@ impl Session {
             }
         });
         Ok(Self {
-            client: client.clone(),
+            client,
             lease: granted.id,
             ttl: Duration::from_secs(granted.ttl.unsigned_abs()),
             renewed,
@@ -105,11 +107,16 @@ impl Session {
     }
 
     /// Calls [`Client::acquire`] with this lease. If it fails or is cancelled, the session keeps its place in the queue until it ends.
-    /// The place belongs to the session, so two calls with one name do not exclude each other.
+    /// The place belongs to the session, so two calls with one name do not exclude each other, and the first value stays.
     pub async fn acquire(&self, name: &[u8], value: Bytes) -> Result<Option<Held>> {
-        let held = self.client.acquire(name, self.lease, value).await?;
+        let mut renewed = self.renewed.clone();
+        let held = tokio::select! {
+            held = self.client.acquire(name, self.lease, value) => held?,
+            // A cluster that was restored from a backup sends no event for the key.
+            () = async { while renewed.changed().await.is_ok() {} } => return Ok(None),
+        };
         // A lease can outlast an outage during the wait. Its next renewal shows for how long the lock is safe.
-        let is_alive = self.renewed.clone().wait_for(|at| at.elapsed() < self.ttl).await.is_ok();
+        let is_alive = renewed.wait_for(|at| at.elapsed() < self.ttl).await.is_ok();
         Ok(held.filter(|_| is_alive))
     }
 

@@ -112,7 +112,7 @@ impl Watcher {
         let (sender, responses) = mpsc::channel(QUEUE_RESPONSES_MAX);
         let request = WatchCreateRequest { watch_id: 0, ..request };
         self.send(Command::Create { request, sender }).await?;
-        Ok(Watch { responses, _watcher: self.clone() })
+        Ok(Watch { confirmation: None, responses, _watcher: self.clone() })
     }
 
     /// Requests a progress notification. All watches of the stream get it, or none if one of them is still catching up.
@@ -128,6 +128,8 @@ impl Watcher {
 /// A watch, which is a `Stream` and resumes after a lost connection. If it is dropped, it is canceled on the server when its next response arrives.
 #[derive(Debug)]
 pub struct Watch {
+    /// The first response, if it has left the queue but the consumer has not got it.
+    confirmation: Option<WatchResponse>,
     responses: mpsc::Receiver<Result<WatchResponse>>,
     /// Keeps the stream open.
     _watcher: Watcher,
@@ -137,7 +139,13 @@ impl Watch {
     /// Returns the next response: the confirmation, events (with fragments joined), a progress notification, or a
     /// final response with `canceled`. Returns `None` after the end.
     pub async fn next(&mut self) -> Option<Result<WatchResponse>> {
-        self.responses.recv().await
+        tokio_stream::StreamExt::next(self).await
+    }
+
+    /// Waits until the server has created or refused the watch. The consumer still gets that response.
+    pub(crate) async fn confirmed(mut self) -> Result<Self> {
+        self.confirmation = Some(self.next().await.ok_or_else(closed)??);
+        Ok(self)
     }
 }
 
@@ -145,7 +153,10 @@ impl tokio_stream::Stream for Watch {
     type Item = Result<WatchResponse>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.responses.poll_recv(context)
+        match self.confirmation.take() {
+            Some(confirmation) => Poll::Ready(Some(Ok(confirmation))),
+            None => self.responses.poll_recv(context),
+        }
     }
 }
 

@@ -1,3 +1,5 @@
+use std::task::Poll;
+
 use client::{
     CompareResult, Condition, Get, Keys, Leadership, Lock, Loss, Put, Session, SortOrder,
     SortTarget, Txn, WatchKeys,
@@ -40,7 +42,7 @@ async fn watch_stream_resumes_after_a_restart_of_the_member() {
     let dir = tempfile::tempdir().unwrap();
     let member = ready(Member::builder().data_dir(dir.path())).await;
     let (client, url) = (connect(&member).await, member.client_url().to_owned());
-    let watch = client.execute(WatchKeys::new("key").start_revision(1)).await.unwrap();
+    let watch = client.execute(WatchKeys::new("key")).await.unwrap();
     client.put("key", "1").await.unwrap();
     drop(member);
     let member = ready(Member::builder().data_dir(dir.path()).listen_client_url(&url)).await;
@@ -92,4 +94,92 @@ async fn session_expires_when_its_member_is_gone() {
     let session = Session::open(&connect(&member).await, Duration::from_millis(1)).await.unwrap();
     drop(member);
     assert_eq!(timeout(TIMEOUT, session.expired()).await.unwrap(), Loss::NotRenewed);
+}
+
+#[tokio::test]
+async fn watch_sees_a_put_that_follows_its_start() {
+    let member = ready(Member::builder()).await;
+    let client = connect(&member).await;
+    for _ in 0..100 {
+        let mut watch = client.execute(WatchKeys::new("key")).await.unwrap();
+        let put = client.put("key", "").await.unwrap().header.unwrap();
+        let created = watch.next().await.unwrap().unwrap();
+        assert!(created.created && created.header.unwrap().revision < put.revision);
+    }
+}
+
+#[tokio::test]
+async fn watch_leaves_a_frozen_connection() {
+    let member = ready(Member::builder()).await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let target = member.client_url().trim_start_matches("http://").to_owned();
+    let (freeze, frozen) = tokio::sync::oneshot::channel();
+    tokio::spawn(async move {
+        let pair = async || {
+            let accepted = listener.accept().await.unwrap().0;
+            (accepted, tokio::net::TcpStream::connect(&target).await.unwrap())
+        };
+        let mut first = pair().await;
+        tokio::select! {
+            biased;
+            _ = frozen => {}
+            _ = tokio::io::copy_bidirectional(&mut first.0, &mut first.1) => {}
+        }
+        let mut second = pair().await;
+        tokio::io::copy_bidirectional(&mut second.0, &mut second.1).await
+    });
+    let client = client::Client::connect([endpoint], client::Options::default()).await.unwrap();
+    let mut watch = client.execute(WatchKeys::new("key")).await.unwrap();
+    assert!(watch.next().await.unwrap().unwrap().created);
+    freeze.send(()).unwrap();
+    connect(&member).await.put("key", "").await.unwrap();
+    assert_eq!(timeout(TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn fencing_token_rises_if_the_holder_leaves_before_the_waiter_looks() {
+    let member = ready(Member::builder()).await;
+    let client = connect(&member).await;
+    let session = Session::open(&client, TTL).await.unwrap();
+    session.acquire(b"lock", "".into()).await.unwrap();
+    let mut waiter = std::pin::pin!(Lock::acquire(&client, "lock", TTL));
+    // The waiter runs only until it has created its key.
+    while client.execute(Get::new(Keys::prefix("lock/"))).await.unwrap().count < 2 {
+        let polled = std::future::poll_fn(|context| Poll::Ready(waiter.as_mut().poll(context)));
+        assert!(polled.await.is_pending());
+        client.get("lock").await.unwrap();
+    }
+    let earlier = session.acquire(b"lock", "".into()).await.unwrap().unwrap();
+    session.close().await.unwrap();
+    assert!(timeout(TIMEOUT, waiter).await.unwrap().unwrap().held().revision > earlier.revision);
+}
+
+#[tokio::test]
+async fn lock_outlives_the_deadline_of_its_client() {
+    let member = ready(Member::builder()).await;
+    let client = connect(&member).await.with_timeout(Some(Duration::MAX));
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let lock = Lock::acquire(&client.clone().with_deadline(Some(deadline)), "lock", TTL).await;
+    tokio::time::pause();
+    tokio::time::advance(TIMEOUT).await;
+    tokio::time::resume();
+    let lock = lock.unwrap();
+    client.delete(lock.held().key.clone()).await.unwrap();
+    assert_eq!(timeout(TIMEOUT, lock.lost()).await.unwrap(), Loss::KeyDeleted);
+    lock.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn waiter_fails_when_the_cluster_returns_without_its_lease() {
+    let member = ready(Member::builder()).await;
+    let (client, url) = (connect(&member).await, member.client_url().to_owned());
+    let _holder = Lock::acquire(&client, "lock", TTL).await.unwrap();
+    let mut waiter = std::pin::pin!(Lock::acquire(&client, "lock", Duration::from_secs(10)));
+    while client.execute(Get::new(Keys::prefix("lock/"))).await.unwrap().count < 2 {
+        timeout(Duration::from_millis(200), &mut waiter).await.unwrap_err();
+    }
+    drop(member);
+    let _empty = ready(Member::builder().listen_client_url(&url)).await;
+    timeout(TIMEOUT, waiter).await.unwrap().unwrap_err();
 }
