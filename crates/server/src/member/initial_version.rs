@@ -20,18 +20,47 @@ pub(super) fn choose(config: &Config) -> Version {
     if !config.has_log() {
         return config.initial_cluster_version;
     }
-    let recorded = std::fs::read_to_string(config.member_dir().join(FILE));
-    recorded.ok().and_then(|text| parse_emulated(&text).ok()).unwrap_or(NEW_CLUSTER)
+    let path = config.member_dir().join(FILE);
+    let recorded = match std::fs::read_to_string(&path) {
+        Ok(text) => parse_emulated(text.trim()).map_err(|error| error.to_string()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(NEW_CLUSTER),
+        Err(error) => Err(error.to_string()),
+    };
+    recorded.unwrap_or_else(|error| {
+        tracing::warn!(path = %path.display(), error, "ignored the initial cluster version, which cannot be read");
+        NEW_CLUSTER
+    })
 }
 
 /// Records the version of a member that has just bootstrapped, unless that is the default or `--emulated-version` has set it.
 pub(super) fn record(config: &Config, version: Version) -> io::Result<()> {
     if version == NEW_CLUSTER || config.emulated_version.is_some() {
-        return Ok(());
+        // An earlier cluster in this directory may have left a record.
+        return match std::fs::remove_file(config.member_dir().join(FILE)) {
+            Ok(()) => RealDir::open(config.member_dir())?.sync(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        };
     }
     let dir = RealDir::open(config.member_dir())?;
     let file = dir.open(FILE, OpenMode::Truncate)?;
     file.write_at(version.major_minor().as_bytes(), 0)?;
     file.sync_all()?;
     dir.sync()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bootstrap_with_the_default_version_removes_an_earlier_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = crate::member::unconnected::config(dir.path());
+        std::fs::create_dir_all(config.member_dir()).unwrap();
+        record(&config, parse_emulated("3.7").unwrap()).unwrap();
+        assert!(config.member_dir().join(FILE).exists());
+        record(&config, NEW_CLUSTER).unwrap();
+        assert!(!config.member_dir().join(FILE).exists());
+    }
 }
