@@ -8,7 +8,7 @@ step_format() {
 
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
-    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test tests/{embedding,status-page}/run \
+    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test tests/{benchmarks,embedding,status-page}/run \
         crates/testkit/tests/fixtures/released/{add,interface} tests/kubernetes/{cluster,add-volumes,scripts/*}
     .ci/self-test
     conda_install actionlint actionlint

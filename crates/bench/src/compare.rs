@@ -25,7 +25,7 @@ use crate::process::Processes;
 use crate::report::Outcome;
 use crate::rows::{self, Row};
 use crate::workload::Workload;
-use crate::{RunArguments, in_runtime, load, report};
+use crate::{RunArguments, etcd_benchmark, in_runtime, load, report};
 
 /// Settings of a comparison.
 #[derive(Clone, Debug, clap::Args)]
@@ -68,6 +68,9 @@ pub(crate) struct CompareArguments {
     /// Flags for the subject only. `{folder}` stands for the folder of a run, as in `--subject-flag=--backup-url={folder}/backups`.
     #[arg(long = "subject-flag", allow_hyphen_values = true)]
     subject_flags: Vec<String>,
+    /// Use this binary of etcd's `benchmark` as the client. It runs only a few rows, each with a fixed number of requests.
+    #[arg(long)]
+    etcd_benchmark: Option<PathBuf>,
     /// Print JSON (every round's results too) instead of a table.
     #[arg(long)]
     json: bool,
@@ -77,7 +80,7 @@ pub(crate) struct CompareArguments {
 }
 
 /// Figures of one row on one program in one round.
-type Figures = BTreeMap<&'static str, f64>;
+pub(crate) type Figures = BTreeMap<&'static str, f64>;
 
 /// A comparison, as printed and stored.
 #[derive(Debug, Serialize)]
@@ -115,6 +118,7 @@ const FIGURES: &[(&str, &str)] = &[
     ("cpu_ms", "CPU ms/op"),
     ("write_bytes", "bytes/op"),
     ("rss_mib", "RSS MiB"),
+    ("anonymous_mib", "anonymous MiB"),
     ("ready_ms", "ready ms"),
     ("ready_cpu_s", "ready CPU s"),
 ];
@@ -125,6 +129,9 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
     if arguments.members > 1 {
         rows.retain(|row| !row.is_restart());
         ensure!(!rows.is_empty(), "a restart is measured with one member only");
+    }
+    if arguments.etcd_benchmark.is_some() {
+        rows = etcd_benchmark::translate(rows)?;
     }
     if arguments.list {
         for row in &rows {
@@ -223,11 +230,14 @@ fn measure(
     if let Some(user) = &row.arguments.access.user {
         enable_auth(members.first().context("a cluster has members")?, user)?;
     }
-    let outcome = run_on(&members, row.workload, run)?;
+    let figures = match &arguments.etcd_benchmark {
+        Some(binary) => etcd_benchmark::run(binary, row, &members)?,
+        None => figures_of(&run_on(&members, row.workload, run)?),
+    };
     for member in members {
         member.kill()?;
     }
-    Ok(figures_of(&outcome))
+    Ok(figures)
 }
 
 /// Runs a workload on these members. Fails if an operation failed.
@@ -311,6 +321,7 @@ fn restart(arguments: &CompareArguments, row: &Row, mut options: Options) -> Res
         ("cpu_ms", server.cpu_seconds_per_1000 / puts),
         ("write_bytes", server.write_bytes_per_operation / puts),
         ("rss_mib", loaded.rss_bytes as f64 / 1_048_576.0),
+        ("anonymous_mib", loaded.anonymous_bytes as f64 / 1_048_576.0),
         ("ready_ms", ready.as_secs_f64() * 1000.0),
         ("ready_cpu_s", restarted.cpu_seconds),
     ]))

@@ -17,7 +17,8 @@
 //! - [`access`]: TLS and users;
 //! - [`grpc`], [`gateway`]: clients with little overhead, because the generator shares the machine with the server;
 //! - [`process`]: CPU, memory and disk writes of the server, from `/proc`;
-//! - [`compare`]: the comparison from which the project's published figures come, with the table of its [`rows`];
+//! - [`compare`]: the comparison from which the project's published figures come, with the table of its [`rows`]. It can also use
+//!   [`etcd_benchmark`] as the client;
 //! - [`degraded`], [`memory`]: what a well-behaved client sees during faults and overload. They store a [`dataset`],
 //!   and run [`bad_clients`] in the [`background`];
 //! - [`defrag`]: the latency of puts and the size of the file when a database is defragmented;
@@ -35,6 +36,7 @@ mod compare;
 mod dataset;
 mod defrag;
 mod degraded;
+mod etcd_benchmark;
 mod gateway;
 mod grpc;
 mod kubernetes;

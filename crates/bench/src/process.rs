@@ -29,6 +29,8 @@ pub(crate) struct Sample {
     pub(crate) rss_bytes: u64,
     /// Peak resident memory, in bytes.
     pub(crate) rss_peak_bytes: u64,
+    /// The part of the resident memory that is not a mapped file, in bytes.
+    pub(crate) anonymous_bytes: u64,
 }
 
 impl Processes {
@@ -46,6 +48,7 @@ impl Processes {
             all.write_bytes += one.write_bytes;
             all.rss_bytes += one.rss_bytes;
             all.rss_peak_bytes += one.rss_peak_bytes;
+            all.anonymous_bytes += one.anonymous_bytes;
         }
         Ok(all)
     }
@@ -70,6 +73,7 @@ impl Sample {
             write_bytes: field(&io, "write_bytes:").context("write_bytes is missing")?,
             rss_bytes: kib("VmRSS:")?,
             rss_peak_bytes: kib("VmHWM:")?,
+            anonymous_bytes: kib("RssAnon:")?,
         })
     }
 }

@@ -44,7 +44,8 @@ pub(crate) struct Arguments {
     /// The steps after the fill (comma-separated). The default is all of them.
     #[arg(long, value_delimiter = ',')]
     steps: Vec<Step>,
-    /// Also restart this server on the same data, for a comparison without a second fill. It must open the cluster's version.
+    /// Also restart this server on the same data, for a comparison without a second fill. It must open the cluster's version,
+    /// and gets ten times as long as the first server took, or at least a minute.
     #[arg(long)]
     restart_with: Option<String>,
     /// Connections with a watch each, spread over the members.
@@ -119,6 +120,7 @@ async fn measure(
     timeout(STEP_TIMEOUT, run.fill()).await?.context("fill the database")?;
     for &step in Step::value_variants() {
         if arguments.selects(step) {
+            run.show_peak_memory();
             timeout(STEP_TIMEOUT, run.step(step))
                 .await?
                 .with_context(|| format!("step {step:?}"))?;

@@ -35,6 +35,7 @@ const KEYS_PER_TXN: usize = 16;
 const FILL_CALLERS: usize = 32;
 const WORKING_SET_KEYS: usize = 10_000;
 const JOIN_RATE_FACTOR: f64 = 5.0;
+const RESTART_WAIT_MIN: Duration = Duration::from_secs(60);
 
 /// A cluster under test.
 pub(super) struct Run<'a> {
@@ -160,15 +161,27 @@ impl<'a> Run<'a> {
             Step::Restart => {
                 let uncached = self.restart(&[], true).await?;
                 self.figures.add("restart until ready, uncached", duration(uncached));
-                self.cached_restart("restart").await?;
+                let took = self.cached_restart("restart").await?;
                 let Some(other) = &self.arguments.restart_with else { return Ok(()) };
                 let own = std::mem::replace(&mut self.kind, Kind::parse(other)?);
-                self.cached_restart(&format!("restart of {other}")).await?;
+                let (name, limit) =
+                    (format!("restart of {other}"), (took * 10).max(RESTART_WAIT_MIN));
+                if let Ok(result) = timeout(limit, self.cached_restart(&name)).await {
+                    result?;
+                } else {
+                    self.figures.add(&name, format!("not ready after {}", duration(limit)));
+                    self.cluster.kill_node(self.leader)?;
+                }
                 self.kind = own;
                 self.restart(&[], false).await.map(drop)
             }
             Step::NewMember => self.add_learner().await,
         }
+    }
+
+    /// Shows as progress in which step the memory has reached its peak.
+    pub(super) fn show_peak_memory(&self) {
+        eprintln!("{}: peak memory so far: {:.0} MiB", self.figures.name, self.memory.peak_mib());
     }
 
     pub(super) fn finish(self) {
@@ -263,12 +276,12 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    async fn cached_restart(&mut self, name: &str) -> Result<()> {
+    async fn cached_restart(&mut self, name: &str) -> Result<Duration> {
         let took = self.restart(&[], false).await?;
         let memory = PeakMemory::start(self.node().pid().into_iter().collect());
         let cell = format!("{} / {:.0} MiB", duration(took), memory.peak_mib());
         self.figures.add(&format!("{name}: until ready / anonymous memory"), cell);
-        Ok(())
+        Ok(took)
     }
 
     /// Restarts the leader, and lets it lead again. Returns the time from its start to its first linearizable read.
