@@ -27,7 +27,7 @@ const REQUEST_BYTES_MAX: usize = 2 << 20;
 /// Longer timeouts are shortened to this, because neither the clock nor the header `grpc-timeout` can hold every duration.
 const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Settings of a [`Client`]. `Default` has those of etcdctl.
+/// Settings of a [`Client`]. `Default` has those of etcdctl, but no pings and no timeout.
 #[derive(Clone)]
 pub struct Options {
     /// TLS settings. Whether an endpoint uses TLS depends on its scheme (see the crate's documentation).
@@ -69,7 +69,7 @@ impl Default for Options {
             server_name: None,
             user: None,
             dial_timeout: Duration::from_secs(2),
-            keepalive_time: Some(Duration::from_secs(10)),
+            keepalive_time: None,
             keepalive_timeout: Duration::from_secs(6),
             keepalive_while_idle: false,
             timeout: None,

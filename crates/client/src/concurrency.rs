@@ -4,7 +4,8 @@
 //! oldest key holds the lock, or is the leader. It leaves when its key is deleted or its lease ends.
 //!
 //! As in etcd's client, the candidate waits here and not in the server's Lock and Election services. So it keeps its place when
-//! a member restarts: its key stays, and its reads and watches continue on another endpoint.
+//! a member restarts: its key stays, and its reads and watches continue on another endpoint. A watch is silent on a frozen member, and
+//! after a restore to an earlier revision. So a candidate also reads the keys that it watches every few seconds.
 //!
 //! Upstream: client/v3/concurrency (3.5).
 
@@ -21,6 +22,7 @@ use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use rpc::errors::Error as Etcd;
 use rpc::etcdserverpb::kv_client::KvClient;
+use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use crate::client::Client;
@@ -32,6 +34,12 @@ use crate::watch::Watch;
 
 /// Pause before reading again after a member has lost its leader.
 const LEADERLESS_PAUSE: Duration = Duration::from_millis(100);
+
+/// Interval between reads of a key that is being watched.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Time after which a read without a response is repeated, on the next endpoint.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// A candidate that holds the lock, or is the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +70,7 @@ impl Client {
             ..keys_below(&prefix)
         };
         loop {
-            let other = first_of(self.range(older.clone()).await?);
+            let other = first_of(self.repeated_range(&older).await?);
             // Read second: a key that exists now has existed all the time.
             let Some(revision) = self.still_exists(&key, created).await? else { return Ok(None) };
             let Some((header, other)) = other else { return Ok(Some(Held { key, revision })) };
@@ -84,10 +92,21 @@ impl Client {
 
     /// Returns the store's revision if a key that existed at revision `since` has not been deleted.
     async fn still_exists(&self, key: &Bytes, since: i64) -> Result<Option<i64>> {
-        let found = first_of(self.get(key.clone()).await?);
+        let found = first_of(self.repeated_range(&Get::new(key).into()).await?);
         Ok(found
             .filter(|(_, kv)| kv.create_revision <= since)
             .map(|(header, _)| revision_of(header)))
+    }
+
+    async fn repeated_range(&self, request: &RangeRequest) -> Result<RangeResponse> {
+        self.in_time(async {
+            loop {
+                if let Ok(result) = timeout(REPEAT_AFTER, self.range(request.clone())).await {
+                    return result;
+                }
+            }
+        })
+        .await
     }
 
     /// Creates a candidate's key, unless it exists. Returns the key's create revision.
@@ -110,13 +129,28 @@ impl Client {
 
     /// Waits until a key that existed at `revision` is deleted. May return earlier, so the caller must read again.
     async fn wait_until_deleted(&self, key: Bytes, revision: i64) -> Result<()> {
-        let mut watch = self.watch_range(key, Bytes::new(), revision).await?;
-        while let Some(response) = next_response(&mut watch).await? {
-            if response.events.iter().any(|event| event.r#type() == EventType::Delete) {
-                break;
+        let mut watch = self.watch_range(key.clone(), Bytes::new(), revision).await?;
+        let watched = async {
+            while let Some(response) = next_response(&mut watch).await? {
+                if response.events.iter().any(|event| event.r#type() == EventType::Delete) {
+                    break;
+                }
             }
+            Ok(())
+        };
+        let polled = async {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                // After an error, the watch and the next read can still find the deletion.
+                if let Ok(None) = self.still_exists(&key, revision).await {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            result = watched => result,
+            () = polled => Ok(()),
         }
-        Ok(())
     }
 
     /// Starts a watch that ends if its member has no leader.
@@ -229,7 +263,7 @@ async fn next_response(watch: &mut Watch) -> Result<Option<WatchResponse>> {
         }
         Some(Ok(response)) => Ok(Some(response)),
         Some(Err(error)) if error.etcd() == Some(Etcd::NoLeader) => {
-            tokio::time::sleep(LEADERLESS_PAUSE).await;
+            sleep(LEADERLESS_PAUSE).await;
             Ok(None)
         }
         Some(Err(error)) => Err(error),

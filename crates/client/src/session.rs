@@ -109,14 +109,9 @@ impl Session {
     /// Calls [`Client::acquire`] with this lease. If it fails or is cancelled, the session keeps its place in the queue until it ends.
     /// The place belongs to the session, so two calls with one name do not exclude each other, and the first value stays.
     pub async fn acquire(&self, name: &[u8], value: Bytes) -> Result<Option<Held>> {
-        let mut renewed = self.renewed.clone();
-        let held = tokio::select! {
-            held = self.client.acquire(name, self.lease, value) => held?,
-            // A cluster that was restored from a backup sends no event for the key.
-            () = async { while renewed.changed().await.is_ok() {} } => return Ok(None),
-        };
+        let held = self.client.acquire(name, self.lease, value).await?;
         // A lease can outlast an outage during the wait. Its next renewal shows for how long the lock is safe.
-        let is_alive = renewed.wait_for(|at| at.elapsed() < self.ttl).await.is_ok();
+        let is_alive = self.renewed.clone().wait_for(|at| at.elapsed() < self.ttl).await.is_ok();
         Ok(held.filter(|_| is_alive))
     }
 

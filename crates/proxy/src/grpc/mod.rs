@@ -387,8 +387,7 @@ async fn own_client(
     if advertised.is_empty() {
         return Ok(None);
     }
-    let options =
-        client::Options { tls: settings, keepalive_time: None, ..client::Options::default() };
+    let options = client::Options { tls: settings, ..client::Options::default() };
     let client = Client::connect([advertised], options).await?;
     tracing::info!(grpc_proxy_advertise_client_url = advertised, "create proxy client");
     Ok(Some(client))

@@ -109,32 +109,34 @@ async fn watch_sees_a_put_that_follows_its_start() {
 }
 
 #[tokio::test]
-async fn watch_leaves_a_frozen_connection() {
+async fn waiter_gets_the_lock_although_its_connection_is_frozen() {
     let member = ready(Member::builder()).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     let target = member.client_url().trim_start_matches("http://").to_owned();
     let (freeze, frozen) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
-        let pair = async || {
-            let accepted = listener.accept().await.unwrap().0;
-            (accepted, tokio::net::TcpStream::connect(&target).await.unwrap())
-        };
-        let mut first = pair().await;
+        let mut accepted = listener.accept().await.unwrap().0;
+        let mut dialled = tokio::net::TcpStream::connect(&target).await.unwrap();
         tokio::select! {
             biased;
-            _ = frozen => {}
-            _ = tokio::io::copy_bidirectional(&mut first.0, &mut first.1) => {}
+            _ = frozen => std::future::pending().await,
+            _ = tokio::io::copy_bidirectional(&mut accepted, &mut dialled) => {}
         }
-        let mut second = pair().await;
-        tokio::io::copy_bidirectional(&mut second.0, &mut second.1).await
     });
-    let client = client::Client::connect([endpoint], client::Options::default()).await.unwrap();
-    let mut watch = client.execute(WatchKeys::new("key")).await.unwrap();
-    assert!(watch.next().await.unwrap().unwrap().created);
+    let direct = connect(&member).await;
+    let holder = Lock::acquire(&direct, "lock", TTL).await.unwrap();
+    let client = client::Client::connect([&endpoint], client::Options::default()).await.unwrap();
+    let mut waiter = std::pin::pin!(Lock::acquire(&client, "lock", TTL));
+    while direct.execute(Get::new(Keys::prefix("lock/"))).await.unwrap().count < 2 {
+        timeout(Duration::from_millis(200), &mut waiter).await.unwrap_err();
+    }
+    // The waiter must have the response to the creation of its key.
+    timeout(Duration::from_secs(2), &mut waiter).await.unwrap_err();
     freeze.send(()).unwrap();
-    connect(&member).await.put("key", "").await.unwrap();
-    assert_eq!(timeout(TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap().events.len(), 1);
+    client.set_endpoints([&endpoint, member.client_url()]);
+    holder.release().await.unwrap();
+    drop(timeout(TIMEOUT, waiter).await.unwrap().unwrap());
 }
 
 #[tokio::test]
