@@ -105,6 +105,8 @@ pub struct Client {
     authorization: Option<MetadataValue<Ascii>>,
     /// Whether calls carry no token at all.
     is_anonymous: bool,
+    /// Whether failed attempts are reported to [`Options::observer`].
+    is_observed: bool,
 }
 
 #[derive(Debug)]
@@ -171,6 +173,7 @@ impl Client {
             token: None,
             authorization: None,
             is_anonymous: false,
+            is_observed: true,
         })
     }
 
@@ -207,6 +210,11 @@ impl Client {
     pub fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
         self.deadline = deadline;
         self
+    }
+
+    /// Returns a client for background reads, whose failures do not concern the user.
+    pub(crate) fn unobserved(&self) -> Self {
+        Self { is_observed: false, ..self.clone() }
     }
 
     /// Returns the deadline of a unary call that starts now.
@@ -450,7 +458,10 @@ impl Client {
     }
 
     fn observe(&self, attempt: u32, connection: Option<&UsedConnection>, error: &Error) {
-        let Some(observer) = &self.shared.options.observer else { return };
+        let Some(observer) = self.shared.options.observer.as_ref().filter(|_| self.is_observed)
+        else {
+            return;
+        };
         let target = self.lock_endpoints().first().map(Endpoint::target);
         if let Some(target) = target {
             observer(&FailedAttempt {

@@ -38,7 +38,7 @@ const LEADERLESS_PAUSE: Duration = Duration::from_millis(100);
 /// Interval between reads of a key that is being watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Time after which a read without a response is repeated, on the next endpoint.
+/// Time after which a read without a response is repeated, so that it can reach another member.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// A candidate that holds the lock, or is the leader.
@@ -98,15 +98,20 @@ impl Client {
             .map(|(header, _)| revision_of(header)))
     }
 
+    /// Returns the first response to a read or to its repetitions. The original is never given up, because the link may only be slow.
     async fn repeated_range(&self, request: &RangeRequest) -> Result<RangeResponse> {
-        self.in_time(async {
+        let repeated = async {
+            sleep(REPEAT_AFTER).await;
             loop {
                 if let Ok(result) = timeout(REPEAT_AFTER, self.range(request.clone())).await {
                     return result;
                 }
             }
-        })
-        .await
+        };
+        tokio::select! {
+            result = self.range(request.clone()) => result,
+            result = repeated => result,
+        }
     }
 
     /// Creates a candidate's key, unless it exists. Returns the key's create revision.
@@ -139,10 +144,11 @@ impl Client {
             Ok(())
         };
         let polled = async {
+            let client = self.unobserved();
             loop {
                 sleep(POLL_INTERVAL).await;
                 // After an error, the watch and the next read can still find the deletion.
-                if let Ok(None) = self.still_exists(&key, revision).await {
+                if let Ok(None) = client.still_exists(&key, revision).await {
                     return;
                 }
             }

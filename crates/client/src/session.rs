@@ -119,7 +119,8 @@ impl Session {
     pub async fn lost(&self, held: &Held) -> Loss {
         let deleted = async {
             // An error does not show that the key is gone, and the renewals still limit the time.
-            while self.client.wait_until_lost(held).await.is_err() {
+            let client = self.client.unobserved();
+            while client.wait_until_lost(held).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
         };

@@ -185,3 +185,37 @@ async fn waiter_fails_when_the_cluster_returns_without_its_lease() {
     let _empty = ready(Member::builder().listen_client_url(&url)).await;
     timeout(TIMEOUT, waiter).await.unwrap().unwrap_err();
 }
+
+#[tokio::test]
+async fn lock_is_acquired_although_responses_take_longer_than_the_repetition_of_a_read() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let member = ready(Member::builder()).await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let target = member.client_url().trim_start_matches("http://").to_owned();
+    let (set_delay, delay) = tokio::sync::watch::channel(Duration::ZERO);
+    tokio::spawn(async move {
+        let (mut requests, mut to_client) = listener.accept().await.unwrap().0.into_split();
+        let dialled = tokio::net::TcpStream::connect(&target).await.unwrap();
+        let (mut responses, mut to_member) = dialled.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_member).await });
+        let (queue, mut queued) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            let mut buffer = [0; 4096];
+            while let Ok(length @ 1..) = responses.read(&mut buffer).await {
+                let due = tokio::time::Instant::now() + *delay.borrow();
+                queue.send((due, buffer[..length].to_vec())).unwrap();
+            }
+        });
+        while let Some((due, bytes)) = queued.recv().await {
+            tokio::time::sleep_until(due).await;
+            to_client.write_all(&bytes).await.unwrap();
+        }
+    });
+    let client = client::Client::connect([endpoint], client::Options::default()).await.unwrap();
+    let lease = client.lease_grant(600, 0).await.unwrap().id;
+    set_delay.send(Duration::from_millis(5500)).unwrap();
+    let held = timeout(TIMEOUT, client.acquire(b"lock", lease, "".into())).await.unwrap();
+    assert!(held.unwrap().is_some());
+}
