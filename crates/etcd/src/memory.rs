@@ -9,7 +9,7 @@ use rustix::mm::{MlockAllFlags, mlockall};
 /// Disables transparent huge pages.
 ///
 /// The allocator spreads small objects over its arenas. With huge pages, the first byte used in each 2 MiB makes all of it
-/// resident: a member without data then takes twice the memory, at the same speed (`docs/benchmarks.md`).
+/// resident: a member without data then takes twice the memory, at the same speed.
 pub fn use_small_pages() {
     #[cfg(target_os = "linux")]
     // An error is harmless: the kernel has no huge pages, or goes on using them.
