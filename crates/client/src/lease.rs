@@ -15,6 +15,7 @@ use tonic::Code;
 use crate::client::{Client, Streaming};
 use crate::error::{Error, Result};
 use crate::retry::Policy;
+use crate::transport::Transport;
 
 /// Pause before a broken keep-alive stream is reopened. Same as etcd's client.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
@@ -97,17 +98,25 @@ impl Client {
     pub async fn lease_keep_alive_stream(
         &self,
     ) -> Result<(KeepAliveSender, Streaming<LeaseKeepAliveResponse>)> {
+        Ok(self.open_keep_alive_stream(self.transport()))
+    }
+
+    fn open_keep_alive_stream(
+        &self,
+        transport: Transport,
+    ) -> (KeepAliveSender, Streaming<LeaseKeepAliveResponse>) {
         let (sender, receiver) = mpsc::channel(STREAM_REQUESTS_MAX);
         let request = self.request(ReceiverStream::new(receiver));
-        let mut stub = LeaseClient::new(self.transport());
+        let mut stub = LeaseClient::new(transport);
         let stream = Streaming::new(self, async move { stub.lease_keep_alive(request).await });
-        Ok((KeepAliveSender { sender }, stream))
+        (KeepAliveSender { sender }, stream)
     }
 
     /// Returns a handle that renews the lease at a third of its time to live, while [`KeepAlive::next`] is called.
     pub fn lease_keep_alive(&self, id: i64) -> KeepAlive {
         let client = self.clone().require_leader();
         KeepAlive {
+            transport: self.transport().with_own_rotation(),
             client,
             id,
             open: None,
@@ -136,6 +145,8 @@ impl KeepAliveSender {
 #[derive(Debug)]
 pub struct KeepAlive {
     client: Client,
+    /// A reopened stream must go to another member: the TTL leaves no time to try a frozen one twice.
+    transport: Transport,
     id: i64,
     open: Option<(KeepAliveSender, Streaming<LeaseKeepAliveResponse>)>,
     /// Time of the next renewal; `None` for at once.
@@ -188,7 +199,7 @@ impl KeepAlive {
     async fn renew(&mut self) -> Result<LeaseKeepAliveResponse> {
         self.requested = tokio::time::Instant::now();
         if self.open.is_none() {
-            self.open = Some(self.client.lease_keep_alive_stream().await?);
+            self.open = Some(self.client.open_keep_alive_stream(self.transport.clone()));
         }
         let Some((sender, stream)) = &mut self.open else { return Err(ended()) };
         sender.send(self.id).await?;

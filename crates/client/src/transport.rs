@@ -105,7 +105,12 @@ pub(crate) type ConnectionSlot = Arc<OnceLock<UsedConnection>>;
 #[derive(Clone)]
 pub struct Transport {
     pool: Arc<Pool>,
+    /// Replaces the pool's position in the round robin; see [`Transport::with_own_rotation`].
+    rotation: Option<Arc<Rotation>>,
 }
+
+/// Index at which a caller's next round-robin search starts; `None` before its first call.
+type Rotation = Mutex<Option<usize>>;
 
 impl Transport {
     /// The most unread bytes of a response: enough that flow control does not slow down a response of some MiB on a LAN.
@@ -115,9 +120,14 @@ impl Transport {
     pub(crate) fn start(endpoints: &[Endpoint], dialing: Dialing) -> Self {
         let state = Mutex::new(State::default());
         let shared = Arc::new(Shared { state, changed: Notify::new() });
-        let transport = Self { pool: Arc::new(Pool { shared, dialing }) };
+        let transport = Self { pool: Arc::new(Pool { shared, dialing }), rotation: None };
         transport.set_endpoints(endpoints);
         transport
+    }
+
+    /// Returns a transport whose calls go through the connections in turn, whatever other calls do. So a retry reaches another member.
+    pub(crate) fn with_own_rotation(self) -> Self {
+        Self { rotation: Some(Arc::default()), ..self }
     }
 
     /// Replaces the endpoints. Endpoints that are in both lists keep their connection. Calls on the connections of
@@ -153,7 +163,7 @@ impl Transport {
 
     /// Waits until an endpoint is connected.
     pub(crate) async fn connected(&self) {
-        self.pool.shared.pick().await;
+        self.pool.shared.pick(None).await;
     }
 
     /// Returns the lowest limit on concurrent streams among the connected endpoints, as of their last calls.
@@ -182,7 +192,7 @@ impl Transport {
         let path = parts.uri.path_and_query().cloned();
         let mut request = http::Request::from_parts(parts, body);
         loop {
-            let mut ready = self.pool.shared.pick().await;
+            let mut ready = self.pool.shared.pick(self.rotation.as_deref()).await;
             let scheme = if ready.is_secure { UriScheme::HTTPS } else { UriScheme::HTTP };
             *request.uri_mut() = uri(scheme, ready.authority.clone(), path.clone());
             if let Some(slot) = &slot {
@@ -284,12 +294,12 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn pick(&self) -> Ready {
+    async fn pick(&self, rotation: Option<&Rotation>) -> Ready {
         loop {
             // Register before the lookup, so that a connection that becomes ready in between is not missed.
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
-            if let Some(ready) = self.lock().pick() {
+            if let Some(ready) = self.lock().pick(rotation) {
                 return ready;
             }
             changed.await;
@@ -298,14 +308,18 @@ impl Shared {
 }
 
 impl State {
-    fn pick(&mut self) -> Option<Ready> {
-        let count = self.slots.len();
+    fn pick(&mut self, rotation: Option<&Rotation>) -> Option<Ready> {
+        let mut own = rotation.map(|own| own.lock().unwrap_or_else(PoisonError::into_inner));
+        let (count, start) = (self.slots.len(), own.as_ref().and_then(|own| **own));
         for step in 0..count {
-            let index = (self.next + step) % count;
+            let index = (start.unwrap_or(self.next) + step) % count;
             let ready = self.slots.get(index).and_then(|slot| slot.ready.as_ref());
             if let Some(ready) = ready.filter(|ready| !ready.sender.is_closed()) {
                 let ready = ready.clone();
                 self.next = (index + 1) % count;
+                if let Some(own) = &mut own {
+                    **own = Some(self.next);
+                }
                 return Some(ready);
             }
         }

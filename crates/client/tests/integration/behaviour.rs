@@ -37,6 +37,7 @@ struct State {
     created: Vec<pb::WatchCreateRequest>,
     /// Renewals after which a keep-alive stream is dropped.
     renewals_per_stream: usize,
+    keep_alive_streams: usize,
 }
 
 impl Fake {
@@ -173,6 +174,7 @@ impl Lease for Fake {
     ) -> Answer<Self::LeaseKeepAliveStream> {
         let (sender, receiver) = mpsc::channel(16);
         let mut requests = request.into_inner();
+        self.with(|state| state.keep_alive_streams += 1);
         let mut left = self.with(|state| state.renewals_per_stream);
         let mut next = requests.message().await?;
         tokio::spawn(async move {
@@ -501,4 +503,20 @@ async fn lease_keep_alive_survives_a_broken_stream_and_ends_with_the_lease() {
     assert!(client.lease_keep_alive(7).next().await.is_none());
     let gone = client.lease_keep_alive_once(7).await.unwrap_err();
     assert_eq!(gone, Error::rpc(Code::NotFound, "etcdserver: requested lease not found"));
+}
+
+#[tokio::test]
+async fn lease_keep_alive_reopens_at_another_member_whatever_other_calls_do() {
+    let _watchdog = testenv::watchdog();
+    let fakes = [Fake::default(), Fake::default()];
+    let client = connect(&[fakes[0].listen().await, fakes[1].listen().await]).await;
+    while fakes.iter().any(|fake| fake.with(|state| state.calls == 0)) {
+        client.get("key").await.unwrap();
+    }
+    let mut renewals = client.lease_keep_alive(5);
+    for _ in 0..2 {
+        renewals.next().await.unwrap().unwrap();
+        client.get("key").await.unwrap();
+    }
+    assert_eq!(fakes.map(|fake| fake.with(|state| state.keep_alive_streams)), [1, 1]);
 }
