@@ -5,9 +5,10 @@ mod drain;
 mod emulated_versions;
 mod one_way_join;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::Mutex;
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use proto::etcdserverpb::internal_raft_request::Request as Op;
@@ -86,14 +87,36 @@ async fn outcome(member: &mut Member, routes: &CallRouter) -> Option<Failure> {
     if has_committed { None } else { Some(unconnected::failed(member).await) }
 }
 
-/// Returns the operation with the constant part of the file's name, which is the same in each run.
-fn kind(step: Step, name: &str) -> (Step, String) {
-    let part = ["db.tmp", "tmp", ".wal"].into_iter().find(|part| name.contains(part));
-    (step, part.unwrap_or(name).to_owned())
+/// A kind of disk operation. All operations of one kind must have the same outcome when they fail, because timing decides their order.
+type Kind = (Step, String);
+
+/// The disk operations of one run.
+#[derive(Default)]
+struct Operations {
+    counts: BTreeMap<Kind, usize>,
+    last_of_thread: HashMap<ThreadId, Kind>,
+}
+
+impl Operations {
+    /// Counts an operation of the calling thread. Returns its kind, and how many of that kind came before.
+    fn count(&mut self, step: Step, name: &str) -> (Kind, usize) {
+        // The constant part of the file's name, which is the same in each run.
+        let part = ["db.tmp", "tmp", ".wal"].into_iter().find(|part| name.contains(part));
+        let plain = (step, part.unwrap_or(name).to_owned());
+        let last = self.last_of_thread.insert(std::thread::current().id(), plain.clone());
+        // A directory is synced for the operation just before.
+        let kind = match (step, last) {
+            (Step::SyncDir, Some((Step::Rename, file))) => (step, format!("renamed {file}")),
+            (Step::SyncDir, Some((_, file))) => (step, file),
+            (_, _) => plain,
+        };
+        let count = self.counts.entry(kind.clone()).or_insert(0);
+        (kind, std::mem::replace(count, *count + 1))
+    }
 }
 
 /// Returns whether a member must stop when this kind of operation fails.
-fn must_stop((step, file): &(Step, String), error: io::ErrorKind) -> bool {
+fn must_stop((step, file): &Kind, error: io::ErrorKind) -> bool {
     match (step, file.as_str()) {
         // After any error but a full disk, it is unknown which of the two files is the database.
         (Step::Rename, "db.tmp") => error != io::ErrorKind::StorageFull,
@@ -108,13 +131,13 @@ fn must_stop((step, file): &(Step, String), error: io::ErrorKind) -> bool {
 /// the error. Returns how often each kind of operation occurred, and the failure that ended the member, if any.
 async fn work(
     is_alone: bool,
-    failing: Option<((Step, String), usize, io::ErrorKind)>,
-) -> (BTreeMap<(Step, String), usize>, Option<Failure>) {
+    failing: Option<(Kind, usize, io::ErrorKind)>,
+) -> (BTreeMap<Kind, usize>, Option<Failure>) {
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::new();
     let config = Config { snapshot_count: Some(2), ..quiet_config(dir.path()) };
     let (mut member, routes) = start(config, &disk, is_alone).await;
-    let steps = Arc::new(Mutex::new(BTreeMap::new()));
+    let steps = Arc::new(Mutex::new(Operations::default()));
     let (counted, what) = (Arc::clone(&steps), format!("alone: {is_alone}, {failing:?}"));
     let fatal = failing.clone().filter(|(kind, _, error)| must_stop(kind, *error));
     disk.set_rule(move |step, name| {
@@ -122,17 +145,14 @@ async fn work(
         if matches!(name, "0.tmp" | "1.tmp") {
             return Ok(());
         }
-        let kind = kind(step, name);
-        let mut counted = counted.lock().unwrap();
-        let count = counted.entry(kind.clone()).or_insert(0);
-        *count += 1;
+        let (kind, before) = counted.lock().unwrap().count(step, name);
         match &failing {
-            Some((failing, after, error)) if *failing == kind && *count == after + 1 => {
+            Some((failing, after, error)) if *failing == kind && before == *after => {
                 Err((*error).into())
             }
             // The WAL repeats the write if it can free its next segment, so the volume must stay full.
             Some((failing, after, io::ErrorKind::StorageFull))
-                if *failing == kind && kind.1 == ".wal" && *count > *after =>
+                if *failing == kind && kind.1 == ".wal" && before >= *after =>
             {
                 Err(io::ErrorKind::StorageFull.into())
             }
@@ -141,8 +161,7 @@ async fn work(
     });
     let ended = tokio::time::timeout(PATIENCE, outcome(&mut member, &routes)).await;
     let mut ended = ended.unwrap_or_else(|_| panic!("the member serves and cannot commit: {what}"));
-    disk.set_rule(|_, _| Ok(()));
-    let steps = steps.lock().unwrap().clone();
+    let steps = steps.lock().unwrap().counts.clone();
     // Timing decides how often an operation occurs, so a late one may be missing in this run.
     let is_fatal =
         fatal.is_some_and(|(kind, after, _)| steps.get(&kind).is_some_and(|&count| count > after));
@@ -151,6 +170,8 @@ async fn work(
         let failed = tokio::time::timeout(PATIENCE, unconnected::failed(&mut member)).await;
         ended = Some(failed.unwrap_or_else(|_| panic!("the member must stop: {what}")));
     }
+    // Only now, or the WAL's second attempt at a late write could succeed.
+    disk.set_rule(|_, _| Ok(()));
     assert!(is_fatal || ended.is_none(), "the member must go on: {what}: {ended:?}");
     if ended.is_none() {
         member.stop().await;
@@ -158,14 +179,15 @@ async fn work(
     (steps, ended)
 }
 
-/// Lets each kind of operation fail, once at its first and once at its last occurrence, each time with a new member.
+/// Lets each disk operation fail, each time with a new member.
 async fn fail_each_step(is_alone: bool, error: io::ErrorKind) {
     let (steps, ended) = work(is_alone, None).await;
     assert!(ended.is_none(), "{ended:?}");
     let has = |step, name: &str| steps.contains_key(&(step, name.to_owned()));
     assert!(has(Step::Rename, "db.tmp") && has(Step::Rename, "tmp") && has(Step::Sync, "db"));
+    assert!(has(Step::SyncDir, "db.tmp") && has(Step::SyncDir, "renamed db.tmp"));
     for (kind, count) in steps {
-        for after in BTreeSet::from([0, count - 1]) {
+        for after in 0..count {
             let (_, ended) = work(is_alone, Some((kind.clone(), after, error))).await;
             let what = format!("{error:?}, alone: {is_alone}, {kind:?} after {after}: {ended:?}");
             if let Some(failure) = &ended {
