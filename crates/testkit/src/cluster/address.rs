@@ -6,10 +6,12 @@
 //! loopback address, made of the process id and a counter. Each port is used only once. All ports are below those that
 //! the kernel assigns, so they do not collide with listeners on all addresses either.
 
+use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Result, bail};
+use tokio::net::TcpSocket;
 
 /// Addresses to try: all that this process can have. Other clusters may hold some of them.
 const ATTEMPTS: u32 = 32;
@@ -54,12 +56,21 @@ impl Address {
     pub(crate) fn port(&mut self) -> Result<u16> {
         for port in self.next_port..FIRST_PORT + 10_000 {
             self.next_port = port + 1;
-            if TcpListener::bind((self.ip, port)).is_ok() {
+            if probe(self.ip, port).is_ok() {
                 return Ok(port);
             }
         }
         bail!("no free port on {}", self.ip)
     }
+}
+
+/// Fails if the port has a listener. The probe itself does not listen: if another thread forks meanwhile, the child holds the socket
+/// until it calls exec, and a listening one would block the port for that long.
+fn probe(ip: Ipv4Addr, port: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((ip, port).into())?;
+    Ok(socket)
 }
 
 #[cfg(test)]
@@ -73,5 +84,12 @@ mod tests {
         let ports = [(); 3].map(|()| address.port().unwrap());
         assert_eq!(ports, [FIRST_PORT, FIRST_PORT + 2, FIRST_PORT + 3]);
         drop(taken);
+    }
+
+    #[test]
+    fn probe_that_is_still_open_does_not_block_its_port() {
+        let address = Address::new().unwrap();
+        let _held_by_a_child = probe(address.ip(), FIRST_PORT).unwrap();
+        TcpListener::bind((address.ip(), FIRST_PORT)).unwrap();
     }
 }
