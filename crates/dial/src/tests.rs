@@ -195,20 +195,30 @@ impl Files {
 }
 
 /// A listener whose queue is full: the kernel drops further attempts to connect, as if there was nobody at the address.
-fn silent_listener(address: IpAddr, port: u16) -> (TcpListener, BlockingStream) {
+/// Returns `None` if the port is in use.
+fn silent_listener(address: IpAddr, port: u16) -> Option<(TcpListener, BlockingStream)> {
     let socket = if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }.unwrap();
-    socket.bind(SocketAddr::new(address, port)).unwrap();
+    match socket.bind(SocketAddr::new(address, port)) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => return None,
+        bound => bound.unwrap(),
+    }
     let listener = socket.listen(0).unwrap();
     let only = BlockingStream::connect(listener.local_addr().unwrap()).unwrap();
-    (listener, only)
+    Some((listener, only))
 }
 
 #[tokio::test]
 async fn dial_reaches_a_host_whose_other_addresses_do_not_answer() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    let silent = ["::1", "127.0.0.2", "127.0.0.3"].map(|address| address.parse().unwrap());
-    let _silent = silent.map(|address| silent_listener(address, port));
+    let addresses = ["::1", "127.0.0.2", "127.0.0.3"].map(|address| address.parse().unwrap());
+    // The kernel chooses a port that is free on one address, and it may be in use on the others.
+    let (listener, port, _silent) = loop {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let silent = addresses.map(|address| silent_listener(address, port));
+        if silent.iter().all(Option::is_some) {
+            break (listener, port, silent);
+        }
+    };
     let files = Files::new(0);
     files.write("hosts", "::1 m1\n127.0.0.2 m1\n127.0.0.3 m1\n127.0.0.1 m1\n127.0.0.2 m2\n");
     let connected = files.resolver.connect_from(None, "m1", port, PATIENCE).await.unwrap();
