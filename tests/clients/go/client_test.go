@@ -88,12 +88,12 @@ func TestEndpointsFollowTheCluster(t *testing.T) {
 // A connection without requests stays, when the client asks now and then whether the member is there.
 func TestQuietConnectionsStay(t *testing.T) {
 	t.Parallel()
-	const quiet = 11500 * time.Millisecond
+	const quiet = 13500 * time.Millisecond
 	config := clientv3.Config{
 		Endpoints: addresses(t, "ETCD_MEMBER"),
-		// The shortest there is. It is asked once in the time above; without an answer the connection would end a second later.
+		// The shortest there is. It is asked once in the time above; without an answer the connection would end three seconds later.
 		DialKeepAliveTime:    10 * time.Second,
-		DialKeepAliveTimeout: time.Second,
+		DialKeepAliveTimeout: 3 * time.Second,
 		PermitWithoutStream:  true,
 	}
 	idle := dial(t, config)

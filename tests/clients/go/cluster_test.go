@@ -286,8 +286,12 @@ func TestDowngrades(t *testing.T) {
 		return !errors.Is(err, rpctypes.ErrClusterVersionUnavailable)
 	})
 	succeeds(t, err)
-	equal(t, "version of the cluster", begun.Version, want)
+	// From here on, the leader can lower the cluster version at any moment. The valid target is then one lower too.
+	holds(t, "version of the cluster", begun.Version == want || begun.Version+".0" == target)
 	_, err = alone.Downgrade(soon(t), clientv3.DowngradeEnable, target)
+	if errors.Is(err, rpctypes.ErrInvalidDowngradeTargetVersion) {
+		_, err = alone.Downgrade(soon(t), clientv3.DowngradeEnable, fmt.Sprintf("3.%d.0", minor-2))
+	}
 	fails(t, err, rpctypes.ErrDowngradeInProcess)
 	status, err = alone.Status(soon(t), alone.Endpoints()[0])
 	succeeds(t, err)

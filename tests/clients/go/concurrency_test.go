@@ -35,7 +35,8 @@ func TestSessions(t *testing.T) {
 	equal(t, "time left after the session was closed", left.TTL, -1)
 
 	// An orphan's lease lives on, and another session can go on with it.
-	orphan := session(t, client)
+	// The client learns of a revocation from its next keep-alive, after a third of the TTL. That must be less than `patience`.
+	orphan := session(t, client, concurrency.WithTTL(15))
 	orphan.Orphan()
 	receiveEnd(t, orphan.Done())
 	heir := session(t, client, concurrency.WithLease(orphan.Lease()))
@@ -48,7 +49,7 @@ func TestSessions(t *testing.T) {
 	_, err = client.Revoke(soon(t), heir.Lease())
 	succeeds(t, err)
 	receiveEnd(t, heir.Done())
-	holds(t, "its context has ended", heir.Ctx().Err() != nil)
+	receiveEnd(t, heir.Ctx().Done())
 	_, err = client.KeepAliveOnce(soon(t), heir.Lease())
 	fails(t, err, rpctypes.ErrLeaseNotFound)
 }

@@ -310,10 +310,10 @@ onMember('leases', async (client, prefix) => {
   await assert.rejects(failed.grant(), /etcdserver: too large lease TTL/);
 
   // A lease that nobody renews takes its keys with it.
-  const short = client.lease(1, { autoKeepAlive: false });
   const watcher = await client.watch().key(`${prefix}short`).create();
   const gone = once(watcher, 'delete');
   const begun = Date.now();
+  const short = client.lease(1, { autoKeepAlive: false });
   await short.put(`${prefix}short`).value('1');
   await gone;
   assert.ok(Date.now() - begun > 1500);

@@ -9,6 +9,7 @@ import contextlib
 import hashlib
 import io
 import os
+import socket
 import time
 import unittest
 import unittest.mock
@@ -134,10 +135,12 @@ class Keys(Member):
         with self.assertRaises(aetcd.ConnectionFailedError):
             await nobody.get(b"key")
         await nobody.close()
-        hasty = aetcd.Client(*addresses("ETCD_MEMBER")[0], timeout=1e-6)
-        with self.assertRaises(aetcd.ConnectionTimeoutError):
-            await hasty.get(b"key")
-        await hasty.close()
+        # This listener never responds. A member can respond before even the shortest timeout fires.
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            hasty = aetcd.Client(*silent.getsockname(), timeout=0.05)
+            with self.assertRaises(aetcd.ConnectionTimeoutError):
+                await hasty.get(b"key")
+            await hasty.close()
 
     async def test_deletes(self):
         for name in (b"a", b"b", b"c", b"d"):
@@ -322,10 +325,10 @@ class Leases(Member):
             await self.client.revoke_lease(lease.id)
 
     async def test_keys_go_with_a_lease_that_nobody_renews(self):
-        lease = await self.client.lease(1)
-        self.assertEqual(lease.ttl, 2)
         async with self.watching(self.client.watch_prefix(self.prefix)) as events:
             begun = time.monotonic()
+            lease = await self.client.lease(1)
+            self.assertEqual(lease.ttl, 2)
             base = await self.put(b"a", b"1", lease=lease)
             self.assertEqual(await events(2, base), ["PUT a=1@0", "DELETE a@1"])
             self.assertGreater(time.monotonic() - begun, 1.5)

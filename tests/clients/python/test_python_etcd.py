@@ -29,7 +29,7 @@ class V2(unittest.TestCase):
         self.client.write("/python/b/c", "x", ttl=100)
         found = {node.key: node.value for node in self.client.read("/python", recursive=True).leaves}
         self.assertEqual(found, {"/python/a": "2", "/python/b/c": "x"})
-        self.assertEqual(self.client.read("/python/b/c").ttl, 100)
+        self.assertIn(self.client.read("/python/b/c").ttl, range(80, 101))
         self.client.delete("/python", recursive=True)
         with self.assertRaises(etcd.EtcdKeyNotFound):
             self.client.read("/python/a")

@@ -533,10 +533,10 @@ async fn leases() {
     assert_eq!(client.lease_time_to_live(12345, None).await.expect("time to live").ttl(), -1);
 
     // A lease that is not renewed expires, and its keys are deleted.
-    let granted = client.lease_grant(1, None).await.expect("grant");
-    assert_eq!(granted.ttl(), 2);
     let mut stream = watch(&mut client, "rust/lease/", WatchOptions::new().with_prefix()).await;
     let begun = Instant::now();
+    let granted = client.lease_grant(1, None).await.expect("grant");
+    assert_eq!(granted.ttl(), 2);
     let short = PutOptions::new().with_lease(granted.id());
     let base = client
         .put("rust/lease/c", "4", Some(short))
@@ -775,11 +775,14 @@ async fn downgrades() {
             other => break other.expect("downgrade"),
         }
     };
-    assert_eq!(begun.version().split('.').nth(1), version.split('.').nth(1));
-    assert_eq!(
-        refusal(maintenance.downgrade(DowngradeOptions::Enable(target.clone())).await),
-        "etcdserver: cluster has a downgrade job in progress"
-    );
+    // From here on, the leader can lower the cluster version at any moment. The valid target is then one lower too.
+    assert!([minor, minor - 1].iter().any(|minor| begun.version() == format!("3.{minor}")));
+    let mut again = refusal(maintenance.downgrade(DowngradeOptions::Enable(target.clone())).await);
+    if again == "etcdserver: invalid downgrade target version" {
+        let lower = format!("3.{}.0", minor - 2);
+        again = refusal(maintenance.downgrade(DowngradeOptions::Enable(lower)).await);
+    }
+    assert_eq!(again, "etcdserver: cluster has a downgrade job in progress");
     let status = client.status().await.expect("status");
     let info = status.downgrade_info().expect("downgrade");
     assert_eq!((info.enabled(), info.target_version()), (true, &target[..]));
