@@ -199,13 +199,14 @@ def follow_space_advice(cluster, check):
         cluster.d.stop()
         cluster.paste([found for found in findings if "etcdutl" in found["command"]])
         cluster.d.start()
-    if cluster.c.is_etcd:
-        # The compaction leaves free space also in the files that had no finding.
-        def defragment_the_rest():
-            cluster.paste([found for found in cluster.doctor()["findings"] if found["check"] == "fragmentation"])
-            cluster.assert_healthy()
 
-        eventually(defragment_the_rest)
+    # The compaction also leaves free space in files that had no finding. And a follower can defragment before it has applied it.
+    def defragment_the_rest():
+        rest = [found for found in cluster.doctor()["findings"] if found["check"] in ("fragmentation", "quota")]
+        cluster.paste([found for found in rest if "etcdutl" not in found["command"]])
+        cluster.assert_healthy()
+
+    eventually(defragment_the_rest)
 
 
 @fault(settings=SMALL_QUOTA)

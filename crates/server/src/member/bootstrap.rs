@@ -476,7 +476,7 @@ mod tests {
     use super::*;
     use crate::observe::log_format::lines::Lines;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn db_that_takes_long_to_open_is_logged_once() {
         let (lines, _told) = Lines::gather();
         let told = || lines.with(&["INFO", "/db", "db file is flocked by another process"]);

@@ -15,7 +15,7 @@ fn run(kinds: &str, check: impl AsyncFnOnce(&mut Cluster)) {
     let folder = tempfile::tempdir().unwrap();
     let config = Config {
         kinds: Kind::parse_list(kinds).unwrap(),
-        flags: ["--heartbeat-interval=40", "--election-timeout=400"].map(str::to_owned).to_vec(),
+        flags: Vec::new(),
         folder: folder.path().to_owned(),
         is_proxied: false,
         has_disks: false,

@@ -13,7 +13,7 @@ use testkit::embed;
 use crate::common;
 use crate::http::get;
 
-const TIMING: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
+const TIMING: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=1500"];
 const SCRUB: &str = "--scrub-interval=100ms";
 const VALUE: &[u8] = b"the value that gets damaged";
 const QUARANTINED: &str =

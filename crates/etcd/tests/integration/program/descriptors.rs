@@ -52,8 +52,15 @@ async fn member_serves_files_peers_and_metrics_while_clients_use_all_other_descr
     let metrics = metrics.replace("http://", "");
     client.put("k", "v").await.unwrap();
 
-    let clients = crowd(&address, 170, b"");
-    assert_eq!(get(&address, "/version"), "");
+    let mut clients = crowd(&address, 170, b"");
+    // A descriptor that the member closes is free for a client again, so a few more may be admitted.
+    loop {
+        clients.extend(crowd(&address, 1, b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n"));
+        if clients.last().unwrap().read_exact(&mut [0]).is_err() {
+            break;
+        }
+        assert!(clients.len() < 180, "no client is refused");
+    }
     assert_eq!(etcd.line(REFUSAL)["limit"], 160);
     let _others = [
         crowd(&peers, 100, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),

@@ -24,6 +24,7 @@ impl Cluster {
                 async move { api.member_add(&peer_url, is_learner).await }
             })
             .await?;
+        self.wait_listed(node.id).await;
         node.is_learner = is_learner;
         let members = self.members();
         let mut initial: Vec<String> = members
@@ -36,6 +37,21 @@ impl Cluster {
         self.nodes.push(node);
         self.start_node(index)?;
         Ok(index)
+    }
+
+    /// Gives the running members time to apply the addition of `id`. A new member exits if the first peer that it asks does not list it.
+    /// Members that are paused or partitioned on purpose never will, so this does not fail.
+    async fn wait_listed(&self, id: u64) {
+        for index in self.running() {
+            let api = self.nodes[index].api();
+            let listed = async {
+                while api.member_list(false).await.is_ok_and(|list| list.iter().all(|m| m.id != id))
+                {
+                    tokio::time::sleep(POLL).await;
+                }
+            };
+            let _ = tokio::time::timeout(QUESTION_TIMEOUT, listed).await;
+        }
     }
 
     /// Promotes a learner to a voter, as soon as the leader considers it ready.

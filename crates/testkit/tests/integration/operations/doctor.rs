@@ -106,7 +106,7 @@ fn doctor_names_lost_members_and_needs_no_quorum_to_check_a_password() {
         let report =
             expect(&own, &flags, &[("no-quorum", None), ("member-down", name(cluster, 1))]).await;
         assert!(!report["unchecked"].to_string().contains("need root"), "{report:#}");
-        assert_eq!(etcdctl(&own, &format!("doctor {flags}")).await.status.code(), Some(2));
+        assert_eq!(etcdctl(&own, &format!("doctor {ROOT}")).await.status.code(), Some(2));
     });
 }
 

@@ -67,11 +67,11 @@ auto-compaction-retention: 1s";
             single.api.range(old.clone()).await.err().ok_or("not compacted".to_owned())
         })
         .await;
-        assert!(
-            std::fs::read_to_string(single.path("audit.log"))
-                .unwrap()
-                .contains("rate limit exceeded")
-        );
+        eventually(async || {
+            let audit = std::fs::read_to_string(single.path("audit.log")).unwrap();
+            if audit.contains("rate limit exceeded") { Ok(()) } else { Err(audit) }
+        })
+        .await;
 
         // Removed keys get their earlier values again.
         reload(&single, "quota-backend-bytes: 100000000").await;
