@@ -3,11 +3,13 @@
 //! - [`skip`] is the only way to leave out a test or a part of it. It prints a notice, and fails in CI.
 //! - [`CommandExt`] and [`ChildExt`] start child processes with default signal handling, and wait for them with a deadline.
 //! - [`lines`], [`connect`] and [`accept`] give blocking pipes and sockets a deadline, and [`watchdog`] a whole test.
+//! - [`reserve_address`] returns a loopback port that no other process gets.
 //! - [`check_reference_page`] compares a generated page of the manual with the code.
 //!
 //! This crate is separate from `testkit` so that the tests of a small crate need not compile gRPC.
 
 mod child;
+mod port;
 mod prerequisite;
 mod reference;
 mod socket;
@@ -17,6 +19,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 pub use child::{ChildExt, CommandExt, lines};
+pub use port::reserve_address;
 pub use prerequisite::{is_root, notice, root_or_skip, shared_or_skip, skip};
 pub use reference::check_reference_page;
 pub use socket::{accept, connect, connect_unix};

@@ -3,17 +3,13 @@
 //! This works the same for our server and for real etcd, because the two take the same flags and log the same line when
 //! they are ready. A [`Member`] that is dropped is killed; its folder belongs to the caller.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 
 use crate::process::{self, Process, bound_command};
-
-/// Attempts to start: another process may take a port after [`free_ports`] found it free.
-const PORT_ATTEMPTS: usize = 5;
 
 /// Protocol of a member's client port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,16 +95,9 @@ pub struct Member {
 impl Member {
     /// Starts a member and waits until it is ready to serve clients.
     pub fn start(options: &Options) -> Result<Self> {
-        let mut last = anyhow!("not tried");
-        for _ in 0..PORT_ATTEMPTS {
-            let member = Self::spawn(options)?;
-            match member.wait_ready() {
-                Ok(()) => return Ok(member),
-                Err(error) if member.log_tail().contains("address already in use") => last = error,
-                Err(error) => return Err(error),
-            }
-        }
-        Err(last)
+        let member = Self::spawn(options)?;
+        member.wait_ready()?;
+        Ok(member)
     }
 
     /// Starts a member without waiting for it.
@@ -117,7 +106,7 @@ impl Member {
         // clusters of one member have equal ids, and each can take over the other's folder.
         let advertised_peer = options.peer_url(2380);
         let cluster = format!("{}={advertised_peer}", options.name);
-        Self::spawn_on(options, free_ports()?, &advertised_peer, &cluster)
+        Self::spawn_on(options, reserve_ports()?, &advertised_peer, &cluster)
     }
 
     /// Starts a member of a new cluster, which listens on these ports for clients and peers.
@@ -201,39 +190,24 @@ pub fn start_cluster(options: &Options, count: usize) -> Result<Vec<Member>> {
     if count == 1 {
         return Ok(vec![Member::start(options)?]);
     }
-    let mut last = anyhow!("not tried");
-    for _ in 0..PORT_ATTEMPTS {
-        let ports = (0..count).map(|_| free_ports()).collect::<Result<Vec<_>>>()?;
-        let peer_url = |index: usize| options.peer_url(ports[index].1);
-        let entries = (0..count).map(|index| format!("m{}={}", index + 1, peer_url(index)));
-        let cluster = entries.collect::<Vec<_>>().join(",");
-        let mut members = Vec::new();
-        for (index, &ports) in ports.iter().enumerate() {
-            let name = format!("m{}", index + 1);
-            let data_dir = options.data_dir.join(&name);
-            std::fs::create_dir_all(&options.data_dir).context("make the cluster's folder")?;
-            let options = Options { name, data_dir, ..options.clone() };
-            members.push(Member::spawn_on(&options, ports, &peer_url(index), &cluster)?);
-        }
-        match members.iter().try_for_each(Member::wait_ready) {
-            Ok(()) => return Ok(members),
-            Err(error)
-                if members.iter().any(|m| m.log_tail().contains("address already in use")) =>
-            {
-                last = error;
-            }
-            Err(error) => return Err(error),
-        }
-        // The next attempt needs a new cluster.
-        drop(members);
-        std::fs::remove_dir_all(&options.data_dir).context("remove the failed cluster")?;
+    std::fs::create_dir_all(&options.data_dir).context("make the cluster's folder")?;
+    let ports = (0..count).map(|_| reserve_ports()).collect::<Result<Vec<_>>>()?;
+    let peer_url = |index: usize| options.peer_url(ports[index].1);
+    let entries = (0..count).map(|index| format!("m{}={}", index + 1, peer_url(index)));
+    let cluster = entries.collect::<Vec<_>>().join(",");
+    let mut members = Vec::new();
+    for (index, &ports) in ports.iter().enumerate() {
+        let name = format!("m{}", index + 1);
+        let data_dir = options.data_dir.join(&name);
+        let options = Options { name, data_dir, ..options.clone() };
+        members.push(Member::spawn_on(&options, ports, &peer_url(index), &cluster)?);
     }
-    Err(last)
+    members.iter().try_for_each(Member::wait_ready)?;
+    Ok(members)
 }
 
-/// Finds two free ports, for a client and a peer listener.
-pub(crate) fn free_ports() -> Result<(u16, u16)> {
-    let first = TcpListener::bind("127.0.0.1:0").context("ask the kernel for a port")?;
-    let second = TcpListener::bind("127.0.0.1:0").context("ask the kernel for a port")?;
-    Ok((first.local_addr()?.port(), second.local_addr()?.port()))
+/// Reserves a client port and a peer port.
+fn reserve_ports() -> Result<(u16, u16)> {
+    let reserve = || testenv::reserve_address().context("reserve a port");
+    Ok((reserve()?.port(), reserve()?.port()))
 }

@@ -1,7 +1,6 @@
 //! A real S3 server for tests: SeaweedFS on loopback, with static credentials and one bucket.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
@@ -21,7 +20,7 @@ pub const SECRET_KEY: &str = "test-writer-secret";
 
 const READER: (&str, &str) = ("TESTREADERKEY", "test-reader-secret");
 
-/// Another process can take a port between its reservation and the server's start.
+/// SeaweedFS is not under test, so a failed start is repeated.
 const ATTEMPTS_MAX: usize = 3;
 
 /// A starting server accepts connections on which it never responds.
@@ -109,16 +108,13 @@ impl S3Server {
         command.args(["-master.volumeSizeLimitMB=256", "-volume.max=32", "-volume.minFreeSpace=0"]);
         command.args(["-s3", "-s3.config=users.json", "-s3.port.iceberg=0"]);
         command.args(["-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]);
-        let (mut reserved, mut ports) = (Vec::new(), [0; SERVICES.len()]);
+        let mut ports = [0; SERVICES.len()];
         for (service, http_port) in SERVICES.iter().zip(&mut ports) {
             for flag in ["port.grpc", "port"] {
-                let listener = TcpListener::bind("127.0.0.1:0")?;
-                *http_port = listener.local_addr()?.port();
+                *http_port = testenv::reserve_address()?.port();
                 command.arg(format!("-{service}.{flag}={http_port}"));
-                reserved.push(listener);
             }
         }
-        drop(reserved);
         let process = Process::spawn(command, "weed".to_owned(), &dir.path().join("log"))?;
         let [_, _, filer_port, port] = ports;
         let mut server = Self { process, port, _dir: dir };

@@ -349,9 +349,7 @@ async fn endpoints_are_balanced_round_robin() {
 #[tokio::test]
 async fn endpoint_that_is_down_leads_to_an_expired_deadline() {
     let _watchdog = testenv::watchdog();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    let address = testenv::reserve_address().unwrap();
     let client = connect(&[address]).await.with_timeout(Some(Duration::from_millis(200)));
     let error = client.put("key", "value").await.unwrap_err();
     assert_eq!(error.to_string(), "context deadline exceeded");
@@ -365,12 +363,10 @@ async fn endpoint_that_is_down_leads_to_an_expired_deadline() {
 #[tokio::test]
 async fn unary_call_waits_until_an_endpoint_is_ready() {
     let _watchdog = testenv::watchdog();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    let address = testenv::reserve_address().unwrap();
     let client = connect(&[address]).await;
     let call = tokio::spawn(async move { client.put("key", "value").await });
-    // The first connection attempt fails before the server listens on this port again.
+    // The first connection attempt fails before the server listens on this port.
     tokio::task::yield_now().await;
     let fake = Fake::default();
     fake.serve(TcpListener::bind(address).await.unwrap());

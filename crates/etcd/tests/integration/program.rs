@@ -100,10 +100,9 @@ impl Etcd {
     }
 }
 
-/// A URL on a port that was free a moment ago.
+/// A URL on a reserved port.
 fn free_url() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+    format!("http://{}", testenv::reserve_address().unwrap())
 }
 
 /// A member with ports and a directory of its own.

@@ -91,10 +91,7 @@ fn completion_works_in_other_shells() {
 
 #[test]
 fn debug_shows_settings_and_attempts_to_connect() {
-    // The address refuses connections, and no other program gets it while the socket exists.
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = socket.local_addr().unwrap();
+    let address = testenv::reserve_address().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
         .args(["--debug", "--auth-jwt-token=secret", "--command-timeout=1s", "get", "key"])
         .arg(format!("--endpoints={address}"))

@@ -254,7 +254,7 @@ async fn peer_that_was_down_is_reconnected() {
 async fn peer_urls_are_tried_in_turn_and_can_be_updated() {
     let first = Member::start(1).await;
     let mut second = Member::start(2).await;
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = testenv::reserve_address().unwrap();
     second.knows(&first);
     first.transport.add_peer(2, &[format!("http://{closed}"), second.url()]);
     until("active", || first.transport.active_since(2).is_some()).await;

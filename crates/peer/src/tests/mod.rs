@@ -88,7 +88,7 @@ struct Member {
 
 impl Member {
     async fn start(id: u64) -> Self {
-        Self::start_at(id, "127.0.0.1:0".parse().unwrap(), CLUSTER).await
+        Self::start_at(id, testenv::reserve_address().unwrap(), CLUSTER).await
     }
 
     async fn start_at(id: u64, address: SocketAddr, cluster_id: u64) -> Self {

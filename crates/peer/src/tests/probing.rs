@@ -67,7 +67,7 @@ async fn prober_reports_a_failing_peer_as_unhealthy() {
         assert!(!health.is_well, "{answer}");
         assert_eq!(health.error.as_deref(), Some("the response cannot be read"));
     }
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let nobody = testenv::reserve_address().unwrap();
     let health = probed(&member, &[format!("http://{nobody}")]).await;
     assert_eq!((health.asked, health.lost, health.is_well), (1, 1, false));
     assert!(health.error.unwrap().starts_with("dial tcp 127.0.0.1"));
@@ -77,7 +77,7 @@ async fn prober_reports_a_failing_peer_as_unhealthy() {
 async fn prober_tries_the_next_url_after_a_failure() {
     let member = Member::start(1).await;
     let other = Member::start(2).await;
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let nobody = testenv::reserve_address().unwrap();
     let urls = Urls::parse(&[format!("http://{nobody}"), other.url()]).unwrap();
     let prober = Prober::new(2, Arc::new(urls), status(), Arc::clone(&member.transport.shared));
     prober.probe().await;

@@ -1,7 +1,7 @@
 //! Members with `HTTP_PROXY`. `0.0.0.0` is this machine, but does not count as loopback, which never gets a proxy.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 
 use super::*;
 
@@ -63,7 +63,7 @@ async fn forward(mut client: TcpStream, member: SocketAddr, raft: Raft) -> std::
 async fn check_messages_arrive(mut two: Member, dialler: Dialler, port: u16) {
     let (any, limits) = ("127.0.0.1:0".parse().unwrap(), serve::Limits::new(Timeouts::DEFAULT));
     let mut one = Member::start_dialling(1, any, CLUSTER, limits, None, dialler).await;
-    let (_closed, closed_port) = refusing();
+    let closed_port = testenv::reserve_address().unwrap().port();
     two.transport.add_peer(1, &[format!("http://127.0.0.1:{closed_port}")]);
     one.transport.add_peer(2, &[format!("http://0.0.0.0:{port}")]);
     until("streams", || two.is_read_by(1)).await;
@@ -77,16 +77,9 @@ async fn check_messages_arrive(mut two: Member, dialler: Dialler, port: u16) {
     .await;
 }
 
-fn refusing() -> (TcpSocket, u16) {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let port = socket.local_addr().unwrap().port();
-    (socket, port)
-}
-
 #[tokio::test]
 async fn peer_that_only_the_proxy_reaches_gets_and_sends_messages() {
-    let (two, (_closed, port)) = (Member::start(2).await, refusing());
+    let (two, port) = (Member::start(2).await, testenv::reserve_address().unwrap().port());
     let dialler = proxy_to(two.address, Raft::Forwarded).await;
     check_messages_arrive(two, dialler, port).await;
 }

@@ -16,10 +16,6 @@ impl Drop for Etcd {
     }
 }
 
-fn free_address() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
-}
-
 /// An etcd process and a transport that read each other's streams.
 struct Pair {
     _etcd: Etcd,
@@ -32,7 +28,7 @@ struct Pair {
 impl Pair {
     async fn start(flags: &[&str]) -> Option<Self> {
         let real = testkit::programs::real_or_skip()?;
-        let (theirs, clients, ours) = (free_address(), free_address(), free_address());
+        let [theirs, clients, ours] = [(); 3].map(|()| testenv::reserve_address().unwrap());
         let (theirs_url, clients_url) = (format!("http://{theirs}"), format!("http://{clients}"));
         let dir = tempfile::tempdir().unwrap();
         let etcd = Command::new(real.etcd)

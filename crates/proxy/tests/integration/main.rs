@@ -478,9 +478,7 @@ async fn health_of_cluster_and_proxy_is_served_over_http() {
     assert!(proxy.http("/v3/kv/range").await.0.contains("404"));
 
     // A proxy with an advertised address checks itself there.
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    let address = testenv::reserve_address().unwrap().to_string();
     let options =
         Options { listen_address: address.clone(), advertised: address, ..cluster.options() };
     let proxy = Proxy::start(options).await;
@@ -517,10 +515,8 @@ fn greet(listener: TcpListener, name: &'static str) {
 
 #[tokio::test]
 async fn gateway_skips_a_failed_endpoint_until_it_is_back() {
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let here = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (gone_at, here_at) = (gone.local_addr().unwrap(), here.local_addr().unwrap());
-    drop(gone);
+    let (gone_at, here_at) = (testenv::reserve_address().unwrap(), here.local_addr().unwrap());
     greet(here, "here");
     let target = |address: SocketAddr| Target::parse(&format!("http://{address}")).unwrap();
     let gateway = Gateway::bind(gateway::Options {

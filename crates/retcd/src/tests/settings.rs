@@ -48,8 +48,7 @@ async fn builder_sets_mutual_tls_and_refuses_a_url_without_it() {
 #[tokio::test]
 async fn member_joins_after_member_add() {
     let first = ready(Member::builder().name("a")).await;
-    let peer_url =
-        format!("http://{}", TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
+    let peer_url = format!("http://{}", testenv::reserve_address().unwrap());
     let add = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: false };
     connect(&first).await.member_add(add).await.unwrap();
     let cluster = format!("a={},b={peer_url}", first.peer_url());

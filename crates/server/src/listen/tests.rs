@@ -7,7 +7,7 @@ use rcgen::{
 };
 use tls::{Connector, Pair, Settings};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UnixStream};
+use tokio::net::UnixStream;
 use tonic::Code;
 
 use super::test_server::TestServer;
@@ -118,7 +118,7 @@ async fn listener_serves_http_and_https_on_one_port() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listener_is_shared_by_urls_of_an_address() {
     let _watchdog = testenv::watchdog();
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+    let free = testenv::reserve_address().unwrap().port();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket");
     let urls: Vec<Url> = [

@@ -53,7 +53,7 @@ async fn echo() -> String {
 #[tokio::test]
 async fn v2_proxy_passes_requests_on_to_a_member_that_answers() {
     let dir = tempfile::tempdir().unwrap();
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = testenv::reserve_address().unwrap();
     let (closed, member) = (format!("http://{closed}"), echo().await);
     let proxy = proxy(&dir, &[&closed, &member], false);
     for _ in 0..2 {
@@ -74,7 +74,7 @@ async fn v2_proxy_passes_requests_on_to_a_member_that_answers() {
 #[tokio::test]
 async fn v2_proxy_refuses_with_etcds_texts() {
     let dir = tempfile::tempdir().unwrap();
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = testenv::reserve_address().unwrap();
     let alone = proxy(&dir, &[&format!("http://{closed}")], false);
     let none = r#"{"message":"httpproxy: unable to get response from 1 endpoint(s)"}"#;
     assert_eq!(send(&alone, "GET", "/", "").await, (502, none.to_owned()));

@@ -1,12 +1,12 @@
 //! The attacked member and its four ports. The test starts it on loopback.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -16,8 +16,6 @@ use super::gauge::Gauge;
 use crate::process::{Process, bound_command, log_path, timed_output};
 use crate::programs::Programs;
 
-/// Attempts to start: another process may take a port after [`free_ports`] found it free.
-const PORT_ATTEMPTS: usize = 5;
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// Length of the idle check. Below [`IDLE_SHARE`] of a core the member counts as idle, because the client continues meanwhile.
 const IDLE_SPAN: Duration = Duration::from_secs(1);
@@ -68,37 +66,31 @@ pub(crate) struct Victim {
 impl Victim {
     /// Starts a member with its data below `folder`, and waits until it is ready.
     pub(crate) fn start(programs: &Programs, folder: &Path, extras: &Extras) -> Result<Self> {
-        let mut last = anyhow!("not tried");
-        for attempt in 0..PORT_ATTEMPTS {
-            let ports = free_ports()?;
-            let data_dir = folder.join(format!("data{attempt}"));
-            let [plain, tls, peer, peer_tls] = ports.map(|port| format!("127.0.0.1:{port}"));
-            let user_info = &extras.user_info;
-            let mut command = bound_command(&programs.etcd);
-            command
-                .args(["--name=m1", "--auto-tls", "--peer-auto-tls"])
-                .arg(format!("--data-dir={}", data_dir.display()))
-                .arg(format!("--listen-client-urls=http://{plain},https://{tls}"))
-                .arg(format!("--advertise-client-urls=http://{user_info}{plain}"))
-                .arg(format!("--listen-peer-urls=http://{peer},https://{peer_tls}"))
-                .arg(format!("--initial-advertise-peer-urls=http://{user_info}{peer}"))
-                .arg(format!("--initial-cluster=m1=http://{user_info}{peer}"))
-                .args(&extras.flags)
-                .envs(extras.environment.iter().map(|(name, value)| (name, value)));
-            let log = log_path(&data_dir);
-            let process = Process::spawn(command, programs.etcd.display().to_string(), &log)?;
-            match process.wait_ready(START_LIMIT) {
-                Ok(()) => {
-                    let etcdctl = programs.etcdctl.clone();
-                    let pid = process.pid();
-                    let (process, descriptors) = (Mutex::new(process), Mutex::new(None));
-                    return Ok(Self { process, pid, data_dir, log, etcdctl, ports, descriptors });
-                }
-                Err(error) if process.log_tail().contains("address already in use") => last = error,
-                Err(error) => return Err(error),
-            }
+        let mut ports = [0; 4];
+        for port in &mut ports {
+            *port = testenv::reserve_address().context("reserve a port")?.port();
         }
-        Err(last)
+        let data_dir = folder.join("data");
+        let [plain, tls, peer, peer_tls] = ports.map(|port| format!("127.0.0.1:{port}"));
+        let user_info = &extras.user_info;
+        let mut command = bound_command(&programs.etcd);
+        command
+            .args(["--name=m1", "--auto-tls", "--peer-auto-tls"])
+            .arg(format!("--data-dir={}", data_dir.display()))
+            .arg(format!("--listen-client-urls=http://{plain},https://{tls}"))
+            .arg(format!("--advertise-client-urls=http://{user_info}{plain}"))
+            .arg(format!("--listen-peer-urls=http://{peer},https://{peer_tls}"))
+            .arg(format!("--initial-advertise-peer-urls=http://{user_info}{peer}"))
+            .arg(format!("--initial-cluster=m1=http://{user_info}{peer}"))
+            .args(&extras.flags)
+            .envs(extras.environment.iter().map(|(name, value)| (name, value)));
+        let log = log_path(&data_dir);
+        let process = Process::spawn(command, programs.etcd.display().to_string(), &log)?;
+        process.wait_ready(START_LIMIT)?;
+        let etcdctl = programs.etcdctl.clone();
+        let pid = process.pid();
+        let (process, descriptors) = (Mutex::new(process), Mutex::new(None));
+        Ok(Self { process, pid, data_dir, log, etcdctl, ports, descriptors })
     }
 
     /// The address of a port.
@@ -212,17 +204,4 @@ impl Victim {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn free_ports() -> Result<[u16; 4]> {
-    // All listeners stay open until the last port is known, so the ports differ.
-    let mut listeners = Vec::new();
-    for _ in Port::ALL {
-        listeners.push(TcpListener::bind("127.0.0.1:0").context("ask the kernel for a port")?);
-    }
-    let mut ports = [0; 4];
-    for (port, listener) in ports.iter_mut().zip(&listeners) {
-        *port = listener.local_addr()?.port();
-    }
-    Ok(ports)
 }

@@ -7,7 +7,6 @@ use anyhow::{Context, Result, anyhow, ensure};
 use super::kind::Kind;
 use super::members::Cluster;
 use super::setup::Setup;
-use crate::member::free_ports;
 use crate::process::{Process, bound_command};
 use crate::random::Random;
 use crate::v2_api::{Answer, Request};
@@ -67,7 +66,7 @@ async fn start_proxy(cluster: &Cluster, kind: &Kind) -> Result<Proxy> {
     });
     let name = format!("proxy of {}", kind.label);
     let folder = cluster.folder().join(format!("proxy-{}", kind.label));
-    let endpoint = format!("127.0.0.1:{}", free_ports()?.0);
+    let endpoint = testenv::reserve_address()?.to_string();
     let mut command = bound_command(&kind.etcd);
     command
         .arg("--proxy=on")

@@ -1,7 +1,6 @@
 //! Discovery over the v2 API: members of ours and of real etcd form new clusters through a real etcd that serves this API.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
 use std::path::Path;
 
 use proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
@@ -34,14 +33,10 @@ fn service(real: &Programs, dir: &Path) -> Member {
     Member::start(&options).unwrap()
 }
 
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
-
 /// Starts a member that finds the others through the discovery service at `url`, without waiting for it. `fallback` says what it does if
 /// the cluster is full.
 fn founder(program: &Programs, (dir, name): (&Path, &str), url: &str, fallback: &str) -> Member {
-    let peer = format!("http://127.0.0.1:{}", free_port());
+    let peer = format!("http://{}", testenv::reserve_address().unwrap());
     // If a flag is given twice, the last one counts.
     let mut options = Options::new(&program.etcd, &dir.join(name)).with(&[
         "--initial-cluster=",
@@ -98,7 +93,7 @@ fn discovery_over_v2_api_forms_clusters_of_mixed_members() {
         assert_eq!(directory.matches("createdIndex").count(), size + 1, "{directory}");
 
         // Another member is one too many, and becomes a v2 proxy. It still is one when it starts again without the service.
-        let silent = format!("http://127.0.0.1:{}/v2/keys/{token}", free_port());
+        let silent = format!("http://{}/v2/keys/{token}", testenv::reserve_address().unwrap());
         for url in [url, silent] {
             let late = founder(&ours, (dir.path(), &format!("{token}-late")), &url, "proxy");
             let begun = std::time::Instant::now();

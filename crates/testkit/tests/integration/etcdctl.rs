@@ -84,14 +84,6 @@ fn until(what: &str, mut is_true: impl FnMut() -> bool) {
     }
 }
 
-/// An address that refuses connections, and that no other program gets while the socket exists.
-fn refusing_address() -> (tokio::net::TcpSocket, SocketAddr) {
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = socket.local_addr().unwrap();
-    (socket, address)
-}
-
 #[test]
 fn lock_is_held_until_its_command_has_ended_also_after_sigterm() {
     let folder = tempfile::tempdir().unwrap();
@@ -241,7 +233,7 @@ fn lock_and_elect_continue_after_a_member_has_restarted() {
 fn member_add_prints_the_variables_when_the_new_member_is_needed_for_a_quorum() {
     let folder = tempfile::tempdir().unwrap();
     let member = start(folder.path(), &[]);
-    let (_socket, address) = refusing_address();
+    let address = testenv::reserve_address().unwrap();
     let urls = format!("--peer-urls=http://{address}");
     let printed = output(etcdctl(&member.endpoint(), &["member", "add", "m2", &urls]));
     let (_, variables) = printed.split_once("\n\n").unwrap();
@@ -255,7 +247,7 @@ fn member_add_prints_the_variables_when_the_new_member_is_needed_for_a_quorum() 
 #[test]
 fn command_timeout_ends_all_commands_that_do_not_wait_or_follow() {
     let folder = tempfile::tempdir().unwrap();
-    let (_sockets, addresses): (Vec<_>, Vec<_>) = (0..3).map(|_| refusing_address()).unzip();
+    let addresses = [(); 3].map(|()| testenv::reserve_address().unwrap());
     let endpoints = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let snapshot = folder.path().join("snapshot");
     let snapshot = format!("snapshot save {}", snapshot.display());
@@ -372,7 +364,7 @@ fn endpoints_with_https_use_tls_without_flags() {
     options.client_scheme = Scheme::Https;
     let member = Member::start(&options.with(&["--auto-tls"])).unwrap();
     let certificate = folder.path().join("data/fixtures/client/cert.pem");
-    let (_socket, refusing) = refusing_address();
+    let refusing = testenv::reserve_address().unwrap();
     for endpoints in [
         member.url(),
         format!("http://{refusing}, {}", member.url()),

@@ -1,7 +1,6 @@
 //! The same commands with `ETCDCTL_API=2`, by real etcdctl and by ours, each on a real etcd of its own with the same content.
 
 use std::io::Write as _;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::thread;
@@ -9,9 +8,6 @@ use std::thread;
 use testenv::{ChildExt as _, CommandExt as _};
 use testkit::member::{Member, Options};
 use testkit::programs;
-
-/// Attempts to start a member: another process may take its port before.
-const PORT_ATTEMPTS: usize = 5;
 
 /// Commands with their words between spaces; `_` stands for a space in a word. They build on each other.
 const COMMANDS: &[&str] = &[
@@ -118,21 +114,13 @@ const COMMANDS: &[&str] = &[
 
 /// Starts real etcd with the v2 API. Unlike the members of other tests, it publishes the URL that it has.
 fn start(etcd: &Path, folder: &Path) -> (Member, String) {
-    for attempt in 1.. {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let url = format!("http://127.0.0.1:{port}");
-        let options = Options::new(etcd, &folder.join(format!("data{attempt}"))).with(&[
-            "--enable-v2",
-            &format!("--listen-client-urls={url}"),
-            &format!("--advertise-client-urls={url}"),
-        ]);
-        match Member::start(&options) {
-            Ok(member) => return (member, url),
-            Err(error) if attempt == PORT_ATTEMPTS => panic!("{error:#}"),
-            Err(_) => {}
-        }
-    }
-    unreachable!("the last attempt panics");
+    let url = format!("http://{}", testenv::reserve_address().unwrap());
+    let options = Options::new(etcd, &folder.join("data")).with(&[
+        "--enable-v2",
+        &format!("--listen-client-urls={url}"),
+        &format!("--advertise-client-urls={url}"),
+    ]);
+    (Member::start(&options).unwrap(), url)
 }
 
 /// Runs a command. Returns its exit code and its outputs, without what differs between servers.

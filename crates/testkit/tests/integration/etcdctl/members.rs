@@ -9,7 +9,6 @@ use proto::etcdserverpb as pb;
 use serde_json::Value;
 use testkit::api::Api;
 use testkit::embed;
-use tokio::net::TcpSocket;
 
 use super::*;
 use crate::common;
@@ -20,8 +19,6 @@ struct Node {
     client_url: String,
     peer_url: String,
     process: Option<Member>,
-    /// These sockets never listen. They keep the kernel from handing out the ports while the member is down.
-    _ports: [TcpSocket; 2],
 }
 
 struct Cluster {
@@ -32,21 +29,14 @@ struct Cluster {
     flags: Vec<&'static str>,
 }
 
-fn reserve_port() -> (TcpSocket, String) {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let url = format!("http://{}", socket.local_addr().unwrap());
-    (socket, url)
-}
-
 impl Cluster {
     /// Starts the members `m0` to `m{count - 1}`, and prepares one more.
     fn start(program: &Path, count: usize, flags: &[&str]) -> Self {
         let node = |index| {
-            let ((client, client_url), (peer, peer_url)) = (reserve_port(), reserve_port());
+            let [client_url, peer_url] =
+                [(); 2].map(|()| format!("http://{}", testenv::reserve_address().unwrap()));
             let name = format!("m{index}");
-            Node { name, client_url, peer_url, process: None, _ports: [client, peer] }
+            Node { name, client_url, peer_url, process: None }
         };
         let mut cluster = Self {
             nodes: (0..=count).map(node).collect(),

@@ -62,7 +62,7 @@ fn etcdctl_uses_the_proxy_and_falls_back_with_one_warning() {
     let folder = tempfile::tempdir().unwrap();
     let member = start(folder.path(), &["--enable-v2", "--emulated-version=3.5"]);
     let port = member.endpoint().parse::<SocketAddr>().unwrap().port();
-    let (_socket, closed) = refusing_address();
+    let closed = testenv::reserve_address().unwrap();
     for (api, variable) in [("3", "HTTPS_PROXY"), ("2", "HTTP_PROXY")] {
         // Only the proxy leads from this port to the member.
         assert_eq!(
@@ -83,7 +83,7 @@ fn etcdctl_uses_the_proxy_and_falls_back_with_one_warning() {
 #[test]
 fn member_logs_the_failure_of_its_proxy_without_credentials() {
     let folder = tempfile::tempdir().unwrap();
-    let (_socket, closed) = refusing_address();
+    let closed = testenv::reserve_address().unwrap();
     let mut options = Options::new(&programs::ours().unwrap().etcd, &folder.path().join("data"));
     let variables =
         [("HTTP_PROXY", format!("me:secret@{closed}")), ("NO_PROXY", "none".to_owned())];

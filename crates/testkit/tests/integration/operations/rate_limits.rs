@@ -194,7 +194,7 @@ impl Drop for Proxy {
 }
 
 fn start_proxy(endpoint: &str) -> Proxy {
-    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let address = testenv::reserve_address().unwrap();
     let mut command = std::process::Command::new(testkit::programs::ours().unwrap().etcd);
     command.args([
         "grpc-proxy",

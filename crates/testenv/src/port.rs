@@ -1,0 +1,66 @@
+//! Loopback ports for servers that must know their address before they start, and for addresses that refuse connections.
+//!
+//! A port that a test binds and closes can go to any other process before the server binds it. A reservation prevents that: it is a
+//! bound socket with `SO_REUSEADDR` that never listens. Linux does not assign its port to another socket, but a listener with
+//! `SO_REUSEADDR` can bind it by number. Go, Rust's standard library and tokio set that option on listeners.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::sync::{Mutex, PoisonError};
+
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+
+/// Bounds the file descriptors of a process that starts thousands of servers.
+const RESERVATIONS_MAX: usize = 256;
+
+/// Reserves a port on 127.0.0.1. The address refuses connections until a server listens on it.
+///
+/// The reservation lasts until the process exits or has made 256 newer ones, so it also covers a restart of the server.
+pub fn reserve_address() -> io::Result<SocketAddr> {
+    static RESERVATIONS: Mutex<VecDeque<OwnedFd>> = Mutex::new(VecDeque::new());
+
+    let socket =
+        net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+    let address = net::getsockname(&socket)?.try_into()?;
+
+    let mut reservations = RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    if reservations.len() == RESERVATIONS_MAX {
+        reservations.pop_front();
+    }
+    reservations.push_back(socket);
+    Ok(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn reserved_address_refuses_connections_unless_a_server_listens() {
+        let address = reserve_address().unwrap();
+        for _ in 0..2 {
+            let error = TcpStream::connect(address).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+            let _listener = TcpListener::bind(address).unwrap();
+            TcpStream::connect(address).unwrap();
+        }
+    }
+
+    /// Without the reservations, about 70 of these listeners would get one of the ports.
+    #[test]
+    fn kernel_does_not_assign_a_reserved_port() {
+        let reserved: HashSet<_> = (0..100).map(|_| reserve_address().unwrap()).collect();
+        assert_eq!(reserved.len(), 100);
+        for _ in 0..5000 {
+            let assigned = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+            assert!(!reserved.contains(&assigned), "{assigned}");
+        }
+    }
+}
