@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 pub use child::{ChildExt, CommandExt, lines};
-pub use port::reserve_address;
+pub use port::{reserve_address, reserve_address_on};
 pub use prerequisite::{is_root, notice, root_or_skip, shared_or_skip, skip};
 pub use reference::check_reference_page;
 pub use socket::{accept, connect, connect_unix};

@@ -19,12 +19,17 @@ const RESERVATIONS_MAX: usize = 256;
 ///
 /// The reservation lasts until the process exits or has made 256 newer ones, so it also covers a restart of the server.
 pub fn reserve_address() -> io::Result<SocketAddr> {
+    reserve_address_on(Ipv4Addr::LOCALHOST)
+}
+
+/// Like [`reserve_address`], on another loopback address.
+pub fn reserve_address_on(ip: Ipv4Addr) -> io::Result<SocketAddr> {
     static RESERVATIONS: Mutex<VecDeque<OwnedFd>> = Mutex::new(VecDeque::new());
 
     let socket =
         net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     net::sockopt::set_socket_reuseaddr(&socket, true)?;
-    net::bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+    net::bind(&socket, &SocketAddr::from((ip, 0)))?;
     let address = net::getsockname(&socket)?.try_into()?;
 
     let mut reservations = RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner);

@@ -328,10 +328,7 @@ fn tracing_spans_have_short_keys_of_valid_text() {
 #[test]
 fn tracing_without_a_collector_does_not_delay_requests() {
     common::runtime().block_on(async {
-        // Nothing listens on this port: it was free a moment ago.
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        drop(listener);
+        let address = testenv::reserve_address().unwrap().to_string();
         let member = Traced::ours(&address, &["--distributed-tracing-sampling-rate=1000000"]).await;
         let caller = Caller::connect(&member.member.url()).await;
         for _ in 0..100 {

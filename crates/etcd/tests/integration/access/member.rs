@@ -1,12 +1,11 @@
 //! Starts a member with settings that are given in a chosen way, and sends requests to it.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -65,14 +64,7 @@ pub(crate) struct Ports {
 
 impl Ports {
     pub(crate) fn new() -> Self {
-        /// The kernel may hand out a port again before its member has bound it.
-        static TAKEN: Mutex<BTreeSet<SocketAddr>> = Mutex::new(BTreeSet::new());
-        let free = || loop {
-            let address = TcpListener::bind((HOST, 0)).unwrap().local_addr().unwrap();
-            if TAKEN.lock().unwrap().insert(address) {
-                break address;
-            }
-        };
+        let free = || testenv::reserve_address_on(HOST.parse().unwrap()).unwrap();
         Self { grpc: free(), http: free(), plain: free(), metrics: free(), peer: free() }
     }
 

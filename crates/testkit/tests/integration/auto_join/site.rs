@@ -1,12 +1,10 @@
 //! Machines with fixed addresses, on which members are started, killed and started again.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -65,14 +63,7 @@ impl Site {
 
     /// Adds a machine, and returns its number.
     pub(super) fn add_machine(&mut self) -> usize {
-        /// The kernel may hand out a port again while its member is down.
-        static TAKEN: Mutex<BTreeSet<SocketAddr>> = Mutex::new(BTreeSet::new());
-        let free = || loop {
-            let address = TcpListener::bind((HOST, 0)).unwrap().local_addr().unwrap();
-            if TAKEN.lock().unwrap().insert(address) {
-                break address;
-            }
-        };
+        let free = || testenv::reserve_address_on(HOST.parse().unwrap()).unwrap();
         self.machines.push(Machine { client: free(), peer: free(), metrics: free(), member: None });
         self.machines.len() - 1
     }
