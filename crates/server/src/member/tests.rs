@@ -30,6 +30,17 @@ use crate::state::{Refusal, Server};
 /// Timeout for everything that must end. It is long enough for a slow machine, and costs nothing in a successful test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Waits until a condition holds. It depends on the work of other threads.
+async fn until(what: &str, is_so: impl Fn() -> bool) {
+    const LIMIT: Duration = Duration::from_secs(30);
+    let looking = async {
+        while !is_so() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    assert!(tokio::time::timeout(LIMIT, looking).await.is_ok(), "{what}");
+}
+
 /// A configuration with which a member only commits its database when it has to.
 fn quiet_config(dir: &std::path::Path) -> Config {
     Config {

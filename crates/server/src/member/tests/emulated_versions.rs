@@ -10,6 +10,7 @@ use proto::etcdserverpb::{
 };
 use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
 
+use super::until;
 use crate::Member;
 use crate::config::Config;
 use crate::http::call_router::CallRouter;
@@ -37,17 +38,6 @@ async fn downgrade(
 fn cluster_version(member: &Member) -> String {
     let version = member.server.cluster.get().membership.version();
     version.map(|version| version.to_string()).unwrap_or_default()
-}
-
-/// Waits until a condition holds. It depends on the work of other threads.
-async fn until(what: &str, is_so: impl Fn() -> bool) {
-    const LIMIT: Duration = Duration::from_secs(30);
-    let looking = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    assert!(tokio::time::timeout(LIMIT, looking).await.is_ok(), "{what}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
