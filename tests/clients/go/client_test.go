@@ -171,7 +171,7 @@ func TestDialOptionsAndRetries(t *testing.T) {
 	equal(t, "versions", versions, []string{"3.7"})
 
 	// What changes nothing is tried as often as was said, with pauses between; what does, once.
-	config.Endpoints = []string{strings.TrimPrefix(urlOfNobody(t), "http://")}
+	config.Endpoints = addresses(t, "ETCD_UNUSED_ADDRESSES")[:1]
 	nobody := dial(t, config)
 	methods = nil
 	begun := time.Now()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -14,13 +13,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// urlOfNobody is a URL at which nobody listens.
-func urlOfNobody(t *testing.T) string {
+// unusedURL returns a URL that refuses connections. Each index from 0 to 3 has another.
+func unusedURL(t *testing.T, index int) string {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	succeeds(t, err)
-	defer listener.Close()
-	return "http://" + listener.Addr().String()
+	return "http://" + addresses(t, "ETCD_UNUSED_ADDRESSES")[index]
 }
 
 // leader returns the client of the leader and that of another member, with their ids.
@@ -77,7 +73,7 @@ func TestMembershipChanges(t *testing.T) {
 	// applied the one before is dropped, and its client waits.
 	_, each, _ := cluster(t)
 	client, _, _, _ := leader(t, each)
-	url, moved := urlOfNobody(t), urlOfNobody(t)
+	url, moved := unusedURL(t, 0), unusedURL(t, 1)
 	var added *clientv3.MemberAddResponse
 	var err error
 	becomes(t, "the members have known each other for long enough", func() bool {
@@ -95,7 +91,7 @@ func TestMembershipChanges(t *testing.T) {
 	voter := slices.IndexFunc(added.Members, func(member *pb.Member) bool { return !member.IsLearner })
 	_, err = client.MemberAddAsLearner(soon(t), added.Members[voter].PeerURLs)
 	fails(t, err, rpctypes.ErrPeerURLExist)
-	_, err = client.MemberAddAsLearner(soon(t), []string{urlOfNobody(t)})
+	_, err = client.MemberAddAsLearner(soon(t), []string{unusedURL(t, 2)})
 	fails(t, err, rpctypes.ErrTooManyLearners)
 	updated, err := client.MemberUpdate(soon(t), id, []string{moved})
 	succeeds(t, err)
@@ -120,7 +116,7 @@ func TestMembershipChanges(t *testing.T) {
 	holds(t, fmt.Sprintf("that is no URL: %v", err), err != nil && strings.Contains(err.Error(), "URL scheme must be http"))
 
 	// A voter too: the three others stay a majority of four.
-	fourth, err := client.MemberAdd(soon(t), []string{urlOfNobody(t)})
+	fourth, err := client.MemberAdd(soon(t), []string{unusedURL(t, 3)})
 	succeeds(t, err)
 	equal(t, "learner", fourth.Member.IsLearner, false)
 	_, err = client.MemberRemove(soon(t), fourth.Member.ID)

@@ -2,6 +2,7 @@ package clients
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -81,10 +82,20 @@ func TestKeysGoWithTheirLease(t *testing.T) {
 	t.Parallel()
 	client, prefix := member(t)
 	channel := watch(t, client, prefix, clientv3.WithPrefix())
-	begun := time.Now()
-	granted, err := client.Grant(soon(t), 2)
+	var begun time.Time
+	var granted *clientv3.LeaseGrantResponse
+	var written *clientv3.PutResponse
+	var err error
+	// On a busy machine the lease can expire before the put. That is correct only if its time is up.
+	becomes(t, "a put arrives within the TTL", func() bool {
+		begun = time.Now()
+		granted, err = client.Grant(soon(t), 2)
+		succeeds(t, err)
+		written, err = client.Put(soon(t), prefix+"key", "1", clientv3.WithLease(granted.ID))
+		return !errors.Is(err, rpctypes.ErrLeaseNotFound) || time.Since(begun) < 2*time.Second
+	})
 	succeeds(t, err)
-	base := put(t, client, prefix+"key", "1", clientv3.WithLease(granted.ID))
+	base := written.Header.Revision
 	equal(t, "put", events(t, channel, 1, prefix, base), "put key=1@0")
 	response := receive(t, channel)
 	equal(t, "event", response.Events[0].Type, clientv3.EventTypeDelete)

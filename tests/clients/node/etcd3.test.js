@@ -33,6 +33,11 @@ function addresses(name, scheme = 'http') {
   return variable(name).split(',').map((address) => `${scheme}://${address}`);
 }
 
+/** Returns a URL that refuses connections. Each index from 0 to 3 has another. */
+function unusedUrl(index) {
+  return addresses('ETCD_UNUSED_ADDRESSES')[index];
+}
+
 function connect(hosts, options = {}) {
   const client = new etcd3.Etcd3({ hosts, dialTimeout: PATIENCE, ...options });
   opened.push(client);
@@ -312,9 +317,18 @@ onMember('leases', async (client, prefix) => {
   // A lease that nobody renews takes its keys with it.
   const watcher = await client.watch().key(`${prefix}short`).create();
   const gone = once(watcher, 'delete');
-  const begun = Date.now();
-  const short = client.lease(1, { autoKeepAlive: false });
-  await short.put(`${prefix}short`).value('1');
+  let begun;
+  // On a busy machine the lease can expire before the put. That is correct only if its time is up.
+  await becomes('a put arrives within the TTL', () => {
+    begun = Date.now();
+    return client.lease(1, { autoKeepAlive: false }).put(`${prefix}short`).value('1').then(
+      () => true,
+      (error) => {
+        assert.ok(error instanceof etcd3.EtcdLeaseInvalidError && Date.now() - begun >= 2000, error);
+        return false;
+      },
+    );
+  });
   await gone;
   assert.ok(Date.now() - begun > 1500);
   await watcher.cancel();
@@ -521,11 +535,11 @@ onMember('settings of a client', async (client, prefix) => {
   const hosts = [];
   let again = 0;
   retries.onRetry(() => again++);
-  const nobody = connect(['http://127.0.0.1:1'], {
+  const nobody = connect([unusedUrl(0)], {
     faultHandling: { global: retries, host: (name) => hosts.push(name) && cockatiel.noop, watchBackoff: new cockatiel.ConstantBackoff(1) },
   });
   await assert.rejects(nobody.get(key).exec(), etcd3.GRPCUnavailableError);
-  assert.deepEqual([again, hosts], [2, ['http://127.0.0.1:1']]);
+  assert.deepEqual([again, hosts], [2, [unusedUrl(0)]]);
   const closed = new etcd3.Etcd3({ hosts: host, faultHandling: UNGUARDED });
   assert.equal(await closed.get(key), 'in time');
   closed.close();
@@ -577,7 +591,7 @@ test('a cluster', { timeout: 2 * PATIENCE }, async () => {
   await Promise.all(watchers.map((watcher) => watcher.cancel()));
 
   // One of the hosts is not there: requests find another.
-  const limping = connect(['http://127.0.0.1:1', ...hosts]);
+  const limping = connect([unusedUrl(0), ...hosts]);
   await becomes('a request arrives', () => limping.get('node/cluster').then((value) => value === '1', () => false));
   // The leader: a change that comes to it before it has applied the one before is dropped, and its client waits.
   const states = await Promise.all(each.map((client) => client.maintenance.status()));
@@ -586,20 +600,20 @@ test('a cluster', { timeout: 2 * PATIENCE }, async () => {
   let added;
   // A new client each time: one that was refused does not ask again for a while.
   await becomes('the members have known each other for long enough', () =>
-    connect(leader).cluster.memberAdd({ peerURLs: ['http://127.0.0.1:1'] }).then(
+    connect(leader).cluster.memberAdd({ peerURLs: [unusedUrl(0)] }).then(
       (answer) => (added = answer.member),
       (error) => {
         assert.match(error.message, /unhealthy cluster/);
         return false;
       },
     ));
-  await changing.cluster.memberUpdate({ ID: added.ID, peerURLs: ['http://127.0.0.1:2'] });
+  await changing.cluster.memberUpdate({ ID: added.ID, peerURLs: [unusedUrl(1)] });
   const changed = (await changing.cluster.memberList({})).members;
-  assert.deepEqual(changed.find((member) => member.ID === added.ID).peerURLs, ['http://127.0.0.1:2']);
+  assert.deepEqual(changed.find((member) => member.ID === added.ID).peerURLs, [unusedUrl(1)]);
   await changing.cluster.memberRemove({ ID: added.ID });
   const insisting = connect(leader, { faultHandling: UNGUARDED });
   // Not at the URL of before: in the same second it would be the member that is gone for ever.
-  const { member: learner } = await insisting.cluster.memberAdd({ peerURLs: ['http://127.0.0.1:3'], isLearner: true });
+  const { member: learner } = await insisting.cluster.memberAdd({ peerURLs: [unusedUrl(2)], isLearner: true });
   assert.equal(learner.isLearner, true);
   await assert.rejects(insisting.cluster.memberPromote({ ID: learner.ID }), /can only promote a learner member which is in sync with leader/);
   await insisting.cluster.memberRemove({ ID: learner.ID });

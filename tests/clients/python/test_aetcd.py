@@ -131,7 +131,7 @@ class Keys(Member):
         await one.close()
         with self.assertRaisesRegex(Exception, "both username and password"):
             client(addresses("ETCD_MEMBER")[0], username="alice")
-        nobody = aetcd.Client(host="127.0.0.1", port=1, timeout=PATIENCE)
+        nobody = client(addresses("ETCD_UNUSED_ADDRESSES")[0])
         with self.assertRaises(aetcd.ConnectionFailedError):
             await nobody.get(b"key")
         await nobody.close()
@@ -326,10 +326,17 @@ class Leases(Member):
 
     async def test_keys_go_with_a_lease_that_nobody_renews(self):
         async with self.watching(self.client.watch_prefix(self.prefix)) as events:
-            begun = time.monotonic()
-            lease = await self.client.lease(1)
-            self.assertEqual(lease.ttl, 2)
-            base = await self.put(b"a", b"1", lease=lease)
+            for is_last in (False, False, True):
+                begun = time.monotonic()
+                lease = await self.client.lease(1)
+                self.assertEqual(lease.ttl, 2)
+                try:
+                    base = await self.put(b"a", b"1", lease=lease)
+                    break
+                except aetcd.ClientError as error:
+                    # On a busy machine the lease can expire before the put. That is correct only if its time is up.
+                    if is_last or "lease not found" not in str(error) or time.monotonic() - begun < lease.ttl:
+                        raise
             self.assertEqual(await events(2, base), ["PUT a=1@0", "DELETE a@1"])
             self.assertGreater(time.monotonic() - begun, 1.5)
 
@@ -435,10 +442,11 @@ class Cluster(unittest.IsolatedAsyncioTestCase):
         one = await self.enterAsyncContext(client((host, int(port))))
         before = {member.id async for member in one.members()}
         self.assertEqual(len(before), 3)
+        unused = [f"http://{host}:{port}" for host, port in addresses("ETCD_UNUSED_ADDRESSES")]
         begun = time.monotonic()
         while True:
             try:
-                added = await one.add_member(["http://127.0.0.1:1"])
+                added = await one.add_member([unused[0]])
                 break
             except aetcd.ClientError as error:
                 # Members must have known each other for a while before they let others in.
@@ -446,16 +454,16 @@ class Cluster(unittest.IsolatedAsyncioTestCase):
                     raise
             await asyncio.sleep(0.05)
         self.assertNotIn(added.id, before)
-        await added.update(["http://127.0.0.1:3"])
-        await one.update_member(added.id, ["http://127.0.0.1:2"])
+        await added.update([unused[2]])
+        await one.update_member(added.id, [unused[1]])
         urls = {member.id: member.peer_urls async for member in one.members()}
-        self.assertEqual(urls[added.id], ["http://127.0.0.1:2"])
+        self.assertEqual(urls[added.id], [unused[1]])
         await added.remove()
         self.assertEqual({member.id async for member in one.members()}, before)
         with self.assertRaisesRegex(aetcd.ClientError, "^etcdserver: member not found$"):
             await one.remove_member(added.id)
         with self.assertRaisesRegex(aetcd.ClientError, "^etcdserver: member not found$"):
-            await one.update_member(added.id, ["http://127.0.0.1:2"])
+            await one.update_member(added.id, [unused[1]])
 
 
 class Authentication(unittest.IsolatedAsyncioTestCase):

@@ -534,17 +534,22 @@ async fn leases() {
 
     // A lease that is not renewed expires, and its keys are deleted.
     let mut stream = watch(&mut client, "rust/lease/", WatchOptions::new().with_prefix()).await;
-    let begun = Instant::now();
-    let granted = client.lease_grant(1, None).await.expect("grant");
-    assert_eq!(granted.ttl(), 2);
-    let short = PutOptions::new().with_lease(granted.id());
-    let base = client
-        .put("rust/lease/c", "4", Some(short))
-        .await
-        .expect("put")
-        .header()
-        .expect("header")
-        .revision();
+    let (begun, base) = soon(async {
+        loop {
+            let begun = Instant::now();
+            let granted = client.lease_grant(1, None).await.expect("grant");
+            assert_eq!(granted.ttl(), 2);
+            let short = PutOptions::new().with_lease(granted.id());
+            match client.put("rust/lease/c", "4", Some(short)).await {
+                // On a busy machine the lease can expire before the put. That is correct only if its time is up.
+                Err(Error::GRpcStatus(status))
+                    if status.message() == "etcdserver: requested lease not found"
+                        && begun.elapsed() >= Duration::from_secs(2) => {}
+                other => break (begun, other.expect("put").header().expect("header").revision()),
+            }
+        }
+    })
+    .await;
     assert_eq!(events(&mut stream, 2, base).await, ["put c=4@0", "delete c@1"]);
     assert!(begun.elapsed() > Duration::from_millis(1500));
 }
@@ -861,11 +866,13 @@ async fn membership() {
         }
     }
     let mut client = each.remove(leader);
+    let unused = addresses("ETCD_UNUSED_ADDRESSES");
+    let (url, moved_url) = (format!("http://{}", unused[0]), format!("http://{}", unused[1]));
     let learner = || Some(MemberAddOptions::new().with_is_learner());
     let begun = Instant::now();
     // Members must have been connected for a while before they accept a new one.
     let added = loop {
-        match client.member_add(["http://127.0.0.1:1"], learner()).await {
+        match client.member_add([url.as_str()], learner()).await {
             Err(Error::GRpcStatus(status))
                 if status.message() == "etcdserver: unhealthy cluster" =>
             {
@@ -878,16 +885,15 @@ async fn membership() {
     let member = added.member().expect("member");
     let id = member.id();
     assert!(member.is_learner());
-    assert_eq!(member.peer_urls(), ["http://127.0.0.1:1"]);
+    assert_eq!(member.peer_urls(), [url.as_str()]);
     assert_eq!(added.member_list().len(), 4);
     assert_eq!(
         refusal(client.member_promote(id).await),
         "etcdserver: can only promote a learner member which is in sync with leader"
     );
-    let updated =
-        client.member_update(id, ["http://127.0.0.1:2".to_owned()]).await.expect("update");
+    let updated = client.member_update(id, [moved_url.clone()]).await.expect("update");
     let moved = updated.members().iter().find(|member| member.id() == id).expect("there");
-    assert_eq!(moved.peer_urls(), ["http://127.0.0.1:2"]);
+    assert_eq!(moved.peer_urls(), [moved_url.as_str()]);
     assert_eq!(client.member_remove(id).await.expect("remove").members().len(), 3);
     assert_eq!(refusal(client.member_remove(id).await), "etcdserver: member not found");
 }
