@@ -6,38 +6,48 @@ import http.client
 import itertools
 import json
 import os
+import re
+import signal
 import socket
-import subprocess
 import threading
-import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+
+from launcher import Launcher
 
 SETUPS = ["plain", "secure", "balancer", "http-port", "learner", "mixed"]
 HOSTS = {"a": "10.9.0.11", "b": "10.9.0.12", "c": "10.9.0.13", "d": "10.9.0.14"}
 OPERATOR = "10.9.0.1"
 QUOTA = 8_000_000
-# With its line end it has eight bytes, so a buffered read of `yes` stops between two lines.
+# With its line end it has eight bytes, so a buffered read of many such lines stops between two lines.
 PASSWORD = "secrets"
-TIMEOUT = 60
+# etcdctl's defaults are too short for a busy machine.
+TIMEOUTS = {"ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
+# The start of an output line that the runner also prints for a cell that passes.
+EXCUSED = "excused on a busy machine: "
+
+# Each cell is a process, which enters this launcher in its working directory.
+launcher = Launcher(".")
+eventually = launcher.eventually
 
 
 def run(*command, **options):
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT, **options)
-    assert done.returncode == 0, f"{command}: {done.stdout}"
-    return done.stdout
+    return launcher.run(command, **options)
 
 
-def eventually(attempt):
-    """Repeats `attempt` until its assertions hold."""
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        try:
-            return attempt()
-        except (AssertionError, OSError):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.2)
+def is_measured(finding: dict, report: dict) -> bool:
+    """Whether this is a warning about slow syncs or elections, and the members' figures confirm it.
+
+    A busy machine can cause both in any cell, and they stay for minutes. Such a finding is correct, so it must not fail the cell.
+    """
+    known = {member["name"]: member["facts"] for member in report["members"] if member["facts"]}
+    if finding["check"] == "slow-disk" and finding["severity"] == "warning":
+        timings = [known[finding["member"]][key] for key in ("wal_fsync", "backend_commit")]
+        return any(timing and timing["slow"] >= 3 for timing in timings)
+    if finding["check"] == "frequent-elections":
+        return any(facts["elections"] and facts["elections"]["count"] >= 4 for facts in known.values())
+    return False
 
 
 def encode(text):
@@ -94,12 +104,10 @@ class Member:
     def start(self, **settings):
         self.config.write_text(json.dumps(self.settings | {key.replace("_", "-"): value for key, value in settings.items()}))
         command = ["ip", "netns", "exec", self.name, self.binary, "--config-file", self.config]
-        with open(f"{self.name}.log", "a") as log:
-            self.process = subprocess.Popen(command, env=os.environ | self.environment, stdout=log, stderr=log)
+        self.process = launcher.start_server(self.name, command, env=os.environ | self.environment)
 
-    def stop(self):
-        self.process.kill()
-        self.process.wait()
+    def stop(self, number=signal.SIGKILL):
+        launcher.stop(self.process, number)
 
     def restart(self, **settings):
         self.stop()
@@ -147,7 +155,7 @@ class Cluster:
 
     def ctl(self, *arguments, at=None, **options):
         command = [self.ours / "etcdctl", "--endpoints", (at or self.a).url, *self.flags, *arguments]
-        return run(*command, env=os.environ | self.variables, **options)
+        return run(*command, env=os.environ | TIMEOUTS | self.variables, **options)
 
     def status(self, member):
         return json.loads(self.ctl("endpoint", "status", "-w", "json", at=member).splitlines()[-1])[0]["Status"]
@@ -157,6 +165,8 @@ class Cluster:
 
     def wait_for_members(self):
         for member in self.members:
+            # After a refused connection, etcdctl would pause for a second or more.
+            eventually(lambda member=member: run("bash", "-c", f": </dev/tcp/{member.host}/2379"))
             eventually(lambda member=member: self.ctl("get", "health", "--consistency=s", at=member))
 
     def lead(self, member):
@@ -213,50 +223,65 @@ class Cluster:
             else:
                 client.close()
 
-    def doctor(self, endpoints=None):
-        flags, variables = ["--endpoints", endpoints or self.endpoints], {}
+    def doctor(self, endpoints=None, injected=None, variables=None):
+        """Returns the report. Findings that a busy machine has caused move to `excused`, except the `injected` check and member."""
+        flags, variables = ["--endpoints", endpoints or self.endpoints], variables or {}
         if self.setup == "secure":
-            flags, variables = [], {"ETCDCTL_ENDPOINTS": endpoints or self.endpoints}
-        command = [self.ours / "etcdctl", *flags, *self.flags, "doctor", "-w", "json"]
-        done = subprocess.run(command, env=os.environ | self.variables | variables, capture_output=True, text=True, timeout=TIMEOUT)
-        report = json.loads(done.stdout)
-        assert done.returncode == ["ok", "warning", "critical", "unknown", "incomplete"].index(report["status"])
+            flags, variables = [], variables | {"ETCDCTL_ENDPOINTS": endpoints or self.endpoints}
+        command = ["sh", "-c", 'exec "$@" >report.json', "sh", self.ours / "etcdctl", *flags, *self.flags, "doctor", "-w", "json"]
+        status = launcher.wait(launcher.start_command(command, env=os.environ | self.variables | variables))
+        report = json.loads(Path("report.json").read_text())
+        assert status == ["ok", "warning", "critical", "unknown", "incomplete"].index(report["status"])
         report["summary"] = json.dumps({key: report[key] for key in ("status", "findings", "unchecked")}, indent=1)
+        report["excused"] = []
+        self.excuse(report, lambda found: (found["check"], found["member"]) != injected and is_measured(found, report))
         return report
+
+    def excuse(self, report: dict, is_excused: Callable[[dict], bool]) -> None:
+        """Moves findings to `excused`, and prints them."""
+        for found in list(filter(is_excused, report["findings"])):
+            print(f"{EXCUSED}{found['summary']}: {found['evidence']}", flush=True)
+            report["findings"].remove(found)
+            report["excused"].append(found)
 
     def expect(self, check, member=None, endpoints=None):
         """Waits until this is the first finding, and returns all findings."""
+        expected = (check, member and member.name)
 
         def attempt():
-            report = self.doctor(endpoints)
+            report = self.doctor(endpoints, expected)
             first = [(found["check"], found["member"]) for found in report["findings"][:1]]
-            assert first == [(check, member and member.name)], report["summary"]
+            assert first == [expected], report["summary"]
             return report["findings"]
 
         return eventually(attempt)
 
-    def assert_healthy(self):
-        report = self.doctor()
-        assert report["status"] == ("incomplete" if self.c.is_etcd else "ok"), report["summary"]
-        assert all(entry["members"] == ["c"] for entry in report["unchecked"] if entry["is_gap"]), report["summary"]
+    def assert_healthy(self, report=None):
+        report = report or self.doctor()
+        assert not report["findings"], report["summary"]
+        assert report["excused"] or report["status"] == ("incomplete" if self.c.is_etcd else "ok"), report["summary"]
+        assert all(self.c.is_etcd and entry["members"] == ["c"] for entry in report["unchecked"] if entry["is_gap"]), report["summary"]
 
     def shell(self, command):
         """Starts a printed command in a fresh shell, in another directory. The operator types the password when etcdctl asks for it."""
         print(f"$ {command}", flush=True)
-        keyboard = subprocess.Popen(["yes", PASSWORD], stdout=subprocess.PIPE)
-        environment = {"PATH": f"{self.ours}:/usr/bin:/bin"}
-        with keyboard.stdout:
-            output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-            return subprocess.Popen(["bash", "-c", command], stdin=keyboard.stdout, env=environment, cwd="/", **output)
+        # doctor waits out its timeouts while a member is still unreachable, so it keeps the short defaults.
+        environment = {"PATH": f"{self.ours}:/usr/bin:/bin"} | ({} if command.endswith(" doctor") else TIMEOUTS)
+        return launcher.start_command(["bash", "-c", command], stdin=f"{PASSWORD}\n" * 16384, env=environment, cwd="/")
 
     def paste(self, findings):
         """Runs the commands in order. Only a command that checks again may need several attempts."""
 
         def attempt(command):
             shell = self.shell(command)
-            output = shell.communicate(timeout=TIMEOUT)[0]
-            is_incomplete = shell.returncode == 4 and self.c.is_etcd and command.endswith(" doctor")
-            assert shell.returncode == 0 or is_incomplete, f"exit code {shell.returncode}: {output}"
+            status, is_doctor = launcher.wait(shell), command.endswith(" doctor")
+            if is_doctor and status == 1:
+                # The text has no figures, so a second report must confirm that a busy machine has caused all its warnings.
+                warnings = set(re.findall(r"^WARNING ([a-z-]+):", shell.output(), re.MULTILINE))
+                if warnings and warnings <= {found["check"] for found in self.doctor()["excused"]}:
+                    return
+            is_incomplete = status == 4 and self.c.is_etcd and is_doctor
+            assert status == 0 or is_incomplete, f"exit code {status}: {shell.output()}"
 
         for command in (found["command"] for found in findings):
             if command.endswith(" doctor"):

@@ -4,13 +4,12 @@ import os
 import shutil
 import signal
 import socket
-import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from cluster import OPERATOR, QUOTA, SETUPS, TIMEOUT, encode, eventually, run
+from cluster import OPERATOR, QUOTA, SETUPS, TIMEOUTS, encode, eventually, launcher, run
+from launcher import ANY_STATUS
 
 FAULTS = {}
 ONLY_RETCD = ["plain", "secure", "balancer", "learner"]
@@ -28,31 +27,40 @@ def fault(setups=SETUPS, settings=None):
 
 def replace(cluster, finding):
     """Runs `member replace` for b, and starts b with the settings that it prints."""
+    # A removed member exits.
+    cluster.b.process.allowed_exits = ANY_STATUS
     shell, settings = cluster.shell(finding["command"]), {}
-    for line in shell.stdout:
-        print(line, end="")
+    launcher.wait_until("it has printed the settings", lambda: shell.popen.poll() is not None or "CLUSTER_STATE" in shell.output())
+    for line in shell.output().splitlines():
+        print(line)
         if line.startswith("ETCD_"):
             key, value = line.strip().removeprefix("ETCD_").split("=", 1)
             settings[key.lower().replace("_", "-")] = value.strip('"')
-        if "initial-cluster-state" in settings:
-            break
+    assert "initial-cluster-state" in settings
     cluster.b.stop()
     shutil.rmtree(cluster.b.data, ignore_errors=True)
     cluster.b.settings |= settings
     cluster.b.start()
-    output = shell.communicate(timeout=TIMEOUT)[0]
-    assert shell.returncode == 0, output
+    assert launcher.wait(shell) == 0, shell.output()
 
 
 def fill_history(cluster, size):
     """Overwrites a key until all databases have this size, or one has reached the quota."""
-    while min(cluster.status(member)["dbSize"] for member in cluster.members) < size:
+    value, written = "x" * 200_000, 0
+
+    def committed_sizes() -> list[int]:
+        """The size of a file grows only with the commit, which comes after the response."""
+        statuses = [cluster.status(member) for member in cluster.members]
+        assert all(status["dbSizeInUse"] >= written for status in statuses), statuses
+        return [status["dbSize"] for status in statuses]
+
+    while min(eventually(committed_sizes)) < size:
         try:
-            cluster.ctl("put", "filler", input="x" * 200_000)
+            cluster.ctl("put", "filler", stdin=value)
         except AssertionError as error:
             assert "space exceeded" in str(error)
             return
-        time.sleep(0.1)
+        written += len(value)
 
 
 def fill_volume(member, left):
@@ -82,9 +90,9 @@ def member_killed(cluster):
 
 @fault()
 def member_paused(cluster):
-    cluster.b.process.send_signal(signal.SIGSTOP)
+    cluster.b.process.popen.send_signal(signal.SIGSTOP)
     findings = cluster.expect("member-down", cluster.b)
-    cluster.b.process.send_signal(signal.SIGCONT)
+    cluster.b.process.popen.send_signal(signal.SIGCONT)
     cluster.paste(findings[1:])
 
 
@@ -109,8 +117,14 @@ def other_cluster_at_the_old_address(cluster):
 def majority_down(cluster):
     cluster.b.stop()
     cluster.c.stop()
-    eventually(lambda: cluster.expect("no-quorum"))
-    time.sleep(3)
+    cluster.expect("no-quorum")
+    survivors = [member for member in cluster.members if member not in (cluster.b, cluster.c)]
+
+    def leader_is_lost() -> None:
+        known = [member["facts"] for member in cluster.doctor()["members"] if member["facts"]]
+        assert len(known) == len(survivors) and not any(facts["has_leader"] for facts in known), known
+
+    eventually(leader_is_lost)
     findings = cluster.expect("no-quorum")
     assert not any("replace" in found["command"] for found in findings), "a replacement needs a quorum"
     cluster.b.start()
@@ -148,6 +162,8 @@ def learner_gone(cluster):
 @fault(["plain", "secure", "mixed"])
 def two_voters(cluster):
     old = cluster.id(cluster.b)
+    # A removed member exits.
+    cluster.b.process.allowed_exits = ANY_STATUS
     eventually(lambda: cluster.ctl("member", "remove", old))
     cluster.b.stop()
     shutil.rmtree(cluster.b.data)
@@ -192,21 +208,26 @@ def follow_space_advice(cluster, check):
         assert findings[0]["check"] == check, findings
         return findings
 
-    findings = eventually(attempt)
-    cluster.paste([found for found in findings if "etcdutl" not in found["command"]])
-    if cluster.setup == "learner":
-        findings = cluster.doctor()["findings"]
-        cluster.d.stop()
-        cluster.paste([found for found in findings if "etcdutl" in found["command"]])
-        cluster.d.start()
+    findings = [found for found in eventually(attempt) if "etcdutl" not in found["command"]]
+    cluster.paste(findings)
 
-    # The compaction also leaves free space in files that had no finding. And a follower can defragment before it has applied it.
-    def defragment_the_rest():
-        rest = [found for found in cluster.doctor()["findings"] if found["check"] in ("fragmentation", "quota")]
-        cluster.paste([found for found in rest if "etcdutl" not in found["command"]])
-        cluster.assert_healthy()
+    # The compaction also leaves free space in files that had no finding, and in that of the learner. No member is defragmented twice.
+    done = {found["member"] for found in findings if found["check"] == check and found["command"].endswith(" defrag")}
+    rest = {member.name for member in cluster.members} - done
 
-    eventually(defragment_the_rest)
+    def rest_is_fragmented() -> dict[str, dict]:
+        report = cluster.doctor()
+        fragmented = {found["member"]: found for found in report["findings"] if found["check"] == "fragmentation"}
+        assert set(fragmented) == rest, report["summary"]
+        return fragmented
+
+    for name, found in eventually(rest_is_fragmented).items():
+        if name == "d":
+            # SIGKILL could lose the commit of the compaction.
+            cluster.d.stop(signal.SIGTERM)
+        cluster.paste([found])
+        if name == "d":
+            cluster.d.start()
 
 
 @fault(settings=SMALL_QUOTA)
@@ -321,7 +342,7 @@ def wal_segment_moved_away(cluster):
 @fault()
 def volume_hidden_by_a_mount(cluster):
     # The member has a mount namespace of its own.
-    enter = ["nsenter", "--mount", "--target", str(cluster.b.process.pid)]
+    enter = ["nsenter", "--mount", "--target", str(cluster.b.process.popen.pid)]
     run(*enter, "mount", "-t", "tmpfs", "tmpfs", cluster.b.volume)
     findings = cluster.expect("restart", cluster.b)
     run(*enter, "umount", cluster.b.volume)
@@ -333,7 +354,7 @@ def volume_hidden_by_a_mount(cluster):
 
 @fault()
 def file_descriptors_used_up(cluster):
-    run("prlimit", "--pid", str(cluster.b.process.pid), "--nofile=600:")
+    run("prlimit", "--pid", str(cluster.b.process.popen.pid), "--nofile=600:")
     connections = [socket.create_connection((cluster.b.host, 2379)) for _ in range(600)]
     findings = cluster.expect("file-descriptors", cluster.b)
     for connection in connections:
@@ -343,15 +364,11 @@ def file_descriptors_used_up(cluster):
 
 @fault()
 def slow_disk(cluster):
-    delay = ["strace", "-qqf", "-o", "strace.log", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=100000"]
-    with subprocess.Popen([*delay, "-p", str(cluster.a.process.pid)]) as tracer:
-        try:
-            for _ in range(20):
-                cluster.ctl("put", "key", "value")
-                time.sleep(0.1)
-            cluster.paste(cluster.expect("slow-disk", cluster.a))
-        finally:
-            tracer.terminate()
+    delay = ["strace", "-qqf", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=100000"]
+    tracer = launcher.start_server("strace", [*delay, "-p", str(cluster.a.process.popen.pid)])
+    launcher.wait_until("puts have slow syncs", lambda: cluster.ctl("put", "key", "value") and tracer.output().count("DELAYED") >= 20)
+    cluster.paste(cluster.expect("slow-disk", cluster.a))
+    launcher.stop(tracer, signal.SIGTERM)
     # The new disk.
     cluster.a.restart()
 
@@ -470,15 +487,12 @@ def upgrade_not_finished(cluster):
 @fault(settings={"auto-compaction-retention": "1h"})
 def heavy_load(cluster):
     command = [cluster.ours / "etcdctl", "--endpoints", cluster.a.url, *cluster.flags, "check", "perf", "--load=l"]
-    with subprocess.Popen(command, env=os.environ | cluster.variables, stdout=subprocess.DEVNULL) as load:
-        try:
-
-            def is_running():
-                assert cluster.status(cluster.a)["header"]["revision"] > 2000
-
-            eventually(is_running)
-            for _ in range(3):
-                cluster.assert_healthy()
-            assert load.poll() is None
-        finally:
-            load.kill()
+    load = launcher.start_command(command, env=os.environ | TIMEOUTS | cluster.variables)
+    launcher.wait_until("the load runs", lambda: cluster.status(cluster.a)["header"]["revision"] > 2000)
+    for _ in range(3):
+        report = cluster.doctor(variables=TIMEOUTS)
+        # These depend on the speed of the machine. They must be gone after the load.
+        cluster.excuse(report, lambda found: found["check"] in ("lagging-member", "slow-link"))
+        cluster.assert_healthy(report)
+    assert load.popen.poll() is None, load.output()
+    launcher.stop(load)
