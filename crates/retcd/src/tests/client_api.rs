@@ -40,8 +40,9 @@ async fn ranges_select_their_keys() {
 #[tokio::test]
 async fn watch_stream_resumes_after_a_restart_of_the_member() {
     let dir = tempfile::tempdir().unwrap();
-    let member = ready(Member::builder().data_dir(dir.path())).await;
-    let (client, url) = (connect(&member).await, member.client_url().to_owned());
+    let url = format!("http://{}", testenv::reserve_address().unwrap());
+    let member = ready(Member::builder().data_dir(dir.path()).listen_client_url(&url)).await;
+    let client = connect(&member).await;
     let watch = client.execute(WatchKeys::new("key")).await.unwrap();
     client.put("key", "1").await.unwrap();
     drop(member);
@@ -174,8 +175,9 @@ async fn lock_outlives_the_deadline_of_its_client() {
 
 #[tokio::test]
 async fn waiter_fails_when_the_cluster_returns_without_its_lease() {
-    let member = ready(Member::builder()).await;
-    let (client, url) = (connect(&member).await, member.client_url().to_owned());
+    let url = format!("http://{}", testenv::reserve_address().unwrap());
+    let member = ready(Member::builder().listen_client_url(&url)).await;
+    let client = connect(&member).await;
     let _holder = Lock::acquire(&client, "lock", TTL).await.unwrap();
     let mut waiter = std::pin::pin!(Lock::acquire(&client, "lock", Duration::from_secs(10)));
     while client.execute(Get::new(Keys::prefix("lock/"))).await.unwrap().count < 2 {

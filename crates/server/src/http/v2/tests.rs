@@ -185,7 +185,11 @@ async fn v2_keys_with_a_ttl_are_deleted() {
     let (member, routes) = start(&dir).await;
     let (_, put) = send(&routes, "PUT", "/v2/keys/a", "value=1&ttl=1", "").await;
     assert!(put.contains("\"ttl\":1,"), "{put}");
-    let gone = send(&routes, "GET", "/v2/keys/a?wait=true", "", "");
+    // The key may expire before the watch starts.
+    let put: serde_json::Value = serde_json::from_str(&put).unwrap();
+    let next = put["node"]["modifiedIndex"].as_u64().unwrap() + 1;
+    let path = format!("/v2/keys/a?wait=true&waitIndex={next}");
+    let gone = send(&routes, "GET", &path, "", "");
     let (_, event) = tokio::time::timeout(Duration::from_secs(20), gone).await.unwrap();
     assert!(event.starts_with(r#"{"action":"expire","node":{"key":"/a","#), "{event}");
     member.stop().await;
