@@ -9,7 +9,7 @@ use http::{HeaderValue, Request};
 use http_body_util::{BodyExt as _, Full};
 use tls::{Acceptor, Connector, Settings};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::*;
@@ -129,10 +129,8 @@ async fn proxy_of_the_environment_gets_the_whole_url_and_its_login() {
     let proxies = Proxies::from_variables(|name| (name == "HTTP_PROXY").then(|| url.clone()));
     let dialler =
         Dialler { proxy: Proxy::Environment(proxies, None), ..Dialler::new(TIMEOUT, None) };
-    // Loopback addresses have no proxy, but 0.0.0.0 has. The direct route leads to this socket, which refuses connections.
-    let origin = TcpSocket::new_v4().unwrap();
-    origin.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let port = origin.local_addr().unwrap().port();
+    // Loopback addresses have no proxy, but 0.0.0.0 has. The direct route leads to this port, which refuses connections.
+    let port = testenv::reserve_address().unwrap().port();
     let server = Server { address: Address::Tcp("0.0.0.0", port), tls_name: None };
     let connection = open(&dialler, server).await;
     assert!(connection.forwarding().has_proxy());

@@ -126,7 +126,7 @@ impl Service<Request<Body>> for Connection {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::{TcpListener, TcpSocket};
+    use tokio::net::TcpListener;
 
     use super::*;
 
@@ -141,9 +141,7 @@ mod tests {
                 open.push(client);
             }
         });
-        let closed = TcpSocket::new_v4().unwrap();
-        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let port = closed.local_addr().unwrap().port();
+        let port = testenv::reserve_address().unwrap().port();
         // This machine, but not loopback, which never gets a proxy.
         let target = Target { protocol: Protocol::Grpc, host: "0.0.0.0".to_owned(), port };
         let proxies = Proxies::from_variables(|name| (name == "HTTPS_PROXY").then(|| url.clone()));

@@ -45,10 +45,7 @@ async fn silent_or_stalled_server_times_out() {
 
 #[tokio::test]
 async fn unreachable_server_is_named() {
-    // The socket keeps the port, but does not listen.
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let address = socket.local_addr().unwrap().to_string();
+    let address = testenv::reserve_address().unwrap().to_string();
     let env = static_env(&format!("http://{address}"));
     let listed = open("s3://bucket", &Options::default(), &env).unwrap().list().await;
     assert!(listed.as_ref().unwrap_err().is_outage());

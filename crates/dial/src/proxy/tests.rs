@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicUsize;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 
 use super::*;
 use crate::DialError;
@@ -115,12 +115,9 @@ impl Mock {
     }
 }
 
-/// A socket whose port refuses connections.
-fn refusing() -> (TcpSocket, u16) {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let port = socket.local_addr().unwrap().port();
-    (socket, port)
+/// A port that refuses connections.
+fn refusing() -> u16 {
+    testenv::reserve_address().unwrap().port()
 }
 
 fn proxies_at(port: u16) -> Proxies {
@@ -141,7 +138,7 @@ async fn dial(proxies: &Proxies, protocol: Protocol, port: u16) -> Result<Route,
 
 #[tokio::test]
 async fn proxy_gets_a_tunnel_request_or_the_whole_url_with_credentials() {
-    let (_closed, port) = refusing();
+    let port = refusing();
     let tunnel = format!("HTTP/1.0 200 Connection established\r\n\r\n{VERSION}");
     for (protocol, response, line) in [
         (Protocol::Grpc, tunnel.as_str(), format!("CONNECT 0.0.0.0:{port} HTTP/1.1\r\n")),
@@ -162,8 +159,7 @@ async fn proxy_gets_a_tunnel_request_or_the_whole_url_with_credentials() {
 #[tokio::test]
 async fn dial_falls_back_when_the_proxy_hangs_refuses_or_fails() {
     let server = Mock::start(VERSION).await;
-    let (_closed, refusing_port) = refusing();
-    let mut ports = vec![refusing_port];
+    let mut ports = vec![refusing()];
     let endless = "x".repeat(20_000);
     for response in [
         "",
@@ -189,7 +185,7 @@ async fn dial_falls_back_when_the_proxy_hangs_refuses_or_fails() {
 
 #[tokio::test]
 async fn dial_returns_to_the_proxy_when_the_direct_route_fails() {
-    let (proxy, (_closed, port)) = (Mock::start(VERSION).await, refusing());
+    let (proxy, port) = (Mock::start(VERSION).await, refusing());
     let proxies = proxies_at(proxy.port);
     dial(&proxies, Protocol::Http, port).await.unwrap().report_failure("no stream");
     assert_eq!(proxies.bypassed().len(), 1);
@@ -200,7 +196,7 @@ async fn dial_returns_to_the_proxy_when_the_direct_route_fails() {
 #[tokio::test]
 async fn dial_reports_both_routes_without_credentials() {
     let proxy = Mock::start("HTTP/1.1 407 me:secret is wrong\r\n\r\n").await;
-    let (_closed, port) = refusing();
+    let port = refusing();
     assert_eq!(
         dial(&proxies_at(proxy.port), Protocol::Grpc, port).await.unwrap_err(),
         format!(

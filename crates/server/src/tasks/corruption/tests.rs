@@ -119,11 +119,7 @@ fn mutual_tls(folder: &std::path::Path) -> tls::Settings {
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_check_gets_hashes_from_peers_that_require_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    // This socket reserves the port, and does not listen.
-    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
-    reserved.set_reuseport(true).unwrap();
-    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let url = format!("https://{}", reserved.local_addr().unwrap());
+    let url = format!("https://{}", testenv::reserve_address().unwrap());
     let peers = vec![Url::parse(&url).unwrap()];
     let clients = vec![Url::parse(&format!("unix://{}/clients", dir.path().display())).unwrap()];
     let config = Config {
@@ -133,7 +129,6 @@ async fn corrupt_check_gets_hashes_from_peers_that_require_certificates() {
         listen_client_urls: clients.clone(),
         advertise_client_urls: clients,
         peer_tls: mutual_tls(dir.path()),
-        socket_reuse_port: true,
         ..unconnected::config(&dir.path().join("data"))
     };
     let member = crate::Member::start(config).await.unwrap();
