@@ -1,8 +1,10 @@
 //! Makes tests independent of the machine and the shell that run them.
 //!
 //! - [`skip`] is the only way to leave out a test or a part of it. It prints a notice, and fails in CI.
+//! - [`Process`] launches every server under test, waits for its log lines, and shows its log if the test fails.
 //! - [`CommandExt`] and [`ChildExt`] start child processes with default signal handling, and wait for them with a deadline.
 //! - [`lines`], [`connect`] and [`accept`] give blocking pipes and sockets a deadline, and [`watchdog`] a whole test.
+//! - [`wait_until`] waits for a condition.
 //! - [`reserve_address`] returns a loopback port that no other process gets.
 //! - [`check_reference_page`] compares a generated page of the manual with the code.
 //!
@@ -11,21 +13,41 @@
 mod child;
 mod port;
 mod prerequisite;
+mod process;
 mod reference;
 mod socket;
 
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 pub use child::{ChildExt, CommandExt, lines};
-pub use port::{reserve_address, reserve_address_on};
+pub use port::{Reservation, reserve_address, reserve_address_on};
 pub use prerequisite::{is_root, notice, root_or_skip, shared_or_skip, skip};
+pub use process::{Process, Spawner, show_logs_on_error};
 pub use reference::check_reference_page;
 pub use socket::{accept, connect, connect_unix};
 
 /// Limit of each wait. It is long enough for a busy machine, so only a failing test reaches it.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Pause between two checks of a condition. A check may start a process, so it must leave CPU time for the servers.
+const CONDITION_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Waits for a condition. [`Process::wait_until`] also notices that a server has exited.
+///
+/// # Panics
+///
+/// After [`TIMEOUT`].
+#[track_caller]
+pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !holds() {
+        assert!(Instant::now() < deadline, "not in {TIMEOUT:?}: {what}");
+        thread::sleep(CONDITION_INTERVAL);
+    }
+}
 
 /// The guard that [`watchdog`] returns. Dropping it stops the watchdog.
 #[derive(Debug)]
@@ -50,6 +72,11 @@ pub fn watchdog() -> Watchdog {
         }
     });
     Watchdog { _stop: stop }
+}
+
+/// Ignores poisoning, so that a failed test does not fail the others.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Calls `attempt` until it returns a value or an error, or until the deadline.

@@ -8,36 +8,59 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+
+use crate::lock;
 
 /// Bounds the file descriptors of a process that starts thousands of servers.
 const RESERVATIONS_MAX: usize = 256;
 
 /// Reserves a port on 127.0.0.1. The address refuses connections until a server listens on it.
 ///
-/// The reservation lasts until the process exits or has made 256 newer ones, so it also covers a restart of the server.
+/// The reservation lasts until the process exits or has made 256 newer ones, so it also covers a restart of the server. Parallel
+/// tests count too: a long test holds a [`Reservation`].
 pub fn reserve_address() -> io::Result<SocketAddr> {
     reserve_address_on(Ipv4Addr::LOCALHOST)
 }
 
 /// Like [`reserve_address`], on another loopback address.
 pub fn reserve_address_on(ip: Ipv4Addr) -> io::Result<SocketAddr> {
-    static RESERVATIONS: Mutex<VecDeque<OwnedFd>> = Mutex::new(VecDeque::new());
+    Ok(Reservation::on(ip)?.address())
+}
 
-    let socket =
-        net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-    net::sockopt::set_socket_reuseaddr(&socket, true)?;
-    net::bind(&socket, &SocketAddr::from((ip, 0)))?;
-    let address = net::getsockname(&socket)?.try_into()?;
+/// A reservation like that of [`reserve_address`], which also lasts at least as long as this value.
+#[derive(Clone, Debug)]
+pub struct Reservation {
+    address: SocketAddr,
+    _socket: Arc<OwnedFd>,
+}
 
-    let mut reservations = RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner);
-    if reservations.len() == RESERVATIONS_MAX {
-        reservations.pop_front();
+impl Reservation {
+    /// Reserves a port on a loopback address.
+    pub fn on(ip: Ipv4Addr) -> io::Result<Self> {
+        static LATEST: Mutex<VecDeque<Reservation>> = Mutex::new(VecDeque::new());
+
+        let socket =
+            net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        net::sockopt::set_socket_reuseaddr(&socket, true)?;
+        net::bind(&socket, &SocketAddr::from((ip, 0)))?;
+        let address = net::getsockname(&socket)?.try_into()?;
+        let reservation = Self { address, _socket: Arc::new(socket) };
+
+        let mut latest = lock(&LATEST);
+        if latest.len() == RESERVATIONS_MAX {
+            latest.pop_front();
+        }
+        latest.push_back(reservation.clone());
+        Ok(reservation)
     }
-    reservations.push_back(socket);
-    Ok(address)
+
+    /// The reserved address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,13 @@
 //! `testkit attack`: attacks on a member, with a well-behaved client beside them.
 
-use anyhow::Result;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
 use testkit::attack::{self, Config};
 use testkit::programs::Programs;
+
+/// Longest wait for a response on an idle machine.
+const LATENCY_LIMIT: Duration = Duration::from_secs(10);
 
 /// Arguments of `testkit attack`.
 #[derive(Debug, clap::Args)]
@@ -19,6 +24,9 @@ pub(crate) struct Arguments {
     /// Measure only, without limits. Always the case for real etcd.
     #[arg(long)]
     unbound: bool,
+    /// Fail if a response takes more than 10 s. This needs an otherwise idle machine.
+    #[arg(long)]
+    check_latency: bool,
 }
 
 /// Runs the attacks and prints a line for each.
@@ -43,7 +51,9 @@ pub(crate) async fn run(arguments: &Arguments, subject: &Programs) -> Result<()>
         "log bytes",
         "s"
     );
+    let mut slowest = Duration::ZERO;
     attack::run(&config, |outcome| {
+        slowest = slowest.max(outcome.slowest);
         println!(
             "{:24} {:>10} {:>10} {:>10} {:>7} {:>6} ms {:>7.2} {:>9} {:>7.1}",
             outcome.name,
@@ -57,5 +67,7 @@ pub(crate) async fn run(arguments: &Arguments, subject: &Programs) -> Result<()>
             outcome.elapsed.as_secs_f64()
         );
     })
-    .await
+    .await?;
+    ensure!(!arguments.check_latency || slowest <= LATENCY_LIMIT, "a response took {slowest:.1?}");
+    Ok(())
 }

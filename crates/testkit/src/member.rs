@@ -1,15 +1,19 @@
-//! Starts a server process on loopback with ports of its own, and stops it by its process id.
+//! Starts a member on loopback with reserved ports, as a [`testenv::Process`].
 //!
 //! This works the same for our server and for real etcd, because the two take the same flags and log the same line when
 //! they are ready. A [`Member`] that is dropped is killed; its folder belongs to the caller.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use testenv::{Process, Reservation};
+// For binaries that start members.
+pub use testenv::show_logs_on_error;
 
-use crate::process::{self, Process, bound_command};
+use crate::process;
 
 /// Protocol of a member's client port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,11 +26,68 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    fn name(self) -> &'static str {
+    /// The URL of an address.
+    pub fn url(self, address: impl std::fmt::Display) -> String {
         match self {
-            Self::Http => "http",
-            Self::Https => "https",
+            Self::Http => format!("http://{address}"),
+            Self::Https => format!("https://{address}"),
         }
+    }
+}
+
+/// The reserved addresses of a member. They stay free while the member is down.
+#[derive(Clone, Debug)]
+pub struct Ports {
+    client: Reservation,
+    peer: Reservation,
+}
+
+impl Ports {
+    /// Reserves ports on 127.0.0.1.
+    pub fn reserve() -> Result<Self> {
+        Self::reserve_on(Ipv4Addr::LOCALHOST)
+    }
+
+    /// Reserves ports on another loopback address.
+    pub fn reserve_on(ip: Ipv4Addr) -> Result<Self> {
+        let reserve = || Reservation::on(ip).context("reserve a port");
+        Ok(Self { client: reserve()?, peer: reserve()? })
+    }
+
+    /// The address for clients.
+    pub fn client(&self) -> SocketAddr {
+        self.client.address()
+    }
+
+    /// The address for peers.
+    pub fn peer(&self) -> SocketAddr {
+        self.peer.address()
+    }
+}
+
+/// The flags that every member needs: its name, its data directory, its URLs and its cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Identity<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) data_dir: &'a Path,
+    pub(crate) listen_client_urls: &'a str,
+    pub(crate) client_urls: &'a str,
+    pub(crate) listen_peer_urls: &'a str,
+    pub(crate) peer_urls: &'a str,
+    pub(crate) initial_cluster: &'a str,
+}
+
+impl Identity<'_> {
+    pub(crate) fn flags(self) -> [String; 7] {
+        [
+            format!("--name={}", self.name),
+            format!("--data-dir={}", self.data_dir.display()),
+            format!("--listen-client-urls={}", self.listen_client_urls),
+            format!("--advertise-client-urls={}", self.client_urls),
+            format!("--listen-peer-urls={}", self.listen_peer_urls),
+            format!("--initial-advertise-peer-urls={}", self.peer_urls),
+            format!("--initial-cluster={}", self.initial_cluster),
+        ]
     }
 }
 
@@ -43,7 +104,7 @@ pub struct Options {
     pub client_scheme: Scheme,
     /// Protocol of the peer port.
     pub peer_scheme: Scheme,
-    /// Additional flags, placed last.
+    /// Additional flags, placed last. If a flag is given twice, the last one counts.
     pub flags: Vec<String>,
     /// Additional environment variables.
     pub environment: Vec<(String, String)>,
@@ -62,7 +123,7 @@ impl Options {
             peer_scheme: Scheme::Http,
             flags: Vec::new(),
             environment: Vec::new(),
-            start_timeout: Duration::from_secs(60),
+            start_timeout: testenv::TIMEOUT,
         }
     }
 
@@ -71,10 +132,6 @@ impl Options {
     pub fn with(mut self, flags: &[&str]) -> Self {
         self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
         self
-    }
-
-    fn peer_url(&self, port: u16) -> String {
-        format!("{}://127.0.0.1:{port}", self.peer_scheme.name())
     }
 
     /// The file with everything that the member has printed.
@@ -88,8 +145,7 @@ impl Options {
 pub struct Member {
     options: Options,
     process: Process,
-    client_port: u16,
-    peer_port: u16,
+    ports: Ports,
 }
 
 impl Member {
@@ -104,53 +160,64 @@ impl Member {
     pub fn spawn(options: &Options) -> Result<Self> {
         // The advertised URLs are the same for every member on purpose: member and cluster ids derive from them, so two
         // clusters of one member have equal ids, and each can take over the other's folder.
-        let advertised_peer = options.peer_url(2380);
-        let cluster = format!("{}={advertised_peer}", options.name);
-        Self::spawn_on(options, reserve_ports()?, &advertised_peer, &cluster)
+        let advertised = [2379, 2380].map(|port| (Ipv4Addr::LOCALHOST, port).into());
+        Self::spawn_advertising(options, Ports::reserve()?, advertised)
     }
 
-    /// Starts a member of a new cluster, which listens on these ports for clients and peers.
-    fn spawn_on(
+    /// Starts a member that advertises the ports on which it listens, without waiting for it. It is a cluster of its own, unless the
+    /// flags have `--initial-cluster`.
+    pub fn spawn_at(options: &Options, ports: &Ports) -> Result<Self> {
+        Self::spawn_advertising(options, ports.clone(), [ports.client(), ports.peer()])
+    }
+
+    fn spawn_advertising(
         options: &Options,
-        (client_port, peer_port): (u16, u16),
-        advertised_peer: &str,
-        cluster: &str,
+        ports: Ports,
+        [client, peer]: [SocketAddr; 2],
     ) -> Result<Self> {
-        let mut command = bound_command(&options.program);
-        let scheme = options.client_scheme.name();
+        let peer_url = options.peer_scheme.url(peer);
+        let mut command = Command::new(&options.program);
+        let identity = Identity {
+            name: &options.name,
+            data_dir: &options.data_dir,
+            listen_client_urls: &options.client_scheme.url(ports.client()),
+            client_urls: &options.client_scheme.url(client),
+            listen_peer_urls: &options.peer_scheme.url(ports.peer()),
+            peer_urls: &peer_url,
+            initial_cluster: &format!("{}={peer_url}", options.name),
+        };
         command
-            .arg(format!("--name={}", options.name))
-            .arg(format!("--data-dir={}", options.data_dir.display()))
-            .arg(format!("--listen-client-urls={scheme}://127.0.0.1:{client_port}"))
-            .arg(format!("--advertise-client-urls={scheme}://127.0.0.1:2379"))
-            .arg(format!("--listen-peer-urls={}", options.peer_url(peer_port)))
-            .arg(format!("--initial-advertise-peer-urls={advertised_peer}"))
-            .arg(format!("--initial-cluster={cluster}"))
+            .args(identity.flags())
             .args(&options.flags)
             .envs(options.environment.iter().map(|(name, value)| (name, value)));
         let what = format!("{} on {}", options.program.display(), options.data_dir.display());
         let process = Process::spawn(command, what, &options.log_path())?;
-        Ok(Self { options: options.clone(), process, client_port, peer_port })
+        Ok(Self { options: options.clone(), process, ports })
     }
 
     /// Waits until the member is ready to serve clients.
     pub fn wait_ready(&self) -> Result<()> {
-        self.process.wait_ready(self.options.start_timeout)
+        Ok(self.process.wait_ready(self.options.start_timeout)?)
     }
 
     /// `host:port` for clients.
     pub fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.client_port)
+        self.ports.client().to_string()
     }
 
     /// The URL for clients.
     pub fn url(&self) -> String {
-        format!("{}://{}", self.options.client_scheme.name(), self.endpoint())
+        self.options.client_scheme.url(self.ports.client())
     }
 
     /// The URL on which it listens for peers.
     pub fn peer_url(&self) -> String {
-        self.options.peer_url(self.peer_port)
+        self.options.peer_scheme.url(self.ports.peer())
+    }
+
+    /// The process, which can wait for log lines and conditions.
+    pub fn process(&self) -> &Process {
+        &self.process
     }
 
     /// The process id.
@@ -175,12 +242,12 @@ impl Member {
 
     /// Stops the member (SIGTERM) and waits for its exit.
     pub fn stop(self) -> Result<ExitStatus> {
-        self.process.stop()
+        Ok(self.process.stop()?)
     }
 
     /// Kills the member (SIGKILL) and waits for its exit.
     pub fn kill(self) -> Result<ExitStatus> {
-        self.process.kill()
+        Ok(self.process.kill()?)
     }
 }
 
@@ -191,23 +258,17 @@ pub fn start_cluster(options: &Options, count: usize) -> Result<Vec<Member>> {
         return Ok(vec![Member::start(options)?]);
     }
     std::fs::create_dir_all(&options.data_dir).context("make the cluster's folder")?;
-    let ports = (0..count).map(|_| reserve_ports()).collect::<Result<Vec<_>>>()?;
-    let peer_url = |index: usize| options.peer_url(ports[index].1);
-    let entries = (0..count).map(|index| format!("m{}={}", index + 1, peer_url(index)));
-    let cluster = entries.collect::<Vec<_>>().join(",");
+    let ports = (0..count).map(|_| Ports::reserve()).collect::<Result<Vec<_>>>()?;
+    let named = || (1..).map(|number| format!("m{number}")).zip(&ports);
+    let entries =
+        named().map(|(name, ports)| format!("{name}={}", options.peer_scheme.url(ports.peer())));
+    let cluster = format!("--initial-cluster={}", entries.collect::<Vec<_>>().join(","));
     let mut members = Vec::new();
-    for (index, &ports) in ports.iter().enumerate() {
-        let name = format!("m{}", index + 1);
+    for (name, ports) in named() {
         let data_dir = options.data_dir.join(&name);
-        let options = Options { name, data_dir, ..options.clone() };
-        members.push(Member::spawn_on(&options, ports, &peer_url(index), &cluster)?);
+        let options = Options { name, data_dir, ..options.clone() }.with(&[&cluster]);
+        members.push(Member::spawn_at(&options, ports)?);
     }
     members.iter().try_for_each(Member::wait_ready)?;
     Ok(members)
-}
-
-/// Reserves a client port and a peer port.
-fn reserve_ports() -> Result<(u16, u16)> {
-    let reserve = || testenv::reserve_address().context("reserve a port");
-    Ok((reserve()?.port(), reserve()?.port()))
 }

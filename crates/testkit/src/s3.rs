@@ -2,14 +2,14 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use serde_json::json;
 use tempfile::TempDir;
-
-use crate::process::{Process, bound_command};
+use testenv::Process;
 
 /// The bucket that the server has.
 pub const BUCKET: &str = "backups";
@@ -101,7 +101,7 @@ impl S3Server {
         let users = json!({"identities": [writer, user("reader", READER, &["Read", "List"])]});
         fs::write(dir.path().join("users.json"), users.to_string())?;
 
-        let mut command = bound_command(binary);
+        let mut command = Command::new(binary);
         command.current_dir(dir.path()).env_clear().env("HOME", dir.path());
         command.args(["server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]);
         command.args(["-master.telemetry=false", "-master.peers=none"]);
@@ -117,7 +117,7 @@ impl S3Server {
         }
         let process = Process::spawn(command, "weed".to_owned(), &dir.path().join("log"))?;
         let [_, _, filer_port, port] = ports;
-        let mut server = Self { process, port, _dir: dir };
+        let server = Self { process, port, _dir: dir };
         // The filer needs no signature. The first file creates the bucket, and proves that a volume is writable.
         let first = format!("/buckets/{BUCKET}/first/file");
         server.wait_for(filer_port, "PUT", &first, &"x".repeat(4096))?;
@@ -126,20 +126,15 @@ impl S3Server {
     }
 
     /// Repeats a request until it succeeds.
-    fn wait_for(&mut self, port: u16, method: &str, path: &str, body: &str) -> Result<()> {
-        let deadline = Instant::now() + testenv::TIMEOUT;
+    fn wait_for(&self, port: u16, method: &str, path: &str, body: &str) -> Result<()> {
         let len = body.len();
         let head = format!("{method} {path} HTTP/1.0\r\nHost: 127.0.0.1\r\nContent-Length: {len}");
-        loop {
-            let response = exchange(port, &format!("{head}\r\n\r\n{body}"));
-            if response.as_ref().is_ok_and(|response| response.starts_with("HTTP/1.0 2")) {
-                return Ok(());
-            }
-            if self.process.try_wait()?.is_some() || Instant::now() > deadline {
-                bail!("{method} {path}: {response:?}\n{}", self.process.log_tail());
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
+        let mut response = Ok(String::new());
+        let waited = self.process.wait_until(&format!("{method} {path} succeeds"), || {
+            response = exchange(port, &format!("{head}\r\n\r\n{body}"));
+            response.as_ref().is_ok_and(|response| response.starts_with("HTTP/1.0 2"))
+        });
+        waited.with_context(|| format!("the last response is {response:?}"))
     }
 }
 

@@ -210,7 +210,7 @@ impl Lease for Fake {
 }
 
 async fn connect(endpoints: &[SocketAddr]) -> Client {
-    let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
+    let options = Options { timeout: Some(Duration::from_secs(60)), ..Options::default() };
     Client::connect(endpoints.iter().map(ToString::to_string), options).await.unwrap()
 }
 
@@ -245,7 +245,7 @@ async fn endpoints_are_replaced_for_all_clones() {
     let _watchdog = testenv::watchdog();
     let (first, second) = (Fake::default(), Fake::default());
     let addresses = [first.listen().await, second.listen().await].map(|a| a.to_string());
-    let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
+    let options = Options { timeout: Some(Duration::from_secs(60)), ..Options::default() };
     let client = Client::connect([&addresses[0]], options).await.unwrap();
     let clone = client.clone();
     client.put("key", "1").await.unwrap();

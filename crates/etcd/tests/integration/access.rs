@@ -235,11 +235,10 @@ async fn peers_with_separate_client_certificates_keep_only_the_unwanted_member_o
     });
     for (member, (_, ports)) in members.iter().zip(&all).take(2) {
         member.wait_until_healthy(ports).await;
-        assert!(member.log().contains("--peer-cert-file has no allowed name"));
-        let has_refused = async || member.log().contains("ignored stream of remote peer");
-        eventually("the unwanted member is refused", has_refused).await;
+        member.process.wait_logged("--peer-cert-file has no allowed name").unwrap();
+        member.process.wait_logged("ignored stream of remote peer").unwrap();
     }
-    assert!(members[0].log().contains("elected leader"));
+    members[0].process.wait_logged("elected leader").unwrap();
     assert!(!members[2].log().contains("elected leader"), "{}", members[2].log());
 }
 

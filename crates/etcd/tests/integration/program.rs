@@ -6,34 +6,27 @@ use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use client::{Client, Options};
 use proto::etcdserverpb as pb;
+use rustix::process::Signal;
 use serde_json::Value;
-use testenv::{ChildExt as _, CommandExt as _};
+use testenv::{CommandExt as _, Process};
 
 mod connections;
 mod descriptors;
 mod settings;
 
 /// Limit of all waits. It is long enough for a slow machine, and only a failing test uses it up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = testenv::TIMEOUT;
 
-/// A running `etcd`; dropping it kills it.
+/// A running `etcd` whose log is JSON.
 struct Etcd {
-    child: Child,
-    lines: Receiver<String>,
+    process: Process,
+    /// The lines that were read so far.
     seen: Vec<Value>,
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.timed_wait();
-    }
 }
 
 fn command(args: &[&str]) -> Command {
@@ -52,18 +45,8 @@ impl Etcd {
         Self::of(command(args))
     }
 
-    fn of(mut command: Command) -> Self {
-        let mut child = command.default_signals().stderr(Stdio::piped()).spawn().unwrap();
-        let (sender, lines) = channel();
-        let stderr = child.stderr.take().unwrap();
-        std::thread::spawn(move || {
-            for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Self { child, lines, seen: Vec::new() }
+    fn of(command: Command) -> Self {
+        Self { process: Process::start(command).unwrap(), seen: Vec::new() }
     }
 
     /// Returns the first log line with this message. Waits for it if necessary.
@@ -76,12 +59,8 @@ impl Etcd {
         if let Some(line) = self.seen.iter().find(|line| is_it(line)) {
             return line.clone();
         }
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let line = self.lines.recv_timeout(left).unwrap_or_else(|error| {
-                panic!("the line does not come ({error}) after {:#?}", self.seen)
-            });
+        for line in self.process.lines().skip(self.seen.len()) {
+            let line = line.expect("the line comes in time");
             let line: Value = serde_json::from_str(&line)
                 .unwrap_or_else(|error| panic!("{error}: not a line of JSON: {line}"));
             for key in ["level", "ts", "caller", "msg"] {
@@ -92,6 +71,7 @@ impl Etcd {
                 return line;
             }
         }
+        panic!("the process ended without the line");
     }
 
     /// The address that the member serves clients on.
@@ -148,7 +128,7 @@ async fn discovery_v3_forms_a_cluster() {
         early.line("discovery token was already used")["error"],
         "failed to join discovery cluster (discovery: size key not found)"
     );
-    assert_eq!(early.child.timed_wait().unwrap().code(), Some(1));
+    assert_eq!(early.process.wait().unwrap().code(), Some(1));
 
     client.put("/_etcd/registry/t/_config/size", "2").await.unwrap();
     let flags = [endpoints.as_str(), "--discovery-token=t", "--discovery-user=u:secret"];
@@ -232,7 +212,7 @@ fn discovery_v2_with_a_used_token_fails_as_in_etcd() {
             assert_eq!(line["level"], "warn", "{line}");
             assert_eq!(line["error"].as_str(), *error, "{line}");
         }
-        assert_eq!(etcd.child.timed_wait().unwrap().code(), Some(1));
+        assert_eq!(etcd.process.wait().unwrap().code(), Some(1));
         assert!(!dir.path().join("late").exists(), "nothing is written before");
         assert!(!format!("{:?}", etcd.seen).contains("secret"), "{:?}", etcd.seen);
     }
@@ -265,15 +245,10 @@ fn config_file_starts_a_member_whose_log_hides_passwords() {
     assert_eq!(etcd.line("are ignored next to")["ignored"][0], "--name");
     assert_eq!(etcd.line("values that are not defaults")["config-file"][0], "data-dir");
     // Another thread writes to the file than to stderr.
-    let deadline = Instant::now() + PATIENCE;
-    let written = loop {
-        let written = std::fs::read_to_string(&log).unwrap();
-        if written.contains("\"msg\":\"ready to serve client requests\"") {
-            break written;
-        }
-        assert!(Instant::now() < deadline, "{written}");
-        std::thread::sleep(Duration::from_millis(20));
-    };
+    let read = || std::fs::read_to_string(&log).unwrap();
+    let is_written = || read().contains("\"msg\":\"ready to serve client requests\"");
+    etcd.process.wait_until("the file has the line", is_written).unwrap();
+    let written = read();
     assert!(!written.contains("secret"), "{written}");
     let told: Vec<String> = etcd.seen.iter().map(Value::to_string).collect();
     assert!(!told.join("\n").contains("secret"));
@@ -281,7 +256,7 @@ fn config_file_starts_a_member_whose_log_hides_passwords() {
 
 /// Starts a member whose stderr is full, and waits until it is healthy. Returns its address and the end of stderr that a log
 /// collector would read.
-fn member_with_full_stderr(dir: &std::path::Path) -> (Etcd, String, UnixStream) {
+fn member_with_full_stderr(dir: &std::path::Path) -> (Process, String, UnixStream) {
     let (mut stderr, collector) = UnixStream::pair().unwrap();
     collector.set_read_timeout(Some(PATIENCE)).unwrap();
     stderr.set_nonblocking(true).unwrap();
@@ -292,24 +267,20 @@ fn member_with_full_stderr(dir: &std::path::Path) -> (Etcd, String, UnixStream) 
     let url = free_url();
     let urls = ["listen", "advertise"].map(|verb| format!("--{verb}-client-urls={url}"));
     let more = [urls[0].as_str(), &urls[1], "--log-level=debug"];
-    let mut command = member_command(dir, "full-stderr", &more);
-    let child = command.default_signals().stderr(OwnedFd::from(stderr)).spawn().unwrap();
-    let etcd = Etcd { child, lines: channel().1, seen: Vec::new() };
+    let command = member_command(dir, "full-stderr", &more);
+    let etcd = Process::start_with_stderr(command, OwnedFd::from(stderr).into()).unwrap();
     let address = url.replace("http://", "");
     let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    let is_healthy = || {
         let answer = TcpStream::connect(&address).and_then(|mut socket| {
             socket.set_read_timeout(Some(PATIENCE))?;
             socket.write_all(request)?;
             std::io::read_to_string(socket)
         });
-        if answer.as_ref().is_ok_and(|answer| answer.contains("\"health\":\"true\"")) {
-            return (etcd, address, collector);
-        }
-        assert!(Instant::now() < deadline, "{answer:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        answer.is_ok_and(|answer| answer.contains("\"health\":\"true\""))
+    };
+    etcd.wait_until("it is healthy", is_healthy).unwrap();
+    (etcd, address, collector)
 }
 
 #[test]
@@ -336,12 +307,11 @@ fn log_output_that_hangs_does_not_delay_clients_and_gets_all_lines_later() {
 
 #[test]
 fn log_output_that_hangs_does_not_stop_sigterm_and_sigquit() {
-    use rustix::process::{Pid, Signal, kill_process};
     for (signal, ended) in [(Signal::TERM, (Some(15), None)), (Signal::QUIT, (None, Some(2)))] {
         let dir = tempfile::tempdir().unwrap();
-        let (mut etcd, _, _collector) = member_with_full_stderr(dir.path());
-        kill_process(Pid::from_child(&etcd.child), signal).unwrap();
-        let status = etcd.child.timed_wait().unwrap();
+        let (etcd, _, _collector) = member_with_full_stderr(dir.path());
+        etcd.signal(signal).unwrap();
+        let status = etcd.wait().unwrap();
         assert_eq!((status.signal(), status.code()), ended, "{status}");
     }
 }
@@ -435,34 +405,30 @@ fn grpc_proxy_log_shows_calls_without_passwords() {
 
 #[test]
 fn signals_unknown_to_etcd_are_ignored_and_sigquit_exits_at_once() {
-    use rustix::process::{Pid, Signal, kill_process};
     let dir = tempfile::tempdir().unwrap();
     let mut etcd = member(dir.path(), "signals", &[]);
-    let pid = Pid::from_child(&etcd.child);
     etcd.client_address();
     // Scripts that rotate logs send such signals.
     for signal in [Signal::USR1, Signal::USR2, Signal::ALARM] {
-        kill_process(pid, signal).unwrap();
+        etcd.process.signal(signal).unwrap();
     }
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async { client_of(&mut etcd).await.put("k", "v").await.unwrap() });
-    kill_process(pid, Signal::QUIT).unwrap();
-    assert_eq!(etcd.child.timed_wait().unwrap().code(), Some(2));
-    let rest: Vec<String> = etcd.lines.iter().collect();
+    etcd.process.signal(Signal::QUIT).unwrap();
+    assert_eq!(etcd.process.wait().unwrap().code(), Some(2));
+    let rest: Vec<String> = etcd.process.lines().map(Result::unwrap).collect();
     assert!(rest.iter().any(|line| line == "SIGQUIT: quit"), "{rest:?}");
     assert!(rest.iter().any(|line| line.contains("\"node\"")), "{rest:?}");
 }
 
 #[test]
 fn sigterm_ends_a_member_that_waits_for_an_answer_of_the_others() {
-    use rustix::process::{Pid, Signal, kill_process};
-    use std::os::unix::process::ExitStatusExt as _;
     let dir = tempfile::tempdir().unwrap();
     // Accepts connections, but does not answer.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let own = free_url();
     let cluster = format!("m1={own},m2=http://{}", silent.local_addr().unwrap());
-    let mut etcd = Etcd::start(&[
+    let etcd = Etcd::start(&[
         "--name=m1",
         &format!("--data-dir={}", dir.path().join("m1").display()),
         "--listen-client-urls=http://127.0.0.1:0",
@@ -473,8 +439,8 @@ fn sigterm_ends_a_member_that_waits_for_an_answer_of_the_others() {
         "--initial-cluster-state=existing",
     ]);
     let _connection = testenv::accept(&silent).unwrap();
-    kill_process(Pid::from_child(&etcd.child), Signal::TERM).unwrap();
-    assert_eq!(etcd.child.timed_wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+    etcd.process.signal(Signal::TERM).unwrap();
+    assert_eq!(etcd.process.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
 }
 
 #[test]
@@ -555,23 +521,19 @@ fn log_rotation_makes_private_files_in_existing_clusters_of_3_6() {
         let output = format!("--log-outputs=stderr,{}", log.display());
         let mut restarted = member(dir.path(), name, &["--enable-log-rotation", &output]);
         restarted.line("ready to serve client requests");
-        let deadline = Instant::now() + PATIENCE;
-        loop {
+        let has_mode = || {
             let mode = std::fs::metadata(&log).unwrap().permissions().mode() & 0o777;
             // The umask of this process may take bits away.
-            if mode & !expected == 0 && mode & 0o600 == 0o600 {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{emulated}: {mode:o}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+            mode & !expected == 0 && mode & 0o600 == 0o600
+        };
+        restarted.process.wait_until(&format!("the mode is {expected:o}"), has_mode).unwrap();
     }
 }
 
 /// Returns a number from `/proc/PID/FILE`, in kB.
 #[cfg(target_os = "linux")]
 fn kilobytes(etcd: &Etcd, file: &str, name: &str) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{}/{file}", etcd.child.id())).unwrap();
+    let text = std::fs::read_to_string(format!("/proc/{}/{file}", etcd.process.pid())).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
     line.trim_end_matches("kB").trim().parse().unwrap()
 }
@@ -952,7 +914,7 @@ fn listener_of_all_addresses_serves_ipv4_and_ipv6() {
     ]);
     let mut etcd = Etcd::of(command);
     assert_eq!(etcd.client_address(), "[::]:2379");
-    let network = format!("--net=/proc/{}/ns/net", etcd.child.id());
+    let network = format!("--net=/proc/{}/ns/net", etcd.process.pid());
     let beside = |program: &str, args: &[&str]| {
         let mut command = Command::new("nsenter");
         command.args([&network, "--", program]).args(args);

@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Command, Output};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
-use testenv::{ChildExt as _, CommandExt as _};
+use rustix::process::Signal;
+use testenv::{CommandExt as _, Process};
 
 /// A member with this data directory, alone, on ports that the kernel chooses.
 fn command(data_dir: impl AsRef<OsStr>) -> Command {
@@ -29,53 +29,16 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// A running member; dropping it kills it.
-struct Etcd {
-    child: Child,
-    log: Box<dyn Iterator<Item = io::Result<String>>>,
+/// Starts a member, and waits for this text in its log.
+fn start(command: &mut Command, wanted: &str) -> Process {
+    let etcd = Process::start(std::mem::replace(command, Command::new(""))).unwrap();
+    etcd.wait_logged(wanted).unwrap();
+    etcd
 }
 
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.timed_wait();
-    }
-}
-
-impl Etcd {
-    /// Starts a member, and waits for this text in its log.
-    fn start(command: &mut Command, wanted: &str) -> Self {
-        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-        let log = Box::new(testenv::lines(child.stderr.take().unwrap()));
-        let mut etcd = Self { child, log };
-        etcd.wait_for(wanted);
-        etcd
-    }
-
-    /// Reads the log up to a line with this text.
-    fn wait_for(&mut self, wanted: &str) {
-        let mut seen = Vec::new();
-        for line in self.log.by_ref().map_while(Result::ok) {
-            if line.contains(wanted) {
-                return;
-            }
-            seen.push(line);
-        }
-        panic!("{wanted:?} is not in the log: {seen:#?}");
-    }
-
-    /// Waits for the exit, and returns its status and the rest of the log.
-    fn finish(mut self) -> (ExitStatus, Vec<String>) {
-        let rest = self.log.by_ref().map_while(Result::ok).collect();
-        (self.child.timed_wait().unwrap(), rest)
-    }
-
-    /// Stops the member by SIGTERM, which must also be how the process ends.
-    fn terminate(self) {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
-        let (status, rest) = self.finish();
-        assert_eq!(status.signal(), Some(Signal::TERM.as_raw()), "{rest:#?}");
-    }
+/// Stops a member by SIGTERM, which must also be how the process ends.
+fn terminate(etcd: Process) {
+    assert_eq!(etcd.stop().unwrap().signal(), Some(Signal::TERM.as_raw()));
 }
 
 /// A tool that makes a backup reads the database, or the previous member has not ended.
@@ -87,14 +50,14 @@ fn lock_on_the_db_delays_the_start_and_sigterm_ends_the_wait() {
     // A new database: its creation was interrupted.
     let db = File::create(snap.join("db")).unwrap();
     db.lock_shared().unwrap();
-    let start = || Etcd::start(&mut command(dir.path()), "configuring client listeners");
-    start().terminate();
-    let mut etcd = start();
+    let start_waiting = || start(&mut command(dir.path()), "configuring client listeners");
+    terminate(start_waiting());
+    let etcd = start_waiting();
     // Enough for a few attempts to take the lock.
     std::thread::sleep(Duration::from_millis(200));
     db.unlock().unwrap();
-    etcd.wait_for("ready to serve client requests");
-    etcd.terminate();
+    etcd.wait_logged("ready to serve client requests").unwrap();
+    terminate(etcd);
 }
 
 /// As etcd 3.5.16 does: a limit of 150 leaves no descriptor for a client.
@@ -136,21 +99,18 @@ fn wal_dir_that_was_forgotten_ends_the_start() {
     let (data_dir, wal_dir) = (dir.path().join("data"), dir.path().join("wal"));
     let run_with_wal_dir = || {
         let ready = "ready to serve client requests";
-        Etcd::start(command(&data_dir).arg("--wal-dir").arg(&wal_dir), ready).terminate();
+        terminate(start(command(&data_dir).arg("--wal-dir").arg(&wal_dir), ready));
     };
     fs::create_dir(&wal_dir).unwrap();
     run_with_wal_dir();
     let advice = "set --wal-dir to the WAL directory";
-    let (status, rest) = Etcd::start(&mut command(&data_dir), advice).finish();
-    assert_eq!(status.code(), Some(1), "{rest:#?}");
+    assert_eq!(start(&mut command(&data_dir), advice).wait().unwrap().code(), Some(1));
     run_with_wal_dir();
 }
 
 /// Runs the member until its log has this text, and stops it.
 fn run_until(etcd: &mut Command, wanted: &str) {
-    let etcd = Etcd::start(etcd, wanted);
-    kill_process(Pid::from_child(&etcd.child), Signal::TERM).unwrap();
-    etcd.finish();
+    start(etcd, wanted).stop().unwrap();
 }
 
 #[test]
@@ -164,11 +124,11 @@ fn enable_v2_variable_does_not_hide_v2_keys_from_a_member_of_3_6() {
         etcd
     };
     let as_3_5 = |request: &str| {
-        let etcd = Etcd::start(&mut with_v2(), "serving client traffic");
+        let etcd = start(&mut with_v2(), "serving client traffic");
         let mut client = testenv::connect_unix(&socket).unwrap();
         write!(client, "{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
         let response = io::read_to_string(client).unwrap();
-        etcd.terminate();
+        terminate(etcd);
         assert!(response.contains(r#""value":"kept""#), "{response}");
     };
     as_3_5("PUT /v2/keys/k?value=kept");

@@ -1,24 +1,12 @@
 //! Tests this transport in a cluster of two with a real etcd member.
 
-use std::process::{Child, Command, Stdio};
-
-use testenv::ChildExt as _;
+use testkit::member::{self, Options, Ports};
 
 use super::*;
 
-/// Kills the process when the test ends.
-struct Etcd(Child);
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.timed_wait();
-    }
-}
-
 /// An etcd process and a transport that read each other's streams.
 struct Pair {
-    _etcd: Etcd,
+    _etcd: member::Member,
     _dir: tempfile::TempDir,
     clients_url: String,
     their_id: u64,
@@ -28,27 +16,19 @@ struct Pair {
 impl Pair {
     async fn start(flags: &[&str]) -> Option<Self> {
         let real = testkit::programs::real_or_skip()?;
-        let [theirs, clients, ours] = [(); 3].map(|()| testenv::reserve_address().unwrap());
-        let (theirs_url, clients_url) = (format!("http://{theirs}"), format!("http://{clients}"));
+        let (ports, ours) = (Ports::reserve().unwrap(), testenv::reserve_address().unwrap());
         let dir = tempfile::tempdir().unwrap();
-        let etcd = Command::new(real.etcd)
-            .args(["--name", "theirs", "--data-dir"])
-            .arg(dir.path())
-            .args(["--listen-peer-urls", &theirs_url, "--initial-advertise-peer-urls", &theirs_url])
-            .args(["--listen-client-urls", &clients_url, "--advertise-client-urls", &clients_url])
-            .arg("--initial-cluster")
-            .arg(format!("theirs={theirs_url},ours=http://{ours}"))
-            .args(flags)
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let etcd = Etcd(etcd);
+        let initial = format!("--initial-cluster=m1=http://{},ours=http://{ours}", ports.peer());
+        let options = Options::new(&real.etcd, &dir.path().join("data")).with(&[&initial]);
+        let etcd = member::Member::spawn_at(&options.with(flags), &ports).unwrap();
+        let (theirs_url, clients_url) = (etcd.peer_url(), etcd.url());
         let client = PeerClient::new(Dialler::new(PATIENCE, None));
         let members = loop {
             match client.call(&theirs_url, Question::get("/members"), PATIENCE).await {
                 Ok(members) => break members,
-                Err(_) => sleep(Duration::from_millis(50)).await,
+                Err(_) => etcd.process().check_running().unwrap(),
             }
+            sleep(Duration::from_millis(50)).await;
         };
         let cluster = members.headers.get(headers::CLUSTER_ID).unwrap().to_str().unwrap();
         let cluster = headers::parse_id(cluster).unwrap();

@@ -10,10 +10,6 @@ use rpc::errors::Error;
 
 use super::*;
 
-fn start_cluster() -> Cluster {
-    Cluster::with(&["--bcrypt-cost=4", "--unsafe-no-fsync"])
-}
-
 /// Adds root, and the users alice and bob, who may read and write the key `k`. Turns authentication on at the member, and returns
 /// root's client of it.
 pub(super) async fn enable_auth(cluster: &Cluster) -> Client {
@@ -53,7 +49,7 @@ async fn refusal(client: &Client, request: RangeRequest) -> Option<Error> {
 
 #[tokio::test]
 async fn cache_answers_no_caller_that_the_cluster_refuses() {
-    let cluster = start_cluster();
+    let cluster = Cluster::start();
     let proxy = cluster.proxy().await;
     let anonymous = proxy.client().await;
     anonymous.put("k", "1").await.unwrap();
@@ -78,7 +74,7 @@ async fn cache_answers_no_caller_that_the_cluster_refuses() {
 #[tokio::test]
 async fn cache_answers_during_an_outage_only_if_authentication_was_off() {
     let check = async |is_auth_on: bool| {
-        let cluster = start_cluster();
+        let cluster = Cluster::start();
         let proxy = cluster.proxy().await;
         let client = proxy.client().await;
         client.put("k", "1").await.unwrap();
@@ -98,7 +94,7 @@ async fn cache_answers_during_an_outage_only_if_authentication_was_off() {
 
 #[tokio::test]
 async fn leasing_stops_answering_as_soon_as_authentication_is_on() {
-    let cluster = start_cluster();
+    let cluster = Cluster::start();
     let options = Options { leasing_prefix: "lp/".to_owned(), ..cluster.options() };
     let proxy = Proxy::start(options).await;
     let anonymous = proxy.client().await;
@@ -117,7 +113,7 @@ async fn leasing_stops_answering_as_soon_as_authentication_is_on() {
 
 #[tokio::test]
 async fn watch_is_shared_within_a_user_and_ends_with_that_users_permission() {
-    let cluster = start_cluster();
+    let cluster = Cluster::start();
     let root = enable_auth(&cluster).await;
     let proxy = cluster.proxy().await;
     let watch_as = async |name| {
@@ -139,7 +135,7 @@ async fn watch_is_shared_within_a_user_and_ends_with_that_users_permission() {
 
 #[tokio::test]
 async fn lease_keep_alive_has_the_token_of_its_caller() {
-    let cluster = start_cluster();
+    let cluster = Cluster::start();
     let root = enable_auth(&cluster).await;
     let mut leases = Vec::new();
     for key in ["k", "secret"] {
@@ -169,7 +165,7 @@ async fn lease_keep_alive_has_the_token_of_its_caller() {
 
 #[tokio::test]
 async fn health_is_true_with_authentication() {
-    let cluster = start_cluster();
+    let cluster = Cluster::start();
     enable_auth(&cluster).await;
     let (status, body) = cluster.proxy().await.http("/health").await;
     assert!(status.contains("200"), "{status} {body}");
@@ -180,8 +176,8 @@ async fn streams_outlive_their_token_but_not_their_user() {
     let folder = tempfile::tempdir().unwrap();
     let key = folder.path().join("key");
     std::fs::write(&key, "0123456789abcdef0123456789abcdef").unwrap();
-    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=3s", key.display());
-    let cluster = Cluster::with(&["--bcrypt-cost=4", "--unsafe-no-fsync", &jwt]);
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=5s", key.display());
+    let cluster = Cluster::with(&[&jwt]);
     let (member, proxy) = (cluster.client().await, cluster.proxy().await);
     member.lease_grant(600, 7).await.unwrap();
     enable_auth(&cluster).await;
@@ -243,8 +239,7 @@ async fn streams_outlive_their_token_but_not_their_user() {
 
 #[tokio::test]
 async fn watch_streams_with_tokens_leave_the_member_streams_for_other_calls() {
-    let cluster =
-        Cluster::with(&["--bcrypt-cost=4", "--unsafe-no-fsync", "--max-concurrent-streams=8"]);
+    let cluster = Cluster::with(&["--max-concurrent-streams=8"]);
     let proxy = cluster.proxy().await;
     enable_auth(&cluster).await;
     let alice = log_in(proxy.client().await, "alice").await;

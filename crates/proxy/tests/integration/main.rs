@@ -29,7 +29,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Timeout for everything that has to happen; much longer than it takes.
-const LIMIT: Duration = Duration::from_secs(30);
+const LIMIT: Duration = testenv::TIMEOUT;
+
+/// Pause between two checks of a condition, which leaves CPU time for the member.
+async fn pause() {
+    tokio::time::sleep(Duration::from_millis(10)).await;
+}
 
 async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(LIMIT, future).await.unwrap_or_else(|_| panic!("no {what}"))
@@ -49,8 +54,8 @@ impl Cluster {
     fn with(flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let program = programs::ours().unwrap().etcd;
-        let mut options = testkit::member::Options::new(&program, &folder.path().join("data"));
-        options.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+        let options = testkit::member::Options::new(&program, &folder.path().join("data"));
+        let options = options.with(&["--bcrypt-cost=4", "--unsafe-no-fsync"]).with(flags);
         Self { member: Member::start(&options).unwrap(), _folder: folder }
     }
 
@@ -135,7 +140,7 @@ impl Proxy {
     async fn wait_for_metric(&self, name: &str, expected: i64) {
         within(name, async {
             while self.metric(name).await != expected {
-                tokio::task::yield_now().await;
+                pause().await;
             }
         })
         .await;
@@ -425,7 +430,7 @@ async fn member_list_names_all_registered_proxies() {
     };
     within("list of both", async {
         while urls().await != ["127.0.0.1:1", "127.0.0.1:2"] {
-            tokio::task::yield_now().await;
+            pause().await;
         }
     })
     .await;
@@ -438,12 +443,22 @@ async fn member_list_names_all_registered_proxies() {
     let member = cluster.client().await;
     let lease = member.get("proxies/127.0.0.1:1").await.unwrap().kvs[0].lease;
     member.lease_revoke(lease).await.unwrap();
-    within("list of one", async { while urls().await != ["127.0.0.1:2"] {} }).await;
+    within("list of one", async {
+        while urls().await != ["127.0.0.1:2"] {
+            pause().await;
+        }
+    })
+    .await;
 
     // The member ends the proxy's watch when authentication is turned on. The proxy starts another one.
     access::enable_auth(&cluster).await.auth_disable(Default::default()).await.unwrap();
     let _third = Proxy::start(registered("127.0.0.1:3")).await;
-    within("new list", async { while urls().await != ["127.0.0.1:2", "127.0.0.1:3"] {} }).await;
+    within("new list", async {
+        while urls().await != ["127.0.0.1:2", "127.0.0.1:3"] {
+            pause().await;
+        }
+    })
+    .await;
 }
 
 /// CVE-2018-1098: any web page can make a browser post this request, and it was executed as a put.
@@ -538,7 +553,12 @@ async fn gateway_skips_a_failed_endpoint_until_it_is_back() {
         assert_eq!(ask().await, "here");
     }
     greet(TcpListener::bind(gone_at).await.unwrap(), "back");
-    within("second endpoint", async { while ask().await != "back" {} }).await;
+    within("second endpoint", async {
+        while ask().await != "back" {
+            pause().await;
+        }
+    })
+    .await;
     running.abort();
 }
 
@@ -761,7 +781,7 @@ async fn leasing_session_is_replaced_if_its_lease_is_revoked() {
     member.put("k", "1").await.unwrap();
     within("the new value", async {
         while get(&a, "k").await != "1" {
-            tokio::task::yield_now().await;
+            pause().await;
         }
     })
     .await;
@@ -901,7 +921,7 @@ async fn deadline_ends_a_call_that_waits_for_a_member() {
 /// Each paused stream keeps its window on the proxy's connection to the member.
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_snapshot_downloads_do_not_stop_other_clients() {
-    let cluster = Cluster::with(&["--unsafe-no-fsync"]);
+    let cluster = Cluster::start();
     let direct = cluster.client().await;
     for _ in 0..22 {
         direct.put("large", vec![0; 1_000_000]).await.unwrap();

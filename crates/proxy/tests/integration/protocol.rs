@@ -101,7 +101,7 @@ async fn metrics_are_compressed_on_request() {
 
 #[tokio::test]
 async fn watches_beyond_the_stream_limit_of_the_member_are_served_beside_other_calls() {
-    let cluster = Cluster::with(&["--unsafe-no-fsync", "--max-concurrent-streams=8"]);
+    let cluster = Cluster::with(&["--max-concurrent-streams=8"]);
     let proxy = cluster.proxy().await;
     let client = proxy.client().await;
     let mut watches = Vec::new();

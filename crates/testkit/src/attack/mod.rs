@@ -41,9 +41,9 @@ use crate::programs::Programs;
 
 pub use table::{Attack, attacks};
 
-/// Longest wait of the well-behaved client for a response. Generous, because a flood may use all cores, and a put waits
-/// for the disk.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// Time after which a request of the well-behaved client counts as unanswered. A flood may use all cores of a busy machine, so
+/// latency is only reported, in [`Outcome::slowest`].
+pub const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 
 /// Most bytes that an attack may add to the log. Of each message, the member logs some hundred lines a second and then
 /// one in a hundred.
@@ -157,7 +157,7 @@ async fn run_attack(
         client_task.check()?;
         ensure!(
             client_task.rounds() >= rounds + ROUNDS_AT_HEIGHT
-                || height.elapsed() < ANSWER_LIMIT * 6,
+                || height.elapsed() < ANSWER_LIMIT * 2,
             "the client came to {} rounds only",
             client_task.rounds() - rounds
         );

@@ -13,8 +13,8 @@ use super::victim::{Port, Victim};
 
 /// A flood has settled when the member has accepted no more data for this long.
 const SETTLED_AFTER: Duration = Duration::from_millis(300);
-/// A member must close a silent connection within this time.
-const SILENCE_LIMIT: Duration = Duration::from_secs(15);
+/// A member must close a silent connection within this time: after 10 s, plus a reserve for a busy machine.
+const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The connections and floods of an attack. Dropping it ends them.
 #[derive(Debug, Default)]

@@ -6,17 +6,18 @@ use std::process::{Command, ExitStatus};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use testenv::Process;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::ANSWER_LIMIT;
 use super::gauge::Gauge;
-use crate::process::{Process, bound_command, log_path, timed_output};
+use crate::member::Identity;
+use crate::process::{log_path, timed_output};
 use crate::programs::Programs;
 
-const START_LIMIT: Duration = Duration::from_secs(60);
 /// Length of the idle check. Below [`IDLE_SHARE`] of a core the member counts as idle, because the client continues meanwhile.
 const IDLE_SPAN: Duration = Duration::from_secs(1);
 const IDLE_SHARE: f64 = 0.25;
@@ -52,9 +53,7 @@ pub(crate) struct Extras {
 /// A running member.
 #[derive(Debug)]
 pub(crate) struct Victim {
-    /// Locked for single calls only.
-    process: Mutex<Process>,
-    pid: u32,
+    process: Process,
     data_dir: PathBuf,
     log: PathBuf,
     etcdctl: PathBuf,
@@ -73,24 +72,26 @@ impl Victim {
         let data_dir = folder.join("data");
         let [plain, tls, peer, peer_tls] = ports.map(|port| format!("127.0.0.1:{port}"));
         let user_info = &extras.user_info;
-        let mut command = bound_command(&programs.etcd);
+        let identity = Identity {
+            name: "m1",
+            data_dir: &data_dir,
+            listen_client_urls: &format!("http://{plain},https://{tls}"),
+            client_urls: &format!("http://{user_info}{plain}"),
+            listen_peer_urls: &format!("http://{peer},https://{peer_tls}"),
+            peer_urls: &format!("http://{user_info}{peer}"),
+            initial_cluster: &format!("m1=http://{user_info}{peer}"),
+        };
+        let mut command = Command::new(&programs.etcd);
         command
-            .args(["--name=m1", "--auto-tls", "--peer-auto-tls"])
-            .arg(format!("--data-dir={}", data_dir.display()))
-            .arg(format!("--listen-client-urls=http://{plain},https://{tls}"))
-            .arg(format!("--advertise-client-urls=http://{user_info}{plain}"))
-            .arg(format!("--listen-peer-urls=http://{peer},https://{peer_tls}"))
-            .arg(format!("--initial-advertise-peer-urls=http://{user_info}{peer}"))
-            .arg(format!("--initial-cluster=m1=http://{user_info}{peer}"))
+            .args(identity.flags())
+            .args(["--auto-tls", "--peer-auto-tls"])
             .args(&extras.flags)
             .envs(extras.environment.iter().map(|(name, value)| (name, value)));
         let log = log_path(&data_dir);
         let process = Process::spawn(command, programs.etcd.display().to_string(), &log)?;
-        process.wait_ready(START_LIMIT)?;
+        process.wait_ready(testenv::TIMEOUT)?;
         let etcdctl = programs.etcdctl.clone();
-        let pid = process.pid();
-        let (process, descriptors) = (Mutex::new(process), Mutex::new(None));
-        Ok(Self { process, pid, data_dir, log, etcdctl, ports, descriptors })
+        Ok(Self { process, data_dir, log, etcdctl, ports, descriptors: Mutex::new(None) })
     }
 
     /// The address of a port.
@@ -110,20 +111,18 @@ impl Victim {
     /// # Errors
     /// The member has exited.
     pub(super) fn gauge(&self) -> Result<Gauge> {
-        if let Some(status) = lock(&self.process).try_wait()? {
-            bail!("the member ended: {status}");
-        }
-        Gauge::read(self.pid, &self.log)
+        self.process.check_running()?;
+        Gauge::read(self.process.pid(), &self.log)
     }
 
     /// The last lines of the member's log.
     pub(crate) fn log_tail(&self) -> String {
-        lock(&self.process).log_tail()
+        self.process.log_tail()
     }
 
     /// Fails if the log has a line above level `warn`.
     pub(super) fn check_no_errors(&self) -> Result<()> {
-        let complaints = lock(&self.process).complaints();
+        let complaints = self.process.complaints();
         let error = complaints.iter().find(|line| !line.contains("\"level\":\"warn\""));
         ensure!(error.is_none(), "the member logged an error: {error:?}");
         Ok(())
@@ -141,7 +140,7 @@ impl Victim {
 
     /// Stops the member and waits until it has exited.
     pub(crate) fn stop(self) -> Result<ExitStatus> {
-        self.process.into_inner().unwrap_or_else(PoisonError::into_inner).stop()
+        Ok(self.process.stop()?)
     }
 
     /// Puts a key through the TLS port.
@@ -150,6 +149,8 @@ impl Victim {
         command
             .args(["--insecure-skip-tls-verify", "--insecure-transport=false"])
             .arg(format!("--endpoints=https://{}", self.address(Port::Tls)))
+            // Just below the 10 s after which the member ends the silent handshakes of an attack.
+            .args(["--dial-timeout=9s", "--command-timeout=9s"])
             .args(["put", "well/behaved/tls", "x"]);
         let output = timed_output(&mut command).await.context("run etcdctl")?;
         ensure!(output.status.success(), "over TLS: {}", String::from_utf8_lossy(&output.stderr));
@@ -184,7 +185,7 @@ impl Victim {
     /// Lowers the member's limit, so that it can open only `left` more descriptors.
     pub(super) fn lower_descriptor_limit(&self, left: u64) -> Result<()> {
         let open = self.gauge()?.descriptors;
-        let pid = Pid::from_raw(i32::try_from(self.pid)?);
+        let pid = Pid::from_raw(i32::try_from(self.process.pid())?);
         let limit = rustix::process::getrlimit(Resource::Nofile);
         let low = Rlimit { current: Some(open + left), maximum: limit.maximum };
         let before = prlimit(pid, Resource::Nofile, low).context("lower its limit")?;
@@ -194,7 +195,7 @@ impl Victim {
 
     /// Restores the limit that [`Self::lower_descriptor_limit`] has lowered.
     pub(super) fn restore_descriptor_limit(&self) -> Result<()> {
-        let pid = Pid::from_raw(i32::try_from(self.pid)?);
+        let pid = Pid::from_raw(i32::try_from(self.process.pid())?);
         if let Some(limit) = lock(&self.descriptors).take() {
             prlimit(pid, Resource::Nofile, limit).context("raise its limit again")?;
         }

@@ -50,7 +50,7 @@ impl Report {
         self.deaths.iter().filter(|death| death.is_split).count()
     }
 
-    /// Fails if [`LIMIT`] is exceeded.
+    /// Fails if [`LIMIT`] is exceeded. This needs an otherwise idle machine.
     ///
     /// The limit holds for the p99 if there are at least a hundred deaths; with fewer, the p99 would be the longest
     /// time. In any case every election that was not split must keep the limit, and only few may be split.

@@ -7,23 +7,22 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use testenv::Process;
 
 use super::kind::Kind;
 pub use super::namespace::is_available;
 use super::namespace::{Network, SILENT_V4, SILENT_V6};
-use crate::process::{self, Process};
+use crate::member::Identity;
+use crate::process;
 
 /// Last byte of each host's IPv4 address.
 const HOSTS: [u8; 3] = [1, 2, 3];
 
-/// Longest wait for the cluster to serve clients.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// How long the members look for each other without an answer. Their lookups are repeated in this time.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// Longest time for a member to stop. Docker kills after ten seconds.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+/// Longest time for a member to stop: Docker kills it then. A member that waits for its lookups takes several times as long.
+const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 /// Runs a cluster of three members. Returns a line for each behaviour that was checked.
 pub fn run(kind: &Kind, folder: &Path) -> Result<Vec<String>> {
@@ -41,7 +40,7 @@ pub fn run(kind: &Kind, folder: &Path) -> Result<Vec<String>> {
     let members = (0..HOSTS.len()).map(|index| spawn(&network, index, kind, folder));
     let mut members: Vec<Process> = members.collect::<Result<_>>()?;
     for member in &members {
-        member.wait_ready(READY_TIMEOUT).context("with IPv6 addresses that do not answer")?;
+        member.wait_ready(testenv::TIMEOUT).context("with IPv6 addresses that do not answer")?;
     }
     let mut seen =
         vec!["members find each other although their IPv6 addresses are silent".to_owned()];
@@ -63,15 +62,17 @@ fn spawn(network: &Network, index: usize, kind: &Kind, folder: &Path) -> Result<
     let number = HOSTS[index];
     let data_dir = folder.join(format!("m{number}"));
     let cluster = HOSTS.map(|number| format!("m{number}=http://m{number}.test:2380")).join(",");
-    let mut command = network.bound_command(index, &kind.etcd);
-    command
-        .arg(format!("--name=m{number}"))
-        .arg(format!("--data-dir={}", data_dir.display()))
-        .arg(format!("--listen-peer-urls=http://10.4.7.{number}:2380"))
-        .arg(format!("--initial-advertise-peer-urls=http://m{number}.test:2380"))
-        .arg("--listen-client-urls=http://127.0.0.1:2379")
-        .arg("--advertise-client-urls=http://127.0.0.1:2379")
-        .arg(format!("--initial-cluster={cluster}"))
-        .args(kind.emulation_flag());
-    Process::spawn(command, format!("m{number} ({})", kind.label), &process::log_path(&data_dir))
+    let identity = Identity {
+        name: &format!("m{number}"),
+        data_dir: &data_dir,
+        listen_client_urls: "http://127.0.0.1:2379",
+        client_urls: "http://127.0.0.1:2379",
+        listen_peer_urls: &format!("http://10.4.7.{number}:2380"),
+        peer_urls: &format!("http://m{number}.test:2380"),
+        initial_cluster: &cluster,
+    };
+    let mut command = network.command(index, &kind.etcd);
+    command.args(identity.flags()).args(kind.emulation_flag());
+    let name = format!("m{number} ({})", kind.label);
+    Ok(Process::spawn(command, name, &process::log_path(&data_dir))?)
 }

@@ -93,14 +93,6 @@ impl Network {
         command.args(["netns", "exec", &self.hosts[host]]).arg(program);
         command
     }
-
-    /// Like [`Self::command`], but the kernel kills the program when this process dies.
-    pub(super) fn bound_command(&self, host: usize, program: &Path) -> Command {
-        let bound = crate::process::bound_command(program);
-        let mut command = self.command(host, Path::new(bound.get_program()));
-        command.args(bound.get_args());
-        command
-    }
 }
 
 impl Drop for Network {

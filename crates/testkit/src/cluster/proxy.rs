@@ -197,6 +197,13 @@ impl Proxy {
         self.set(b, a, link);
     }
 
+    /// Returns true if no data passes between two members in at least one direction.
+    pub(crate) fn separates(&self, a: usize, b: usize) -> bool {
+        let state = self.shared.lock();
+        let links = [(a, b), (b, a)].map(|link| state.links.get(&link));
+        links.iter().any(|link| matches!(link, Some(Link::Stall | Link::Drop | Link::Cut)))
+    }
+
     /// Bytes that the members have sent to each other, including those that a link has dropped.
     pub fn sent_bytes(&self) -> u64 {
         self.shared.sent_bytes.load(Ordering::Relaxed)

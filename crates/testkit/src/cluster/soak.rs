@@ -6,16 +6,18 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use testenv::Process;
 use tokio::time::sleep;
 
 use super::check::Summary;
 use super::members::HEALTHY_TIMEOUT;
 use super::proxy::Link;
 use super::{Cluster, Environment, Kind, Setup, SyncDelays, Trial};
-use crate::process::{Process, bound_command};
+use crate::member::Identity;
 
 const MEMBERS: usize = 3;
 const OURS: &str = "ours-3.5";
@@ -292,24 +294,23 @@ async fn run_outsider(
         false => ("staging-0", &*peer, "staging-1"),
     };
     let data = cluster.folder().join("outsider");
-    let mut command = bound_command(&member.kind.etcd);
-    command
-        .args(["--auto-join", "--name", name, "--initial-advertise-peer-urls", url])
-        .args([
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-            "--listen-peer-urls",
-            &peer,
-        ])
-        .arg(format!("--initial-cluster={name}={url},{other_name}={}", other.peer_url()))
-        .arg(format!("--data-dir={}", data.display()));
-    let mut process = Process::spawn(command, name.to_owned(), &data.with_extension("log"))?;
+    let identity = Identity {
+        name,
+        data_dir: &data,
+        listen_client_urls: &client,
+        client_urls: &client,
+        listen_peer_urls: &peer,
+        peer_urls: url,
+        initial_cluster: &format!("{name}={url},{other_name}={}", other.peer_url()),
+    };
+    let mut command = Command::new(&member.kind.etcd);
+    command.arg("--auto-join").args(identity.flags());
+    let process = Process::spawn(command, name.to_owned(), &data.with_extension("log"))?;
     sleep(hold + Duration::from_secs(1)).await;
     let waits = process.try_wait()?.is_none() && !data.join("member/wal").exists();
     ensure!(waits, "the outsider does not wait:\n{}", process.log_tail());
-    process.kill().map(drop)
+    process.kill()?;
+    Ok(())
 }
 
 async fn stall_learner(cluster: &mut Cluster) -> Result<()> {

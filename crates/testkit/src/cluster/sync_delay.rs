@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use testenv::Spawner;
 
 use super::seccomp::{Call, Listener};
-use crate::process::Spawner;
 
 /// Interval at which suspended calls are checked against their delays.
 const RESOLUTION: Duration = Duration::from_millis(5);

@@ -4,9 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use testenv::CommandExt as _;
-
-use crate::process::{Process, bound_command};
+use testenv::{CommandExt as _, Process};
 
 const STRACE: &str = "strace";
 
@@ -29,7 +27,7 @@ pub(crate) struct Tracer(#[allow(dead_code, reason = "held to be dropped")] Proc
 ///
 /// Returns before `strace` has attached to the process. Its output goes to `log`.
 pub(crate) fn fail_next_sync(pid: u32, log: &Path) -> Result<Tracer> {
-    let mut command = bound_command(Path::new(STRACE));
+    let mut command = Command::new(STRACE);
     command
         .args(["-f", "-q", "-e", "trace=fsync,fdatasync"])
         .args(["-e", "inject=fsync,fdatasync:error=EIO:when=1"])

@@ -1,18 +1,15 @@
 //! The v2 API in a cluster of different programs: what one member accepts, all members answer, and so do v2 proxies.
 
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use testenv::{Process, TIMEOUT};
 
 use super::kind::Kind;
 use super::members::Cluster;
 use super::setup::Setup;
-use crate::process::{Process, bound_command};
 use crate::random::Random;
 use crate::v2_api::{Answer, Request};
-
-/// Longest wait for the cluster after a member was killed or started.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of requests between two comparisons.
 const BETWEEN_COMPARISONS: usize = 100;
@@ -67,7 +64,7 @@ async fn start_proxy(cluster: &Cluster, kind: &Kind) -> Result<Proxy> {
     let name = format!("proxy of {}", kind.label);
     let folder = cluster.folder().join(format!("proxy-{}", kind.label));
     let endpoint = testenv::reserve_address()?.to_string();
-    let mut command = bound_command(&kind.etcd);
+    let mut command = Command::new(&kind.etcd);
     command
         .arg("--proxy=on")
         // By default a proxy leaves a killed member out for 5 s. All three can be killed within that time.
@@ -76,18 +73,10 @@ async fn start_proxy(cluster: &Cluster, kind: &Kind) -> Result<Proxy> {
         .arg(format!("--listen-client-urls=http://{endpoint}"))
         .arg(format!("--initial-cluster={}", urls.collect::<Vec<_>>().join(",")));
     let process = Process::spawn(command, name.clone(), &folder.with_extension("log"))?;
-    let proxy = Proxy { name, process, endpoint };
-    let begun = Instant::now();
-    while !Request::get("/").send(&proxy.endpoint).and_then(Answer::read).is_ok_and(is_served) {
-        ensure!(
-            begun.elapsed() < TIMEOUT,
-            "{} serves nothing:\n{}",
-            proxy.name,
-            proxy.process.log_tail()
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    Ok(proxy)
+    process.wait_until("it serves requests", || {
+        Request::get("/").send(&endpoint).and_then(Answer::read).is_ok_and(is_served)
+    })?;
+    Ok(Proxy { name, process, endpoint })
 }
 
 fn is_served(answer: Answer) -> bool {

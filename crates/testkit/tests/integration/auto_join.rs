@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use testkit::{embed, programs};
 
-use self::site::{Site, eventually};
+use self::site::Site;
 
 /// Without this flag, most changes of the membership wait for 5 seconds.
 const NO_HEALTH_CHECK: &str = "--strict-reconfig-check=false";
@@ -30,7 +30,7 @@ fn auto_join_bootstraps_one_cluster_only_when_all_members_have_no_data() {
     site.wait_for_voters(0, 3);
     site.ctl(0, "put k v").unwrap();
     site.wait_for_value(2, "v");
-    eventually("m2 is ready", || site.probe(2, "/readyz").starts_with("HTTP/1.1 200"));
+    site.wait_until(2, "it is ready", || site.probe(2, "/readyz").starts_with("HTTP/1.1 200"));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn auto_join_promotes_only_a_learner_that_added_itself() {
     fs::write(&record, format!(r#"{{"state":"learner","id":{id}}}"#)).unwrap();
     site.start(1, &["--auto-join"]);
     assert_eq!(site.wait_for_voters(0, 2)[1], format!("{id:x}"));
-    eventually("the record is deleted", || !record.exists());
+    site.wait_until(1, "the record is deleted", || !record.exists());
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn auto_join_does_not_bootstrap_while_unlisted_members_dial_it() {
     let record = site.data(1).join("member/auto-join");
     fs::write(&record, r#"{"state":"removed"}"#).unwrap();
     site.start(1, &["--auto-join=false", "--force-new-cluster"]);
-    eventually("the record is deleted", || !record.exists());
+    site.wait_until(1, "the record is deleted", || !record.exists());
 }
 
 #[test]
@@ -252,8 +252,8 @@ fn auto_join_in_the_image_restores_and_enables_authentication_only_at_the_bootst
         Ok(value) => panic!("m{member} served {value:?} without authentication"),
         Err(error) => error.contains("permission denied"),
     };
-    eventually("m0 refuses", || is_refused(&site, 0));
-    eventually("m1 refuses", || is_refused(&site, 1));
+    site.wait_until(0, "it refuses", || is_refused(&site, 0));
+    site.wait_until(1, "it refuses", || is_refused(&site, 1));
     site.ctl_flags.push("--user=root:s3cret".to_owned());
     site.wait_for_voters(0, 3);
     site.wait_for_value(2, "old");
@@ -274,7 +274,7 @@ fn auto_join_in_the_image_enables_authentication_in_a_cluster_that_has_none() {
     let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
     site.lose_data(2);
     site.start_program(2, &entrypoint, &[], &[("ETCD_ROOT_PASSWORD", "s3cret")]);
-    eventually("m2 refuses", || match site.ctl(2, "get k --consistency=s") {
+    site.wait_until(2, "it refuses", || match site.ctl(2, "get k --consistency=s") {
         Ok(value) => panic!("m2 served {value:?} without authentication"),
         Err(error) => error.contains("user name is empty"),
     });

@@ -1,7 +1,6 @@
 //! Settings that the environment can change. The defaults make short runs, for an ordinary `cargo test`.
 
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Reads a number from the environment.
 pub(crate) fn number(name: &str, default: u64) -> u64 {
@@ -43,10 +42,4 @@ pub(crate) fn certificate(folder: &Path, name: &str, end_year: i32) -> tls::Pair
     std::fs::write(&pair.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(&pair.key, key.serialize_pem()).unwrap();
     pair
-}
-
-/// Lets only one cluster run at a time: three members and their clients use all cores, and elections depend on timing.
-pub(crate) fn cluster_lock() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,7 @@ use proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
 use rpc::etcdserverpb::cluster_client::ClusterClient;
 use rpc::etcdserverpb::kv_client::KvClient;
 use testkit::api::Channel;
-use testkit::member::{Member, Options};
+use testkit::member::{Member, Options, Ports};
 use testkit::programs::{self, Programs};
 
 use crate::common;
@@ -36,17 +36,15 @@ fn service(real: &Programs, dir: &Path) -> Member {
 /// Starts a member that finds the others through the discovery service at `url`, without waiting for it. `fallback` says what it does if
 /// the cluster is full.
 fn founder(program: &Programs, (dir, name): (&Path, &str), url: &str, fallback: &str) -> Member {
-    let peer = format!("http://{}", testenv::reserve_address().unwrap());
-    // If a flag is given twice, the last one counts.
     let mut options = Options::new(&program.etcd, &dir.join(name)).with(&[
         "--initial-cluster=",
-        &format!("--listen-peer-urls={peer}"),
-        &format!("--initial-advertise-peer-urls={peer}"),
+        // An election on a busy machine would lose the put.
+        "--election-timeout=3000",
         &format!("--discovery={url}"),
         &format!("--discovery-fallback={fallback}"),
     ]);
     options.name = name.to_owned();
-    Member::spawn(&options).unwrap()
+    Member::spawn_at(&options, &Ports::reserve().unwrap()).unwrap()
 }
 
 async fn names(member: &Member) -> Vec<String> {
@@ -96,11 +94,7 @@ fn discovery_over_v2_api_forms_clusters_of_mixed_members() {
         let silent = format!("http://{}/v2/keys/{token}", testenv::reserve_address().unwrap());
         for url in [url, silent] {
             let late = founder(&ours, (dir.path(), &format!("{token}-late")), &url, "proxy");
-            let begun = std::time::Instant::now();
-            while !late.log_tail().contains("endpoints found") {
-                assert!(begun.elapsed().as_secs() < 30, "{}", late.log_tail());
-                std::thread::sleep(std::time::Duration::from_millis(20));
-            }
+            late.process().wait_logged("endpoints found").unwrap();
             late.stop().unwrap();
         }
     }

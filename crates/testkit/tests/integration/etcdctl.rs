@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use testenv::{ChildExt as _, CommandExt as _};
+use testenv::{ChildExt as _, CommandExt as _, Process, wait_until as until};
 use testkit::member::{Member, Options, Scheme};
 use testkit::programs;
 
@@ -21,7 +21,7 @@ mod proxies;
 mod revert;
 
 /// Limit of all waits. Only a failing test uses it up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = testenv::TIMEOUT;
 
 fn start(folder: &Path, flags: &[&str]) -> Member {
     let options = Options::new(&programs::ours().unwrap().etcd, &folder.join("data"));
@@ -41,6 +41,10 @@ fn etcdctl(endpoints: &str, arguments: &[&str]) -> Command {
 
 /// Runs a command that must succeed, and returns its standard output.
 fn output(mut command: Command) -> String {
+    if !command.get_args().any(|word| word.to_string_lossy().starts_with("--command-timeout")) {
+        // The default is too short for a busy machine.
+        command.env("ETCDCTL_COMMAND_TIMEOUT", format!("{PATIENCE:?}"));
+    }
     // `CommandExt::timed_output` would replace the command's standard input.
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let Output { status, stdout, stderr } = child.timed_output().unwrap();
@@ -76,14 +80,6 @@ impl Running {
     }
 }
 
-fn until(what: &str, mut is_true: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_true() {
-        assert!(Instant::now() < deadline, "{what} does not come");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 #[test]
 fn lock_is_held_until_its_command_has_ended_also_after_sigterm() {
     let folder = tempfile::tempdir().unwrap();
@@ -115,8 +111,12 @@ fn lock_stops_its_command_and_the_children_when_the_lock_is_lost() {
         // Ends with the folder at the latest, so that a failed test leaves no process behind.
         let script =
             format!("{trap} (touch begun; while [ -e begun ]; do sleep 0.05; done) & wait");
-        let ttl = if loss == "outage" { "--ttl=3" } else { "--ttl=600" };
-        let lock = ["--command-timeout=1s", "lock", ttl, "l", "--", "sh", "-c", &script];
+        // After an outage, the command waits for the end of the lease, and then for its revocation.
+        let (timeout, ttl) = match loss {
+            "outage" => ("--command-timeout=3s", "--ttl=5"),
+            _ => ("--command-timeout=60s", "--ttl=600"),
+        };
+        let lock = [timeout, "lock", ttl, "l", "--", "sh", "-c", &script];
         let mut command = etcdctl(&endpoint, &lock);
         command.current_dir(folder.path()).default_signals().stderr(Stdio::piped());
         let locked = command.spawn().unwrap();
@@ -314,7 +314,7 @@ fn member_promote_prints_json() {
     let spawn = |name: &str, cluster: String, state: &str| {
         let mut command = Command::new(programs::ours().unwrap().etcd);
         let clients = format!("unix://{name}:2379");
-        command.current_dir(folder.path()).stderr(Stdio::null()).args([
+        command.current_dir(folder.path()).args([
             format!("--name={name}"),
             format!("--listen-client-urls={clients}"),
             format!("--advertise-client-urls={clients}"),
@@ -323,22 +323,23 @@ fn member_promote_prints_json() {
             format!("--initial-cluster={cluster}"),
             format!("--initial-cluster-state={state}"),
         ]);
-        Running::of(command)
+        Process::start(command).unwrap()
     };
     let _voter = spawn("m1", format!("m1={}", peer("m1")), "new");
     let endpoint = format!("unix://{}", folder.path().join("m1:2379").display());
     let add = ["member", "add", "m2", "--learner", "--command-timeout=60s", "--peer-urls"];
     let added = output(etcdctl(&endpoint, &[&add[..], &[&peer("m2")]].concat()));
     let id = added.split_whitespace().nth(1).unwrap();
-    let _learner = spawn("m2", format!("m1={},m2={}", peer("m1"), peer("m2")), "existing");
+    let learner = spawn("m2", format!("m1={},m2={}", peer("m1"), peer("m2")), "existing");
     let mut promoted = Vec::new();
-    until("the promotion", || {
+    let is_promoted = || {
         promoted = etcdctl(&endpoint, &["member", "promote", id, "-w=json"])
             .timed_output()
             .unwrap()
             .stdout;
         !promoted.is_empty()
-    });
+    };
+    learner.wait_until("it is promoted", is_promoted).unwrap();
     let promoted: serde_json::Value = serde_json::from_slice(&promoted).unwrap();
     let members = promoted["members"].as_array().unwrap();
     assert!(members.len() == 2 && members.iter().all(|member| member["isLearner"].is_null()));

@@ -1,24 +1,21 @@
 //! Starts a member with settings that are given in a chosen way, and sends requests to it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::sync::OnceLock;
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testenv::ChildExt as _;
+use testenv::{Process, TIMEOUT};
 use tls::{Connector, Settings, Stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// The loopback address of the members. Outgoing connections and other tests do not take ports from it.
 pub(crate) const HOST: &str = "127.0.24.1";
-/// Only a failing test waits this long.
-const TIMEOUT: Duration = Duration::from_secs(60);
 const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
 
 /// How a member gets its settings.
@@ -88,7 +85,7 @@ impl Ports {
 
 /// A running member; dropping it kills it.
 pub(crate) struct Member {
-    child: Child,
+    pub(crate) process: Process,
     dir: TempDir,
 }
 
@@ -104,7 +101,7 @@ impl Member {
         let path = |name: &str| dir.path().join(name);
         fs::write(path("cas"), system_cas.map(|ca| fs::read(ca).unwrap()).concat()).unwrap();
         let mut command =
-            Command::new(if way == Way::Entrypoint { entrypoint() } else { Path::new(ETCD) });
+            Command::new(if way == Way::Entrypoint { entrypoint() } else { PathBuf::from(ETCD) });
         command.env_clear().env("SSL_CERT_FILE", path("cas"));
         if way == Way::Entrypoint {
             command.arg(ETCD);
@@ -133,8 +130,8 @@ impl Member {
             fs::write(path("config"), file.to_string()).unwrap();
             command.arg("--config-file").arg(path("config"));
         }
-        let child = command.stderr(File::create(path("log")).unwrap()).spawn().unwrap();
-        Self { child, dir }
+        let name = format!("the member with settings by {way:?}");
+        Self { process: Process::spawn(command, name, &path("log")).unwrap(), dir }
     }
 
     pub(crate) fn log(&self) -> String {
@@ -144,6 +141,7 @@ impl Member {
     pub(crate) async fn wait_until_healthy(&self, ports: &Ports) {
         let request = get("/health");
         let is_healthy = async || {
+            self.process.check_running().unwrap();
             let response = exchange(ports.plain, None, &request).await;
             response.is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
         };
@@ -151,29 +149,9 @@ impl Member {
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.timed_wait();
-        if std::thread::panicking() {
-            eprintln!("{}", self.log());
-        }
-    }
-}
-
-/// Returns the entrypoint's binary, which belongs to another package. Builds it first unless `RETCD_BIN_DIR` names its folder.
-fn entrypoint() -> &'static Path {
-    static PATH: OnceLock<PathBuf> = OnceLock::new();
-    PATH.get_or_init(|| {
-        if let Some(folder) = std::env::var_os("RETCD_BIN_DIR") {
-            return Path::new(&folder).join("entrypoint");
-        }
-        let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["build", "--quiet", "--package=entrypoint", "--profile=test", "--target-dir"]);
-        assert!(cargo.arg(target).status().unwrap().success());
-        target.join("debug/entrypoint")
-    })
+/// Returns the entrypoint's binary, which belongs to another package.
+fn entrypoint() -> PathBuf {
+    testkit::programs::ours().unwrap().etcd.with_file_name("entrypoint")
 }
 
 /// Waits for a condition.

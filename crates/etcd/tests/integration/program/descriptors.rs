@@ -33,12 +33,9 @@ fn get(address: &str, path: &str) -> String {
     response
 }
 
-fn wait_until_served(address: &str) {
-    let deadline = Instant::now() + PATIENCE;
-    while !get(address, "/version").starts_with("HTTP/1.1 ") {
-        assert!(Instant::now() < deadline, "{address} refuses clients");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+fn wait_until_served(etcd: &Etcd, address: &str) {
+    let is_served = || get(address, "/version").starts_with("HTTP/1.1 ");
+    etcd.process.wait_until("it serves clients", is_served).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,7 +74,7 @@ async fn member_serves_files_peers_and_metrics_while_clients_use_all_other_descr
     }
     client.defragment().await.unwrap();
     drop(clients);
-    wait_until_served(&address);
+    wait_until_served(&etcd, &address);
 }
 
 #[test]
@@ -106,11 +103,11 @@ fn proxies_refuse_clients_beyond_their_descriptors_and_recover() {
     ] {
         let mut proxy = start_limited(limit, &command(args));
         proxy.line(ready);
-        wait_until_served(&address);
+        wait_until_served(&proxy, &address);
         let clients = crowd(&address, 170, b"");
         proxy.line(REFUSAL);
         drop(clients);
-        wait_until_served(&address);
+        wait_until_served(&proxy, &address);
         let is_failure = |line: &Value| line.to_string().contains("Too many open files");
         assert!(!proxy.seen.iter().any(is_failure), "{args:?}");
     }

@@ -9,22 +9,19 @@ mod certificate;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
-use testenv::CommandExt as _;
+use testenv::{CommandExt as _, Process};
 
 use self::certificate::Authority;
 use super::kind::Kind;
 use super::namespace::Network;
 pub use super::namespace::is_available;
-use crate::process::{self, Process};
+use crate::process;
 
 /// Last byte of each host's address: 10.4.7.121 and so on.
 const HOSTS: [u8; 3] = [121, 122, 123];
-
-/// Longest wait for a member or the cluster to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The ids that etcd gives to these members of `etcd-cluster-1`: they follow from the peer URLs and the token.
 const IDS: [(Scheme, [&str; 3]); 2] = [
@@ -124,7 +121,7 @@ impl Deployment<'_> {
 
         self.stop(1)?;
         for command in [&["put", "greeting", "alone"][..], &["get", "greeting"]] {
-            let output = self.etcdctl(2, &[2], command)?;
+            let output = self.etcdctl(2, &[2], &[&["--command-timeout=2s"], command].concat())?;
             ensure!(!output.status.success(), "one of three members alone serves {command:?}");
         }
         let got =
@@ -237,7 +234,8 @@ impl Deployment<'_> {
     }
 
     fn succeed(&self, host: usize, members: &[usize], arguments: &[&str]) -> Result<String> {
-        let output = self.etcdctl(host, members, arguments)?;
+        let arguments = [&["--dial-timeout=30s", "--command-timeout=30s"], arguments].concat();
+        let output = self.etcdctl(host, members, &arguments)?;
         if !output.status.success() {
             bail!("etcdctl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
         }
@@ -245,15 +243,15 @@ impl Deployment<'_> {
     }
 
     fn eventually(&self, what: &str, attempt: impl Fn(&Self) -> Result<()>) -> Result<()> {
-        let deadline = Instant::now() + READY_TIMEOUT;
+        let deadline = Instant::now() + testenv::TIMEOUT;
         loop {
             match attempt(self) {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() > deadline => {
-                    return Err(error.context(format!("does not {what} in {READY_TIMEOUT:?}")));
+                    return Err(error.context(format!("does not {what} in time")));
                 }
                 // Try again at once: etcdctl has already waited.
-                Err(_) => {}
+                Err(_) => self.processes.iter().flatten().try_for_each(Process::check_running)?,
             }
         }
     }
@@ -264,7 +262,7 @@ impl Deployment<'_> {
 
     fn spawn(&mut self, index: usize) -> Result<()> {
         let kind = &self.config.kinds[index];
-        let mut command = self.network.bound_command(index, &kind.etcd);
+        let mut command = self.network.command(index, &kind.etcd);
         let data_dir = self.data_dir(index);
         command.args(flags(index, self.config.scheme, &data_dir));
         if let Some(authority) = &self.authority {
@@ -277,7 +275,7 @@ impl Deployment<'_> {
     }
 
     fn wait_ready(&self, index: usize) -> Result<()> {
-        self.processes[index].as_ref().context("not started")?.wait_ready(READY_TIMEOUT)
+        Ok(self.processes[index].as_ref().context("not started")?.wait_ready(testenv::TIMEOUT)?)
     }
 
     fn stop(&mut self, index: usize) -> Result<()> {

@@ -18,7 +18,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const FULL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Longest time for a member to exit after its next sync was made to fail. The load makes it sync all the time.
-const FAILED_TIMEOUT: Duration = Duration::from_secs(10);
+const FAILED_TIMEOUT: Duration = testenv::TIMEOUT;
 
 /// Results of a cycle.
 #[derive(Clone, Copy, Debug, Default)]

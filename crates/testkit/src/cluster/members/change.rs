@@ -24,7 +24,7 @@ impl Cluster {
                 async move { api.member_add(&peer_url, is_learner).await }
             })
             .await?;
-        self.wait_listed(node.id).await;
+        self.wait_listed(node.id).await?;
         node.is_learner = is_learner;
         let members = self.members();
         let mut initial: Vec<String> = members
@@ -39,19 +39,33 @@ impl Cluster {
         Ok(index)
     }
 
-    /// Gives the running members time to apply the addition of `id`. A new member exits if the first peer that it asks does not list it.
-    /// Members that are paused or partitioned on purpose never will, so this does not fail.
-    async fn wait_listed(&self, id: u64) {
-        for index in self.running() {
-            let api = self.nodes[index].api();
-            let listed = async {
-                while api.member_list(false).await.is_ok_and(|list| list.iter().all(|m| m.id != id))
+    /// Waits until the voters have applied the addition of `id`: a new member exits if the first peer that it asks does not list it.
+    /// Leaves out paused and isolated members, and learners, which do not serve the member list in etcd.
+    async fn wait_listed(&self, id: u64) -> Result<()> {
+        let deadline = Instant::now() + HEALTHY_TIMEOUT;
+        for index in self.serving().into_iter().filter(|index| !self.is_isolated(*index)) {
+            let node = &self.nodes[index];
+            loop {
+                let list =
+                    tokio::time::timeout(QUESTION_TIMEOUT, node.api.member_list(false)).await;
+                if matches!(&list, Ok(Ok(members)) if members.iter().any(|member| member.id == id))
                 {
-                    tokio::time::sleep(POLL).await;
+                    break;
                 }
-            };
-            let _ = tokio::time::timeout(QUESTION_TIMEOUT, listed).await;
+                node.check_running()?;
+                ensure!(Instant::now() < deadline, "{} does not list {id:x}: {list:?}", node.name);
+                tokio::time::sleep(POLL).await;
+            }
         }
+        Ok(())
+    }
+
+    /// Returns true if the proxy separates a node from all other running members.
+    fn is_isolated(&self, index: usize) -> bool {
+        let Some(proxy) = &self.proxy else { return false };
+        let mut others = self.running();
+        others.retain(|other| *other != index);
+        !others.is_empty() && others.iter().all(|other| proxy.separates(index, *other))
     }
 
     /// Promotes a learner to a voter, as soon as the leader considers it ready.

@@ -10,24 +10,27 @@
 mod change;
 mod node;
 mod status;
+mod tls;
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
+use testenv::{Process, Reservation, Spawner};
 
 pub use self::node::Node;
 pub use self::status::{HashAt, Health};
-use super::address::Address;
 use super::disk::Disk;
 use super::kind::Kind;
 use super::proxy::Proxy;
 use super::sync_delay::{SyncDelayer, SyncDelays};
 use super::trace::{self, Tracer};
 use crate::api::Api;
-use crate::process::{self, Process, Spawner, bound_command};
+use crate::member::Identity;
+use crate::process;
 
 /// Longest wait for the response of a member.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,11 +38,8 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a condition is checked.
 const POLL: Duration = Duration::from_millis(25);
 
-/// Longest time for a line to get into a member's log after the request that caused it was answered.
-const LOG_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Longest time for a cluster to become healthy after all faults are repaired.
-pub(crate) const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const HEALTHY_TIMEOUT: Duration = testenv::TIMEOUT;
 
 /// Settings of a cluster.
 #[derive(Clone, Debug)]
@@ -73,7 +73,8 @@ pub struct Environment {
 #[derive(Debug)]
 pub struct Cluster {
     config: Config,
-    address: Address,
+    /// The ports of all nodes. They stay free while a node is down.
+    ports: Vec<Reservation>,
     nodes: Vec<Node>,
     proxy: Option<Proxy>,
     environment: Environment,
@@ -97,13 +98,17 @@ impl Cluster {
 
     /// Like [`Self::start`], in the given environment.
     pub async fn start_in(config: Config, environment: Environment) -> Result<Self> {
+        Self::new(config, environment).await?.bootstrap().await
+    }
+
+    /// Creates the nodes, without starting them.
+    async fn new(config: Config, environment: Environment) -> Result<Self> {
         std::fs::create_dir_all(&config.folder).context("make the folder of the cluster")?;
-        let address = Address::new()?;
         let proxy = config.is_proxied.then(Proxy::default);
         let kinds = config.kinds.clone();
         let mut cluster = Self {
             config,
-            address,
+            ports: Vec::new(),
             nodes: Vec::new(),
             proxy,
             environment,
@@ -114,15 +119,19 @@ impl Cluster {
             let node = cluster.new_node(kind).await?;
             cluster.nodes.push(node);
         }
-        let initial: Vec<String> =
-            cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url)).collect();
-        for index in 0..cluster.nodes.len() {
-            cluster.nodes[index].initial_cluster = initial.join(",");
-            cluster.nodes[index].is_initial = true;
-            cluster.start_node(index)?;
-        }
-        cluster.wait_healthy(HEALTHY_TIMEOUT).await.context("start the cluster")?;
         Ok(cluster)
+    }
+
+    async fn bootstrap(mut self) -> Result<Self> {
+        let initial: Vec<String> =
+            self.nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url)).collect();
+        for index in 0..self.nodes.len() {
+            self.nodes[index].initial_cluster = initial.join(",");
+            self.nodes[index].is_initial = true;
+            self.start_node(index)?;
+        }
+        self.wait_healthy(HEALTHY_TIMEOUT).await.context("start the cluster")?;
+        Ok(self)
     }
 
     /// All nodes, also removed ones, so that an index always stands for the same node.
@@ -152,18 +161,23 @@ impl Cluster {
 
     /// Returns a URL that no node listens on.
     pub(crate) fn unused_url(&mut self) -> Result<String> {
-        Ok(format!("http://{}:{}", self.address.ip(), self.address.port()?))
+        Ok(format!("http://{}", self.reserve()?))
+    }
+
+    fn reserve(&mut self) -> Result<SocketAddr> {
+        let reservation = Reservation::on(Ipv4Addr::LOCALHOST).context("reserve a port")?;
+        let address = reservation.address();
+        self.ports.push(reservation);
+        Ok(address)
     }
 
     async fn new_node(&mut self, kind: Kind) -> Result<Node> {
         let index = self.nodes.len();
-        let (client, peer, front) =
-            (self.address.port()?, self.address.port()?, self.address.port()?);
-        let ip = self.address.ip();
-        let url = |port: u16| format!("http://{ip}:{port}");
+        let (client, peer, front) = (self.reserve()?, self.reserve()?, self.reserve()?);
+        let url = |address: SocketAddr| format!("http://{address}");
         let peer_url = match &mut self.proxy {
             Some(proxy) => {
-                proxy.listen(index, (ip, front).into(), (ip, peer).into())?;
+                proxy.listen(index, front, peer)?;
                 url(front)
             }
             None => url(peer),
@@ -205,21 +219,24 @@ impl Cluster {
         ensure!(node.process.is_none(), "{} runs already", node.name);
         let mut command = match self.environment.descriptors {
             Some(limit) => {
-                let mut command = bound_command(Path::new("prlimit"));
+                let mut command = Command::new("prlimit");
                 command.arg(format!("--nofile={limit}")).arg("--").arg(&node.kind.etcd);
                 command
             }
-            None => bound_command(&node.kind.etcd),
+            None => Command::new(&node.kind.etcd),
+        };
+        let identity = Identity {
+            name: &node.name,
+            data_dir: &node.data_dir,
+            listen_client_urls: &node.client_url,
+            client_urls: &node.client_url,
+            listen_peer_urls: &node.listen_peer_url,
+            peer_urls: &node.peer_url,
+            initial_cluster: &node.initial_cluster,
         };
         command
             .envs(node.variables.iter().cloned())
-            .arg(format!("--name={}", node.name))
-            .arg(format!("--data-dir={}", node.data_dir.display()))
-            .arg(format!("--listen-client-urls={}", node.client_url))
-            .arg(format!("--advertise-client-urls={}", node.client_url))
-            .arg(format!("--listen-peer-urls={}", node.listen_peer_url))
-            .arg(format!("--initial-advertise-peer-urls={}", node.peer_url))
-            .arg(format!("--initial-cluster={}", node.initial_cluster))
+            .args(identity.flags())
             .arg(format!(
                 "--initial-cluster-state={}",
                 if node.is_initial { "new" } else { "existing" }
@@ -284,7 +301,7 @@ impl Cluster {
     pub async fn stop_node(&mut self, index: usize) -> Result<()> {
         self.note("stop", index);
         let process = self.take_process(index)?;
-        let status = process.stop_async().await?;
+        let status = process::stop(process).await?;
         // After an orderly shutdown, etcd ends by the signal itself.
         let is_clean =
             status.success() || std::os::unix::process::ExitStatusExt::signal(&status) == Some(15);
@@ -351,7 +368,7 @@ impl Cluster {
     ) -> Result<Option<ExitStatus>> {
         let deadline = Instant::now() + timeout;
         loop {
-            let process = self.nodes[index].process.as_mut().context("nothing to wait for")?;
+            let process = self.nodes[index].process.as_ref().context("nothing to wait for")?;
             if let Some(status) = process.try_wait()? {
                 self.take_process(index)?;
                 self.note("ended by itself:", index);

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::Result;
+use testenv::Process;
+
 use super::super::disk::Disk;
 use super::super::kind::Kind;
 use super::super::sync_delay::SyncDelayer;
 use crate::api::Api;
-use crate::process::Process;
 
 /// A member's slot in the cluster. Name, URLs and data directory stay the same; program and process can change.
 #[derive(Debug)]
@@ -44,6 +46,11 @@ impl Node {
     /// Returns true if the process exists and is not paused.
     pub fn is_running(&self) -> bool {
         self.process.is_some() && !self.is_paused
+    }
+
+    /// Fails if the process has exited by itself.
+    pub(super) fn check_running(&self) -> Result<()> {
+        Ok(self.process.as_ref().map_or(Ok(()), Process::check_running)?)
     }
 
     /// The process id, if there is a process.

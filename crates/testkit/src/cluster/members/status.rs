@@ -8,7 +8,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use tokio::task::JoinSet;
 
-use super::{Cluster, HEALTHY_TIMEOUT, LOG_TIMEOUT, POLL, QUESTION_TIMEOUT};
+use super::{Cluster, HEALTHY_TIMEOUT, Node, POLL, QUESTION_TIMEOUT};
 use crate::api::{Request, Response};
 
 /// Interval between writes to a cluster that has lost its leader.
@@ -89,15 +89,8 @@ impl Cluster {
     }
 
     /// Fails if the process of a member has exited unexpectedly.
-    fn check_alive(&mut self) -> Result<()> {
-        for node in self.nodes.iter_mut().filter(|node| !node.is_removed) {
-            if let Some(process) = &mut node.process
-                && let Some(status) = process.try_wait()?
-            {
-                bail!("{} ended by itself ({status}):\n{}", node.name, process.log_tail());
-            }
-        }
-        Ok(())
+    fn check_alive(&self) -> Result<()> {
+        self.nodes.iter().filter(|node| !node.is_removed).try_for_each(Node::check_running)
     }
 
     /// Waits until all running members agree on the leader and the term, and each voter accepts a write.
@@ -256,6 +249,7 @@ impl Cluster {
             if at >= revision {
                 return Ok(());
             }
+            node.check_running()?;
             ensure!(
                 Instant::now() < deadline,
                 "{} is at revision {at} and does not come to {revision}:\n{}",
@@ -268,9 +262,14 @@ impl Cluster {
 
     /// Waits until a node has logged a message: the server answers requests without waiting for its log.
     pub async fn wait_logged(&self, index: usize, message: &str) -> Result<()> {
-        let deadline = Instant::now() + LOG_TIMEOUT;
-        while self.logged(index, message)? == 0 {
-            let node = &self.nodes[index];
+        let (node, deadline) = (&self.nodes[index], Instant::now() + testenv::TIMEOUT);
+        loop {
+            // The message may be among the last lines of a process that has exited.
+            let running = node.check_running();
+            if self.logged(index, message)? > 0 {
+                return Ok(());
+            }
+            running.with_context(|| format!("wait for the message {message:?}"))?;
             ensure!(
                 Instant::now() < deadline,
                 "{} has not logged {message:?}:\n{}",
@@ -279,7 +278,6 @@ impl Cluster {
             );
             tokio::time::sleep(POLL).await;
         }
-        Ok(())
     }
 
     /// How often a node has logged a message, in all its runs.

@@ -2,25 +2,24 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::SocketAddr;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use testenv::CommandExt as _;
-use testkit::member::{Member, Options};
+use testenv::{CommandExt as _, Process, Reservation};
+use testkit::member::{Member, Options, Ports, Scheme};
 use testkit::programs::{self, Programs};
 
 /// The loopback address of the members. Outgoing connections and other tests do not take ports from it.
-const HOST: &str = "127.0.27.1";
+const HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 27, 1);
 
 /// The machines of one cluster. Their members are named `m0` and so on.
 pub(super) struct Site {
     machines: Vec<Machine>,
     /// The first machines are in `--initial-cluster`.
     listed: usize,
-    scheme: &'static str,
+    scheme: Scheme,
     /// Flags of all members.
     flags: Vec<String>,
     /// Flags of all `etcdctl` commands.
@@ -30,9 +29,8 @@ pub(super) struct Site {
 }
 
 struct Machine {
-    client: SocketAddr,
-    peer: SocketAddr,
-    metrics: SocketAddr,
+    ports: Ports,
+    metrics: Reservation,
     member: Option<Member>,
 }
 
@@ -41,7 +39,7 @@ impl Site {
         let mut site = Self {
             machines: Vec::new(),
             listed,
-            scheme: "http",
+            scheme: Scheme::Http,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
             ctl_flags: Vec::new(),
             ours: programs::ours().unwrap(),
@@ -63,8 +61,8 @@ impl Site {
 
     /// Adds a machine, and returns its number.
     pub(super) fn add_machine(&mut self) -> usize {
-        let free = || testenv::reserve_address_on(HOST.parse().unwrap()).unwrap();
-        self.machines.push(Machine { client: free(), peer: free(), metrics: free(), member: None });
+        let (ports, metrics) = (Ports::reserve_on(HOST).unwrap(), Reservation::on(HOST).unwrap());
+        self.machines.push(Machine { ports, metrics, member: None });
         self.machines.len() - 1
     }
 
@@ -79,7 +77,7 @@ impl Site {
             let mut openssl = Command::new("openssl");
             run(openssl.current_dir(self.dir.path()), &format!("{request} {arguments}")).unwrap();
         }
-        self.scheme = "https";
+        self.scheme = Scheme::Https;
         for (flag, ctl_flag, file) in [
             ("cert-file", "cert", "cert"),
             ("key-file", "key", "key"),
@@ -101,11 +99,11 @@ impl Site {
     }
 
     pub(super) fn peer_url(&self, member: usize) -> String {
-        format!("{}://{}", self.scheme, self.machines[member].peer)
+        self.scheme.url(self.machines[member].ports.peer())
     }
 
     fn client_url(&self, member: usize) -> String {
-        format!("{}://{}", self.scheme, self.machines[member].client)
+        self.scheme.url(self.machines[member].ports.client())
     }
 
     pub(super) fn start(&mut self, member: usize, flags: &[&str]) {
@@ -120,27 +118,24 @@ impl Site {
         flags: &[&str],
         variables: &[(&str, &str)],
     ) {
-        let (client, peer) = (self.client_url(member), self.peer_url(member));
         let listed = (0..self.listed).map(|member| format!("m{member}={}", self.peer_url(member)));
         let mut options = Options::new(program, &self.data(member));
         options.name = format!("m{member}");
+        (options.client_scheme, options.peer_scheme) = (self.scheme, self.scheme);
         options.flags = vec![
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-            format!("--listen-metrics-urls=http://{}", self.machines[member].metrics),
+            format!("--listen-metrics-urls=http://{}", self.machines[member].metrics.address()),
             format!("--initial-cluster={}", listed.collect::<Vec<_>>().join(",")),
             "--heartbeat-interval=50".to_owned(),
-            "--election-timeout=500".to_owned(),
+            // Long enough that a busy machine causes no election. A start does not wait for it.
+            "--election-timeout=2000".to_owned(),
         ];
         options.flags.extend(self.flags.clone());
         let path = [("PATH", self.ours.etcd.parent().unwrap().to_str().unwrap())];
         let variables = path.iter().chain(variables);
         options.environment = variables.map(|&(name, value)| (name.into(), value.into())).collect();
-        // The reader of the previous process keeps the old file.
         let _ = fs::remove_file(options.log_path());
-        self.machines[member].member = Some(Member::spawn(&options.with(flags)).unwrap());
+        let machine = &mut self.machines[member];
+        machine.member = Some(Member::spawn_at(&options.with(flags), &machine.ports).unwrap());
     }
 
     pub(super) fn stop(&mut self, member: usize) {
@@ -162,12 +157,21 @@ impl Site {
     }
 
     pub(super) fn wait_for_log(&self, member: usize, text: &str) {
-        eventually(&format!("m{member} logs {text:?}"), || self.log(member).contains(text));
+        self.process(member).wait_logged(text).unwrap();
+    }
+
+    /// Waits for a condition. Fails if this member exits first.
+    pub(super) fn wait_until(&self, member: usize, what: &str, holds: impl FnMut() -> bool) {
+        self.process(member).wait_until(what, holds).unwrap();
+    }
+
+    fn process(&self, member: usize) -> &Process {
+        self.machines[member].member.as_ref().unwrap().process()
     }
 
     /// Returns the response of the metrics listener.
     pub(super) fn probe(&self, member: usize, path: &str) -> String {
-        let mut socket = testenv::connect(self.machines[member].metrics).unwrap();
+        let mut socket = testenv::connect(self.machines[member].metrics.address()).unwrap();
         write!(socket, "GET {path} HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n\r\n").unwrap();
         let mut response = String::new();
         socket.read_to_string(&mut response).unwrap();
@@ -178,7 +182,7 @@ impl Site {
     pub(super) fn ctl(&self, member: usize, arguments: &str) -> Result<String, String> {
         let mut etcdctl = Command::new(&self.ours.etcdctl);
         etcdctl.args(&self.ctl_flags).args(["--endpoints", &self.client_url(member)]);
-        run(&mut etcdctl, arguments)
+        run(etcdctl.args(["--dial-timeout=30s", "--command-timeout=30s"]), arguments)
     }
 
     pub(super) fn utl(&self, arguments: &str) {
@@ -188,8 +192,7 @@ impl Site {
     /// Waits until this member lists `count` members, all started voters. Returns their ids, in the order of their names.
     pub(super) fn wait_for_voters(&self, member: usize, count: usize) -> Vec<String> {
         let mut ids = Vec::new();
-        eventually(&format!("m{member} lists {count} voters"), || {
-            std::thread::sleep(Duration::from_millis(100));
+        self.wait_until(member, &format!("it lists {count} voters"), || {
             let list = self.ctl(member, "member list").unwrap_or_default();
             let mut rows: Vec<Vec<&str>> =
                 list.lines().map(|row| row.split(", ").collect()).collect();
@@ -202,7 +205,7 @@ impl Site {
 
     /// Waits until this member serves a linearizable read of the key `k`, and checks the value.
     pub(super) fn wait_for_value(&self, member: usize, value: &str) {
-        eventually(&format!("m{member} serves reads"), || {
+        self.wait_until(member, "it serves reads", || {
             let found = self.ctl(member, "get k --print-value-only");
             found.inspect(|found| assert_eq!(found.trim(), value)).is_ok()
         });
@@ -214,21 +217,10 @@ impl Drop for Site {
         if !std::thread::panicking() {
             return;
         }
-        for (number, machine) in self.machines.iter_mut().enumerate() {
-            let Some(member) = machine.member.take() else { continue };
-            eprintln!("m{number}:\n{}", member.log_tail());
+        for member in self.machines.iter_mut().filter_map(|machine| machine.member.take()) {
             // Unlike a kill, this also ends the children of an entrypoint.
             let _ = member.stop();
         }
-    }
-}
-
-/// Waits for a condition.
-pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 
 use testenv::{ChildExt as _, CommandExt as _};
-use testkit::member::{Member, Options};
+use testkit::member::{Member, Options, Ports};
 use testkit::programs;
 
 /// Commands with their words between spaces; `_` stands for a space in a word. They build on each other.
@@ -114,13 +114,16 @@ const COMMANDS: &[&str] = &[
 
 /// Starts real etcd with the v2 API. Unlike the members of other tests, it publishes the URL that it has.
 fn start(etcd: &Path, folder: &Path) -> (Member, String) {
-    let url = format!("http://{}", testenv::reserve_address().unwrap());
     let options = Options::new(etcd, &folder.join("data")).with(&[
         "--enable-v2",
-        &format!("--listen-client-urls={url}"),
-        &format!("--advertise-client-urls={url}"),
+        // The member's ID follows from this URL, and must be the same in both runs.
+        "--initial-advertise-peer-urls=http://127.0.0.1:2380",
+        "--initial-cluster=m1=http://127.0.0.1:2380",
     ]);
-    (Member::start(&options).unwrap(), url)
+    let member = Member::spawn_at(&options, &Ports::reserve().unwrap()).unwrap();
+    member.wait_ready().unwrap();
+    let url = member.url();
+    (member, url)
 }
 
 /// Runs a command. Returns its exit code and its outputs, without what differs between servers.
@@ -133,6 +136,10 @@ fn run(etcdctl: &Path, url: &str, line: &str) -> String {
         if name.to_string_lossy().starts_with("ETCDCTL_") {
             command.env_remove(name);
         }
+    }
+    if !line.is_empty() {
+        // The defaults are too short for a busy machine.
+        command.args(["--timeout=60s", "--total-timeout=60s"]);
     }
     command.args(words).env("ETCDCTL_API", "2").env("ETCDCTL_ENDPOINTS", url);
     let Output { status, stdout, stderr } = command.timed_output().unwrap();
@@ -178,6 +185,7 @@ fn etcdctl_v2_reads_values_and_passwords_from_standard_input() {
         (&["--username", "root", "user", "list"], "secret\n", "Password: \nroot\n"),
     ] {
         let mut command = Command::new(&etcdctl);
+        command.args(["--timeout=60s", "--total-timeout=60s"]);
         command.args(arguments).env("ETCDCTL_API", "2").env("ETCDCTL_ENDPOINTS", &url);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();

@@ -45,7 +45,9 @@ fn endpoint_commands_find_the_cluster_by_flag_or_variable_with_authentication() 
 #[test]
 fn move_leader_finds_the_leader_among_tls_endpoints() {
     let folder = tempfile::tempdir().unwrap();
-    let members = testkit::member::start_cluster(&with_auto_tls(folder.path()), 2).unwrap();
+    // Only the command changes the leader.
+    let options = with_auto_tls(folder.path()).with(&["--election-timeout=5000"]);
+    let members = testkit::member::start_cluster(&options, 2).unwrap();
     let endpoints = format!("{},{}", members[0].url(), members[1].url());
     let run = |arguments: &[&str]| {
         output(etcdctl(&endpoints, &[arguments, &["--insecure-skip-tls-verify"]].concat()))
@@ -68,9 +70,8 @@ fn move_leader_finds_the_leader_among_tls_endpoints() {
 fn certificate_is_checked_against_the_endpoint_that_answers() {
     let folder = tempfile::tempdir().unwrap();
     let member = Member::start(&with_auto_tls(folder.path())).unwrap();
-    let down = tokio::net::TcpSocket::new_v4().unwrap();
-    down.bind("127.0.0.2:0".parse().unwrap()).unwrap();
-    let endpoints = format!("https://{},{}", down.local_addr().unwrap(), member.url());
+    let down = testenv::reserve_address_on([127, 0, 0, 2].into()).unwrap();
+    let endpoints = format!("https://{down},{}", member.url());
     let mut put = etcdctl(&endpoints, &["put", "k", "v", "--cacert"]);
     put.arg(folder.path().join("data/fixtures/client/cert.pem"));
     assert_eq!(output(put), "OK\n");

@@ -9,6 +9,7 @@ use proto::etcdserverpb as pb;
 use serde_json::Value;
 use testkit::api::Api;
 use testkit::embed;
+use testkit::member::Ports;
 
 use super::*;
 use crate::common;
@@ -16,6 +17,7 @@ use crate::common;
 /// A member's name and addresses, and its process while it runs.
 struct Node {
     name: String,
+    ports: Ports,
     client_url: String,
     peer_url: String,
     process: Option<Member>,
@@ -33,10 +35,11 @@ impl Cluster {
     /// Starts the members `m0` to `m{count - 1}`, and prepares one more.
     fn start(program: &Path, count: usize, flags: &[&str]) -> Self {
         let node = |index| {
+            let ports = Ports::reserve().unwrap();
             let [client_url, peer_url] =
-                [(); 2].map(|()| format!("http://{}", testenv::reserve_address().unwrap()));
+                [ports.client(), ports.peer()].map(|at| Scheme::Http.url(at));
             let name = format!("m{index}");
-            Node { name, client_url, peer_url, process: None }
+            Node { name, ports, client_url, peer_url, process: None }
         };
         let mut cluster = Self {
             nodes: (0..=count).map(node).collect(),
@@ -59,14 +62,12 @@ impl Cluster {
         let data = self.folder.path().join(format!("{}-{directory}", node.name));
         let options = Options { name: node.name.clone(), ..Options::new(&self.program, &data) };
         let options = options.with(&[
-            &format!("--listen-client-urls={}", node.client_url),
-            &format!("--advertise-client-urls={}", node.client_url),
-            &format!("--listen-peer-urls={}", node.peer_url),
-            &format!("--initial-advertise-peer-urls={}", node.peer_url),
+            // The tests choose the leader, so a busy machine must not cause an election.
+            "--election-timeout=3000",
             "--unsafe-no-fsync",
             "--bcrypt-cost=4",
         ]);
-        node.process = Some(Member::spawn(&options.with(flags)).unwrap());
+        node.process = Some(Member::spawn_at(&options.with(flags), &node.ports).unwrap());
     }
 
     /// Starts a member that was added, with an empty data directory.
@@ -107,11 +108,16 @@ impl Cluster {
         names.join(" ")
     }
 
+    /// Waits for a condition. Fails if `m0` exits first.
+    fn wait_until(&self, what: &str, holds: impl FnMut() -> bool) {
+        self.nodes[0].process.as_ref().unwrap().process().wait_until(what, holds).unwrap();
+    }
+
     fn make_leader(&self, index: usize) {
         let running = self.nodes.iter().filter(|node| node.process.is_some());
         let endpoints = running.map(|node| node.client_url.as_str()).collect::<Vec<_>>().join(",");
         let id = self.id(index);
-        until("the leader", || {
+        self.wait_until("the leader has moved", || {
             let mut command =
                 etcdctl(&endpoints, &[&["move-leader", &id], &self.flags[..]].concat());
             command.timed_output().unwrap().status.success()
@@ -121,7 +127,9 @@ impl Cluster {
     fn add_learner(&self, index: usize) {
         let Node { name, peer_url, .. } = &self.nodes[index];
         let add = format!("member add {name} --learner --peer-urls={peer_url}");
-        until("the learner", || self.at(0, &add).timed_output().unwrap().status.success());
+        self.wait_until("the learner is added", || {
+            self.at(0, &add).timed_output().unwrap().status.success()
+        });
     }
 }
 
@@ -162,7 +170,7 @@ fn write_until(url: &str, stop: &AtomicBool) -> Vec<String> {
 #[test]
 fn shrink_goes_from_five_members_to_three_and_to_one_while_a_client_writes() {
     let mut cluster = Cluster::start(&ours(), 5, &[]);
-    cluster.flags.push("--dial-timeout=1s");
+    cluster.flags.push("--dial-timeout=3s");
     cluster.add_learner(5);
     cluster.make_leader(3);
     cluster.nodes[4].process = None;
@@ -194,7 +202,7 @@ fn shrink_goes_from_five_members_to_three_and_to_one_while_a_client_writes() {
 #[test]
 fn shrink_and_replace_change_nothing_while_a_member_that_stays_is_down() {
     let mut cluster = Cluster::start(&ours(), 3, &[]);
-    cluster.flags.push("--dial-timeout=500ms");
+    cluster.flags.push("--dial-timeout=2s");
     cluster.make_leader(0);
     cluster.nodes[1].process = None;
     let refused = |line: &str, part: &str| {
@@ -210,7 +218,7 @@ fn shrink_and_replace_change_nothing_while_a_member_that_stays_is_down() {
 
     // An upgrade that removes no member must not depend on the cluster's health.
     cluster.nodes[2].process = None;
-    until("the lost quorum", || {
+    cluster.wait_until("it has lost the quorum", || {
         output(cluster.at(0, "endpoint status")).contains("etcdserver: no leader")
     });
     assert!(output(cluster.at(0, "member shrink --keep=m0,m1,m2,m3")).starts_with("Done."));
@@ -271,7 +279,6 @@ fn replace_continues_after_interruptions_in_retcd_and_real_etcd() {
     if embed::are_there_or_skip() {
         cases.extend(embed::VERSIONS.iter().map(|version| (embed::find(version).unwrap(), false)));
     }
-    let _cluster = common::cluster_lock();
     std::thread::scope(|scope| {
         for (program, is_interrupted) in &cases {
             let thread = std::thread::Builder::new().name(program.display().to_string());
@@ -289,11 +296,11 @@ fn leader_promotes_a_running_learner_only_with_the_feature_gate() {
     absent.add_learner(1);
     off.add_learner(1);
     off.join(1, &off.list(0..2), &timing);
-    until("the learner", || off.names() == "m0 m1?");
+    off.wait_until("it has a learner", || off.names() == "m0 m1?");
     // Real etcd has no status for the leader to read.
     on.program = embed::find("3.5").unwrap_or_else(ours);
     on.add_learner(1);
     on.join(1, &on.list(0..2), &timing);
-    until("the promotion", || on.names() == "m0 m1");
+    on.wait_until("it has promoted the learner", || on.names() == "m0 m1");
     assert_eq!((off.names().as_str(), absent.names().as_str()), ("m0 m1?", "? m0"));
 }

@@ -96,8 +96,7 @@ fn member_logs_the_failure_of_its_proxy_without_credentials() {
     let other = other.replace("me:secret@127.0.0.1", "0.0.0.0");
     let cluster = format!("--initial-cluster={}=http://127.0.0.1:2380,b={other}", options.name);
     let options = options.with(&[&cluster]);
-    let _member = Member::spawn(&options).unwrap();
-    let log = || std::fs::read_to_string(options.log_path()).unwrap();
-    until("the warning", || log().contains("falling back to direct connections"));
-    assert!(!log().contains("secret"));
+    let member = Member::spawn(&options).unwrap();
+    member.process().wait_logged("falling back to direct connections").unwrap();
+    assert!(!std::fs::read_to_string(options.log_path()).unwrap().contains("secret"));
 }
