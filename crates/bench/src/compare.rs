@@ -208,8 +208,6 @@ fn measure(
     let mut options = Options::new(program, &folder.join("data"));
     options.flags.clone_from(&arguments.flags);
     options.flags.extend(with_folder(own_flags, folder));
-    // A disk may be slow.
-    options.start_timeout = Duration::from_secs(120);
     // Write out dirty pages of earlier runs now, so that they do not slow this one down.
     rustix::fs::sync();
     if row.is_restart() {
@@ -246,7 +244,7 @@ fn run_on(members: &[Member], workload: Workload, mut run: RunArguments) -> Resu
     run.pid = members.iter().map(Member::pid).collect();
     let outcome = in_runtime(workload, &run, false)?;
     ensure!(
-        outcome.errors == 0 && outcome.operations > 0,
+        outcome.errors == 0 && outcome.succeeded > 0,
         "{} errors, {} operations: {:?}",
         outcome.errors,
         outcome.operations,

@@ -64,6 +64,8 @@ pub(crate) struct Measured {
     pub(crate) latencies: Histogram<u64>,
     /// Operations that ended inside the measured time.
     pub(crate) operations: u64,
+    /// Operations that succeeded at any time.
+    pub(crate) succeeded: u64,
     /// Number of operations that failed, and the text of the first error.
     pub(crate) errors: u64,
     pub(crate) first_error: Option<String>,
@@ -229,6 +231,7 @@ where
     Ok(Measured {
         latencies,
         operations,
+        succeeded: meter.done.get(),
         errors: meter.errors.get(),
         first_error,
         elapsed,

@@ -185,7 +185,7 @@ struct RunArguments {
 }
 
 fn main() -> ExitCode {
-    match run(Arguments::parse().command) {
+    match testkit::member::show_logs_on_error(|| run(Arguments::parse().command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");

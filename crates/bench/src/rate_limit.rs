@@ -52,7 +52,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 async fn measure(folder: &Path, arguments: &Arguments) -> Result<()> {
     let cluster = Cluster::start(Config {
         kinds: vec![Kind::parse(&arguments.subject)?; 3],
-        flags: vec![format!("--rate-limits=prefix:limited/={}", arguments.limit)],
+        flags: vec![
+            format!("--rate-limits=prefix:limited/={}", arguments.limit),
+            // An election after a stall of the machine would make puts fail.
+            "--election-timeout=10000".to_owned(),
+        ],
         folder: folder.to_owned(),
         is_proxied: false,
         has_disks: false,

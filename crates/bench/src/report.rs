@@ -18,6 +18,9 @@ pub(crate) struct Outcome {
     pub(crate) seconds: f64,
     /// Operations that ended in that time.
     pub(crate) operations: u64,
+    /// Operations that succeeded at any time. A stall of the machine can cover a short measurement.
+    #[serde(skip)]
+    pub(crate) succeeded: u64,
     /// Operations that failed.
     pub(crate) errors: u64,
     /// Text of the first error.
@@ -73,6 +76,7 @@ impl Outcome {
             clients,
             seconds,
             operations: measured.operations,
+            succeeded: measured.succeeded,
             errors: measured.errors,
             first_error: measured.first_error.clone(),
             throughput: operations / seconds,

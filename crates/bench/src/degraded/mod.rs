@@ -15,6 +15,7 @@ mod conditions;
 mod figures;
 mod history;
 mod run;
+mod stalls;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -26,7 +27,7 @@ use anyhow::{Result, ensure};
 use testkit::cluster::Kind;
 
 use self::conditions::{CHECKED, Condition};
-use self::figures::Figures;
+use self::figures::{Figure, Figures};
 use self::run::Plan;
 pub(crate) use self::run::endpoint;
 use crate::{load, process, report};
@@ -41,6 +42,9 @@ const CHECK_PLAN: Plan = Plan {
     must_serve: true,
     must_blame: false,
 };
+
+/// A stall of this length and a sync delay of 0.6 s add up to the election timeout.
+const STALL_MAX: Duration = Duration::from_millis(400);
 
 /// Time between the starts of parallel runs: starting a cluster needs the CPUs.
 const STAGGER: Duration = Duration::from_secs(1);
@@ -133,7 +137,7 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
         must_serve: false,
         must_blame: false,
     };
-    run_all(&jobs, plan, &arguments.common, |_, _| Ok(()))?;
+    run_all(&jobs, plan, &arguments.common, |_, _, _| Ok(()))?;
 
     report::print_line(&format!("{} → {}\n", kinds[0].label, kinds[1].label));
     report::print_line(&figures::table_head());
@@ -172,7 +176,8 @@ fn skip_impossible(conditions: &mut Vec<Condition>) -> Vec<String> {
     reasons
 }
 
-/// Runs the conditions that have bounds. Fails if the client is not served during a fault, or a bound is exceeded.
+/// Runs the conditions that have bounds. Fails if the client is not served during a fault, or a bound is exceeded. If the machine
+/// has stalled during a run, the counts that depend on timing are only reported.
 pub(crate) fn check(arguments: &CheckArguments) -> Result<()> {
     let kind = Kind::parse(&arguments.subject)?;
     let selected = conditions::select(&arguments.common.rows)?;
@@ -180,11 +185,16 @@ pub(crate) fn check(arguments: &CheckArguments) -> Result<()> {
     let jobs: Vec<_> =
         CHECKED.iter().filter_map(|(name, _)| Some(Job::new(&kind, find(name)?))).collect();
     ensure!(!jobs.is_empty(), "none of the selected conditions has bounds");
-    run_all(&jobs, CHECK_PLAN, &arguments.common, |condition, figures| {
+    run_all(&jobs, CHECK_PLAN, &arguments.common, |condition, figures, stall| {
         let rows = CHECKED.iter().filter(|(name, _)| *name == condition.name);
         for (figure, bound) in rows.flat_map(|(_, bounds)| *bounds) {
             let value = figures[figure];
-            ensure!(value <= *bound, "{figure:?} is {value:.0}, and the bound is {bound}");
+            if value <= *bound {
+                continue;
+            }
+            let excess = format!("{figure:?} is {value:.0}, and the bound is {bound}");
+            ensure!(stall >= STALL_MAX && *figure != Figure::LeakedDescriptors, excess);
+            eprintln!("{}: {excess}, but the machine stalled for {stall:.1?}", condition.name);
         }
         Ok(())
     })?;
@@ -204,16 +214,17 @@ pub(crate) fn blame(arguments: &CheckArguments) -> Result<()> {
         .collect();
     let plan =
         Plan { fault_time: Duration::ZERO, must_serve: false, must_blame: true, ..CHECK_PLAN };
-    run_all(&jobs, plan, &arguments.common, |_, _| Ok(()))?;
+    run_all(&jobs, plan, &arguments.common, |_, _, _| Ok(()))?;
     ensure_all_succeeded(&jobs)
 }
 
-/// Runs the jobs that mostly wait in parallel, and then the others one at a time. `accept` can fail a finished run.
+/// Runs the jobs that mostly wait in parallel, and then the others one at a time. `accept` can fail a finished run. It
+/// gets the longest stall of the machine, which is measured only for plans with [`Plan::must_serve`].
 fn run_all(
     jobs: &[Job],
     plan: Plan,
     common: &Common,
-    accept: impl Fn(&Condition, &Figures) -> Result<()> + Sync,
+    accept: impl Fn(&Condition, &Figures, Duration) -> Result<()> + Sync,
 ) -> Result<()> {
     process::raise_descriptor_limit()?;
     let run_job = |job: &Job| {
@@ -222,10 +233,15 @@ fn run_all(
             if common.keep {
                 eprintln!("{label}: runs in {}", folder.display());
             }
-            let measured =
-                crate::block_on(run::run(job.kind, job.flags, job.condition, plan, folder))?;
+            let run =
+                || crate::block_on(run::run(job.kind, job.flags, job.condition, plan, folder));
+            let (measured, stall) = if plan.must_serve {
+                stalls::measure(folder, run)?
+            } else {
+                (run()?, Duration::ZERO)
+            };
             eprintln!("{label}: {}", describe(&measured));
-            accept(job.condition, &measured.figures)?;
+            accept(job.condition, &measured.figures, stall)?;
             job.figures.get_or_init(|| measured.figures);
             Ok(())
         });

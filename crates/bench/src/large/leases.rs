@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use proto::etcdserverpb as pb;
 use tokio::time::{sleep, sleep_until};
 
@@ -24,6 +24,11 @@ pub(super) async fn expire(connection: &Connection, count: u32) -> Result<Range<
     let keys = Dataset::new("leased", count.try_into()?, 100);
     let remaining = pb::RangeRequest { count_only: true, ..keys.list() };
     grant(connection, keys, expiry).await?;
+    if let Some(late) = Instant::now().checked_duration_since(expiry) {
+        eprintln!(
+            "the last lease was granted {late:.1?} late, which adds to the time of the expiry"
+        );
+    }
     sleep_until(expiry.into()).await;
     while connection.call::<pb::RangeResponse>(grpc::RANGE, &remaining).await?.count > 0 {
         sleep(POLL_INTERVAL).await;
@@ -35,8 +40,7 @@ pub(super) async fn expire(connection: &Connection, count: u32) -> Result<Range<
 async fn grant(connection: &Connection, keys: Dataset, expiry: Instant) -> Result<()> {
     let connection = connection.clone();
     for_each(keys.count(), LEASE_CALLERS, async move |index| {
-        let ttl =
-            expiry.checked_duration_since(Instant::now()).context("granting takes too long")?;
+        let ttl = expiry.saturating_duration_since(Instant::now());
         let grant = pb::LeaseGrantRequest { ttl: i64::try_from(ttl.as_secs())? + 1, id: 0 };
         let lease = connection.call::<pb::LeaseGrantResponse>(grpc::LEASE_GRANT, &grant).await?.id;
         let put = pb::PutRequest { lease, ..keys.put(index) };

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use self::steps::Run;
 use crate::{load, process, report};
 
+const FLAGS: [&str; 2] = ["--quota-backend-bytes=137438953472", "--snapshot-count=10000"];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which a step counts as hung.
 const STEP_TIMEOUT: Duration = Duration::from_secs(7200);
@@ -60,12 +61,21 @@ pub(crate) struct Arguments {
     /// Seconds of each measurement without background work.
     #[arg(long, default_value = "10", value_parser = load::parse_seconds)]
     seconds: Duration,
+    /// Flags for all members, as `--flag=--election-timeout=5000`. An election can make a step fail.
+    #[arg(long = "flag", allow_hyphen_values = true)]
+    flags: Vec<String>,
     /// Parent of the data directories. It needs space for one database per member, and for one more.
     #[arg(long, default_value = ".")]
     folder: PathBuf,
 }
 
 impl Arguments {
+    /// The flags of a member, which end with `more`.
+    fn member_flags(&self, more: &[&str]) -> Vec<String> {
+        let given = self.flags.iter().map(String::as_str);
+        FLAGS.into_iter().chain(given).chain(more.iter().copied()).map(str::to_owned).collect()
+    }
+
     fn selects(&self, step: Step) -> bool {
         self.steps.is_empty() || self.steps.contains(&step)
     }

@@ -26,7 +26,6 @@ use crate::process::{self, PeakMemory, Processes};
 use crate::report::{Column, duration, time};
 use crate::steady_puts::{Put, call_until, longest_pause, p99};
 
-const FLAGS: [&str; 2] = ["--quota-backend-bytes=137438953472", "--snapshot-count=10000"];
 const FILE_BYTES_PER_KEY: usize = 3000;
 /// The fill updates one in this many objects.
 const UPDATED_ONE_IN: usize = 50;
@@ -61,15 +60,15 @@ impl<'a> Run<'a> {
         arguments: &'a Arguments,
         figures: &'a mut Column,
     ) -> Result<Self> {
-        let cluster = Cluster::start(Config {
+        let mut cluster = Cluster::start(Config {
             kinds: vec![kind.clone(); arguments.members.into()],
-            flags: FLAGS.map(str::to_owned).into(),
+            flags: arguments.member_flags(&[]),
             folder: folder.to_owned(),
             is_proxied: false,
             has_disks: false,
         })
         .await?;
-        let leader = cluster.leader().await.context("no leader")?;
+        let leader = cluster.wait_healthy(STEP_TIMEOUT).await?.leader;
         Ok(Self {
             connection: connect(&cluster.nodes()[leader]).await?,
             memory: PeakMemory::start(pids(&cluster)),
@@ -287,7 +286,7 @@ impl<'a> Run<'a> {
     /// Restarts the leader, and lets it lead again. Returns the time from its start to its first linearizable read.
     async fn restart(&mut self, flags: &[&str], evicts: bool) -> Result<Duration> {
         self.cluster.stop_node(self.leader).await?;
-        self.cluster.set_flags(FLAGS.iter().chain(flags).map(|&flag| flag.to_owned()).collect());
+        self.cluster.set_flags(self.arguments.member_flags(flags));
         if evicts {
             fadvise(File::open(self.database())?, 0, None, Advice::DontNeed)?;
         }
