@@ -788,6 +788,10 @@ fn ghsa_528j_9r78_wffx_passwords_and_tokens_are_not_in_log_or_files() {
         }
         let content = std::fs::read(&path).unwrap();
         searched += content.len();
+        // Most of a WAL segment is preallocated, and searching its zeros takes seconds.
+        let content: Vec<&[u8]> =
+            content.chunks(4096).filter(|block| *block != [0; 4096]).collect();
+        let content = content.concat();
         // As in etcd, the raft log has the first part of a token. Without a running member it is useless.
         for secret in ["canary", &root, &user] {
             let is_there = content.windows(secret.len()).any(|window| window == secret.as_bytes());

@@ -1,12 +1,13 @@
 //! Automatic defragmentation in a cluster of real processes, and its result in real etcd.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proto::etcdserverpb as pb;
 use testkit::api::{Api, Request};
 use testkit::member::{Member, Options, start_cluster};
 use testkit::programs;
 
+use crate::cluster::NO_ELECTIONS;
 use crate::common;
 
 const QUOTA_BYTES: i64 = 4 << 20;
@@ -20,23 +21,29 @@ fn put(value_bytes: usize) -> pb::PutRequest {
     }
 }
 
-/// Returns the time of the member's only log line with this message. Times in one format compare as text.
+/// Waits for the member's only log line with this message, and returns its time. Times in one format compare as text.
 fn logged_at(member: &Member, message: &str) -> String {
-    let log = std::fs::read_to_string(member.options().log_path()).unwrap();
-    let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
-    let found: Vec<_> = lines.filter(|line| line["msg"] == message).collect();
-    assert_eq!(found.len(), 1, "{message}: {log}");
-    found[0]["ts"].as_str().unwrap().to_owned()
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let log = std::fs::read_to_string(member.options().log_path()).unwrap();
+        let lines =
+            log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+        let found: Vec<_> = lines.filter(|line| line["msg"] == message).collect();
+        if let [only] = &found[..] {
+            return only["ts"].as_str().unwrap().to_owned();
+        }
+        assert!(found.is_empty() && Instant::now() < deadline, "{message}: {log}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }
 
 #[test]
 fn full_cluster_defragments_in_turns_with_the_leader_last_and_accepts_writes_again() {
-    let _cluster = common::cluster_lock();
     let folder = tempfile::tempdir().unwrap();
     let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
     let options = Options::new(&programs::ours().unwrap().etcd, &folder.path().join("data"));
-    let members =
-        start_cluster(&options.with(&[&quota, "--auto-defrag", "--auto-disalarm"]), 3).unwrap();
+    let flags = [&quota, "--auto-defrag", "--auto-disalarm", NO_ELECTIONS];
+    let members = start_cluster(&options.with(&flags), 3).unwrap();
     let run = async {
         let mut apis = Vec::new();
         for member in &members {

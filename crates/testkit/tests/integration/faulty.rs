@@ -11,6 +11,7 @@ use proto::etcdserverpb::AlarmType;
 use testkit::api::{Request, Response};
 use testkit::cluster::{Cluster, Config, Kind};
 
+use crate::cluster::NO_ELECTIONS;
 use crate::common;
 
 /// Longest wait for a condition. A test that passes does not need it.
@@ -26,7 +27,7 @@ fn put(key: impl Into<bytes::Bytes>) -> pb::PutRequest {
 
 fn flags(flags: &[&str]) -> Vec<String> {
     // With this timeout the victim does not become leader on a busy machine.
-    [&["--election-timeout=3000"], flags].concat().iter().map(ToString::to_string).collect()
+    [&[NO_ELECTIONS], flags].concat().iter().map(ToString::to_string).collect()
 }
 
 /// Starts three members and writes some keys. Then stops the victim, and changes a value in its database.
@@ -121,9 +122,8 @@ async fn wait_corrupt_alarm(cluster: &Cluster) -> Vec<u64> {
     named
 }
 
-/// Runs a test in a temporary folder, while no other cluster of this file runs.
-fn run_exclusively<F: Future<Output = ()>>(run: impl FnOnce(std::path::PathBuf) -> F) {
-    let _lock = common::cluster_lock();
+/// Runs a test in a temporary folder.
+fn run_in_folder<F: Future<Output = ()>>(run: impl FnOnce(std::path::PathBuf) -> F) {
     let folder = tempfile::tempdir().unwrap();
     common::runtime().block_on(run(folder.path().to_owned()));
 }
@@ -131,7 +131,7 @@ fn run_exclusively<F: Future<Output = ()>>(run: impl FnOnce(std::path::PathBuf) 
 /// The initial and the periodic corruption check, with the flags of 3.5. The alarm has no member id.
 #[test]
 fn corruption_is_found_by_the_initial_and_the_periodic_check() {
-    run_exclusively(|folder| async move {
+    run_in_folder(|folder| async move {
         let checks = ["--experimental-corrupt-check-time=200ms"];
         let mut cluster = cluster_with_corrupt_member(&folder, "ours", &checks).await;
         let initial_check = "--experimental-initial-corrupt-check=true";
@@ -147,7 +147,7 @@ fn corruption_is_found_by_the_initial_and_the_periodic_check() {
 /// alarm has the member's id.
 #[test]
 fn corruption_is_found_by_the_check_of_compaction_hashes() {
-    run_exclusively(|folder| async move {
+    run_in_folder(|folder| async move {
         let checks = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=200ms"];
         let mut cluster = cluster_with_corrupt_member(&folder, "ours-3.7", &checks).await;
         let initial_check = "--feature-gates=CompactHashCheck=true,InitialCorruptCheck=true";

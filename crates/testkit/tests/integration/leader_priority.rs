@@ -11,11 +11,11 @@ const PREFERRED: usize = 2;
 
 /// Runs `check` on a cluster in which [`PREFERRED`] has just been started with a priority.
 fn run(kinds: &str, check: impl AsyncFnOnce(&mut Cluster)) {
-    let _lock = common::cluster_lock();
     let folder = tempfile::tempdir().unwrap();
     let config = Config {
         kinds: Kind::parse_list(kinds).unwrap(),
-        flags: Vec::new(),
+        // A member must be healthy for ten election timeouts before it gets leadership, so the timeout cannot be longer.
+        flags: vec!["--election-timeout=2000".to_owned()],
         folder: folder.path().to_owned(),
         is_proxied: false,
         has_disks: false,
@@ -43,7 +43,7 @@ async fn wait_until(cluster: &Cluster, what: &str, condition: impl AsyncFn() -> 
     while !condition().await {
         let logs: Vec<_> = cluster.nodes().iter().map(|node| node.log_tail()).collect();
         assert!(Instant::now() < deadline, "{what}:\n{}", logs.join("\n"));
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
@@ -65,7 +65,7 @@ fn preferred_member_leads_except_after_move_leader_until_it_restarts() {
         wait_preferred_leads(cluster).await;
         cluster.move_leader(1).await.unwrap();
         wait_reason(cluster, "an operator has moved leadership").await;
-        assert_eq!(cluster.leader().await, Some(1));
+        assert_eq!(cluster.wait_healthy(testenv::TIMEOUT).await.unwrap().leader, 1);
         restart(cluster, PREFERRED, "10").await;
         wait_preferred_leads(cluster).await;
     });
@@ -92,7 +92,7 @@ fn preferred_member_whose_disk_stalled_does_not_get_leadership_back() {
                 .is_some_and(|(_, rest)| rest.contains("its disk has recently stalled"))
         })
         .await;
-        assert_eq!(cluster.leader().await, Some(leader));
+        assert_eq!(cluster.wait_healthy(testenv::TIMEOUT).await.unwrap().leader, leader);
     });
 }
 

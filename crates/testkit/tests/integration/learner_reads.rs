@@ -90,11 +90,10 @@ fn serving_learner_joins_passes_its_probes_and_is_not_promoted_automatically() {
 }
 
 fn run(voters: &str) {
-    let _lock = common::cluster_lock();
     let folder = tempfile::Builder::new().prefix("retcd-learner-").tempdir().unwrap();
     let flags = [
-        "--heartbeat-interval=50",
-        "--election-timeout=500",
+        // The test waits for it several times, but an unplanned election would fail a request.
+        "--election-timeout=2000",
         "--bcrypt-cost=4",
         // Otherwise the learner could be added only after five seconds.
         "--strict-reconfig-check=false",

@@ -13,6 +13,7 @@ use testkit::api::{Api, Request};
 use testkit::member::{self, Member, Options};
 use testkit::{embed, programs};
 
+use crate::cluster::NO_ELECTIONS;
 use crate::common;
 use crate::http::{get, get_on, post};
 
@@ -53,10 +54,11 @@ async fn load(api: &Api) {
     watch.next().await.unwrap().unwrap();
 }
 
-/// Starts three members, sends requests to the first, kills the last, and reads the metrics of the other two.
+/// Starts three members, sends requests to the first, kills another that is a follower, and reads the metrics of the other two.
 fn pages(program: &Path, flags: &[&str]) -> Vec<Page> {
     let folder = tempfile::tempdir().unwrap();
-    let options = Options::new(program, &folder.path().join("cluster")).with(flags);
+    let options =
+        Options::new(program, &folder.path().join("cluster")).with(flags).with(&[NO_ELECTIONS]);
     let mut members = member::start_cluster(&options, 3).unwrap();
     common::runtime().block_on(async {
         let api = Api::connect(&members[0].url()).await.unwrap();
@@ -67,9 +69,10 @@ fn pages(program: &Path, flags: &[&str]) -> Vec<Page> {
         let (head, _) = get(&members[0].endpoint(), path);
         assert!(head.contains(" 200 "), "{path}: {head}");
     }
-    members.pop().unwrap().kill().unwrap();
+    let follower = if page(&members[2]).value("etcd_server_is_leader") == 0.0 { 2 } else { 1 };
+    members.remove(follower).kill().unwrap();
     // The prober runs for the first time after 5 s, while messages to the dead member are lost at once.
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + testenv::TIMEOUT;
     loop {
         let pages: Vec<Page> = members.iter().map(page).collect();
         let is_there = |name| pages.iter().any(|page| page.families.contains_key(name));
@@ -82,7 +85,7 @@ fn pages(program: &Path, flags: &[&str]) -> Vec<Page> {
             return pages;
         }
         assert!(Instant::now() < deadline, "no figures of peers");
-        std::thread::sleep(Duration::from_millis(200));
+        std::thread::sleep(Duration::from_millis(500));
     }
 }
 
@@ -142,7 +145,7 @@ fn tob_010_metrics_of_dashboards_exist_and_have_the_right_values() {
     sorted.sort();
     assert_eq!(page.names, sorted, "families are in order");
     let leaders: f64 = pages.iter().map(|page| page.value("etcd_server_is_leader")).sum();
-    assert!(leaders <= 1.0, "{leaders} leaders");
+    assert_eq!(leaders, 1.0);
     let puts = PUTS as f64;
     for (series, expected) in [
         ("etcd_server_has_leader", 1.0),

@@ -22,6 +22,9 @@ use tokio::task::JoinSet;
 
 const ROOT: &str = "--user=root:root-secret";
 
+/// For commands that must succeed: the default timeouts are too short for a busy machine. Later flags override these.
+const TIMEOUTS: &str = "--dial-timeout=60s --command-timeout=60s";
+
 /// Runs our etcdctl. The arguments are separated by spaces.
 async fn etcdctl(endpoints: &str, arguments: &str) -> Output {
     let mut command = Command::new(programs::ours().unwrap().etcdctl);
@@ -31,7 +34,7 @@ async fn etcdctl(endpoints: &str, arguments: &str) -> Output {
 
 /// Like [`etcdctl`], for a command that must succeed. Returns its output.
 async fn run(endpoints: &str, arguments: &str) -> String {
-    let output = etcdctl(endpoints, arguments).await;
+    let output = etcdctl(endpoints, &format!("{TIMEOUTS} {arguments}")).await;
     assert!(output.status.success(), "{arguments}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

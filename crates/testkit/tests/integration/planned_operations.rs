@@ -31,7 +31,7 @@ const MEMBERS: usize = 3;
 const TTL_SECONDS: i64 = 600;
 
 /// With this timeout, a busy machine causes no unplanned election.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two rounds of a client, which leaves CPU time for the members.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -379,7 +379,6 @@ fn config(folder: &Path, is_proxied: bool) -> Config {
 }
 
 fn run(delay: Duration) {
-    let _lock = common::cluster_lock();
     let folder = tempfile::Builder::new().prefix("retcd-planned-").tempdir().unwrap();
     let config = config(folder.path(), !delay.is_zero());
     if let Err(error) = common::runtime().block_on(check(config, delay)) {
@@ -401,7 +400,6 @@ fn moving_the_leader_and_restarts_fail_no_request_over_slow_links() {
 /// Once per election timeout, raft forgets which followers are active, until their next responses arrive.
 #[test]
 fn leader_that_stops_right_after_a_quorum_check_transfers_leadership() {
-    let _lock = common::cluster_lock();
     let folder = tempfile::tempdir().unwrap();
     common::runtime().block_on(async {
         let mut cluster = Cluster::start(config(folder.path(), true)).await.unwrap();

@@ -11,7 +11,7 @@ use testenv::CommandExt as _;
 use testkit::member::{Member, Options, start_cluster};
 use testkit::{embed, programs};
 
-use crate::common::cluster_lock;
+use crate::cluster::NO_ELECTIONS;
 
 /// Runs a binary in a folder. Returns its standard output, or its standard error if it fails.
 fn run(binary: &Path, folder: &Path, line: &str) -> Result<String, String> {
@@ -34,18 +34,19 @@ fn stamps(path: &Path) -> BTreeMap<PathBuf, (u64, i64, i64)> {
 
 /// Kills a cluster of `old`, recovers from two damaged members, and starts each of `new` on the result.
 fn check(old: &Path, new: &[&Path]) {
-    let _lock = cluster_lock();
     let ours = programs::ours().unwrap();
     let temporary = tempfile::tempdir().unwrap();
     let folder = temporary.path();
     let etcdctl = |member: &Member, line: &str| {
-        let line = format!("--endpoints {} --command-timeout 60s {line}", member.url());
+        let line =
+            format!("--endpoints {} --dial-timeout 60s --command-timeout 60s {line}", member.url());
         run(&ours.etcdctl, folder, &line).unwrap()
     };
     let recover =
         |line: &str| run(ours.etcdutl.as_deref().unwrap(), folder, &format!("recover {line}"));
     // The databases stay behind, so the last writes come from a WAL.
-    let options = Options::new(old, &folder.join("old")).with(&["--backend-batch-interval=1h"]);
+    let flags = ["--backend-batch-interval=1h", "--bcrypt-cost=4", NO_ELECTIONS];
+    let options = Options::new(old, &folder.join("old")).with(&flags);
     let members = start_cluster(&options, 3).unwrap();
     let granted = etcdctl(&members[0], "lease grant 600");
     let lease = granted.split_whitespace().nth(1).unwrap();

@@ -14,7 +14,6 @@ use testkit::member::{self, Member, Options};
 use testkit::programs::{self, Programs};
 use testkit::s3::S3Server;
 
-use crate::common;
 use crate::http::get;
 
 const SUCCESSES: &str = "retcd_backup_successes_total";
@@ -72,7 +71,7 @@ impl Site {
         let endpoint = member.url();
         self.run(
             &self.ours.etcdctl,
-            &format!("--endpoints {endpoint} --command-timeout 60s {line}"),
+            &format!("--endpoints {endpoint} --dial-timeout 60s --command-timeout 60s {line}"),
         )
     }
 
@@ -113,10 +112,10 @@ fn metric(member: &Member, name: &str) -> f64 {
 
 #[track_caller]
 fn until(member: &Member, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + testenv::TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out:\n{}", member.log_tail());
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(Duration::from_millis(100));
     }
 }
 
@@ -132,7 +131,7 @@ fn stop(member: Member) -> String {
     let path = member.options().log_path();
     member.stop().unwrap();
     let read = || fs::read_to_string(&path).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + testenv::TIMEOUT;
     while !read().contains("closed etcd server") {
         assert!(Instant::now() < deadline, "{}", read());
         std::thread::sleep(Duration::from_millis(10));
@@ -235,7 +234,6 @@ fn peer_takes_over_archiving_in_a_cluster_with_a_go_member() {
     if !embed::are_there_or_skip() {
         return;
     }
-    let _lock = common::cluster_lock();
     let mut site = Site::new();
     // etcd gets the variables too, and ignores them.
     site.set(&[("ETCD_BACKUP_LOG", "true"), ("ETCD_BACKUP_LOG_INTERVAL", "500ms")]);
@@ -245,7 +243,8 @@ fn peer_takes_over_archiving_in_a_cluster_with_a_go_member() {
         format!("#!/bin/sh\n[ \"$1\" = --name=m1 ] && exec {go:?} \"$@\"\nexec {ours:?} \"$@\"\n");
     fs::write(&chooser, script).unwrap();
     fs::set_permissions(&chooser, fs::Permissions::from_mode(0o755)).unwrap();
-    let options = Options { program: chooser, ..site.options("cluster", &[]) };
+    let options =
+        Options { program: chooser, ..site.options("cluster", &["--election-timeout=3000"]) };
     let mut members = member::start_cluster(&options, 3).unwrap();
     let go = members.remove(0);
     site.etcdctl(&go, "put a 1");
@@ -269,10 +268,9 @@ fn peer_takes_over_archiving_in_a_cluster_with_a_go_member() {
 
 #[test]
 fn member_without_a_quorum_takes_no_backup() {
-    let _lock = common::cluster_lock();
     let mut site = Site::new();
     // A member without a leader makes no attempt, so the leader must outlast the delay between two attempts.
-    site.set(&[("ETCD_BACKUP_INTERVAL", "100ms"), ("ETCD_ELECTION_TIMEOUT", "2000")]);
+    site.set(&[("ETCD_BACKUP_INTERVAL", "100ms"), ("ETCD_ELECTION_TIMEOUT", "5000")]);
     // This file makes the store unusable while the cluster has its quorum.
     fs::write(&site.url, "").unwrap();
     let mut members = member::start_cluster(&site.options("cluster", &[]), 2).unwrap();
@@ -433,6 +431,26 @@ fn revert_reaches_an_idle_time_in_an_encrypted_log() {
     stop(member);
     let stored: Vec<u8> = site.files().iter().flat_map(|path| fs::read(path).unwrap()).collect();
     assert!(!String::from_utf8_lossy(&stored).contains("-value"));
+}
+
+/// Found by a `revert --from-backup` that hung: the facts took a read lock twice, and the backup task asked for the write lock between.
+#[test]
+fn facts_requests_do_not_deadlock_with_the_backup_task() {
+    let site = Site::new();
+    let member = site.start("data", &["--backup-log", "--backup-log-interval=10ms"]);
+    reach(&member, ACTIVE, 1.0);
+    let address = member.peer_url().replace("http://", "");
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| {
+                for _ in 0..200 {
+                    let (head, body) = get(&address, "/retcd/facts");
+                    assert!(head.contains(" 200 "), "{head}\n{body}");
+                }
+            });
+        }
+    });
+    stop(member);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
+use testenv::CommandExt as _;
 use testkit::api::{Api, Request};
 use testkit::cluster::{Cluster, Config, Kind};
 use testkit::embed;
@@ -13,7 +14,8 @@ use testkit::embed;
 use crate::common;
 use crate::http::get;
 
-const TIMING: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=1500"];
+/// Repairs wait for multiples of this timeout, so it cannot be longer.
+const ELECTION_TIMEOUT: &str = "--election-timeout=2000";
 const SCRUB: &str = "--scrub-interval=100ms";
 const VALUE: &[u8] = b"the value that gets damaged";
 const QUARANTINED: &str =
@@ -25,12 +27,11 @@ const DIGEST_FAILED: &str =
     "scrubbing found damaged keys or values; this member sends no snapshots and takes no backups";
 
 fn flags(scrubs: bool) -> Vec<String> {
-    TIMING.into_iter().chain(scrubs.then_some(SCRUB)).map(str::to_owned).collect()
+    [ELECTION_TIMEOUT].into_iter().chain(scrubs.then_some(SCRUB)).map(str::to_owned).collect()
 }
 
 /// Runs a test on a cluster that has [`VALUE`] under the key `victim`. The first member scrubs, and so do the others if all are ours.
 fn with_cluster(kinds: &[&str], test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
-    let _lock = common::cluster_lock();
     let folder = tempfile::Builder::new().prefix("retcd-scrub-").tempdir().unwrap();
     let are_ours = kinds.iter().all(|kind| *kind == "ours");
     let config = Config {
@@ -123,7 +124,7 @@ async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) -> Result<()>
     let deadline = Instant::now() + testenv::TIMEOUT;
     while !is_true().await {
         ensure!(Instant::now() < deadline, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())
 }
@@ -389,7 +390,7 @@ fn single_member_finds_a_byte_that_flipped_while_it_was_down_and_saves_no_snapsh
             let mut etcdctl =
                 std::process::Command::new(testkit::programs::ours().unwrap().etcdctl);
             etcdctl.args(["--endpoints", &cluster.nodes()[0].client_url, "snapshot", "save"]);
-            etcdctl.arg(cluster.folder().join("backup.db")).output().unwrap()
+            etcdctl.arg(cluster.folder().join("backup.db")).timed_output().unwrap()
         };
         cluster.stop_node(0).await?;
         flip(&file(cluster, 0, "snap/db"), |value| value);

@@ -37,7 +37,7 @@ const VARIABLES: [(&str, &str); 7] = [
     ("EXPORTER_OTLP_TRACES_HEADERS", "KEY = a%3Db , malformed"),
     ("RESOURCE_ATTRIBUTES", "zone=eu%2F1, service.name=other,malformed"),
     ("SERVICE_NAME", "another"),
-    ("EXPORTER_OTLP_TIMEOUT", "9000"),
+    ("EXPORTER_OTLP_TIMEOUT", "30000"),
     ("EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1"),
     ("TRACES_SAMPLER", "always_off"),
 ];
@@ -366,7 +366,8 @@ fn tracing_with_a_hanging_collector_does_not_delay_requests() {
         assert!(grown < 16 * 1024 * 1024, "{grown} bytes more");
         let began = std::time::Instant::now();
         member.stop().await;
-        assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
+        // An export takes 30 s to time out.
+        assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
         assert_eq!(collector.received().spans().count(), 0);
     });
 }

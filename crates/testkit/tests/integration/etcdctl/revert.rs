@@ -11,6 +11,7 @@ use testkit::api::{Api, Request};
 use testkit::embed;
 
 use super::*;
+use crate::cluster::NO_ELECTIONS;
 use crate::common;
 
 mod backup;
@@ -43,7 +44,7 @@ impl Server {
     }
 
     fn run(&self, line: &str) -> String {
-        output(self.command(line))
+        output(self.command(&format!("--dial-timeout=60s --command-timeout=60s {line}")))
     }
 
     /// Returns the keys and values below `a/`.
@@ -217,10 +218,11 @@ To apply this, replace --dry-run with --keep-changes-after 13.
 }
 
 fn restores_100_000_deleted_keys(program: &Path) {
-    let server = Server::start(program, &["--max-txn-ops=2000"]);
+    // The server's request timeout grows with the election timeout, and the deletion takes seconds on a busy machine.
+    let server = Server::start(program, &["--max-txn-ops=2000", NO_ELECTIONS]);
     let pairs = || (0..100_000).map(|number| (format!("a/{number:06}"), number.to_string()));
     fill(&server.member, 2000, pairs());
-    assert_eq!(server.run("del a/ --prefix --command-timeout=60s"), "100000\n");
+    assert_eq!(server.run("del a/ --prefix"), "100000\n");
     let (code, text) = server.revert(51, "--write-out=json");
     assert_eq!((code, &summary(&text)["counts"]), (0, &json!({"restored": 100_000})), "{text}");
     assert_eq!(summary(&text)["undo_revision"], 52);

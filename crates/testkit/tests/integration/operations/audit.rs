@@ -125,7 +125,6 @@ impl EntryPoints {
 
 #[test]
 fn audit_log_matches_100_000_writes_through_all_entry_points() {
-    let _lock = common::cluster_lock();
     let (single, written) = common::runtime().block_on(async {
         let single = Single::start(&[OUTPUT, "--emulated-version=3.5", "--enable-v2"]);
         let lease = 7;

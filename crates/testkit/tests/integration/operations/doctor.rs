@@ -14,11 +14,10 @@ use super::{ROOT, Single, enable_auth, etcdctl, eventually, for_each, json, put,
 use crate::common;
 
 /// The timing leaves room for a busy machine, on which a healthy cluster must have no finding.
-const FLAGS: [&str; 3] = ["--heartbeat-interval=200", "--election-timeout=1000", "--bcrypt-cost=4"];
+const FLAGS: [&str; 3] = ["--heartbeat-interval=200", "--election-timeout=3000", "--bcrypt-cost=4"];
 
 /// Runs a test on a cluster of three.
 fn with_cluster(kinds: [&str; 3], test: impl AsyncFnOnce(&mut Cluster)) {
-    let _lock = common::cluster_lock();
     let folder = tempfile::Builder::new().prefix("retcd-doctor-").tempdir().unwrap();
     let config = Config {
         kinds: kinds.map(|kind| Kind::parse(kind).unwrap()).into(),
@@ -83,7 +82,9 @@ async fn expect_healthy(endpoint: &str) -> Value {
 #[test]
 fn doctor_finds_nothing_in_a_healthy_member_and_says_when_none_responds() {
     common::runtime().block_on(async {
-        let Single { member, url, folder: _folder, .. } = Single::start(&[]);
+        // Without periodic commits, a busy machine cannot delay enough of them for a `slow-disk` finding.
+        let Single { member, url, folder: _folder, .. } =
+            Single::start(&["--backend-batch-interval=1h"]);
         let text = run(&url, "doctor").await;
         assert!(text.ends_with("Checked 1 of 1 members: no problems found.\n"), "{text}");
         assert!(text.contains("Not checked:\n  backups: no member reports any"), "{text}");

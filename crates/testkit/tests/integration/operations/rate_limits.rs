@@ -154,8 +154,8 @@ fn limits_cover_watches_v2_and_the_proxy_by_prefix_and_by_address() {
             ] {
                 assert!((0..100).any(|_| send(request).contains(&exceeded)), "{rule}: {request}");
             }
-            let proxy = start_proxy(&single.url);
-            for url in [&single.url, &proxy.url] {
+            let (_proxy, proxy_url) = start_proxy(&single.url);
+            for url in [&single.url, &proxy_url] {
                 let api = Api::connect_lazily(url).unwrap();
                 eventually(async || api.status().await.map_err(|refusal| refusal.message)).await;
                 let refusals = burst(&api, "/jobs/1").await;
@@ -175,37 +175,16 @@ fn limits_cover_watches_v2_and_the_proxy_by_prefix_and_by_address() {
                 assert!(start.elapsed().as_secs() >= 1, "{rule}: {url}");
             }
             let (code, body) =
-                http::send(proxy.url.trim_start_matches("http://"), "GET /health", "", "");
+                http::send(proxy_url.trim_start_matches("http://"), "GET /health", "", "");
             assert_eq!(code, 200, "{body}");
         });
     }
 }
 
-/// Our gRPC proxy. Dropping it kills the process.
-struct Proxy {
-    url: String,
-    process: std::process::Child,
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        self.process.kill().and_then(|()| self.process.wait()).unwrap();
-    }
-}
-
-fn start_proxy(endpoint: &str) -> Proxy {
-    let address = testenv::reserve_address().unwrap();
+/// Starts our gRPC proxy, and returns its URL too.
+fn start_proxy(endpoint: &str) -> (testenv::Process, String) {
+    let address = testenv::reserve_address().unwrap().to_string();
     let mut command = std::process::Command::new(testkit::programs::ours().unwrap().etcd);
-    command.args([
-        "grpc-proxy",
-        "start",
-        "--endpoints",
-        endpoint,
-        "--listen-addr",
-        &address.to_string(),
-    ]);
-    Proxy {
-        url: format!("http://{address}"),
-        process: command.stderr(std::process::Stdio::null()).spawn().unwrap(),
-    }
+    command.args(["grpc-proxy", "start", "--endpoints", endpoint, "--listen-addr", &address]);
+    (testenv::Process::start(command).unwrap(), format!("http://{address}"))
 }

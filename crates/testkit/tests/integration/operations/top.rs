@@ -6,7 +6,7 @@ use proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use testkit::api::Request;
 
-use super::{ROOT, Single, enable_auth, eventually, for_each, json, log_in, put, run};
+use super::{ROOT, Single, TIMEOUTS, enable_auth, eventually, for_each, json, log_in, put, run};
 use crate::common;
 
 fn rows<'a>(report: &'a Value, pointer: &str) -> &'a [Value] {
@@ -15,6 +15,11 @@ fn rows<'a>(report: &'a Value, pointer: &str) -> &'a [Value] {
 
 fn sum<'a>(rows: impl IntoIterator<Item = &'a Value>, field: &str) -> usize {
     rows.into_iter().map(|row| usize::try_from(row[field].as_u64().unwrap()).unwrap()).sum()
+}
+
+fn put_op(key: &str, value_bytes: usize) -> pb::RequestOp {
+    let put = super::put_request(key, value_bytes);
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
 }
 
 #[test]
@@ -44,7 +49,8 @@ fn top_sizes_equal_a_full_scan() {
             live
         };
         let top = async || {
-            let report = json(&single.url, "top --limit=100 --interval=0s").await;
+            let report =
+                json(&single.url, &format!("top {TIMEOUTS} --limit=100 --interval=0s")).await;
             let rows = rows(&report, "/space/prefixes");
             let live = rows.iter().filter(|row| row["keys"] != 0).map(|row| {
                 (
@@ -70,16 +76,18 @@ fn top_sizes_equal_a_full_scan() {
 #[test]
 fn top_keeps_the_sum_and_the_largest_prefix_among_more_prefixes_than_it_has_room_for() {
     const PREFIXES: usize = 30_000;
+    const TXN_KEYS: usize = 100;
     common::runtime().block_on(async {
         let single = Single::start(&[]);
-        let api = single.api.clone();
-        for_each(PREFIXES, move |number| {
-            let api = api.clone();
-            async move { put(&api, &format!("{number}/key"), 1).await.unwrap() }
-        })
-        .await;
+        for first in (0..PREFIXES).step_by(TXN_KEYS) {
+            let success = (first..first + TXN_KEYS)
+                .map(|number| put_op(&format!("{number}/key"), 1))
+                .collect();
+            let txn = pb::TxnRequest { success, ..Default::default() };
+            single.api.call(Request::Txn(txn)).await.unwrap();
+        }
         put(&single.api, "\x1b[2Jlarge/key", 100_000).await.unwrap();
-        let report = json(&single.url, "top --interval=0s").await;
+        let report = json(&single.url, &format!("top {TIMEOUTS} --interval=0s")).await;
         let prefixes = rows(&report, "/space/prefixes");
         assert_eq!(prefixes[0]["prefix"], r"\x1b[2Jlarge/");
         assert_eq!(sum(prefixes.iter().chain([&report["space"]["other"]]), "keys"), PREFIXES + 1);
@@ -100,7 +108,8 @@ fn top_names_the_busiest_client_and_prefix_and_counts_watchers() {
         tokio::spawn(async move { while put(&alice, "/app/busy/key", 10).await.is_ok() {} });
         eventually(async || {
             let report =
-                json(&single.url, &format!("top {ROOT} --no-space --interval=500ms")).await;
+                json(&single.url, &format!("top {TIMEOUTS} {ROOT} --no-space --interval=500ms"))
+                    .await;
             let summary = |pointer, name: &str| -> Vec<Value> {
                 let row = |row: &Value| json!([row[name], row["writes"] != 0, row["watchers"]]);
                 rows(&report, pointer).iter().take(2).map(row).collect()
@@ -126,14 +135,14 @@ fn top_counts_a_transaction_under_each_key_and_lists_the_largest_and_most_writte
     common::runtime().block_on(async {
         let single = Single::start(&[]);
         put(&single.api, "/data/large", 50_000).await.unwrap();
-        let write = |key| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(super::put_request(key, 1000))) };
+        let write = |key| put_op(key, 1000);
         let compare = |key: &'static str| pb::Compare { key: key.into(), result: pb::compare::CompareResult::Less.into(), target_union: Some(pb::compare::TargetUnion::Version(i64::MAX)), ..Default::default() };
         let txn = pb::TxnRequest {
             compare: vec![compare("/locks/job"), compare("/data/hot")],
             success: vec![write("/data/hot"), write("/index/1")],
             failure: vec![write("/never/1")],
         };
-        let top = async |prefix| json(&single.url, &format!("top --depth=1 --interval=0s {prefix}")).await;
+        let top = async |prefix| json(&single.url, &format!("top {TIMEOUTS} --depth=1 --interval=0s {prefix}")).await;
         eventually(async || {
             single.api.call(Request::Txn(txn.clone())).await.unwrap();
             let report = top("").await;

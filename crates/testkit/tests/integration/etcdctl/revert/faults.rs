@@ -147,9 +147,10 @@ fn revert_counts_a_transaction_whose_response_was_lost_once() {
 
 #[test]
 fn revert_survives_the_death_of_the_leader() {
-    let _lock = common::cluster_lock();
     let folder = tempfile::tempdir().unwrap();
     let options = Options::new(&programs::ours().unwrap().etcd, folder.path());
+    // The test waits for one election, but an unplanned one would fail a request.
+    let options = options.with(&["--election-timeout=3000"]);
     let mut members = testkit::member::start_cluster(&options, 3).unwrap();
     let endpoints = members.iter().map(Member::endpoint).collect::<Vec<_>>().join(",");
     fill_long_keys(&members[0]);
