@@ -167,6 +167,8 @@ const LAYERS: &[Layer] = &[
         uses: &["address", "httpclient", "dial", "rpc", "tls", "gotext", "proto"],
         kind: Kind::Shell,
     },
+    // A macro that gives the binaries their commit. No library may call it, or each commit would rebuild that library.
+    Layer { name: "buildinfo", uses: &[], kind: Kind::Shell },
     // Only turns arguments into values and error texts.
     Layer { name: "pflag", uses: &["gotext"], kind: Kind::Pure },
     // Runs in front of a cluster and uses it like any other client, so it does not use the server.
@@ -191,6 +193,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcd",
         uses: &[
+            "buildinfo",
             "diagnosis",
             "archive",
             "archive-store",
@@ -212,6 +215,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcdctl",
         uses: &[
+            "buildinfo",
             "dial",
             "automation",
             "diagnosis",
@@ -232,6 +236,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcdutl",
         uses: &[
+            "buildinfo",
             "pki",
             "archive",
             "archive-store",
@@ -280,7 +285,7 @@ const LAYERS: &[Layer] = &[
     // Runs programs and uses them from outside, so it depends on no part of the server. It uses `otlp` for the
     // messages of a collector.
     Layer { name: "testenv", uses: &[], kind: Kind::Shell },
-    Layer { name: "testkit", uses: &["rpc", "proto", "otlp", "testenv"], kind: Kind::Shell },
+    Layer { name: "testkit", uses: &["rpc", "proto", "otlp", "testenv", "tls"], kind: Kind::Shell },
     Layer { name: "xtask", uses: &[], kind: Kind::Shell },
 ];
 

@@ -27,6 +27,8 @@ pub struct Facts {
     pub version: String,
     /// Whether it runs retcd.
     pub is_retcd: bool,
+    /// Its build of retcd. `None` for etcd and retcd 0.1.0, and if a member of 0.1.0 has passed these facts on.
+    pub build: Option<Build>,
     /// The members that it knows.
     pub members: Vec<MemberInfo>,
     /// Whether it knows a leader.
@@ -91,6 +93,16 @@ pub struct Facts {
     pub audit_problem: Option<String>,
     /// Whether only its gRPC status is known, which has no links and no durations.
     pub is_status_only: bool,
+}
+
+/// A build of retcd.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Build {
+    /// The version of retcd, such as `0.2.0`.
+    pub version: String,
+    /// The abbreviated commit, or `unknown`.
+    pub commit: String,
 }
 
 /// The free space of a volume.

@@ -23,8 +23,9 @@ pub use checks::{
 };
 pub use command::Connection;
 pub use facts::{
-    Backups, Certificate, DATA_DIR, Descriptors, Elections, Facts, Latency, Link, MemberInfo,
-    PeerFacts, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS, SavedBackup, Volume,
+    Backups, Build, Certificate, DATA_DIR, Descriptors, Elections, Facts, Latency, Link,
+    MemberInfo, PeerFacts, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS, SavedBackup,
+    Volume,
 };
 pub use settings::{Setting, Settings};
 pub use usage::{

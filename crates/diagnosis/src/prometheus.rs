@@ -1,7 +1,7 @@
 //! Reads the facts of an etcd member from its `/metrics`, which needs neither a quorum nor a user.
 
 use crate::facts::{
-    Descriptors, Elections, Facts, Latency, Link, QUOTA_SETTING, SLOW_COMMIT_SECONDS,
+    Build, Descriptors, Elections, Facts, Latency, Link, QUOTA_SETTING, SLOW_COMMIT_SECONDS,
     SLOW_FSYNC_SECONDS,
 };
 
@@ -85,6 +85,10 @@ impl Facts {
         Some(Self {
             id: page.label("etcd_server_id", "server_id")?,
             version: page.label("etcd_server_version", "server_version")?,
+            build: page
+                .label("retcd_build_info", "version")
+                .zip(page.label("retcd_build_info", "commit"))
+                .map(|(version, commit)| Build { version, commit }),
             has_leader: page.value("etcd_server_has_leader")? > 0.0,
             is_leader: page.value("etcd_server_is_leader")? > 0.0,
             commit_index: page.count("etcd_server_proposals_committed_total")?,
@@ -157,6 +161,10 @@ etcd_network_peer_round_trip_time_seconds_count{To="b2"} 4
             facts.links,
             [Link { to: "b2".into(), is_up: true, rtt_seconds: Some(0.25), ..Link::default() }]
         );
+        assert_eq!(facts.build, None);
+        let page = format!("{page}retcd_build_info{{commit=\"abc\",version=\"0.2.0\"}} 1\n");
+        let build = Build { version: "0.2.0".into(), commit: "abc".into() };
+        assert_eq!(Facts::of_metrics(&page, 1000.0).unwrap().build, Some(build));
         assert_eq!(Facts::of_metrics("<html> { } NaN", 0.0), None);
     }
 }

@@ -37,6 +37,7 @@ pub fn run(args: &[String]) -> ExitCode {
         Err(stop) => return stop.carry_out(),
     };
     log::install_default(log::Level::Info);
+    log::build();
     tracing::info!(args = ?args, "Running: ");
     let runtime =
         match tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("proxy").build()

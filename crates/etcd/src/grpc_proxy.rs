@@ -81,6 +81,7 @@ pub fn run(args: &[String]) -> ExitCode {
         }
     };
     log::install_default(if values.bool("debug") { log::Level::Debug } else { log::Level::Info });
+    log::build();
     let Err(error) = serve(&values, options);
     print_stderr(&format!("{error}\n"));
     ExitCode::from(FAILED)

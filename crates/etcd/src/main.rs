@@ -27,6 +27,7 @@ const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     memory::use_small_pages();
+    version::set_commit(buildinfo::commit!());
     descriptors::raise_limit();
     // If this fails, these signals keep their default effects.
     let _ = server::signal::handle_other_signals(print_stderr);
@@ -80,6 +81,7 @@ fn run_command(args: &[String], environment: &[(String, String)]) -> ExitCode {
         }
         Err(Stop::Shadowed { variable }) => {
             log::install_default(log::Level::Info);
+            log::build();
             tracing::error!(
                 zap_level = "fatal",
                 environment_variable = variable,
@@ -96,6 +98,7 @@ fn run_command(args: &[String], environment: &[(String, String)]) -> ExitCode {
 fn refuse(args: &[String], stop: &Stop) -> ExitCode {
     let Stop::Refused { notices, why } = stop else { return ExitCode::from(FAILED) };
     log::install_default(log::Level::Info);
+    log::build();
     notices.iter().filter(|notice| !follows_command_line(notice)).for_each(report);
     log_arguments(args);
     tracing::warn!(error = why, "failed to verify flags");
@@ -146,11 +149,13 @@ fn run(args: &[String], mut parsed: Parsed) -> ExitCode {
         Ok(files) => files,
         Err(why) => {
             log::install_default(log::Level::Info);
+            log::build();
             log_arguments(args);
             tracing::warn!(error = why, "failed to verify flags");
             return ExitCode::from(FAILED);
         }
     };
+    log::build();
     parsed.notices.iter().filter(|notice| !follows_command_line(notice)).for_each(report);
     log_arguments(args);
     parsed.notices.iter().filter(|notice| follows_command_line(notice)).for_each(report);

@@ -44,7 +44,7 @@ use crate::{Exit, Failure};
 type Outcome = Result<(), Failure>;
 
 /// Runs the command that was asked for.
-pub(crate) fn dispatch(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn dispatch(invocation: &Invocation<'_>, commit: &str) -> Outcome {
     let action = invocation.path.last().map_or(Action::Group, |command| command.action);
     if invocation.flags.bool("help") {
         return show_help(&invocation.path);
@@ -57,7 +57,8 @@ pub(crate) fn dispatch(invocation: &Invocation<'_>) -> Outcome {
             Ok(())
         }
         Action::Version => {
-            terminal::out(etcdutl::version::banner("etcdctl").as_bytes());
+            let banner = etcdutl::version::banner("etcdctl", &invocation.flags, commit);
+            terminal::out(banner.as_bytes());
             Ok(())
         }
         Action::Completion(shell) => {

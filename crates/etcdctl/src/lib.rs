@@ -26,8 +26,8 @@ pub use pflag::{Exit, Failure};
 
 use std::ffi::OsString;
 
-/// Runs one invocation and returns the exit code of the process.
-pub fn run(arguments: Vec<OsString>) -> i32 {
+/// Runs one invocation and returns the exit code of the process. The binary was built from `commit`.
+pub fn run(arguments: Vec<OsString>, commit: &str) -> i32 {
     client::on_proxy_warning(log::proxy_warning);
     let asked_for = std::env::var_os("ETCDCTL_API").unwrap_or_default();
     if asked_for == "2" {
@@ -43,7 +43,7 @@ pub fn run(arguments: Vec<OsString>) -> i32 {
             Ok(invocation) => invocation,
             Err(refusal) => return Err(command_line::report(refusal)),
         };
-        commands::dispatch(&invocation)
+        commands::dispatch(&invocation, commit)
     });
     match outcome {
         Ok(()) => Exit::Success.code(),

@@ -2,5 +2,5 @@
 
 fn main() {
     let arguments = std::env::args_os().skip(1).collect();
-    std::process::exit(etcdctl::run(arguments));
+    std::process::exit(etcdctl::run(arguments, buildinfo::commit!()));
 }

@@ -63,9 +63,9 @@ pub const STRCONV: Strconv = Strconv {
     parse_duration: strconv::parse_duration,
 };
 
-/// Runs `etcdutl` with these arguments. Prints the reason of a failure.
-pub fn run(arguments: &[OsString]) -> Exit {
-    match dispatch(arguments) {
+/// Runs `etcdutl` with these arguments. Prints the reason of a failure. The binary was built from `commit`.
+pub fn run(arguments: &[OsString], commit: &str) -> Exit {
+    match dispatch(arguments, commit) {
         Ok(()) => Exit::Success,
         Err(failure) => {
             if let Some(line) = failure.line() {
@@ -76,7 +76,7 @@ pub fn run(arguments: &[OsString]) -> Exit {
     }
 }
 
-fn dispatch(arguments: &[OsString]) -> Outcome {
+fn dispatch(arguments: &[OsString], commit: &str) -> Outcome {
     let root = spec::root();
     if let Some(answer) = completion::answer(&root, COMMON, arguments) {
         return print(&answer);
@@ -111,7 +111,7 @@ fn dispatch(arguments: &[OsString]) -> Outcome {
             });
             print(&help::usage(&path))
         }
-        Action::Version => print(&version::banner("etcdutl")),
+        Action::Version => print(&version::banner("etcdutl", &invocation.flags, commit)),
         Action::CheckData => check::data(&invocation),
         Action::Log => entries::log(&invocation),
         Action::Db => rows::db(&invocation),

@@ -326,7 +326,7 @@ pub(crate) fn root() -> Command {
             )
         },
         group("snapshot", "Restores and examines snapshots", snapshot),
-        command("version", "", "Shows the version of etcdutl", &[], Action::Version),
+        command("version", "", "Shows the version of etcdutl", version::FLAGS, Action::Version),
     ];
     group("etcdutl", "", commands)
 }

@@ -3,9 +3,14 @@
 //! It decides what the tools say where versions differ, and nothing else: they have the commands and flags of all versions.
 
 use machine::Version;
+use pflag::{Flag, Flags, Kind, flag};
 
 /// The variable that `etcd` reads too.
 const VARIABLE: &str = "ETCD_EMULATED_VERSION";
+
+/// The flags of the command `version`. Scripts parse its output, so the build is shown only on request.
+pub const FLAGS: &[Flag] =
+    &[flag("build", Kind::Bool, "false", "also show the commit and the version of retcd")];
 
 /// The release that the tools stand for. An unknown version is not an error here, since no tool has to have it.
 #[must_use]
@@ -19,10 +24,14 @@ pub(crate) fn of_minor(text: &str) -> Option<Version> {
     Version::EMULATED.into_iter().find(|known| asked.of_cluster() == known.of_cluster())
 }
 
-/// The output of the command `version` of a tool.
+/// The output of the command `version` of a tool that was built from `commit`.
 #[must_use]
-pub fn banner(tool: &str) -> String {
+pub fn banner(tool: &str, flags: &Flags, commit: &str) -> String {
     let version = emulated();
     let Version { major, minor, .. } = version;
-    format!("{tool} version: {version}\nAPI version: {major}.{minor}\n")
+    let text = format!("{tool} version: {version}\nAPI version: {major}.{minor}\n");
+    if !flags.bool("build") {
+        return text;
+    }
+    format!("{text}Git SHA: {commit}\nretcd Version: {}\n", env!("CARGO_PKG_VERSION"))
 }

@@ -482,7 +482,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("backup-retention", Text, "5", Full, "Number of full backups to keep.").retcd_only(),
     flag("backup-keep-daily", Text, "0", Full, "Also keep the last full backup of this many days.").retcd_only(),
     flag("backup-keep-weekly", Text, "0", Full, "Also keep the last full backup of this many weeks.").retcd_only(),
-    flag("backup-compress", Bool, "false", Full, "Compress backups with zstd. Earlier releases cannot restore them.").retcd_only(),
+    flag("backup-compress", Bool, "false", Full, "Compress backups with zstd. Releases before commit b10aa38 cannot restore them.").retcd_only(),
     flag("backup-recipient", List, "", Full, "Compress backups, and encrypt them for these public keys of age. Can be repeated.").retcd_only(),
     flag("backup-log", Bool, "false", Full, "Also archive applied entries, for point-in-time restore.").retcd_only(),
     flag("backup-log-interval", Text, "10s", Full, "Time between two uploads of --backup-log.").retcd_only(),

@@ -186,6 +186,12 @@ pub fn install_default(level: Level) {
     }
 }
 
+/// Logs the version and the commit. Call it right after the log is installed: it is the first line of a member or a proxy.
+pub fn build() {
+    let (retcd_version, git_sha) = (server::version::OWN, server::version::commit());
+    tracing::info!(retcd_version, git_sha, "starting retcd");
+}
+
 /// Writes out all lines so far. Call it before the process ends. An output that hangs is not waited for longer than a moment.
 pub fn flush() {
     let deadline = Instant::now() + FLUSH_MAX;

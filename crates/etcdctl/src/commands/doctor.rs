@@ -5,7 +5,7 @@ mod examine;
 
 use std::fmt::Write as _;
 
-use diagnosis::{Cluster, Diagnosis, Member, Severity, Status};
+use diagnosis::{Build, Cluster, Diagnosis, Member, Severity, Status};
 use gotext::escape_controls;
 use serde::Serialize;
 
@@ -66,6 +66,7 @@ fn render(
         );
         let _ = writeln!(text, "  Fix: {}:\n    {}\n", found.advice, found.command);
     }
+    text += &versions(cluster);
     for (number, entry) in unchecked.iter().enumerate() {
         let members = if entry.members.is_empty() {
             String::new()
@@ -93,4 +94,48 @@ fn render(
         (_, count) => format!("{count} problems found"),
     };
     text + &format!("Checked {checked} of {} members: {result}.\n", cluster.members.len())
+}
+
+/// Returns the etcd version and the build of each member whose facts are known.
+fn versions(cluster: &Cluster) -> String {
+    let line = |member: &Member| {
+        let facts = member.facts.as_ref()?;
+        let build = match &facts.build {
+            Some(Build { version, commit }) => format!(", retcd {version}, commit {commit}"),
+            None if facts.is_retcd => ", retcd, build not reported".to_owned(),
+            None => String::new(),
+        };
+        let text = format!("{}: etcd {}{build}", member.label(), facts.version);
+        Some(format!("  {}\n", escape_controls(&text)))
+    };
+    let lines: String = cluster.members.iter().filter_map(line).collect();
+    if lines.is_empty() { lines } else { format!("Versions:\n{lines}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn doctor_shows_the_build_of_members_that_report_one() {
+        let member = |name: &str, facts: &str| {
+            let mut member =
+                Member { facts: serde_json::from_str(facts).unwrap(), ..Member::default() };
+            name.clone_into(&mut member.info.name);
+            member
+        };
+        let new =
+            r#"{"version":"3.5.37","is_retcd":true,"build":{"version":"0.2.0","commit":"abc"}}"#;
+        let members = vec![
+            member("new", new),
+            member("old", r#"{"version":"3.5.37","is_retcd":true}"#),
+            member("etcd", r#"{"version":"3.5.16"}"#),
+            member("down", "null"),
+        ];
+        assert_eq!(
+            versions(&Cluster { members, ..Cluster::default() }),
+            "Versions:\n  new: etcd 3.5.37, retcd 0.2.0, commit abc\n  old: etcd 3.5.37, retcd, build not reported\n  etcd: etcd 3.5.16\n"
+        );
+        assert_eq!(versions(&Cluster::default()), "");
+    }
 }

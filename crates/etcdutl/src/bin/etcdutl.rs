@@ -2,5 +2,5 @@
 
 fn main() {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
-    std::process::exit(etcdutl::run(&arguments).code());
+    std::process::exit(etcdutl::run(&arguments, buildinfo::commit!()).code());
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod bbolt;
+mod build;
 mod check;
 mod dump;
 mod fixtures;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
 use diagnosis::{
-    Backups, Facts, MemberInfo, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
+    Backups, Build, Facts, MemberInfo, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
 };
 use proto::etcdserverpb::AlarmType;
 
@@ -56,6 +56,10 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         cluster_id: format!("{:x}", server.local.cluster_id),
         version: server.local.version.to_string(),
         is_retcd: true,
+        build: Some(Build {
+            version: crate::version::OWN.to_owned(),
+            commit: crate::version::commit().to_owned(),
+        }),
         members: known.membership.members().map(member_info).collect(),
         has_leader: raft.leader() != raft::NodeId::NONE,
         is_leader: raft.is_leader(),

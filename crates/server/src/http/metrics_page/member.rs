@@ -29,6 +29,13 @@ pub(super) const STATE: &[Metric] = &[
     ),
     family(
         Gauge,
+        "retcd_build_info",
+        &["commit", "version"],
+        "The commit and the version of retcd.",
+        |_, out| out.value(&[crate::version::commit(), crate::version::OWN], INFO),
+    ),
+    family(
+        Gauge,
         "etcd_cluster_version",
         &["cluster_version"],
         "The cluster version.",

@@ -112,7 +112,7 @@ pub(crate) fn start(config: &Config, version: Version, has_begun: bool) {
     };
     let mut fields: Vec<(&str, Value)> = vec![
         ("etcd-version", version.to_string().into()),
-        ("git-sha", format!("retcd-{OWN}").into()),
+        ("git-sha", crate::version::commit().into()),
         ("go-version", "none".into()),
         ("go-os", std::env::consts::OS.into()),
         ("go-arch", crate::version::go_arch().into()),
