@@ -31,6 +31,11 @@ jobs:
           for ending in tar.gz oci.tar all-images.tar; do
             test -f "target/packages/linux-amd64/etcd-$GITHUB_REF_NAME-linux-amd64.$ending"
           done
+      - name: Check that etcd names the tag's commit
+        run: |
+          name=etcd-$GITHUB_REF_NAME-linux-amd64
+          tar -xzf "target/packages/linux-amd64/$name.tar.gz" -C "$RUNNER_TEMP"
+          "$RUNNER_TEMP/$name/etcd" --version | grep -Fx "Git SHA: $(git rev-parse HEAD | cut -c-12)"
       - uses: actions/upload-artifact@v4
         with:
           name: packages

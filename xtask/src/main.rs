@@ -27,7 +27,7 @@ usage: cargo xtask <task>
                       instead of an optimised build; with --pgo: with profile-guided optimisation
   layers              check the dependencies between crates, and between the modules of the server
   pgo                 record a PGO profile of etcd under load, in target/etcd.profdata
-  tidy                check duplicate versions of dependencies, and our manifests, doc comments and links
+  tidy                check duplicate versions of dependencies, and our manifests, doc comments, links and release names
 ";
 
 fn main() -> ExitCode {

@@ -109,6 +109,13 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<PathBuf> {
     Ok(output)
 }
 
+/// Returns the version of the packages, followed by the image tags for the later versions of etcd.
+pub(crate) fn versions(root: &Path) -> Result<Vec<String>> {
+    let release = Release::read(root, DEFAULT_TARGET)?;
+    let later = release.later_etcd.iter().map(|etcd| format!("{etcd}-{}", release.own));
+    Ok([release.version()].into_iter().chain(later).collect())
+}
+
 /// Arguments that all formats take.
 struct Packages<'a> {
     /// The workspace.

@@ -51,7 +51,9 @@ pub(super) fn text_of(command: &mut Command) -> Result<String> {
 
 /// Returns the time of the commit that is checked out, or the present time where there is no git repository.
 pub(super) fn commit_time(root: &Path) -> Result<String> {
-    let commit = text_of(Command::new("git").args(["log", "-1", "--format=%ct"]).current_dir(root));
+    // Without `--git-dir`, git would find a repository that only surrounds the source tree.
+    let arguments = ["--git-dir=.git", "log", "-1", "--format=%ct"];
+    let commit = text_of(Command::new("git").args(arguments).current_dir(root));
     match commit {
         Ok(time) => Ok(time),
         Err(_) => Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().to_string()),

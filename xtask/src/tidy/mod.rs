@@ -8,6 +8,7 @@ mod comments;
 mod dependencies;
 mod files;
 mod links;
+mod release;
 mod versions;
 
 use std::path::Path;
@@ -26,6 +27,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     bans::check(root, &mut complaints)?;
     advisories::check(root, &mut complaints)?;
     links::check(root, &mut complaints)?;
+    release::check(root, &mut complaints)?;
     versions::check(root, &mut complaints)?;
     if !complaints.is_empty() {
         bail!("tidy:\n  {}", complaints.join("\n  "));

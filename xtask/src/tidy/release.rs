@@ -1,0 +1,104 @@
+//! Checks that the changelog and the manual have the version of `Cargo.toml`.
+//!
+//! The manual's commands name the files and tags of the current release. Text about an older release names its number and commit.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+/// The version of the crates and the chart.
+const NUMBER: &str = env!("CARGO_PKG_VERSION");
+
+pub(super) fn check(root: &Path, complaints: &mut Vec<String>) -> Result<()> {
+    let versions = crate::dist::versions(root)?;
+    let mut files = vec![root.join("README.md"), root.join("CONTRIBUTING.md")];
+    super::files::collect(&root.join("docs"), &mut files)?;
+    for path in files.iter().filter(|path| path.extension().is_some_and(|ending| ending == "md")) {
+        let shown = path.strip_prefix(root).unwrap_or(path).display();
+        let text = fs::read_to_string(path).with_context(|| format!("read {shown}"))?;
+        for (number, line) in (1..).zip(text.lines()) {
+            for name in stale_names(line, NUMBER, &versions) {
+                complaints.push(format!("{shown}:{number} names {name}, but this is {NUMBER}"));
+            }
+        }
+    }
+    let changelog = fs::read_to_string(root.join("CHANGELOG.md")).context("read CHANGELOG.md")?;
+    let package = versions.first().context("no package version")?;
+    complaints.extend(check_changelog(&changelog, NUMBER, package));
+    Ok(())
+}
+
+/// Returns the package versions, image tags and chart files in a line that are not those of this release.
+fn stale_names(line: &str, number: &str, versions: &[String]) -> Vec<String> {
+    let is_in_number = |c: char| c.is_ascii_digit() || c == '.';
+    let mut stale = Vec::new();
+    for (at, word) in line.match_indices("retcd") {
+        let (before, after) = (&line[..at], &line[at + word.len()..]);
+        if let Some(before) = before.strip_suffix('-') {
+            let etcd = before.rsplit(|c| !is_in_number(c)).next().unwrap_or_default();
+            let own = after.split(|c| !is_in_number(c)).next().unwrap_or_default();
+            let version = format!("{etcd}-retcd{}", own.trim_end_matches('.'));
+            if !etcd.is_empty() && !own.is_empty() && !versions.contains(&version) {
+                stale.push(version);
+            }
+        } else if let Some((chart, _)) = after.strip_prefix('-').and_then(|r| r.split_once(".tgz"))
+            && chart.chars().all(is_in_number)
+            && chart != number
+        {
+            stale.push(format!("retcd-{chart}.tgz"));
+        }
+    }
+    stale
+}
+
+/// Requires a first section for this version, and another version and a commit in all other sections.
+fn check_changelog(text: &str, number: &str, package: &str) -> Vec<String> {
+    let mut headings = text.lines().filter_map(|line| line.strip_prefix("## "));
+    let mut complaints = Vec::new();
+    let expected = format!("{number} ({package})");
+    if headings.next() != Some(&expected) {
+        complaints.push(format!("the first section of CHANGELOG.md is not \"## {expected}\""));
+    }
+    for heading in headings {
+        let has_commit = heading.strip_suffix(')').and_then(|rest| rest.rsplit_once("commit "));
+        let has_commit = has_commit
+            .is_some_and(|(_, id)| id.len() >= 7 && id.chars().all(|c| c.is_ascii_hexdigit()));
+        if !has_commit {
+            complaints.push(format!("the section {heading:?} of CHANGELOG.md names no commit"));
+        }
+        if heading.split(' ').next() == Some(number) {
+            complaints.push(format!("{number} is released already: raise it in Cargo.toml"));
+        }
+    }
+    complaints
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_other_releases_are_found() {
+        let versions = ["3.5.37-retcd0.2".to_owned(), "3.6.18-retcd0.2".to_owned()];
+        let stale = |line| stale_names(line, "0.2.0", &versions);
+        let current =
+            "retcd-3.5.37-retcd0.2.x86_64.rpm, etcd:3.6.18-retcd0.2-root, retcd-0.2.0.tgz";
+        assert!(stale(current).is_empty());
+        assert!(stale("retcd 0.1.0, non-retcd, retcd-*.tgz").is_empty());
+        assert_eq!(stale("retcd_3.5.37-retcd0.1_amd64.deb"), ["3.5.37-retcd0.1"]);
+        assert_eq!(stale("v3.5.37-retcd0.2.1"), ["3.5.37-retcd0.2.1"]);
+        assert_eq!(stale("v3.5.36-retcd0.2"), ["3.5.36-retcd0.2"]);
+        assert_eq!(stale("helm install kv retcd-0.1.0.tgz"), ["retcd-0.1.0.tgz"]);
+    }
+
+    #[test]
+    fn changelog_names_each_release() {
+        let complaints = |text: &str| check_changelog(text, "0.2.0", "3.5.37-retcd0.2").len();
+        let first = "## 0.2.0 (3.5.37-retcd0.2)\n### Topic\n";
+        assert_eq!(complaints(&format!("{first}## 0.1.0 (3.5.37-retcd0.1, commit b10aa38)")), 0);
+        assert_eq!(complaints(&format!("{first}## 0.1.0 (3.5.37-retcd0.1)")), 1);
+        assert_eq!(complaints(&format!("{first}## 0.2.0 (commit b10aa38)")), 1);
+        assert_eq!(complaints("## Next release"), 1);
+    }
+}
