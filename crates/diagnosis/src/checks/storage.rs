@@ -119,6 +119,18 @@ fn defrag(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, S
     }
 }
 
+/// Like [`defrag`], after a compaction. A member that has not applied the compaction yet would free nothing, and a linearizable read
+/// waits until it has. A learner refuses such a read.
+fn defrag_compacted(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, String) {
+    let (how, defrag) = defrag(cluster, member, facts);
+    let revision = cluster.known().filter_map(|(_, facts)| facts.revision).max();
+    if member.info.is_learner || facts.compact_revision >= revision {
+        return (how, defrag);
+    }
+    let read = with_long_timeout(cluster).etcdctl_at(member, &["get", "health", "--keys-only"]);
+    ("defragment it (the read waits for the compaction)", format!("{read} && {defrag}"))
+}
+
 fn size(
     cluster: &Cluster,
     member: &Member,
@@ -149,7 +161,7 @@ fn size(
             Some(member),
             summary,
             sizes.clone(),
-            (&format!("To free the space, {how}"), defrag.clone()),
+            (&format!("To free the space, {how}"), defrag),
         );
     }
     if facts.is_status_only && quota.is_none() {
@@ -157,6 +169,7 @@ fn size(
     }
     let Some((quota, percent)) = quota.zip(quota_percent(facts)) else { return };
     if percent >= QUOTA_WARNING_PERCENT {
+        let (how, defrag) = defrag_compacted(cluster, member, facts);
         let (how, command) = match compact.take() {
             Some(compact) if member.info.is_learner => (
                 "To drop the history, after which doctor says how to defragment this learner"

@@ -186,6 +186,28 @@ fn commands_name_an_endpoint_and_do_not_repeat_a_compaction() {
 }
 
 #[test]
+fn each_member_applies_the_compaction_before_it_defragments() {
+    let mut cluster = healthy();
+    for (member, url) in cluster.members.iter_mut().zip(["A", "B"]) {
+        member.endpoint = Some(url.into());
+        let facts = member.facts.as_mut().unwrap();
+        facts.settings.insert(crate::facts::QUOTA_SETTING.into(), "100".into());
+        (facts.db_bytes, facts.db_in_use_bytes) = (Some(100), Some(100));
+        (facts.revision, facts.compact_revision) = (Some(9), Some(0));
+    }
+    let findings = diagnose(&cluster).findings.into_iter();
+    let commands: Vec<_> =
+        findings.filter(|found| found.check == Check::Quota).map(|found| found.command).collect();
+    let defrag = |url| {
+        format!(
+            "etcdctl --endpoints {url} get health --keys-only && etcdctl --endpoints {url} defrag"
+        )
+    };
+    let compact = "etcdctl --endpoints A compaction --physical 9";
+    assert_eq!(commands, [format!("{compact} && {}", defrag("A")), defrag("B")]);
+}
+
+#[test]
 fn only_a_member_with_evidence_against_itself_is_to_be_replaced() {
     let replaced = |checks: [&str; 3]| {
         let mut cluster = healthy();
