@@ -865,12 +865,13 @@ async fn peer_port_serves_grpc_clients_of_etcd_3_5() {
     let address = newer.line("serving peer traffic")["address"].as_str().unwrap().to_owned();
     assert!(!is_served_after_abandoned_calls(&address, 0));
 
-    let mut etcd = member(dir.path(), "older", &["--emulated-version=3.5"]);
+    let mut etcd = member(dir.path(), "older", &["--emulated-version=3.5", "--bcrypt-cost=4"]);
     let address = etcd.line("serving peer traffic")["address"].as_str().unwrap().to_owned();
     let connect = async |user: Option<(&str, &str)>| {
         let user = user.map(|(name, password)| (name.to_owned(), password.to_owned()));
+        // The dial timeout limits the login.
         let options = Options { timeout: Some(PATIENCE), user, ..Options::default() };
-        Client::connect([&address], options).await.unwrap()
+        Client::connect([&address], Options { dial_timeout: PATIENCE, ..options }).await.unwrap()
     };
     let anybody = connect(None).await;
     anybody.put("k", "v").await.unwrap();
