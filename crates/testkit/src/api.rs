@@ -160,7 +160,7 @@ impl Api {
         Ok(Self::on(Channel::new(url)?))
     }
 
-    fn on(channel: Channel) -> Self {
+    pub(crate) fn on(channel: Channel) -> Self {
         Self {
             kv: KvClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
             lease: LeaseClient::new(channel.clone()),

@@ -8,9 +8,10 @@ use testkit::cluster::restore::Tools;
 use testkit::cluster::snapshot::Way;
 use testkit::cluster::{
     Kind, Setup, deploy, failover, faults, learner, names, pairs, restore, roll, snapshot, soak,
-    tokens, v2,
+    tokens, upgrade, v2,
 };
-use testkit::{programs, random};
+use testkit::programs::{self, Programs};
+use testkit::random;
 
 /// Arguments that all runs share.
 #[derive(Debug, clap::Args)]
@@ -53,6 +54,17 @@ enum Run {
         #[arg(long, default_value = "ours,ours,ours")]
         to: String,
         /// Operations between two steps.
+        #[arg(long, default_value_t = 500)]
+        operations: usize,
+    },
+    /// A rolling upgrade from an earlier release and back, under load, with TLS, authentication, backups and scrubbing.
+    Upgrade {
+        /// The directory with `etcd` and `etcdutl` of that release.
+        release: PathBuf,
+        /// The etcd version of the cluster.
+        #[arg(long, default_value = "3.5")]
+        emulated_version: String,
+        /// Operations under each leader.
         #[arg(long, default_value_t = 500)]
         operations: usize,
     },
@@ -113,7 +125,7 @@ enum Run {
         #[arg(long, default_value = "ours")]
         kind: String,
     },
-    /// Kills the leader repeatedly. Writes must be accepted again within two election timeouts.
+    /// Kills the leader repeatedly, and measures the time until writes are accepted again.
     Failover {
         /// The binaries: as for `roll`.
         #[arg(long, default_value = "ours,ours,ours")]
@@ -121,6 +133,9 @@ enum Run {
         /// Number of kills.
         #[arg(long, default_value_t = 100)]
         rounds: usize,
+        /// Fail if that takes more than two election timeouts. This needs an otherwise idle machine.
+        #[arg(long)]
+        check_latency: bool,
     },
     /// Random faults and mistakes under load, with all automatic features on. The members must recover by themselves.
     Soak {
@@ -166,6 +181,12 @@ async fn run_in(arguments: &Arguments, seed: u64, folder: &Path) -> Result<()> {
             let config = roll::Config { kinds, to, operations: *operations };
             let report = roll::run(&setup, &config).await?;
             println!("seed {seed}: {report:#?}");
+        }
+        Run::Upgrade { release, emulated_version, operations } => {
+            let (old, new) = (Programs::in_folder("release", release)?, programs::ours()?);
+            let (version, operations) = (emulated_version.clone(), *operations);
+            let config = upgrade::Config { old, new, version, operations };
+            println!("seed {seed}: {:#?}", upgrade::run(&setup, &config).await?);
         }
         Run::Soak { seconds } => {
             let report = soak::run(&setup, std::time::Duration::from_secs(*seconds)).await?;
@@ -226,8 +247,11 @@ async fn run_in(arguments: &Arguments, seed: u64, folder: &Path) -> Result<()> {
             let kinds = Kind::parse_list(kinds)?;
             run_faults(&setup, kinds, *cycles, faults.as_deref()).await?;
         }
-        Run::Failover { kinds, rounds } => {
-            run_failover(&setup, &Kind::parse_list(kinds)?, *rounds).await?;
+        Run::Failover { kinds, rounds, check_latency } => {
+            let report = run_failover(&setup, &Kind::parse_list(kinds)?, *rounds).await?;
+            if *check_latency {
+                report.check()?;
+            }
         }
     }
     Ok(())
@@ -274,7 +298,7 @@ async fn run_faults(
     Ok(())
 }
 
-async fn run_failover(setup: &Setup, kinds: &[Kind], rounds: usize) -> Result<()> {
+async fn run_failover(setup: &Setup, kinds: &[Kind], rounds: usize) -> Result<failover::Report> {
     let report = failover::run(setup, kinds, rounds).await?;
     println!(
         "{rounds} leaders killed: writes accepted again after {:.2?} (p50), {:.2?} (p99), {:.2?} (longest); {} elections split",
@@ -283,5 +307,5 @@ async fn run_failover(setup: &Setup, kinds: &[Kind], rounds: usize) -> Result<()
         report.percentile(100),
         report.splits()
     );
-    report.check()
+    Ok(report)
 }

@@ -10,7 +10,7 @@
 //! - [`crash`] kills a member under load repeatedly, and checks that no acknowledged write is lost;
 //! - [`attack`] makes hostile connections to a member, while a well-behaved client uses it;
 //! - [`canary`] sends secrets to a member, and searches for them where they do not belong;
-//! - [`fixtures`] starts a program on data directories that real etcd wrote;
+//! - [`fixtures`] lets real etcd write data directories, and starts a program on them;
 //! - [`conformance`] runs etcd's own tests;
 //! - [`s3`] starts a real S3 server;
 //! - [`state`] reads everything that a server has stored.

@@ -60,10 +60,14 @@ enum Command {
         #[arg(long, default_value = "real:ours")]
         kinds: String,
     },
-    /// Starts the subject on data directories that real etcd wrote and compares its responses.
+    /// Lets real etcd write intact, crashed and damaged data directories, and compares the subject's responses on them.
     Fixtures {
-        /// The directory with the archives.
-        folder: PathBuf,
+        /// The etcd servers (comma-separated). Each needs its etcdctl and etcdutl beside it.
+        #[arg(long, default_value = "real,etcd-3.6,etcd-3.7")]
+        kinds: String,
+        /// Parent of the data directories. They are kept if the run fails.
+        #[arg(long)]
+        folder: Option<PathBuf>,
     },
     /// Kills the subject under load repeatedly and checks that no acknowledged write is lost.
     Crash(CrashArguments),
@@ -247,7 +251,7 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 }
 
 fn main() -> ExitCode {
-    match run(&Arguments::parse()) {
+    match testenv::show_logs_on_error(|| run(&Arguments::parse())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");
@@ -284,9 +288,10 @@ fn run(arguments: &Arguments) -> Result<()> {
             let refusals = differential::run_v2(&left, &right, *requests, seed)?;
             println!("seed {seed}: equal, {refusals} of them refusals");
         }
-        Command::Fixtures { folder } => {
-            let report = runtime()?.block_on(fixtures::check(folder, &subject()?.etcd))?;
-            println!("served like real etcd: {}", report.passed.join(", "));
+        Command::Fixtures { kinds, folder } => {
+            for kind in Kind::parse_list(kinds)? {
+                check_fixtures(&kind, &subject()?, folder.clone())?;
+            }
         }
         Command::Crash(arguments) => arguments.run(&subject()?)?,
         Command::Attack(arguments) => {
@@ -326,6 +331,19 @@ fn run(arguments: &Arguments) -> Result<()> {
             }
         }
     }
+    Ok(())
+}
+
+fn check_fixtures(kind: &Kind, subject: &Programs, parent: Option<PathBuf>) -> Result<()> {
+    let folder = tempfile::Builder::new()
+        .prefix("retcd-fixtures-")
+        .tempdir_in(parent.unwrap_or_else(std::env::temp_dir))
+        .context("make a folder")?;
+    if let Err(error) = fixtures::check(kind, subject, folder.path()) {
+        println!("kept logs and data directories in {}", folder.keep().display());
+        return Err(error.context(kind.label.clone()));
+    }
+    println!("{}: all fixtures passed", kind.label);
     Ok(())
 }
 

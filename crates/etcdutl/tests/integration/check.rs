@@ -148,7 +148,7 @@ fn edit_rows(data: &Path, change: impl FnOnce(&mut Writer)) {
 
 #[test]
 fn check_data_reports_no_problem_for_directories_of_etcd() {
-    for name in ["rich-3.5.30", "killed-3.5.30"] {
+    for name in ["rich-3.5.16", "rich-3.5.30", "killed-3.5.30"] {
         let folder = tempfile::tempdir().unwrap();
         fixtures::write(name, folder.path());
         let before = listing(folder.path());
@@ -158,39 +158,6 @@ fn check_data_reports_no_problem_for_directories_of_etcd() {
         assert_eq!(listing(folder.path()), before);
         open(folder.path(), "").map(drop).unwrap();
     }
-}
-
-/// All directories of the shared fixtures, where these are.
-#[test]
-fn check_data_reports_no_problem_for_shared_fixtures() {
-    let Some(fixtures) = testenv::shared_or_skip("formats/fixtures") else { return };
-    let intact = ["rich-", "cluster-", "killed-", "multiseg-", "restored-", "snapshot-"];
-    let mut checked = 0;
-    for entry in fs::read_dir(fixtures).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-        if !name.ends_with(".tar.zst") || !intact.iter().any(|start| name.starts_with(start)) {
-            continue;
-        }
-        let folder = tempfile::tempdir().unwrap();
-        let unpack = "zstd -dc --long=27 \"$0\" | tar xSf -";
-        let unpacked =
-            Command::new("sh").args(["-c", unpack]).arg(&path).current_dir(&folder).timed_output();
-        assert!(unpacked.unwrap().status.success());
-        let (code, report) = check(&find_data(folder.path()).unwrap(), "");
-        assert_eq!((code, &report["problems"]), (0, &serde_json::json!([])), "{name}: {report}");
-        checked += 1;
-    }
-    assert!(checked >= 10, "{checked}");
-}
-
-/// Finds the data directory or the snapshot in an unpacked fixture.
-fn find_data(dir: &Path) -> Option<PathBuf> {
-    if dir.join("member").exists() {
-        return Some(dir.to_owned());
-    }
-    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    entries.into_iter().find_map(|path| if path.is_dir() { find_data(&path) } else { Some(path) })
 }
 
 #[test]

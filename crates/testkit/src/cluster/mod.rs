@@ -7,12 +7,11 @@
 //! - [`workload`] runs many clients that record their operations ([`history`]), and [`check`] verifies that record;
 //! - [`Trial`] combines these: load on a cluster, then a quiet phase with all checks;
 //! - the runs: [`roll`], [`pairs`], [`snapshot`], [`learner`], [`faults`], [`failover`], [`tokens`], [`deploy`],
-//!   [`names`], [`restore`], [`soak`], [`v2`]; most of them take a [`Setup`].
+//!   [`names`], [`restore`], [`soak`], [`upgrade`], [`v2`]; most of them take a [`Setup`].
 //!
 //! Everything runs on one thread, because the members need the cores. Longer waits are async, so that the clients
 //! continue meanwhile.
 
-mod address;
 pub mod check;
 pub mod deploy;
 mod disk;
@@ -37,6 +36,7 @@ mod sync_delay;
 pub mod tokens;
 mod trace;
 mod trial;
+pub mod upgrade;
 pub mod v2;
 pub mod workload;
 
