@@ -85,8 +85,13 @@ fn expected_keys(lease: i64) -> Vec<KeyValue> {
         (b"binary\x01\xff".to_vec(), Some("x".repeat(70_000)), 0),
     ];
     let late = (1..=30).map(|i| (format!("late/{i}").into(), Some(i.to_string()), 0));
+    replay(early.chain(middle).chain(late))
+}
+
+/// Returns the keys of a new cluster after these writes: a key, its value or `None` for a delete, and its lease.
+fn replay(writes: impl Iterator<Item = (Vec<u8>, Option<String>, i64)>) -> Vec<KeyValue> {
     let mut keys: BTreeMap<Vec<u8>, KeyValue> = BTreeMap::new();
-    for (revision, (key, value, lease)) in (2..).zip(early.chain(middle).chain(late)) {
+    for (revision, (key, value, lease)) in (2..).zip(writes) {
         let Some(value) = value else {
             keys.remove(&key);
             continue;
@@ -182,25 +187,93 @@ fn released_data_directories_keep_their_v2_keys() {
     }
 }
 
+fn etcdutl(folder: &TempDir, line: &str) -> String {
+    let etcdutl = programs::ours().unwrap().etcd.with_file_name("etcdutl");
+    output_of(Command::new(etcdutl).args(line.split_whitespace()).current_dir(folder))
+}
+
+/// Restores a backup store to a revision, and returns the keys and the IDs of the leases.
+fn restore(archive: &Path, revision: usize) -> (Vec<KeyValue>, Vec<i64>) {
+    let (folder, options) = unpack(archive);
+    let key = if folder.path().join("identity").exists() { "--identity identity" } else { "" };
+    etcdutl(
+        &folder,
+        &format!("snapshot restore backups --to-revision {revision} --data-dir data {key}"),
+    );
+    let member = Member::start(&options).unwrap();
+    common::runtime().block_on(async {
+        let api = Api::connect(&member.url()).await.unwrap();
+        let all = pb::RangeRequest { range_end: "\0".into(), ..get("\0", 0) };
+        let leases = api.call(Request::LeaseLeases(pb::LeaseLeasesRequest {})).await.unwrap();
+        let Response::LeaseLeases(list) = leases else { panic!("{leases:?}") };
+        (api.range(all).await.unwrap().kvs, list.leases.iter().map(|lease| lease.id).collect())
+    })
+}
+
 #[test]
 fn released_backups_restore_to_a_revision() {
-    let etcdutl = programs::ours().unwrap().etcd.with_file_name("etcdutl");
-    for archive in files("-backups.tgz") {
-        for revision in [30, 61] {
-            let (folder, options) = unpack(&archive);
-            let restore =
-                format!("snapshot restore backups --to-revision {revision} --data-dir data");
-            output_of(Command::new(&etcdutl).args(restore.split(' ')).current_dir(&folder));
-            let member = Member::start(&options).unwrap();
-            let all = pb::RangeRequest { range_end: "\0".into(), ..get("\0", 0) };
-            let found = common::runtime().block_on(async {
-                Api::connect(&member.url()).await.unwrap().range(all).await.unwrap().kvs
-            });
-            let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-            let found: BTreeMap<_, _> =
-                found.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect();
-            let expected = (1..revision).map(|i| (format!("key/{}", i % 20), format!("value {i}")));
-            assert_eq!(found, expected.collect());
+    let kinds = ["-plain-backups.tgz", "-compressed-backups.tgz", "-encrypted-backups.tgz"];
+    for archive in kinds.into_iter().flat_map(files) {
+        for revision in [20, 55, 92] {
+            let (keys, leases) = restore(&archive, revision);
+            let [lease] = leases[..] else { panic!("{leases:?}") };
+            let puts = (1..=90)
+                .map(|i| (format!("key/{}", i % 30).into(), Some(format!("value {i}")), lease));
+            let writes = puts.chain([(b"key/1".to_vec(), None, 0)]);
+            assert_eq!(keys, replay(writes.take(revision - 1)));
+        }
+    }
+}
+
+#[test]
+fn released_backups_without_leases_restore_to_a_revision() {
+    for revision in [30, 61] {
+        let (keys, _) = restore(&Path::new(FIXTURES).join("30c1b76-backups.tgz"), revision);
+        let puts = (1..revision)
+            .map(|i| (format!("key/{}", i % 20).into(), Some(format!("value {i}")), 0));
+        assert_eq!(keys, replay(puts));
+    }
+}
+
+/// Returns what a renewal must keep, by file: the subject, issuer and SANs of a certificate, or the serial numbers in a CRL.
+fn pki_contents(pki: &Path) -> BTreeMap<String, String> {
+    let run = |program: &str, line: &str| {
+        output_of(Command::new(program).args(line.split(' ')).current_dir(pki))
+    };
+    let mut contents = BTreeMap::new();
+    for file in run("find", "-L . -type f -not -path */.*").lines() {
+        let text = if file.ends_with(".crl") {
+            let is_pem = fs::read(pki.join(file)).unwrap().starts_with(b"-----");
+            let format = if is_pem { "PEM" } else { "DER" };
+            let crl = run("openssl", &format!("crl -inform {format} -in {file} -noout -text"));
+            crl.lines().filter(|line| line.contains("Serial Number")).collect()
+        } else if file.ends_with(".pem") && !file.ends_with("-key.pem") {
+            run("openssl", &format!("x509 -in {file} -noout -subject -issuer -ext subjectAltName"))
+        } else {
+            continue;
+        };
+        contents.insert(file.to_owned(), text);
+    }
+    contents
+}
+
+#[test]
+fn released_pki_directories_keep_names_and_revocations_when_renewed() {
+    if Command::new("openssl").arg("version").timed_output().is_err() {
+        return testenv::skip("openssl", "openssl is not installed");
+    }
+    for archive in files("-pki.tgz") {
+        let (folder, _) = unpack(&archive);
+        let pki = folder.path().join("pki");
+        let certificate = || fs::read(pki.join("members/b/server.pem")).unwrap();
+        let (before, old_certificate) = (pki_contents(&pki), certificate());
+        assert!(before["./members/b/server.pem"].contains("DNS:b.example"), "{before:#?}");
+        assert!(before["./members/b/client.crl"].contains("Serial Number"), "{before:#?}");
+        etcdutl(&folder, "pki renew pki");
+        assert_ne!(certificate(), old_certificate);
+        let after = pki_contents(&pki);
+        for (file, content) in &before {
+            assert_eq!(after.get(file), Some(content), "{file}");
         }
     }
 }
