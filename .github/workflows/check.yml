@@ -1,4 +1,4 @@
-# Runs .ci/run. It needs Debian, and root with namespaces, loop devices and cgroups, so it gets a privileged container.
+# Runs .ci/run in the privileged container of .ci/container.
 name: check
 
 on:
@@ -25,10 +25,6 @@ jobs:
         with:
           micromamba-binary-path: ${{ runner.temp }}/micromamba
           init-shell: none
-      - name: .ci/run
-        run: >
-          docker run --rm --init --privileged --cgroupns=host
-          --volume "$PWD:/retcd" --workdir /retcd --volume "$RUNNER_TEMP/micromamba:/usr/local/bin/micromamba:ro"
-          --volume /tmp --volume /dev:/dev rust:1.95-bookworm
-          bash -c 'git config --global safe.directory "*" && rustup component add clippy rustfmt
-          && micromamba create -y -q -p /usr/local/go-env -c conda-forge go-nocgo && PATH=$PATH:/usr/local/go-env/bin .ci/run'
+      - run: .ci/container .ci/run
+        env:
+          MICROMAMBA: ${{ runner.temp }}/micromamba

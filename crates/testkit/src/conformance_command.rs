@@ -1,5 +1,6 @@
 //! `testkit conformance`: etcd's own tests against our programs.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,6 +20,9 @@ pub(crate) struct Arguments {
     /// Only tests whose name contains one of these.
     #[arg(long, value_delimiter = ',')]
     filter: Vec<String>,
+    /// Only every Nth test, for a shorter run.
+    #[arg(long, value_name = "N", default_value = "1")]
+    one_in: NonZeroUsize,
     /// Tests that run at the same time.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
@@ -67,6 +71,7 @@ pub(crate) fn run(arguments: &Arguments, subject: &Programs) -> Result<()> {
         is_emulating: arguments.etcd.is_none(),
         packages,
         filter: arguments.filter.clone(),
+        one_in: arguments.one_in,
         jobs: arguments.jobs,
         alone: arguments.alone.clone(),
         timeout: Duration::from_secs(arguments.timeout),

@@ -6,6 +6,7 @@
 //! they would use.
 
 use std::fs;
+use std::num::NonZeroUsize;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -39,6 +40,8 @@ pub struct Options {
     pub packages: Vec<Package>,
     /// Only tests whose name contains one of these; all if there are none.
     pub filter: Vec<String>,
+    /// Only every nth of these tests runs.
+    pub one_in: NonZeroUsize,
     /// Number of tests that run at the same time.
     pub jobs: usize,
     /// Parts of the names of tests that measure time. These tests run after all others, one at a time.
@@ -66,7 +69,7 @@ pub fn run(
             let chosen = tests
                 .into_iter()
                 .filter(|test| options.filter.is_empty() || is_named(test, &options.filter));
-            wanted.extend(chosen.map(|test| (suite, package, test)));
+            wanted.extend(chosen.step_by(options.one_in.get()).map(|test| (suite, package, test)));
         }
     }
     let (alone, together): (Vec<_>, Vec<_>) =
