@@ -51,6 +51,8 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     let uptime = server.leases.now().as_secs_f64();
     let backup = server.metrics.backup.status();
     let tls = server.certificates.last().clone();
+    // A copy: a borrow would last to the end of the expression below, and a second one deadlocks with a waiting writer.
+    let jobs = server.jobs.borrow().clone();
     Facts {
         id: format!("{:x}", server.local.member_id),
         cluster_id: format!("{:x}", server.local.cluster_id),
@@ -78,7 +80,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         alarms: Some(alarms.collect()),
         damage: damaged.map(|(name, _)| name).chain(quarantined).map(str::to_owned).collect(),
         is_suspect: server.status().is_suspect,
-        wants_repair: server.jobs.borrow().wants_repair,
+        wants_repair: jobs.wants_repair,
         stalled: raft.stalled().map(|stage| stage.name().to_owned()),
         wal_fsync: server.history.latency(&now, |sample| &sample.fsyncs, SLOW_FSYNC_SECONDS),
         backend_commit: server.history.latency(&now, |sample| &sample.commits, SLOW_COMMIT_SECONDS),
@@ -111,7 +113,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
                 .into_iter()
                 .map(|(kind, evidence)| (kind.name().to_owned(), evidence))
                 .collect(),
-            history_ids: server.jobs.borrow().history_ids.clone().into(),
+            history_ids: jobs.history_ids.into(),
             store_arguments: settings.tool_arguments(),
             log_lag_seconds: settings
                 .log_interval
