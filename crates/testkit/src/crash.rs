@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -249,7 +249,6 @@ async fn load_and_kill(
     store: &mut ExpectedStore,
     report: &mut Report,
 ) -> Result<()> {
-    let deadline = Instant::now() + load;
     let connections = config.writers.div_ceil(WRITERS_PER_CONNECTION).max(1);
     let mut apis = Vec::new();
     for _ in 0..connections {
@@ -277,7 +276,7 @@ async fn load_and_kill(
                 .await
         })
     });
-    tokio::time::sleep_until(deadline.into()).await;
+    tokio::time::sleep(load).await;
     member.kill()?;
     report.kills += 1;
     for writer in writers {

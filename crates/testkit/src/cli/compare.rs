@@ -77,7 +77,8 @@ pub fn compare(
 pub fn transcript(script: &Script, side: Side<'_>, etcdutl: Option<&Path>) -> Result<Vec<String>> {
     let folder =
         tempfile::Builder::new().prefix("retcd-cli-").tempdir().context("make a folder")?;
-    let member = Member::start(&Options::new(side.etcd, &folder.path().join("data")))?;
+    let options = Options::new(side.etcd, &folder.path().join("data"));
+    let member = Member::start(&options.with(&["--bcrypt-cost=4"]))?;
     let session = Session {
         etcdctl: side.etcdctl,
         etcdutl,

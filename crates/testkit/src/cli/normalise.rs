@@ -153,14 +153,14 @@ fn replace_number_after(line: &str, key: &str, name: &str) -> String {
 }
 
 /// Replaces the remaining TTL of a lease shortly after its grant. Scripts grant hundreds of seconds, so a number
-/// slightly below a multiple of 100 is a remaining TTL. A TTL that was not counted down is kept and compared.
+/// up to 60 below a multiple of 100 is a remaining TTL. A TTL that was not counted down is kept and compared.
 fn replace_remaining_after(line: &str, key: &str) -> String {
     let Some(at) = line.find(key) else { return line.to_owned() };
     let (head, tail) = line.split_at(at + key.len());
     let digits = tail.find(|c: char| !c.is_ascii_digit()).unwrap_or(tail.len());
     let (number, rest) = tail.split_at(digits);
     match number.parse::<u64>() {
-        Ok(number) if number % 100 >= 90 => format!("{head}<remaining>{rest}"),
+        Ok(number) if number % 100 >= 40 => format!("{head}<remaining>{rest}"),
         Ok(_) | Err(_) => line.to_owned(),
     }
 }

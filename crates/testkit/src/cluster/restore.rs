@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
@@ -29,8 +28,8 @@ const MEMBERS: usize = 3;
 const CLIENTS: u64 = 8;
 /// Number of different keys that the clients write.
 const KEYS: u64 = 5000;
-/// Time for writes before the backup, and after it.
-const LOAD: Duration = Duration::from_millis(500);
+/// Revisions that the clients write before the backup, and after it.
+const REVISIONS: i64 = 300;
 /// Seconds that leases live: longer than the run.
 const LEASE_TTL: i64 = 3600;
 /// Number of leases, each with a key.
@@ -84,11 +83,11 @@ pub async fn run(setup: &Setup, saver: &Tools, restorer: &Tools) -> Result<Repor
     prepare(cluster.nodes()[0].api()).await?;
 
     let load = Load::start(&cluster, setup.seed);
-    tokio::time::sleep(LOAD).await;
+    cluster.wait_revision(1, cluster.revision().await? + REVISIONS).await?;
     let endpoint = format!("--endpoints={}", cluster.nodes()[1].client_url);
     let mut save = Command::new(&saver.etcdctl);
     process::output(save.arg(endpoint).args(["snapshot", "save"]).arg(&backup)).await?;
-    tokio::time::sleep(LOAD).await;
+    cluster.wait_revision(1, cluster.revision().await? + REVISIONS).await?;
     let writes = load.stop().await?;
 
     let mut status = Command::new(&restorer.etcdutl);

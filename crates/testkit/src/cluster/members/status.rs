@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::{Cluster, HEALTHY_TIMEOUT, Node, POLL, QUESTION_TIMEOUT};
 use crate::api::{Request, Response};
 
-/// Interval between writes to a cluster that has lost its leader.
+/// Shortest interval between writes to a cluster that has lost its leader.
 const PROBE_EVERY: Duration = Duration::from_millis(10);
 
 /// A key that is never written. Deleting it needs a quorum, and changes nothing.
@@ -159,10 +159,12 @@ impl Cluster {
     ) -> Result<Duration> {
         let started = Instant::now();
         let mut attempts = JoinSet::new();
-        let mut every = tokio::time::interval(PROBE_EVERY);
+        let mut next = started;
         while started.elapsed() < timeout {
             tokio::select! {
-                _ = every.tick() => for &index in nodes {
+                () = tokio::time::sleep_until(next.into()) => for &index in nodes {
+                    // A fixed rate can saturate this thread on a busy machine, and the proxy between the members shares it.
+                    next = Instant::now() + PROBE_EVERY.max(started.elapsed() / 50);
                     let api = self.nodes[index].api.clone();
                     attempts.spawn(async move {
                         let attempt = tokio::time::timeout(QUESTION_TIMEOUT, api.call(no_op_write())).await;
