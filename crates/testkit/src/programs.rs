@@ -71,12 +71,13 @@ fn find_ours() -> Result<Programs> {
     }
     // Without cargo (for a copied `testkit`), the programs beside this one are used as they are.
     if let Some(cargo) = std::env::var_os("CARGO") {
-        // Use the profile with which the tests were built. It has the name of its output folder, except for `debug`:
-        // that folder holds the dependencies of tests, compiled in the `test` profile.
+        // A profile has the name of its output folder, except for `debug`.
         let name = folder.file_name().and_then(|name| name.to_str()).unwrap_or("debug");
         let profile = if name == "debug" { "test" } else { name };
+        // The examples turn on the features of dev-dependencies, as the tests do. Without them, cargo would compile the server and
+        // most of its dependencies a second time.
         let status = Command::new(cargo)
-            .args(["build", "--quiet", "--workspace", "--bins", "--profile", profile])
+            .args(["build", "--quiet", "--workspace", "--bins", "--examples", "--profile", profile])
             .arg("--manifest-path")
             .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml"))
             .arg("--target-dir")
