@@ -1,12 +1,6 @@
 # The environment of all steps, their prerequisites, and the setup steps `tools`, `build` and `real-etcd`.
 
 export CARGO_TERM_COLOR=never
-# CI builds each source file once, so incremental compilation would only cost time.
-export CARGO_INCREMENTAL=0
-# Debug information slows down compiling, linking and packaging. Without it, a panic still names its file and line.
-export CARGO_PROFILE_TEST_DEBUG="${CARGO_PROFILE_TEST_DEBUG:-0}"
-# With two cores, more units do not compile sooner, and prevent inlining.
-export CARGO_PROFILE_TEST_CODEGEN_UNITS=4
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 bin="$CARGO_TARGET_DIR/debug"
 # Test data that is kept outside the repository.

@@ -8,15 +8,22 @@ step_format() {
 
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
-    shellcheck --external-sources --check-sourced .ci/run .ci/packages .ci/self-test tests/{benchmarks,embedding,status-page}/run \
-        crates/testkit/tests/fixtures/released/{add,interface} tests/kubernetes/{cluster,add-volumes,scripts/*}
+    shellcheck --external-sources --check-sourced .ci/{run,long,container,packages,self-test} tests/{benchmarks,embedding}/run \
+        tests/upgrade/{build,run} tests/conformance/prepare crates/testkit/tests/fixtures/released/{add,interface} \
+        tests/kubernetes/{cluster,add-volumes,scripts/*}
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
     conda_install ruff ruff
-    local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml)
-    "${ruff[@]}" tests/kubernetes/{run,*.py}
-    "${ruff[@]}" --ignore ANN tests/{api,chart,pki,doctor}/run tests/doctor/*.py
+    local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page}/run) path
+    "${ruff[@]}" tests/kubernetes/{run,*.py} "${typed[@]}"
+    "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py
+    conda_install mypy mypy
+    # One at a time, because the scripts have the same name.
+    for path in "${typed[@]}"; do
+        MYPYPATH=tests mypy --strict --cache-dir "$scratch/mypy" "$path"
+    done
+    python3 -B -m unittest discover -s tests/launcher -t tests
 }
 
 step_dependencies() {
@@ -56,41 +63,24 @@ step_fuzz_targets() {
 
 # With default flags, a member serves on the default port and keeps its data in the working directory.
 step_start() {
-    local etcdctl pid tries=0 code=0
-    etcdctl=$(real_etcd_directory)/usr/bin/etcdctl
-    mkdir -p "$scratch/start"
-    (cd "$scratch/start" && exec "$bin/etcd") >"$scratch/start.log" 2>&1 &
-    pid=$!
-    until "$etcdctl" put greeting hello >/dev/null 2>&1; do
-        tries=$((tries + 1))
-        if [ $tries -gt 100 ] || ! kill -0 $pid 2>/dev/null; then
-            cat "$scratch/start.log"
-            fail "the member does not serve on its default port"
-        fi
-        sleep 0.1
-    done
-    [ "$("$etcdctl" get greeting --print-value-only)" = hello ] || fail "get after put"
-    [ -d "$scratch/start/default.etcd/member/wal" ] || fail "no default.etcd in the working directory"
-    kill -INT $pid
-    wait $pid || code=$?
-    # Like etcd, the member exits with the signal that stopped it.
-    [ $code = 0 ] || [ $code = 130 ] || fail "exit code $code after SIGINT"
+    local real
+    real=$(real_etcd_directory)
+    tests/start/run "$bin/etcd" "$real/usr/bin/etcdctl"
 }
 
 # With CI=true, a test fails instead of skipping when a prerequisite is missing. RETCD_OPTIONAL lists the exceptions: the cluster tests
-# have their own steps, and a clone has no external test data.
+# have their own steps, and a clone does not have etcd-io/raft's test data.
 step_tests() {
     local optional=clusters
     install_test_programs
     has_shared raft-testdata upstream_scripts || optional+=" shared"
-    has_shared formats/fixtures check_data_reports_no_problem_for_shared_fixtures || optional+=" shared"
     CI=true RETCD_OPTIONAL=$optional RETCD_CLUSTERS=apart RETCD_BIN_DIR="$bin" RETCD_SHARED="$shared" \
         cargo test --locked --workspace --no-fail-fast
 }
 
 # Releases, packages and the manual
 
-# More data of earlier releases. `tests` and `library` check the same promises with the files in the repository.
+# An independent check of the promises, where it exists. `tests` and `library` check the same with the files in the repository.
 step_released() {
     has_shared released released || return 0
     "$shared/released/check" "$bin"
@@ -176,17 +166,9 @@ step_kills() {
     "$bin/testkit" crash --rounds $((scale > 1 ? 4 : 20)) --seed "$seed" --flag=--snapshot-count=1000 --folder "$scratch"
 }
 
-# Data directories and snapshots that etcd wrote, two of them with authentication enabled.
+# Real etcd writes intact, crashed and damaged data directories and snapshots, and retcd reads them as etcd does.
 step_fixtures() {
-    has_shared formats/fixtures fixtures || return 0
-    local log="$scratch/fixtures.log" passed
-    PYTHONDONTWRITEBYTECODE=1 python3 "$shared/formats/tools/check_fixtures.py" "$shared/formats/fixtures" \
-        --server "$bin/etcd" --etcdctl "$bin/etcdctl" >"$log" 2>&1 || true
-    cat "$log"
-    if grep -q '^FAIL' "$log"; then fail "fixtures"; fi
-    passed=$(sed -nE 's/^([0-9]+) passed.*/\1/p' "$log")
-    [ "${passed:-0}" -ge 131 ] || fail "${passed:-0} of the 131 checks passed"
-    "$bin/testkit" fixtures "$shared/formats/fixtures"
+    "$bin/testkit" fixtures --folder "$scratch"
 }
 
 # Protocols and clients
@@ -199,26 +181,7 @@ step_attacks() {
 
 # The HTTP/2 conformance suite, against a minimal server built on `crates/http2` and against a member.
 step_h2spec() {
-    local suite="$CARGO_TARGET_DIR/h2spec" go=go port failed=0
-    installed go || go=/usr/local/go/bin/go
-    "$go" build -C tests/h2spec -o "$suite" github.com/summerwind/h2spec/cmd/h2spec
-    mkfifo "$scratch/h2spec.port"
-    "$bin/examples/h2spec_server" >"$scratch/h2spec.port" &
-    local server=$!
-    read -r port <"$scratch/h2spec.port"
-    "$suite" generic hpack http2 --strict --port "$port" || failed=1
-    kill $server
-    # Over TLS a member also serves requests other than gRPC. It treats an invalid preface as HTTP/1.1, so http2/3.5/2 is left out.
-    local url=https://127.0.0.1:2379
-    "$bin/etcd" --data-dir "$scratch/h2spec.etcd" --auto-tls --max-concurrent-streams 100 \
-        --listen-client-urls $url --advertise-client-urls $url >"$scratch/h2spec.log" 2>&1 &
-    local member=$!
-    curl -fksS -o /dev/null --retry 30 --retry-connrefused --retry-delay 1 $url/health || failed=1
-    "$suite" generic hpack http2/3.5/1 http2/4 http2/5 http2/6 http2/7 http2/8 --strict \
-        --tls --insecure --path /version --port 2379 || failed=1
-    kill $member
-    wait $member || true
-    [ $failed = 0 ] || fail "h2spec"
+    tests/h2spec/run "$bin"
 }
 
 # Client libraries in Go, Python, JavaScript and Rust, against members that emulate the oldest and the newest version.
@@ -273,17 +236,17 @@ step_cuts() {
     require_count $reopenings 'reopenings|images reopened' "$scratch/cuts.log"
 }
 
-# Deterministic simulation of clusters. Half of the seeds are fixed, and half derive from the commit hash.
+# Deterministic simulation of clusters. Half of the seeds are fixed, and half derive from the commit hash. .ci/long runs more.
 step_simulation() {
     lower_priority
-    local raft_seeds=$((10000 / scale)) server_seeds=$((550 / scale)) commit
+    local raft_seeds=$((2000 / scale)) server_seeds=$((400 / scale)) commit
     commit=$(git rev-parse --short=8 HEAD 2>/dev/null || echo 1)
     SIM_RAFT_SEEDS=$raft_seeds SIM_SERVER_SEEDS=$server_seeds SIM_SEED_BASE=$((16#$commit)) \
         integration_tests raft_groups_keep_invariants_under_faults cluster_members_keep_invariants_under_faults |
         tee "$scratch/simulation.log"
     require_count $raft_seeds 'raft seeds run' "$scratch/simulation.log"
     require_count $server_seeds 'server seeds run' "$scratch/simulation.log"
-    SIM_OPERATIONS_SEEDS=$((1000 / scale)) integration_tests automatic_features_never_make_things_worse
+    SIM_OPERATIONS_SEEDS=$((400 / scale)) integration_tests automatic_features_never_make_things_worse
 }
 
 # Clusters of real processes
@@ -357,6 +320,6 @@ step_bench() {
     "$bin/bench" defrag real "$bin/etcd" --file-mb 60 --rate 500 --seconds 1 --folder "$scratch"
     "$bin/bench" backup real "$bin/etcd" --file-mb 5 --rate 100 --seconds 0.5 --rounds 1 --folder "$scratch"
     "$bin/bench" large ours-3.7 --restart-with etcd-3.7 --data-mb 30 --connections 30 --leases 500 --rate 100 --seconds 0.5 \
-        --folder "$scratch"
+        --flag=--election-timeout=5000 --folder "$scratch"
     "$bin/bench" rate-limit "$bin/etcd" --rate 100 --limit 10 --rounds 1 --seconds 0.5 --folder "$scratch"
 }
