@@ -128,7 +128,12 @@ fn defrag_compacted(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'sta
         return (how, defrag);
     }
     let read = with_long_timeout(cluster).etcdctl_at(member, &["get", "health", "--keys-only"]);
-    ("defragment it (the read waits for the compaction)", format!("{read} && {defrag}"))
+    let how = if facts.is_retcd {
+        "defragment it (the read waits for the compaction)"
+    } else {
+        "defragment it (etcd compacts in the background, so run doctor again afterwards)"
+    };
+    (how, format!("{read} && {defrag}"))
 }
 
 fn size(
