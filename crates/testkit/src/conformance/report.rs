@@ -19,12 +19,13 @@ impl Report {
         self.outcomes.sort_by(|(va, pa, a), (vb, pb, b)| (va, pa, &a.test).cmp(&(vb, pb, &b.test)));
     }
 
-    /// Returns failures without a reason, and reasons of tests that pass.
+    /// Returns failures without a reason, and reasons of tests that pass, unless the reason begins with `sometimes`.
     pub fn surprises(&self, reasons: &Reasons) -> Vec<String> {
         let judge = |(version, package, outcome): &(String, Package, Outcome)| {
             let reason = reasons.of(version, package.name(), &outcome.test);
             let text = match (outcome.verdict, reason) {
                 (Verdict::Failed, None) => format!("fails: {}", outcome.detail),
+                (Verdict::Passed, Some(reason)) if reason.starts_with("sometimes") => return None,
                 (Verdict::Passed, Some(_)) => "passes, and has a reason not to".to_owned(),
                 (Verdict::Failed, Some(_)) | (Verdict::Passed, None) | (Verdict::Skipped, _) => {
                     return None;
