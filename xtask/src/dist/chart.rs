@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::tools::Owner;
 use super::{Packages, tools};
 
-/// Builds `retcd-0.1.0.tgz`, as `helm package` would. The chart has our own number: Helm takes one that goes on after a hyphen for a
+/// Builds `retcd-NUMBER.tgz`, as `helm package` would. The chart has our own number: Helm takes one that goes on after a hyphen for a
 /// pre-release.
 pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
     let number = env!("CARGO_PKG_VERSION");
