@@ -7,7 +7,7 @@
 %global use_source_date_epoch_as_buildtime 1
 %global clamp_mtime_to_source_date_epoch 1
 # gzip: older versions of rpm read it too.
-%global _binary_payload w6.gzdio
+%global _binary_payload w@GZIP_LEVEL@.gzdio
 
 Name: retcd
 Version: @ETCD@

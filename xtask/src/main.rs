@@ -24,7 +24,7 @@ usage: cargo xtask <task>
                       with --check: fail when what is checked in differs
   dist [--target TRIPLE] [--programs FOLDER | --pgo FILE]
                       build the packages that users install, in target/packages; with --programs: from existing binaries
-                      instead of an optimised build; with --pgo: with profile-guided optimisation
+                      instead of an optimised build, and compressed less; with --pgo: with profile-guided optimisation
   layers              check the dependencies between crates, and between the modules of the server
   pgo                 record a PGO profile of etcd under load, in target/etcd.profdata
   tidy                check duplicate versions of dependencies, and our manifests, doc comments, links and release names

@@ -33,6 +33,7 @@ pub(super) fn build(packages: &Packages<'_>, system: &Path, folder: &Path) -> Re
     tools::normalise(folder)?;
     // gzip: older versions of dpkg read it too.
     let mut command = Command::new("dpkg-deb");
+    command.arg(format!("-z{}", release.gzip_level));
     command.args(["--root-owner-group", "-Zgzip", "--build"]).arg(folder).arg(output);
     tools::run(command.env("SOURCE_DATE_EPOCH", &release.time)).map(drop)
 }

@@ -191,7 +191,8 @@ impl Layout {
         let file = folder.with_extension("tar");
         tools::tar(folder, entry, owner, packages.release, &file)?;
         let unpacked_sum = format!("sha256:{}", tools::sum(&file)?);
-        tools::run(Command::new("gzip").args(["-n", "--force"]).arg(&file))?;
+        let level = format!("-{}", packages.release.gzip_level);
+        tools::run(Command::new("gzip").args(["-n", "--force", &level]).arg(&file))?;
         let blob = self
             .add(&file.with_extension("tar.gz"), "application/vnd.oci.image.layer.v1.tar+gzip")?;
         Ok(Layer { blob, unpacked_sum })

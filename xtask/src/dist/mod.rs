@@ -72,7 +72,11 @@ impl Options {
 /// Builds all packages, and returns the folder that they are in.
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<PathBuf> {
     let options = Options::parse(arguments)?;
-    let release = Release::read(root, &options.target)?;
+    let mut release = Release::read(root, &options.target)?;
+    if options.programs.is_some() {
+        // Test binaries are several times as large, and compressing them well takes minutes.
+        release.gzip_level = 1;
+    }
     // Before the build, which takes long.
     tools::check()?;
     let programs = match &options.programs {

@@ -25,6 +25,8 @@ pub(super) struct Release {
     pub(super) architecture: &'static Architecture,
     /// Time of the commit, in seconds since 1970: the time of all files in packages.
     pub(super) time: String,
+    /// The compression level of all packages.
+    pub(super) gzip_level: u8,
 }
 
 /// The names of a processor architecture.
@@ -54,6 +56,7 @@ impl Release {
             own: own_version(env!("CARGO_PKG_VERSION")),
             architecture,
             time: tools::commit_time(root)?,
+            gzip_level: 9,
         })
     }
 
@@ -108,6 +111,7 @@ mod tests {
             own: own_version("0.1.0"),
             architecture: &ARCHITECTURES[0],
             time: String::new(),
+            gzip_level: 9,
         };
         assert_eq!(release.version(), "3.5.36-retcd0.1");
         assert_eq!(release.name(), "etcd-v3.5.36-retcd0.1-linux-amd64");

@@ -18,7 +18,7 @@ pub(super) fn build(packages: &Packages<'_>, system: &Path, scratch: &Path) -> R
     let spec = scratch.join("retcd.spec");
     let text = packages.template("rpm/retcd.spec")?;
     let text = text.replace("@ETCD@", &release.etcd).replace("@OWN@", &release.own);
-    tools::put(&spec, text)?;
+    tools::put(&spec, text.replace("@GZIP_LEVEL@", &release.gzip_level.to_string()))?;
     let mut command = Command::new("rpmbuild");
     command.env("SOURCE_DATE_EPOCH", &release.time);
     command.args(["-bb", "--target", &format!("{}-linux", release.architecture.rust)]);

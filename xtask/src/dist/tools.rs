@@ -87,7 +87,7 @@ pub(super) fn tar(
     command.arg(format!("--owner={}", owner.user)).arg(format!("--group={}", owner.group));
     command.arg(format!("--mode={}", owner.mode)).arg(format!("--mtime=@{}", release.time));
     if file.extension().is_some_and(|extension| extension == "gz" || extension == "tgz") {
-        command.arg("--use-compress-program=gzip -n");
+        command.arg(format!("--use-compress-program=gzip -n -{}", release.gzip_level));
     }
     command.arg("--create").arg("--file").arg(file).arg("--directory").arg(folder).arg(entry);
     run(&mut command)?;
