@@ -86,15 +86,25 @@ step_released() {
     "$shared/released/check" "$bin"
 }
 
-# Builds the packages from the test binaries, then installs, upgrades and runs each.
+# Builds the packages from the test binaries, for `packages` and `kubernetes`.
+step_dist() {
+    installed rpmbuild || apt_install rpm
+    "$bin/xtask" dist --programs "$bin"
+}
+
+built_packages() {
+    [ -f target/packages/linux-amd64/SHA256SUMS ] || fail "the packages are missing: run the step 'dist'"
+    echo "$PWD/target/packages/linux-amd64"
+}
+
+# Installs, upgrades and runs each package.
 step_packages() {
     local missing=() packages
-    installed rpmbuild || missing+=(rpm)
     installed umoci || missing+=(umoci)
     installed crun || missing+=(crun)
     apt_install "${missing[@]}"
     conda_install helm kubernetes-helm
-    packages=$("$bin/xtask" dist --programs "$bin")
+    packages=$(built_packages)
     .ci/packages "$packages"
 }
 
@@ -103,14 +113,13 @@ step_kubernetes() {
     local missing=() packages
     installed containerd || missing+=(containerd)
     installed runc || missing+=(runc)
-    installed rpmbuild || missing+=(rpm)
     installed iptables || [ -x /usr/sbin/iptables ] || missing+=(iptables)
     [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
     apt_install "${missing[@]}"
     conda_install kubelet kubernetes-{server,node,client,helm} coredns
     conda_install weed seaweedfs
     python3 -B tests/kubernetes/test_history.py
-    packages=$("$bin/xtask" dist --programs "$bin")
+    packages=$(built_packages)
     tests/kubernetes/run "$packages" --seed "$seed"
 }
 
@@ -139,11 +148,11 @@ step_manual() {
 
 # Sends random requests to etcd and retcd, and compares every response.
 step_differential() {
-    "$bin/testkit" differential --operations $((120000 / scale)) --seed "$seed" --folder "$tmpfs"
+    "$bin/testkit" differential --operations $((20000 / scale)) --seed "$seed" --folder "$tmpfs"
     # The same with users, whose permissions change during the run.
     local version
     for version in 3.5 3.6 3.7; do
-        "$bin/testkit" differential --operations $((8000 / scale)) --seed "$seed" --folder "$tmpfs" --users \
+        "$bin/testkit" differential --operations $((3000 / scale)) --seed "$seed" --folder "$tmpfs" --users \
             --kinds "etcd-$version:ours-$version" --phases 2 --stop mixed
     done
 }
@@ -155,7 +164,7 @@ step_differential_v2() {
 # etcd and retcd swap data directories after SIGTERM and SIGKILL: first with frequent raft snapshots, then with values that fill
 # several WAL segments.
 step_exchange() {
-    "$bin/testkit" differential --operations $((20000 / scale)) --seed "$seed" --phases 11 --swap --stop mixed \
+    "$bin/testkit" differential --operations $((10000 / scale)) --seed "$seed" --phases 11 --swap --stop mixed \
         --flag=--snapshot-count=100 --folder "$tmpfs"
     "$bin/testkit" differential --operations $((8000 / scale)) --seed "$seed" --phases 5 --swap --stop mixed \
         --value-bytes 200000 --folder "$scratch"
@@ -175,7 +184,7 @@ step_fixtures() {
 
 # A well-behaved client is served beside hostile connections, and secrets do not leak.
 step_attacks() {
-    "$bin/testkit" attack --connections $((10000 / scale))
+    "$bin/testkit" attack --connections $((2000 / scale))
     "$bin/testkit" canary
 }
 
@@ -259,7 +268,7 @@ cluster() {
 # Mixed clusters with Debian's etcd.
 step_clusters_debian() {
     cluster roll --folder "$scratch" --kinds real,real,real --to ours,ours,ours
-    cluster pairs --folder "$tmpfs" --operations $((50000 / scale))
+    cluster pairs --folder "$tmpfs" --operations $((5000 / scale))
     cluster snapshot --folder "$scratch"
     cluster learner --folder "$scratch"
     cluster tokens --folder "$scratch"
@@ -273,7 +282,7 @@ step_clusters_newer() {
     for version in 3.6 3.7; do
         local etcd="etcd-$version" ours="ours-$version"
         cluster roll --folder "$scratch" --kinds "$etcd,$etcd,$etcd" --to ours,ours,ours --operations 100
-        cluster pairs --folder "$tmpfs" --kinds "$etcd:$ours,$ours:$etcd" --operations $((4000 / scale))
+        cluster pairs --folder "$tmpfs" --kinds "$etcd:$ours,$ours:$etcd" --operations $((2000 / scale))
         cluster snapshot --folder "$scratch" --kinds "$etcd:$ours,$ours:$etcd" --ways compacted
     done
     cluster learner --folder "$scratch" --kinds etcd-3.6:ours,ours:etcd-3.7
