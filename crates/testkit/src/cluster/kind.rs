@@ -46,6 +46,12 @@ impl Kind {
         !self.is_ours()
     }
 
+    /// Returns true if a watch at a future revision can get earlier events after the member has received a snapshot. Debian's etcd
+    /// 3.5.16 does that (etcd-io/etcd#20221).
+    pub(crate) fn may_rewind_future_watches(&self) -> bool {
+        self.label == "real"
+    }
+
     /// Returns true if members of this kind sometimes use an outdated row of a user, unless they commit after each
     /// write. The read buffer of 3.5 looks one row beyond its end, where a row from before a commit may be left
     /// (`bucketBuffer.Range` in `server/mvcc/backend/tx_buffer.go`).

@@ -77,6 +77,9 @@ impl Trial {
         if nodes.iter().any(|node| node.kind.is_careless_with_leases()) {
             self.checker.tolerate_deposed_leaders();
         }
+        if nodes.iter().any(|node| node.kind.may_rewind_future_watches()) {
+            self.config.watches_ahead = false;
+        }
     }
 
     /// Tells the clients the current members.

@@ -52,6 +52,8 @@ pub struct Config {
     pub timeout: Duration,
     /// Longest pause of a client between two operations.
     pub pause_max: Duration,
+    /// Whether a watch may start at a revision that its member has not reached yet.
+    pub watches_ahead: bool,
 }
 
 impl Default for Config {
@@ -64,6 +66,7 @@ impl Default for Config {
             keys: 8,
             timeout: Duration::from_millis(1_000),
             pause_max: Duration::from_millis(20),
+            watches_ahead: true,
         }
     }
 }
@@ -498,6 +501,10 @@ impl Client {
         while !is_done(*self.phase.borrow(), next) {
             let preferred = self.random.index(8);
             let Some((member, api)) = self.member(preferred) else { return };
+            if !self.shared.config.watches_ahead && !self.has_reached(&api, &key, next - 1).await {
+                tokio::time::sleep(WATCH_POLL).await;
+                continue;
+            }
             let create = pb::WatchCreateRequest {
                 key: key.clone(),
                 range_end: range_end.clone(),
@@ -520,6 +527,14 @@ impl Client {
             }
             recorded.history.watches.push(watch);
         }
+    }
+
+    /// Returns true if the member responds, and has applied this revision.
+    async fn has_reached(&self, api: &Api, key: &Bytes, revision: i64) -> bool {
+        let read = pb::RangeRequest { key: key.clone(), serializable: true, ..Default::default() };
+        let response = tokio::time::timeout(self.shared.config.timeout, api.range(read)).await;
+        let Ok(Ok(response)) = response else { return false };
+        response.header.is_some_and(|header| header.revision >= revision)
     }
 
     /// Follows a watch until it breaks, its time is over, or it is told to end. Returns the start revision of the next watch.
