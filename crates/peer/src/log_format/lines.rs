@@ -1,14 +1,16 @@
 //! Test support, also for the server: captures the log lines of a thread.
 
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
+use tracing::Dispatch;
 use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
 use tracing::subscriber::DefaultGuard;
 
-/// Time in which a thread registers a log statement.
-const REGISTRATION: Duration = Duration::from_millis(10);
+/// The first thread that reaches a log statement decides for all threads whether it is enabled. While only one subscriber exists,
+/// `tracing` asks that thread's own subscriber, so a test without one would disable the statement. With two, it asks them all.
+static SECOND_SUBSCRIBER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Disabled));
 
 /// Lines as text: the level, then each field, including `message=`. Lines of other threads are not captured.
 #[derive(Debug, Clone, Default)]
@@ -18,12 +20,9 @@ impl Lines {
     /// Captures lines from now on, until the guard is dropped.
     #[must_use]
     pub fn gather() -> (Self, DefaultGuard) {
+        LazyLock::force(&SECOND_SUBSCRIBER);
         let lines = Self::default();
         let guard = tracing::subscriber::set_default(lines.clone());
-        // A thread that reaches a log statement for the first time, just before this subscriber exists, turns the statement off for
-        // all threads. `tracing` looks again at all statements that it knows by then.
-        std::thread::sleep(REGISTRATION);
-        tracing::callsite::rebuild_interest_cache();
         (lines, guard)
     }
 
@@ -63,4 +62,41 @@ impl tracing::Subscriber for Lines {
     fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
     fn enter(&self, _: &tracing::span::Id) {}
     fn exit(&self, _: &tracing::span::Id) {}
+}
+
+/// Unlike `NoSubscriber`, it keeps all levels off, so no thread reaches a log statement while it is the only subscriber.
+struct Disabled;
+
+impl tracing::Subscriber for Disabled {
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(LevelFilter::OFF)
+    }
+
+    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
+        false
+    }
+
+    fn new_span(&self, _: &tracing::span::Attributes<'_>) -> tracing::span::Id {
+        tracing::span::Id::from_u64(1)
+    }
+
+    fn event(&self, _: &tracing::Event<'_>) {}
+    fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
+    fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
+    fn enter(&self, _: &tracing::span::Id) {}
+    fn exit(&self, _: &tracing::span::Id) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_is_captured_although_another_thread_logged_it_first() {
+        let log = || tracing::info!("a line");
+        let (lines, _guard) = Lines::gather();
+        std::thread::spawn(log).join().unwrap();
+        log();
+        assert_eq!(lines.with(&["INFO", "a line"]), 1);
+    }
 }
