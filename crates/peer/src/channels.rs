@@ -55,7 +55,8 @@ impl Channels {
         runtime: Handle,
     ) -> Self {
         let id = NodeId(id);
-        let status = Arc::new(Status::new(id.0, shared.options.metrics.of(id.0)));
+        let silence_max = shared.options.dialler.timeouts.read;
+        let status = Arc::new(Status::new(id.0, silence_max, shared.options.metrics.of(id.0)));
         let queue_bytes = shared.sizes.queue_bytes;
         let outgoing = |kind| {
             let (host, status) = (Arc::clone(&shared.host), Arc::clone(&status));

@@ -78,19 +78,16 @@ impl Incoming {
                 "dial stream reader"
             );
             match self.ask().await {
-                Ok(stream) => match self.read(stream).await {
-                    ReadError::Stopped => return,
-                    // A peer closes a stream when it stops, or when it has a newer one.
-                    ReadError::End => {}
-                    error @ (ReadError::CutOff
-                    | ReadError::Io(_)
-                    | ReadError::TimedOut
-                    | ReadError::Stream(_)) => {
-                        self.status.deactivate(&channel, "read", &error);
+                Ok(stream) => {
+                    self.status.stream_opened();
+                    let ended = self.read(stream).await;
+                    if matches!(ended, ReadError::Stopped) {
+                        return;
                     }
-                },
+                    self.status.stream_closed(&channel, &ended);
+                }
                 Err(AskError::Removed) => {
-                    self.status.deactivate(&channel, "dial", &AskError::Removed);
+                    self.status.failed(&channel, "dial", &AskError::Removed);
                     self.shared.host.removed_from_cluster(self.peer.0);
                     return;
                 }
@@ -111,7 +108,7 @@ impl Incoming {
                             "request sent was ignored by remote peer"
                         );
                     }
-                    self.status.deactivate(&channel, "dial", &error);
+                    self.status.failed(&channel, "dial", &error);
                 }
             }
             tokio::time::sleep_until(next_try).await;
@@ -170,7 +167,6 @@ impl Incoming {
     }
 
     async fn read(&self, stream: Stream) -> ReadError {
-        self.status.activate();
         tracing::info!(
             stream_reader_type = %self.kind,
             local_member_id = format!("{:x}", self.shared.identity.member_id),

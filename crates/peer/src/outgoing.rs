@@ -94,7 +94,7 @@ impl Outgoing {
             remote_peer_id = %self.peer,
             "established TCP streaming connection with remote peer"
         );
-        self.status.activate();
+        self.status.contact();
         let status = Arc::clone(&self.status);
         Some(StreamWriter { outgoing: Arc::clone(self), connection, kind: self.kind, status })
     }
@@ -125,7 +125,7 @@ impl Outgoing {
         drop(link);
         connection.close();
         self.status.figures().send_failures.count();
-        self.status.deactivate(&self.kind.to_string(), "write", &"the connection was closed");
+        self.status.failed(&self.kind.to_string(), "write", &"the connection was closed");
         // Messages already written to the socket may be lost too, so report this even if the queue is empty.
         self.host.unreachable(self.peer);
         tracing::warn!(

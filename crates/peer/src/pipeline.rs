@@ -49,14 +49,14 @@ impl Sender {
             let url = self.urls.pick();
             let error = match self.post(&url.to_string(), &message).await {
                 Ok(()) => {
-                    self.status.activate();
+                    self.status.contact();
                     continue;
                 }
                 Err(error) => error,
             };
             self.urls.failed(&url);
             self.status.figures().send_failures.count();
-            self.status.deactivate("pipeline", "write", &error);
+            self.status.failed("pipeline", "write", &error);
             match error {
                 PostError::Removed => self.shared.host.removed_from_cluster(message.to.0),
                 PostError::Call(_) | PostError::Refused { .. } => {}

@@ -219,8 +219,14 @@ async fn post_checked(transport: &Transport, request: Request) -> Result<Respons
         refuse(StatusCode::BAD_REQUEST, "error unmarshalling raft message")
     })?;
     transport.figures_of(message.from.0).received_bytes.add(length);
+    let from = message.from.0;
     match transport.shared.accept(message) {
-        Ok(Delivery::Taken) => Ok(StatusCode::NO_CONTENT.into_response()),
+        Ok(Delivery::Taken) => {
+            if let Some(peer) = transport.peer(from) {
+                peer.status.contact();
+            }
+            Ok(StatusCode::NO_CONTENT.into_response())
+        }
         // Never 403: the caller would conclude that it was removed from the cluster.
         Ok(Delivery::Full | Delivery::Stopped) | Err(_) => {
             Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message"))

@@ -106,7 +106,7 @@ impl Sending {
         };
         match self.post(&url, &message, db, digest).await {
             Ok(()) => {
-                self.status.activate();
+                self.status.contact();
                 figures.succeeded.count();
                 figures.took.observe(start.elapsed());
                 status.figures().sent_bytes.add(db_bytes);
@@ -122,7 +122,7 @@ impl Sending {
             Err(error) => {
                 figures.failed.count();
                 self.urls.failed(&url);
-                self.status.deactivate("snapshot", "post", &error);
+                self.status.failed("snapshot", "post", &error);
                 tracing::warn!(
                     snapshot_index = index,
                     remote_peer_id = %to,

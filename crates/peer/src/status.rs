@@ -1,24 +1,71 @@
-//! Whether a peer is reachable, for the log and for the choice of the next leader in a leadership transfer.
+//! Whether a peer is reachable, for the log, the metrics, the checks of membership changes and the choice of the next leader.
+//!
+//! The status follows from the present state of the channels. A peer is active while:
+//!
+//! - this member reads a stream from it. Streams carry link heartbeats, and a silent one is closed; or
+//! - it had contact with this member within the read timeout: a POST succeeded in either direction, or the peer requested a stream.
+//!   This covers a peer that this member cannot dial.
+//!
+//! A stream that this member writes proves nothing, because it stays open long after the peer's machine has died. A failure
+//! proves nothing about the other channels either: an old POST may fail after the peer has restarted and opened its streams.
 
+use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::metrics::PeerFigures;
 
-/// Tracks since when a peer is reachable. Success on any channel makes the peer active; a failure makes it inactive until the
-/// next success.
+/// The state of the channels to a peer.
+#[derive(Debug, Default)]
+struct State {
+    /// Open streams that this member reads.
+    streams: usize,
+    /// The last contact since the streams have closed.
+    last_contact: Option<Instant>,
+    /// `None` while the peer is inactive.
+    active_since: Option<Instant>,
+}
+
+/// A change of the channels.
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    StreamOpened,
+    StreamClosed,
+    Contact,
+    Failure,
+}
+
+impl State {
+    fn update(&mut self, event: Event, now: Instant, silence_max: Duration) {
+        match event {
+            Event::StreamOpened => self.streams += 1,
+            Event::StreamClosed => self.streams -= 1,
+            Event::Contact => self.last_contact = Some(now),
+            // Without streams, this member keeps dialling. So failures come often enough to notice that a contact is too old.
+            Event::Failure => {}
+        }
+        self.last_contact =
+            self.last_contact.filter(|at| self.streams == 0 && now - *at < silence_max);
+        let is_active = self.streams > 0 || self.last_contact.is_some();
+        self.active_since = is_active.then(|| self.active_since.unwrap_or(now));
+    }
+}
+
+/// Tracks since when a peer is reachable.
 #[derive(Debug)]
 pub(crate) struct Status {
     /// The peer's id in hexadecimal.
     peer: String,
-    /// When the peer became active; `None` while it is inactive. The lock guards nothing else.
-    active_since: Mutex<Option<Instant>>,
+    /// The read timeout.
+    silence_max: Duration,
+    /// The gauge in `figures` is set under this lock too, so that both agree.
+    state: Mutex<State>,
     figures: Arc<PeerFigures>,
 }
 
 impl Status {
-    pub(crate) fn new(peer: u64, figures: Arc<PeerFigures>) -> Self {
-        Self { peer: format!("{peer:x}"), active_since: Mutex::new(None), figures }
+    pub(crate) fn new(peer: u64, silence_max: Duration, figures: Arc<PeerFigures>) -> Self {
+        Self { peer: format!("{peer:x}"), silence_max, state: Mutex::default(), figures }
     }
 
     /// Returns the peer's metrics.
@@ -27,25 +74,37 @@ impl Status {
     }
 
     pub(crate) fn active_since(&self) -> Option<Instant> {
-        *self.lock()
+        self.lock().active_since
     }
 
-    pub(crate) fn activate(&self) {
-        let mut since = self.lock();
-        let was_active = since.is_some();
-        since.get_or_insert_with(Instant::now);
-        drop(since);
-        if !was_active {
-            self.figures.set_active(true);
+    /// Records that this member begins to read a stream.
+    pub(crate) fn stream_opened(&self) {
+        self.succeed(Event::StreamOpened);
+    }
+
+    /// Records the end of that stream.
+    pub(crate) fn stream_closed(&self, channel: &str, error: &dyn Display) {
+        self.fail(Event::StreamClosed, channel, "read", error);
+    }
+
+    /// Records a successful POST in either direction, or the peer's request for a stream.
+    pub(crate) fn contact(&self) {
+        self.succeed(Event::Contact);
+    }
+
+    /// Records any other failure of a channel; `what` is the attempted operation.
+    pub(crate) fn failed(&self, channel: &str, what: &str, error: &dyn Display) {
+        self.fail(Event::Failure, channel, what, error);
+    }
+
+    fn succeed(&self, event: Event) {
+        if self.update(event) {
             tracing::info!(peer_id = self.peer, "peer became active");
         }
     }
 
-    /// Called when a channel fails; `what` is the attempted operation.
-    pub(crate) fn deactivate(&self, channel: &str, what: &str, error: &dyn std::fmt::Display) {
-        let was_active = self.lock().take().is_some();
-        if was_active {
-            self.figures.set_active(false);
+    fn fail(&self, event: Event, channel: &str, what: &str, error: &dyn Display) {
+        if self.update(event) {
             tracing::warn!(
                 peer_id = self.peer,
                 error = %error,
@@ -56,14 +115,26 @@ impl Status {
             tracing::debug!(
                 peer_id = self.peer,
                 error = %error,
-                "failed to {what} {} on {channel}; peer is already inactive",
+                "failed to {what} {} on {channel}",
                 self.peer,
             );
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.active_since.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns true if the peer has become active or inactive.
+    fn update(&self, event: Event) -> bool {
+        let mut state = self.lock();
+        let was_active = state.active_since.is_some();
+        state.update(event, Instant::now(), self.silence_max);
+        let has_changed = state.active_since.is_some() != was_active;
+        if has_changed {
+            self.figures.set_active(!was_active);
+        }
+        has_changed
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -88,5 +159,43 @@ impl LogThrottle {
         let count = last.1;
         *last = (Some(Instant::now()), 0);
         Some(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Event::{Contact, Failure, StreamClosed, StreamOpened};
+    use super::*;
+
+    /// Returns the second since which the peer is active, after events at these seconds.
+    fn active_since(events: &[(u64, Event)]) -> Option<u64> {
+        let (mut state, start) = (State::default(), Instant::now());
+        for (second, event) in events {
+            state.update(*event, start + Duration::from_secs(*second), Duration::from_secs(5));
+        }
+        state.active_since.map(|since| (since - start).as_secs())
+    }
+
+    #[test]
+    fn peer_with_an_open_stream_stays_active_when_other_channels_fail() {
+        assert_eq!(active_since(&[(1, StreamOpened), (2, Failure), (60, Failure)]), Some(1));
+        assert_eq!(
+            active_since(&[(1, StreamOpened), (2, StreamOpened), (9, StreamClosed)]),
+            Some(1)
+        );
+    }
+
+    #[test]
+    fn peer_is_inactive_as_soon_as_its_last_stream_closes() {
+        let crash = [(1, Contact), (1, StreamOpened), (1, Contact), (2, StreamClosed)];
+        assert_eq!(active_since(&crash), None);
+        assert_eq!(active_since(&[&crash[..], &[(3, StreamOpened)]].concat()), Some(3));
+    }
+
+    #[test]
+    fn peer_without_streams_is_active_until_it_falls_silent() {
+        let posts = [(1, Contact), (2, Failure), (5, Contact), (9, Failure)];
+        assert_eq!(active_since(&posts), Some(1));
+        assert_eq!(active_since(&[&posts[..], &[(10, Failure)]].concat()), None);
     }
 }

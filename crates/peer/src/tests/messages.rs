@@ -251,6 +251,17 @@ async fn peer_that_was_down_is_reconnected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peer_that_cannot_be_dialled_is_active_when_it_posts() {
+    let (first, second) = (Member::start(1).await, Member::start(2).await);
+    let closed = testenv::reserve_address().unwrap();
+    first.transport.add_peer(2, &[format!("http://{closed}")]);
+    assert_eq!(first.transport.active_since(2), None);
+    assert_eq!(post(&second, &first, &heartbeat(2, 1, 1)).await.status, 204);
+    // The gauge appears when the peer first becomes active, and stays if this machine stalls.
+    assert!(first.transport.peer(2).unwrap().status.figures().is_active().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_urls_are_tried_in_turn_and_can_be_updated() {
     let first = Member::start(1).await;
     let mut second = Member::start(2).await;

@@ -28,7 +28,7 @@ async fn answering(answer: String) -> (String, watch::Sender<bool>) {
 }
 
 fn status() -> Arc<Status> {
-    Arc::new(Status::new(2, Arc::default()))
+    Arc::new(Status::new(2, Timeouts::DEFAULT.read, Arc::default()))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
