@@ -33,6 +33,7 @@ mod concurrency;
 mod endpoint;
 mod error;
 mod http1;
+mod keepalive;
 mod kv;
 mod lease;
 mod lock_services;

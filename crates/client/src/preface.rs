@@ -11,20 +11,23 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
+use crate::keepalive::SilenceTimer;
+
 /// Receives `Ok` with the first bytes, or the reason why there are none.
 pub(crate) type FirstBytes = oneshot::Receiver<Result<(), String>>;
 
-/// A connection whose first bytes are awaited.
+/// A connection whose first bytes are awaited. All bytes that it reads restart the keep-alive timer.
 pub(crate) struct Watched<S> {
     stream: S,
+    timer: SilenceTimer,
     /// `None` after the first bytes or the first error.
     waiting: Option<oneshot::Sender<Result<(), String>>>,
 }
 
 impl<S: AsyncRead + Unpin> Watched<S> {
-    pub(crate) fn new(stream: S) -> (Self, FirstBytes) {
+    pub(crate) fn new(stream: S, timer: SilenceTimer) -> (Self, FirstBytes) {
         let (sender, receiver) = oneshot::channel();
-        (Self { stream, waiting: Some(sender) }, receiver)
+        (Self { stream, timer, waiting: Some(sender) }, receiver)
     }
 
     fn tell(&mut self, outcome: Result<(), String>) {
@@ -57,9 +60,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let has_read = buffer.filled().len() > before;
+        if has_read {
+            self.timer.restart();
+        }
         if self.waiting.is_some() {
             match &read {
-                Poll::Ready(Ok(())) if buffer.filled().len() > before => self.tell(Ok(())),
+                Poll::Ready(Ok(())) if has_read => self.tell(Ok(())),
                 Poll::Ready(Ok(())) => self.tell(Err("EOF".to_owned())),
                 Poll::Ready(Err(error)) => self.tell(Err(gotext::system_error(error))),
                 Poll::Pending => {}

@@ -26,8 +26,9 @@ use std::time::Duration;
 use dial::{Protocol, Proxies, Route, Target};
 use http::uri::{Authority, PathAndQuery, Scheme as UriScheme};
 use hyper::client::conn::http2::{Connection, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tls::Connector;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -36,6 +37,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::endpoint::{Address, Endpoint};
+use crate::keepalive::SilenceTimer;
 use crate::preface::{FirstBytes, Watched};
 use crate::retry::UNPROCESSED;
 
@@ -394,7 +396,7 @@ impl Shared {
 }
 
 /// The future that moves the bytes of a connection.
-type Driver = Connection<TokioIo<Watched<tls::Stream>>, Body, TokioExecutor>;
+type Driver<S = tls::Stream> = Connection<TokioIo<Watched<S>>, Body, TokioExecutor>;
 
 async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver), String> {
     match &endpoint.address {
@@ -464,19 +466,29 @@ async fn handshake(
         // The endpoint came later, see `Client::set_endpoints`.
         None => return Err("transport: the client was made without TLS".to_owned()),
     };
-    let (stream, mut first_bytes) = Watched::new(stream);
+    let (sender, connection) = http2_handshake(stream, dialing).await?;
+    Ok((sender, connection, is_secure))
+}
+
+async fn http2_handshake<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+    stream: S,
+    dialing: &Dialing,
+) -> Result<(SendRequest<Body>, Driver<S>), String> {
+    let keepalive_time = dialing.keepalive_time.map(|time| time.max(KEEPALIVE_TIME_MIN));
+    let timer = SilenceTimer::new(keepalive_time.unwrap_or_default());
+    let (stream, mut first_bytes) = Watched::new(stream, timer.clone());
     let connecting = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
+        .timer(timer)
         .initial_stream_window_size(Transport::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(dialing.keepalive_time.map(|time| time.max(KEEPALIVE_TIME_MIN)))
+        .keep_alive_interval(keepalive_time)
         .keep_alive_timeout(keepalive_timeout(dialing.keepalive_timeout))
         .keep_alive_while_idle(dialing.keepalive_while_idle)
         .handshake(TokioIo::new(stream));
     match connecting.await {
         Ok((sender, connection)) => {
             await_preface(first_bytes).await?;
-            Ok((sender, connection, is_secure))
+            Ok((sender, connection))
         }
         // The client's first bytes could not be written.
         Err(error) => Err(match first_bytes.try_recv() {

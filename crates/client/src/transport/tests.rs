@@ -140,6 +140,47 @@ async fn large_put_is_sent_without_waiting_for_the_server() {
     assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 
+/// Makes a call to a server that responds to no ping. After a pause, it sends a window update every five seconds, and then falls silent.
+/// Returns the seconds until the call fails.
+async fn seconds_until_keepalive_timeout(pause_seconds: u64, updates: u32) -> u64 {
+    let (socket, mut server) = tokio::io::duplex(4096);
+    let dialing = Dialing {
+        tls: None,
+        tls_without_scheme: false,
+        server_name: None,
+        dial_timeout: Duration::ZERO,
+        keepalive_time: Some(Duration::from_secs(10)),
+        keepalive_timeout: Duration::from_secs(6),
+        keepalive_while_idle: false,
+        observer: None,
+    };
+    let start = Instant::now();
+    server.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
+    let (mut sender, connection) = http2_handshake(socket, &dialing).await.unwrap();
+    tokio::spawn(connection);
+    tokio::spawn(async move {
+        tokio::time::sleep(Duration::from_secs(pause_seconds)).await;
+        for _ in 0..updates {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            server.write_all(&frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1])).await.unwrap();
+        }
+        std::future::pending::<()>().await;
+    });
+    let request = http::Request::post("http://member/").body(Body::empty()).unwrap();
+    sender.send_request(request).await.unwrap_err();
+    start.elapsed().as_secs()
+}
+
+#[tokio::test(start_paused = true)]
+async fn keepalive_closes_only_a_silent_connection() {
+    let _watchdog = testenv::watchdog();
+    assert_eq!(seconds_until_keepalive_timeout(0, 0).await, 16);
+    // No ping is due until the updates end.
+    assert_eq!(seconds_until_keepalive_timeout(0, 20).await, 116);
+    // The updates begin after the ping, whose response waits behind them.
+    assert_eq!(seconds_until_keepalive_timeout(8, 20).await, 118);
+}
+
 #[test]
 fn keepalive_timeout_of_zero_is_the_default_of_grpc() {
     assert_eq!(keepalive_timeout(Duration::ZERO), Duration::from_secs(20));

@@ -56,7 +56,7 @@ pub struct Settings {
     pub max_streams: u32,
     /// Bytes of a request's body that may come before they are released.
     pub stream_window: u32,
-    /// The same for all requests together.
+    /// The same for all requests together. The client gets it in portions, see [`Connection::widen_window`].
     pub connection_window: u32,
     /// Size of a request's headers. Larger ones are answered with status 431.
     pub headers_max: u32,
@@ -137,6 +137,9 @@ pub struct Connection {
     outputs: u64,
     /// Bytes of bodies that the client may still send.
     receivable: i64,
+    /// The most that `receivable` is raised to.
+    receivable_max: u32,
+    /// The free part of the connection's window that the client has not been given.
     released: u32,
     /// Bytes of bodies that the client accepts on the connection.
     sendable: i64,
@@ -177,11 +180,6 @@ impl Connection {
             payload.put_u32(value);
         }
         frame::write(&mut output, kind::SETTINGS, 0, 0, &payload);
-        if let Some(more) =
-            settings.connection_window.checked_sub(DEFAULT_WINDOW).filter(|n| *n > 0)
-        {
-            frame::write(&mut output, kind::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
-        }
         Self {
             settings,
             output,
@@ -196,8 +194,9 @@ impl Connection {
             reset: VecDeque::new(),
             wasted: 0,
             outputs: 0,
-            receivable: i64::from(settings.connection_window.max(DEFAULT_WINDOW)),
-            released: 0,
+            receivable: i64::from(DEFAULT_WINDOW),
+            receivable_max: DEFAULT_WINDOW,
+            released: settings.connection_window.saturating_sub(DEFAULT_WINDOW),
             sendable: i64::from(DEFAULT_WINDOW),
             peer_window: i64::from(DEFAULT_WINDOW),
             ready: BTreeSet::new(),

@@ -432,13 +432,24 @@ impl Connection {
         }
     }
 
+    /// Lets the client have this many bytes of bodies in flight, if that is more than before. At first it may have 64 KiB.
+    ///
+    /// A client's pings and requests wait behind the bytes in flight. So the caller allows only as many as the link carries in a short
+    /// time. [`Settings::connection_window`](super::Settings::connection_window) still limits them.
+    pub fn widen_window(&mut self, bytes: u32) {
+        self.receivable_max = self.receivable_max.max(bytes);
+        self.release_connection(0);
+    }
+
     fn release_connection(&mut self, bytes: u32) {
         self.released += bytes;
-        // The update is due when half of the usable window is spent. Bytes that are not released are left out of that window, so
+        let room = u32::try_from(i64::from(self.receivable_max) - self.receivable).unwrap_or(0);
+        let more = self.released.min(room);
+        // The update is due when a quarter of the usable window is spent. Bytes that are not released are left out of that window, so
         // that a call which reads slowly cannot hold back the update for the others.
-        if i64::from(self.released) > self.receivable {
-            self.receivable += i64::from(self.released);
-            let more = std::mem::take(&mut self.released);
+        if 3 * i64::from(more) > self.receivable {
+            self.receivable += i64::from(more);
+            self.released -= more;
             frame::write(&mut self.output, kind::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
         }
     }

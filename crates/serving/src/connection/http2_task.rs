@@ -33,6 +33,7 @@ use super::calls::{Calls, Signal, Wakeups, Woken};
 use super::direct::{Lender, Respond};
 use super::head::{RequestHeads, encode_headers, encode_response, expects_continue};
 use super::pings::PingPolicy;
+use super::upload_rate::UploadRate;
 use super::{
     ARRIVING_BYTES_MAX, CONNECTION_WINDOW_BYTES, ConnectionOptions, HEADERS_BYTES_MAX, Reply,
     RequestHandler, STREAM_WINDOW_BYTES, stopped,
@@ -149,6 +150,7 @@ pub(super) struct Http2Task<S, H: RequestHandler> {
     arriving_bytes: u32,
     /// Streams whose calls start when the client has taken responses.
     postponed: BTreeSet<u32>,
+    upload_rate: UploadRate,
     pressure: Pressure,
     drain: Drain,
     calls: Calls<Call<H>>,
@@ -224,6 +226,7 @@ where
             arrived: Vec::new(),
             arriving_bytes: 0,
             postponed: BTreeSet::new(),
+            upload_rate: UploadRate::new(now),
             pressure: Pressure::new(budget),
             drain: Drain::new(stopping.clone()),
             calls: Calls::new(&wakeups),
@@ -320,6 +323,7 @@ where
 
     fn receive_data(&mut self, stream: u32, data: Bytes, is_complete: bool) {
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
+        self.connection.widen_window(self.upload_rate.count(length, self.last_read));
         let slot = self.slots.get(&stream).copied();
         if let Some(slot) = slot
             && let Some(call) = self.calls.get_mut(slot)

@@ -42,6 +42,7 @@ mod head;
 mod http1;
 mod http2_task;
 mod pings;
+mod upload_rate;
 
 use std::error::Error;
 use std::future::Future;
@@ -67,15 +68,15 @@ use http2_task::Http2Task;
 /// Beginning of HTTP/2's preface, `PRI * HTTP/2.0`. It is not the beginning of any request of HTTP/1.1.
 const HTTP2_BEGIN: &[u8; 4] = b"PRI ";
 
-/// Flow-control window of a stream. A request of the default `--max-request-bytes` (1.5 MiB) fits, so it need not wait for a
-/// window update. [`CONNECTION_WINDOW_BYTES`] limits the memory of all streams together.
+/// Flow-control window of a stream. A request of the default `--max-request-bytes` (1.5 MiB) fits, so it need not wait for an
+/// update of this window. [`CONNECTION_WINDOW_BYTES`] limits the memory of all streams together.
 const STREAM_WINDOW_BYTES: u32 = 1600 * 1024;
-/// Flow-control window of a connection.
+/// Largest flow-control window of a connection. A slow link gets less, see [`upload_rate`].
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Largest headers of a request. The largest that real clients send is a token.
 const HEADERS_BYTES_MAX: u32 = 64 * 1024;
 /// Bytes of incomplete requests that wait for their calls to start. With more, the calls start and read their requests while these
-/// arrive. A quarter of the window: up to half of it may be free without the client knowing yet, and it must be able to go on.
+/// arrive. A quarter of the window: up to another quarter may be free without the client knowing yet, and it must be able to go on.
 const ARRIVING_BYTES_MAX: u32 = CONNECTION_WINDOW_BYTES / 4;
 /// Time without progress after which a client counts as stalled. Short enough that requests which wait for its memory get it before
 /// they time out.
@@ -150,6 +151,11 @@ pub trait RequestHandler: Send + Unpin + 'static {
         false
     }
 
+    /// Whether HTTP/2 is served. If not, such a connection is closed before its handshake, so that gRPC clients choose another server.
+    fn accepts_http2(&self) -> bool {
+        true
+    }
+
     /// The client's address, for the log.
     fn remote(&self) -> Option<SocketAddr> {
         None
@@ -188,6 +194,9 @@ where
         if !begin.starts_with(HTTP2_BEGIN) {
             return http1::serve(socket, begin, handler, budget, stopping).await;
         }
+    }
+    if !handler.accepts_http2() {
+        return Ok(());
     }
     Lending::new(|lender| Http2Task::new(socket, begin, handler, options, budget, stopping, lender))
         .await

@@ -315,33 +315,56 @@ async fn http2_query_may_have_unescaped_quotes() {
     assert_eq!((kind, &payload[..]), (0, &b"v=%22x%22"[..]));
 }
 
-#[tokio::test]
-async fn largest_default_request_fits_into_the_windows_without_an_update() {
-    let _watchdog = testenv::watchdog();
-    const FRAMES: u32 = 97;
-    const FRAME_BYTES: u32 = 16 * 1024;
-    let served = serve_with(Answering(Bytes::new), OPTIONS);
-    let (mut reader, mut writer) = tokio::io::split(served.client);
-    writer.write_all(PREFACE).await.unwrap();
+const UPLOAD_FRAME_BYTES: u32 = 16 * 1024;
+/// Frames of a request of the default maximum size.
+const UPLOAD_FRAMES: u32 = 97;
+
+/// Sends three requests of the default maximum size, with a pause before each frame. Returns the connection's window before each frame.
+async fn windows_of_uploads(pause: Duration) -> Vec<u32> {
+    let Served { mut client, stopping: _stopping, .. } = serve_with(Answering(Bytes::new), OPTIONS);
+    client.write_all(PREFACE).await.unwrap();
     let number = |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().unwrap());
-    let settings = read_frame(&mut reader).await.3;
+    let settings = read_frame(&mut client).await.3;
     let initial = settings.chunks(6).find(|setting| setting[1] == 4).unwrap();
-    assert!(number(&initial[2..]) >= FRAMES * FRAME_BYTES);
-    let mut window = 65_535 + number(&read_frame(&mut reader).await.3);
-    for stream in [1, 3, 5, 7] {
-        window = window.checked_sub(FRAMES * FRAME_BYTES).expect("room on the connection");
-        writer.write_all(&frame(1, 4, stream, POST)).await.unwrap();
-        for count in 1..=FRAMES {
-            let data = frame(0, u8::from(count == FRAMES), stream, &[0; FRAME_BYTES as usize]);
-            writer.write_all(&data).await.unwrap();
-        }
-        loop {
-            match read_frame(&mut reader).await {
-                (8, _, 0, more) => window += number(&more),
-                (1, ..) => break,
-                _ => {}
+    assert!(number(&initial[2..]) >= UPLOAD_FRAMES * UPLOAD_FRAME_BYTES);
+    let (mut window, mut windows) = (65_535, Vec::new());
+    for stream in [1, 3, 5] {
+        client.write_all(&frame(1, 4, stream, POST)).await.unwrap();
+        for count in 1..=UPLOAD_FRAMES {
+            // The clock is paused, so this times out only when the server has nothing more to send.
+            while let Ok(read) = tokio::time::timeout(pause, read_frame(&mut client)).await {
+                if let (8, _, 0, more) = read {
+                    window += number(&more);
+                }
             }
+            windows.push(window);
+            window = window.checked_sub(UPLOAD_FRAME_BYTES).expect("room on the connection");
+            let is_last = u8::from(count == UPLOAD_FRAMES);
+            let data = frame(0, is_last, stream, &[0; UPLOAD_FRAME_BYTES as usize]);
+            client.write_all(&data).await.unwrap();
         }
+    }
+    windows
+}
+
+#[tokio::test(start_paused = true)]
+async fn largest_default_request_fits_into_the_window_of_a_fast_link() {
+    let _watchdog = testenv::watchdog();
+    let windows = windows_of_uploads(Duration::from_millis(1)).await;
+    let after_first = windows[UPLOAD_FRAMES as usize..].iter().min().unwrap();
+    assert!(*after_first >= UPLOAD_FRAMES * UPLOAD_FRAME_BYTES, "{windows:?}");
+}
+
+/// etcdctl waits six seconds for the response to a ping.
+#[tokio::test(start_paused = true)]
+async fn keepalive_ping_waits_at_most_four_seconds_behind_a_slow_upload() {
+    let _watchdog = testenv::watchdog();
+    for pause in [30, 330, 900].map(Duration::from_millis) {
+        let window = windows_of_uploads(pause).await.into_iter().max().unwrap();
+        assert!(
+            pause * window / UPLOAD_FRAME_BYTES <= Duration::from_secs(4),
+            "{pause:?} {window}"
+        );
     }
 }
 
