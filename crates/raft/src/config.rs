@@ -35,6 +35,7 @@ pub enum CompatMode {
     /// - a follower that rejects a pre-vote for a shorter log campaigns at once, if the other cannot win and the leader is silent;
     /// - a member that learns from a heartbeat that its log lost data refuses all messages from then on instead of crashing;
     /// - proposals between two calls of [`Core::ready`](crate::Core::ready) go out in one append to each follower;
+    /// - a leader drops its own configuration change with an error while the one before it is not applied;
     /// - a follower's configuration change waits at the leader if the one before it is committed, but not applied there yet;
     /// - reads share rounds of heartbeats to the voters, with one round under way at a time;
     /// - an acknowledgement is not sent if a newer one covers it, or if the append only raised the commit index;

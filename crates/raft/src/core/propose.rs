@@ -38,10 +38,10 @@ impl<S: Storage> Core<S> {
 
     /// Proposes a change of one member. It takes effect when its entry is applied, by [`Core::apply_conf_change_at`].
     ///
-    /// If an earlier change is not applied yet, the leader appends an empty entry instead.
+    /// If an earlier change is not applied yet, the leader appends an empty entry in place of a forwarded change.
     ///
     /// # Errors
-    /// See [`Core::propose`].
+    /// See [`Core::propose`]. A leader also drops its own change while an earlier one is not applied.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<(), ProposalDropped> {
         let data = codec::encode_conf_change(change);
         self.propose_entries(vec![Entry { kind: EntryKind::ConfChange, data, ..Entry::default() }])
@@ -67,9 +67,14 @@ impl<S: Storage> Core<S> {
     ) -> Result<(), StepError> {
         let id = self.config.id;
         if self.role == Role::Leader {
-            if from != NodeId::NONE && self.must_hold(&entries) {
-                self.held_conf_change = Some((from, entries));
-                return Ok(());
+            if self.is_early_conf_change(&entries) {
+                if from == NodeId::NONE {
+                    return Err(ProposalDropped.into());
+                }
+                if self.may_hold_conf_change() {
+                    self.held_conf_change = Some((from, entries));
+                    return Ok(());
+                }
             }
             return self.append_proposal(from, entries);
         }
@@ -100,18 +105,23 @@ impl<S: Storage> Core<S> {
         Ok(())
     }
 
-    /// Whether a forwarded proposal has a configuration change that must wait until the one before it is applied here. A follower may
-    /// apply that one first, above all if the leader's disk is slower, and its client may then send the next change at once. An empty
-    /// entry in its place would leave the client without a response. Only one proposal waits.
-    fn must_hold(&self, entries: &[Entry]) -> bool {
+    /// Whether a proposal has a configuration change, and the one before it may not be applied here yet. An empty entry in its place
+    /// would not tell the proposer that the change is lost.
+    fn is_early_conf_change(&self, entries: &[Entry]) -> bool {
         self.pending_conf_index > self.log.applied
-            && self.pending_conf_index <= self.log.committed
             && self.config.compat == CompatMode::Hardened
-            && self.held_conf_change.is_none()
+            && !self.config.disable_conf_change_validation
             && entries.iter().any(|entry| entry.kind != EntryKind::Normal)
     }
 
-    /// Appends the proposal that [`Core::must_hold`] held back, if it may follow now.
+    /// Whether a forwarded configuration change may wait until the one before it is applied here. A follower may apply that one first,
+    /// above all if the leader's disk is slower, and its client may then send the next change at once. A change that arrives before
+    /// the commit was checked against an outdated configuration, and could cost the quorum. Only one proposal waits.
+    fn may_hold_conf_change(&self) -> bool {
+        self.pending_conf_index <= self.log.committed && self.held_conf_change.is_none()
+    }
+
+    /// Appends the proposal that [`Core::may_hold_conf_change`] held back, if it may follow now.
     pub(super) fn release_held_conf_change(&mut self) {
         if self.pending_conf_index <= self.log.applied
             && let Some((from, entries)) = self.held_conf_change.take()

@@ -1,16 +1,22 @@
 //! Cluster membership: lists, adds, removes, updates and promotes members.
 //!
-//! A change first passes this member's [`checks`], and then goes through the raft log. It returns the members after the change. It
-//! has no timeout of its own: without a quorum, it waits until the caller drops it.
+//! A change first passes this member's [`checks`], and then goes through the raft log. It returns the members after the change.
+//!
+//! Raft takes one change at a time, so the changes of this member take turns. Each is checked when it is proposed: changes that are
+//! harmless alone can cost the quorum together. If a change meets one from another member:
+//!
+//! - on the leader, raft drops it with an error, and it is checked and proposed again;
+//! - from a follower, the leader discards it silently, and it times out. It is not repeated, because it may only be delayed.
 
 mod checks;
 
 use std::collections::BTreeSet;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use machine::{ConfChangeContext, RequestError, ids};
 use proto::etcdserverpb::Member;
 use raft::ConfChangeKind;
+use tokio::time::{sleep, timeout};
 
 use super::forward::{self, ForwardError};
 use super::{ApplyTimeout, wait_for_apply};
@@ -20,6 +26,10 @@ use checks::{HEALTHY_AFTER, ReconfigView, check_caught_up};
 
 /// How often the leader checks again whether a learner has caught up, one heartbeat apart, before it refuses to promote it.
 const CATCH_UP_RETRIES: usize = 5;
+
+/// The timeout of a change, in request timeouts. It is longer than that of a write, because etcd has none, and because a change
+/// that takes effect after its timeout can leave the cluster with a voter that never starts.
+const REQUEST_TIMEOUTS: u32 = 2;
 
 /// Why a membership change failed. The messages are etcd's: other members and a metric label depend on them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -92,21 +102,25 @@ pub(crate) async fn add(
     PeerUrls(mut peer_urls): PeerUrls,
     is_learner: bool,
 ) -> Result<(Option<Member>, Vec<Member>), MembershipError> {
-    check_reconfig(server, |view| view.check_add(is_learner))?;
     // etcd sorts the URLs of an added member, but not those of an update.
     peer_urls.sort_unstable();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
     let id = ids::added_member_id(&peer_urls, now);
     let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
     let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
-    let members = propose(server, kind, ConfChangeContext { member, is_promote: false }).await?;
+    let context = ConfChangeContext { member, is_promote: false };
+    let prepare = || {
+        check_reconfig(server, |view| view.check_add(is_learner))?;
+        Ok(context.encode())
+    };
+    let members = propose(server, kind, id, prepare).await?;
     Ok((members.iter().find(|member| member.id == id).cloned(), members))
 }
 
 /// Removes a member.
 pub(crate) async fn remove(server: &Server, id: u64) -> Result<Vec<Member>, MembershipError> {
-    check_reconfig(server, |view| view.check_remove(id))?;
-    Ok(server.raft.propose_conf_change(ConfChangeKind::RemoveNode, id, Vec::new()).await?)
+    let prepare = || check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new());
+    propose(server, ConfChangeKind::RemoveNode, id, prepare).await
 }
 
 /// Replaces the peer URLs of a member.
@@ -121,12 +135,14 @@ pub(crate) async fn update(
         let is_known = server.cluster.get().membership.member(id).is_some();
         if is_known { error } else { MembershipError::NotFound }
     })?;
-    // Keep the member a learner if it is one. etcd's own proposal leaves this out, and 3.5 members then promote the
-    // learner.
-    let is_learner = is_learner(server, id);
-    let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
-    let context = ConfChangeContext { member, is_promote: false };
-    propose(server, ConfChangeKind::UpdateNode, context).await
+    propose(server, ConfChangeKind::UpdateNode, id, || {
+        // Keep the member a learner if it is one. etcd's own proposal leaves this out, and 3.5 members then promote the
+        // learner.
+        let (peer_urls, is_learner) = (peer_urls.clone(), is_learner(server, id));
+        let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
+        Ok(ConfChangeContext { member, is_promote: false }.encode())
+    })
+    .await
 }
 
 /// Promotes a learner to a voter, on this member or through the leader. `token` is the client's, which an etcd leader requires if
@@ -151,22 +167,41 @@ pub(crate) async fn promote_as_leader(
     server: &Server,
     id: u64,
 ) -> Result<Vec<Member>, MembershipError> {
-    wait_for_learner(server, id)
-        .await
-        .and_then(|()| check_reconfig(server, |view| view.check_promote()))
-        .inspect_err(|error| server.metrics.promotions.refused(&error.to_string()))?;
-    let member = machine::Member { id, ..machine::Member::default() };
-    propose(server, ConfChangeKind::AddNode, ConfChangeContext { member, is_promote: true })
-        .await
-        .inspect(|_| server.metrics.promotions.succeeded.count())
+    let count_refusal =
+        |error: &MembershipError| server.metrics.promotions.refused(&error.to_string());
+    wait_for_learner(server, id).await.inspect_err(count_refusal)?;
+    let promoted = propose(server, ConfChangeKind::AddNode, id, || {
+        check_reconfig(server, |view| view.check_promote()).inspect_err(count_refusal)?;
+        let member = machine::Member { id, ..machine::Member::default() };
+        Ok(ConfChangeContext { member, is_promote: true }.encode())
+    });
+    promoted.await.inspect(|_| server.metrics.promotions.succeeded.count())
 }
 
+/// Brings a change of the member `id` through the log. Before each attempt, `prepare` checks the change against the present members,
+/// and returns its encoded context.
 async fn propose(
     server: &Server,
     kind: ConfChangeKind,
-    context: ConfChangeContext,
+    id: u64,
+    prepare: impl Fn() -> Result<Vec<u8>, MembershipError>,
 ) -> Result<Vec<Member>, MembershipError> {
-    Ok(server.raft.propose_conf_change(kind, context.member.id, context.encode()).await?)
+    let begun = Instant::now();
+    let attempts = async {
+        // The change before this one may be lost. It must not block the others until it times out.
+        let _turn = timeout(server.config.election, server.raft.conf_change_turn.lock()).await;
+        loop {
+            match server.raft.propose_conf_change(kind, id, prepare()?).await {
+                Err(Refusal::Dropped) => {}
+                outcome => return Ok(outcome?),
+            }
+            sleep(server.config.heartbeat).await;
+        }
+    };
+    let outcome = timeout(REQUEST_TIMEOUTS * server.config.request_timeout(), attempts).await;
+    outcome.unwrap_or_else(|_| {
+        Err(Refusal::from(server.raft.leader_view().explain_timeout(begun)).into())
+    })
 }
 
 /// Waits a few heartbeats for a learner to catch up. Otherwise a promotion that is requested as soon as the learner serves
@@ -183,7 +218,7 @@ async fn wait_for_learner(server: &Server, id: u64) -> Result<(), MembershipErro
             decided => return decided,
         }
         retries += 1;
-        tokio::time::sleep(server.config.heartbeat).await;
+        sleep(server.config.heartbeat).await;
     }
 }
 

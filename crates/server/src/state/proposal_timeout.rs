@@ -1,7 +1,7 @@
 //! The probable reason why a proposal had no outcome in time. The client gets it as part of the error.
 //!
-//! It holds for everything that clients and the member bring through the log, except membership changes: those wait as long as
-//! their client does. Linearizable reads, and requests that are forwarded to the leader, time out without a reason.
+//! It holds for everything that clients and the member bring through the log. Linearizable reads, and requests that are
+//! forwarded to the leader, time out without a reason.
 //!
 //! Upstream: `parseProposeCtxErr` in `server/etcdserver/server.go` (3.5.30; the same in 3.7.1).
 

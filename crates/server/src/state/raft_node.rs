@@ -89,6 +89,8 @@ impl From<Op> for Proposal<'_> {
 pub(crate) struct RaftNode {
     /// Leader, term and indexes, as the node loop last published them.
     pub(crate) status: Arc<RaftStatus>,
+    /// Held while a membership change of this member is in progress. Raft takes only one at a time.
+    pub(crate) conf_change_turn: tokio::sync::Mutex<()>,
     local: LocalMember,
     config: Arc<Config>,
     metrics: Arc<Metrics>,
@@ -104,7 +106,9 @@ impl RaftNode {
         access: Arc<Access>,
         pipeline: Pipeline,
     ) -> Self {
-        Self { status: Arc::clone(&pipeline.status), local, config, metrics, access, pipeline }
+        let (status, conf_change_turn) =
+            (Arc::clone(&pipeline.status), tokio::sync::Mutex::new(()));
+        Self { status, conf_change_turn, local, config, metrics, access, pipeline }
     }
 
     /// Waits until this member's applied state is new enough for a linearizable read.
@@ -284,7 +288,8 @@ impl RaftNode {
         if self.is_out_of_space() { Err(RequestError::NoSpace.into()) } else { Ok(()) }
     }
 
-    fn leader_view(&self) -> LeaderView {
+    /// Returns the facts that explain the timeout of a proposal.
+    pub(crate) fn leader_view(&self) -> LeaderView {
         let transport = self.pipeline.peers.transport();
         let since = |id: u64| transport.and_then(|transport| transport.active_since(id));
         let known = self.pipeline.cluster.get();
@@ -298,8 +303,8 @@ impl RaftNode {
         }
     }
 
-    /// Proposes a membership change and returns the members after it. There is no timeout: this waits for a leader and
-    /// repeats dropped proposals until the caller gives up.
+    /// Proposes a membership change once, and returns the members after it. After [`Refusal::Dropped`], the change has not left this member
+    /// and may be proposed again. The caller sets a timeout: a leader discards a forwarded change without telling this member.
     pub(crate) async fn propose_conf_change(
         &self,
         kind: raft::ConfChangeKind,
@@ -313,36 +318,31 @@ impl RaftNode {
             node_id: raft::NodeId(member_id),
             context: Bytes::from(context),
         };
-        loop {
-            // Register before waiting for a leader: registered waiters are told when the member stops.
-            let mut waiting = self.pipeline.waiters.register(request_id, Bytes::new());
-            if self.status.leader() == raft::NodeId::NONE {
-                tokio::select! {
-                    led = self.leader_known() => led?,
-                    _ = waiting.outcome() => return Err(Refusal::Stopped),
-                }
+        // Register before waiting for a leader: registered waiters are told when the member stops.
+        let mut waiting = self.pipeline.waiters.register(request_id, Bytes::new());
+        if self.status.leader() == raft::NodeId::NONE {
+            tokio::select! {
+                led = self.leader_known() => led?,
+                _ = waiting.outcome() => return Err(Refusal::Stopped),
             }
-            self.send(Input::ProposeConfChange { request_id, change: change.clone() }, false)?;
-            match waiting.outcome().await {
-                Some(Outcome::Applied(outcome)) => {
-                    // A conf change has no other answer.
-                    let machine::Response::Members(members) = outcome?.response else {
-                        return Err(Refusal::Dropped);
-                    };
-                    tracing::info!(
-                        local_member_id = format!("{:x}", self.local.member_id),
-                        raft_conf_change = conf_change_name(kind),
-                        raft_conf_change_node_id = format!("{member_id:x}"),
-                        "applied a configuration change through raft"
-                    );
-                    return Ok(members);
-                }
-                // It has not left this member, so it cannot take effect twice.
-                Some(Outcome::Dropped) => {}
-                None => return Err(Refusal::Stopped),
-            }
-            tokio::time::sleep(self.config.heartbeat).await;
         }
+        self.send(Input::ProposeConfChange { request_id, change }, false)?;
+        let answer = match waiting.outcome().await {
+            Some(Outcome::Applied(outcome)) => outcome?,
+            Some(Outcome::Dropped) => return Err(Refusal::Dropped),
+            None => return Err(Refusal::Stopped),
+        };
+        // A conf change has no other answer.
+        let machine::Response::Members(members) = answer.response else {
+            return Err(RequestError::Unsupported.into());
+        };
+        tracing::info!(
+            local_member_id = format!("{:x}", self.local.member_id),
+            raft_conf_change = conf_change_name(kind),
+            raft_conf_change_node_id = format!("{member_id:x}"),
+            "applied a configuration change through raft"
+        );
+        Ok(members)
     }
 
     /// Returns the replication progress of all members. Empty unless this member leads.

@@ -168,6 +168,88 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
     member.stop().await;
 }
 
+/// Returns a configuration whose timeouts never expire in a test, and whose member holds no elections.
+fn patient_config(dir: &tempfile::TempDir) -> Config {
+    Config { election: Duration::from_secs(3600), ..unconnected::config(dir.path()) }
+}
+
+/// Returns the URL of a socket that has no listener.
+fn socket_url(dir: &tempfile::TempDir, name: &str) -> Vec<String> {
+    vec![format!("unix://{}", dir.path().join(name).display())]
+}
+
+#[tokio::test]
+async fn simultaneous_membership_changes_all_get_their_results() {
+    let _watchdog = testenv::watchdog();
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(patient_config(&dir)).await;
+    let server = unconnected::server(&member);
+    let add = |name| add(server, PeerUrls(socket_url(&dir, name)), true);
+    let (first, second) = tokio::join!(biased; add("a"), add("b"));
+    let id = first.unwrap().0.unwrap().id;
+    assert_eq!(second, Err(Refusal::Request(RequestError::TooManyLearners).into()));
+
+    let moved = socket_url(&dir, "moved");
+    let (updated, removed, again, added) = tokio::join!(
+        biased;
+        update(server, id, &moved),
+        remove(server, id),
+        update(server, id, &moved),
+        add("c"),
+    );
+    assert_eq!((updated.unwrap().len(), removed.unwrap().len()), (2, 1));
+    assert_eq!(again, Err(MembershipError::NotFound));
+    assert_eq!(added.unwrap().1.len(), 2);
+    member.stop().await;
+}
+
+#[tokio::test]
+async fn simultaneous_membership_changes_are_checked_one_after_the_other() {
+    let _watchdog = testenv::watchdog();
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(patient_config(&dir)).await;
+    let server = unconnected::server(&member);
+    let add = |name| add(server, PeerUrls(socket_url(&dir, name)), false);
+    let (first, second) = tokio::join!(biased; add("a"), add("b"));
+    assert_eq!(first.unwrap().1.len(), 2);
+    assert_eq!(second, Err(MembershipError::NotEnoughStarted));
+    // A shutdown would wait to transfer leadership to the new voter.
+    member.abort().await;
+}
+
+#[tokio::test]
+async fn membership_change_times_out_without_a_leader_or_if_the_leader_discards_it() {
+    let _watchdog = testenv::watchdog();
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start_without_leader(patient_config(&dir));
+    let server = unconnected::server(&member);
+    server.raft.status.wait_applied(LogIndex(2)).await;
+    let to = NodeId(server.local.member_id);
+    let from = list(server).iter().map(|member| NodeId(member.id)).find(|id| *id != to).unwrap();
+    let moved = socket_url(&dir, "moved");
+    let expect_timeout = async || {
+        let expire = async {
+            tokio::time::pause();
+            tokio::time::advance(REQUEST_TIMEOUTS * server.config.request_timeout()).await;
+            tokio::time::resume();
+        };
+        let (updated, ()) = tokio::join!(biased; update(server, from.0, &moved), expire);
+        let is_timeout = matches!(updated, Err(MembershipError::Refused(Refusal::Timeout(_))));
+        assert!(is_timeout, "{updated:?}");
+    };
+    expect_timeout().await;
+
+    let mut leadership = server.raft.status.leadership();
+    let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
+    let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
+    server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
+    while server.raft.status.leader() != from {
+        leadership.changed().await.unwrap();
+    }
+    expect_timeout().await;
+    member.stop().await;
+}
+
 #[test]
 fn peer_urls_keep_their_order() {
     let texts = ["http://b:1", "http://a:1"].map(str::to_owned);
