@@ -33,6 +33,7 @@
 
 mod authorize;
 mod es512;
+mod hash_queue;
 mod identity;
 mod jwt;
 mod operator;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use auth::Login;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use tokio::sync::Semaphore;
+
+use super::hash_queue::HashQueue;
 
 /// bcrypt uses no more than this of a password. etcd refuses longer ones.
 const PASSWORD_BYTES_MAX: usize = 72;
@@ -32,7 +33,7 @@ pub(crate) enum PasswordError {
 #[derive(Debug)]
 pub(crate) struct Passwords {
     cost: u32,
-    vacancies: Arc<Semaphore>,
+    queue: Arc<HashQueue>,
 }
 
 impl Passwords {
@@ -48,10 +49,7 @@ impl Passwords {
             );
         }
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        Self {
-            cost: if is_possible { cost } else { COST_DEFAULT },
-            vacancies: Arc::new(Semaphore::new(cores)),
-        }
+        Self { cost: if is_possible { cost } else { COST_DEFAULT }, queue: HashQueue::new(cores) }
     }
 
     /// Refuses a password that cannot be hashed.
@@ -90,7 +88,7 @@ impl Passwords {
     ) -> Option<T> {
         // The permit moves to the thread: a client that leaves does not free its place while its hash is still being
         // computed.
-        let permit = Arc::clone(&self.vacancies).acquire_owned().await.ok()?;
+        let permit = self.queue.acquire().await;
         let done = tokio::task::spawn_blocking(move || {
             let done = work();
             drop(permit);
