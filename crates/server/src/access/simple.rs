@@ -3,6 +3,10 @@
 //! A token is `PREFIX.INDEX`: random letters, chosen by the member that received the login, and the log index before the
 //! login's entry. Every member knows the token once it has applied that entry, so a member that is behind only has to wait
 //! for it. Each use extends the token's lifetime, but only on the member that received the request.
+//!
+//! A client that logs in for each request leaves tokens behind, so their number is limited. No login is refused. At the limit, the
+//! users with the most tokens lose the half that was unused for longest. Like expiry, that is local to each member and changes nothing
+//! that is replicated. A client whose token is gone logs in again.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -22,9 +26,13 @@ const TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// Minimum time between two removals of expired tokens. Without them, tokens that are never used again would accumulate.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
+/// Limit on the tokens, which then take about 50 MB. With the default lifetime, it takes 800 logins a second to reach it.
+const TOKENS_MAX: usize = 250_000;
+
 /// The tokens that this member knows.
 pub(crate) struct SimpleTokens {
     ttl: Duration,
+    limit: usize,
     /// The lock is held for one operation.
     state: Mutex<State>,
 }
@@ -32,6 +40,51 @@ pub(crate) struct SimpleTokens {
 struct State {
     by_token: HashMap<String, Holder>,
     swept_at: Instant,
+    /// Number of tokens that were removed at the limit.
+    evicted: u64,
+}
+
+impl State {
+    /// Removes the expired tokens, unless that was just done.
+    fn sweep(&mut self, now: Instant) {
+        if now.saturating_duration_since(self.swept_at) >= SWEEP_EVERY {
+            self.swept_at = now;
+            self.by_token.retain(|_, holder| holder.ends_at >= now);
+        }
+    }
+
+    /// Removes the less recently used half of the tokens of each user who has more than half as many as the user with the most. Returns
+    /// that user.
+    fn evict(&mut self) -> Option<Arc<str>> {
+        let mut by_user: HashMap<&Arc<str>, Vec<Instant>> = HashMap::new();
+        for holder in self.by_token.values() {
+            by_user.entry(&holder.user).or_default().push(holder.ends_at);
+        }
+        let (top_user, most) = by_user.iter().max_by_key(|(_, ends)| ends.len())?;
+        let (top_user, most) = (Arc::clone(top_user), most.len());
+        let medians: HashMap<Arc<str>, Instant> = by_user
+            .into_iter()
+            .filter(|(_, ends)| ends.len() > most / 2)
+            .map(|(user, mut ends)| {
+                let middle = (ends.len() - 1) / 2;
+                (Arc::clone(user), *ends.select_nth_unstable(middle).1)
+            })
+            .collect();
+        let before = self.by_token.len();
+        self.by_token.retain(|_, holder| {
+            medians.get(&holder.user).is_none_or(|median| holder.ends_at > *median)
+        });
+        self.evicted += (before - self.by_token.len()) as u64;
+        Some(top_user)
+    }
+}
+
+/// The numbers of simple tokens, for the metrics.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TokenCounts {
+    pub(crate) valid: usize,
+    /// Removed at the limit, since the start.
+    pub(crate) evicted: u64,
 }
 
 struct Holder {
@@ -49,8 +102,8 @@ impl fmt::Debug for SimpleTokens {
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
         let ttl = if ttl.is_zero() { TTL_DEFAULT } else { ttl };
-        let state = State { by_token: HashMap::new(), swept_at: Instant::now() };
-        Self { ttl, state: Mutex::new(state) }
+        let state = State { by_token: HashMap::new(), swept_at: Instant::now(), evicted: 0 };
+        Self { ttl, limit: TOKENS_MAX, state: Mutex::new(state) }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -78,12 +131,24 @@ impl SimpleTokens {
             return;
         }
         let mut state = self.lock();
-        if now.saturating_duration_since(state.swept_at) >= SWEEP_EVERY {
-            state.swept_at = now;
-            state.by_token.retain(|_, holder| holder.ends_at >= now);
-        }
+        state.sweep(now);
+        let top_user = if state.by_token.len() >= self.limit { state.evict() } else { None };
         let holder = Holder { user: user.into(), ends_at: now + self.ttl };
         state.by_token.insert(Self::text(prefix, index.0), holder);
+        drop(state);
+        if let Some(top_user) = top_user {
+            tracing::warn!(
+                user_name = &*top_user,
+                limit = self.limit,
+                "too many simple tokens; evicted the least recently used tokens of the users with the most"
+            );
+        }
+    }
+
+    pub(super) fn counts(&self, now: Instant) -> TokenCounts {
+        let mut state = self.lock();
+        state.sweep(now);
+        TokenCounts { valid: state.by_token.len(), evicted: state.evicted }
     }
 
     /// Returns the token's user, and restarts the token's lifetime.
@@ -156,6 +221,36 @@ mod tests {
         tokens.remember("u1", "a", LogIndex(1), start);
         tokens.remember("u1", "b", LogIndex(2), after(start, 5));
         assert_eq!(tokens.lock().by_token.len(), 1);
+        assert_eq!(tokens.counts(after(start, 9)), TokenCounts { valid: 0, evicted: 0 });
+    }
+
+    #[test]
+    fn simple_token_limit_spares_tokens_in_use_and_those_of_other_users() {
+        let tokens = SimpleTokens { limit: 20, ..SimpleTokens::new(Duration::from_secs(9999)) };
+        let start = Instant::now();
+        tokens.remember("other", "idle", LogIndex(1), start);
+        tokens.remember("leaky", "busy", LogIndex(1), start);
+        for second in 1..=100 {
+            let now = after(start, second);
+            tokens.remember("leaky", "once", LogIndex(second), now);
+            assert!(tokens.user_of(&SimpleTokens::text("once", second), now).is_some());
+            assert!(tokens.user_of("busy.0", now).is_some());
+            let TokenCounts { valid, evicted } = tokens.counts(now);
+            assert!(valid <= 20 && valid as u64 + evicted == second + 2);
+        }
+        let now = after(start, 100);
+        assert!(tokens.user_of("idle.0", now).is_some());
+        assert!(tokens.user_of("once.95", now).is_some());
+        assert!(tokens.user_of("once.0", now).is_none());
+    }
+
+    #[test]
+    fn simple_token_limit_holds_if_each_user_has_one_token() {
+        let (tokens, now) = (SimpleTokens { limit: 5, ..SimpleTokens::new(TTL) }, Instant::now());
+        for index in 1..=20 {
+            tokens.remember(&format!("u{index}"), "a", LogIndex(index), now);
+            assert!((1..=5).contains(&tokens.counts(now).valid));
+        }
     }
 
     #[test]

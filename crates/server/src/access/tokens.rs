@@ -10,7 +10,7 @@ use raft::LogIndex;
 use super::Identity;
 use super::es512::{self, Es512};
 use super::jwt::{Jwt, JwtOptions, PRIVATE_KEY};
-use super::simple::{SimpleTokens, random_prefix};
+use super::simple::{SimpleTokens, TokenCounts, random_prefix};
 use crate::config::Config;
 use crate::pipeline::raft_status::RaftStatus;
 
@@ -228,6 +228,15 @@ impl Tokens {
     pub(super) fn extend(&self, token: &str) {
         if let Self::Simple(tokens) = self {
             tokens.user_of(token, Instant::now());
+        }
+    }
+
+    /// Counts the simple tokens. A member keeps no tokens of the other kinds.
+    pub(crate) fn counts(&self) -> TokenCounts {
+        if let Self::Simple(tokens) = self {
+            tokens.counts(Instant::now())
+        } else {
+            TokenCounts::default()
         }
     }
 

@@ -98,6 +98,14 @@ pub(super) const CALLS: &[Metric] = &[
     )
     .versions(Version::times_requests)
     .appears(&["after the first request"]),
+    gauge("retcd_auth_simple_tokens", "Simple tokens that are valid on this member.", |s| {
+        s.server.access.tokens().counts().valid as f64
+    }),
+    counter(
+        "retcd_auth_simple_tokens_evicted_total",
+        "Simple tokens that were removed before they expired, because there were too many.",
+        |s| s.server.access.tokens().counts().evicted,
+    ),
 ];
 
 pub(super) const WATCHES: &[Metric] = &[
