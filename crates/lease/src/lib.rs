@@ -11,6 +11,10 @@
 //!             demote          time + extend
 //! ```
 //!
+//! No keep-alive reaches a member whose process is paused, so the primary does not count that time. The first pause after a grant or a
+//! renewal also gives the holder as long again to reconnect, up to the time that the lease would have after a restart. Later pauses do
+//! not, or they could keep the lease of a dead holder forever. [`Pace`] decides how fast the leader revokes expired leases.
+//!
 //! This crate is pure. `now` is a parameter: the time since a fixed moment of a monotonic clock, the same one for
 //! all calls. Rows are written in the same backend transaction as the entry's other effects. Attachments are not
 //! stored: they are the `lease` field in the newest row of each key, and are attached again at start.
@@ -19,20 +23,25 @@
 //! - a key is attached to at most one lease, and only to one that exists;
 //! - a lease is never reported as expired before its time to live has passed since it was granted or last renewed.
 //!   After a promotion, the remaining time of the last checkpoint counts, plus `extend`;
+//! - a lease that any call has found expired stays expired until the next promotion, because its revocation may be under way;
 //! - a checkpoint that was decided before a renewal is cleared before that renewal succeeds, even if it is not applied yet;
-//! - the cost of every operation except [`Lessor::leases`] and promotion grows at most logarithmically with the
-//!   number of leases.
+//! - the cost of every operation except [`Lessor::leases`], promotion and the first call after a pause grows at most
+//!   logarithmically with the number of leases.
 //!
 //! Upstream: `server/lease/lessor.go` (3.5, 3.6). Differs: renewing does not touch a queue; negative ids survive a restart
 //! (upstream loads only ids from 0 on); a renewal always grants the full time to live, also after checkpoints were
-//! disabled; after a promotion at most 750 leases expire in any second, where upstream spreads them a little less evenly.
+//! disabled; after a promotion at most 750 leases expire in any second, where upstream spreads them a little less evenly;
+//! upstream counts the time of a pause.
 
 mod attachments;
 mod checkpoints;
 mod expiry;
+mod pace;
+mod pause;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,11 +52,14 @@ use proto::leasepb;
 use crate::attachments::Attachments;
 use crate::checkpoints::Checkpoints;
 use crate::expiry::ExpiryQueue;
+pub use crate::pace::{Pace, Round};
+pub use crate::pause::TICK;
+use crate::pause::{Pause, PauseDetector};
 
 /// Maximum time to live of a lease, in seconds.
 pub const MAX_TTL: i64 = 9_000_000_000;
 
-/// Maximum number of leases that are revoked together. Their entries share a WAL sync, and a put waits for one round at most.
+/// Maximum number of leases that are revoked together. Their entries share a WAL sync.
 pub const EXPIRED_PER_ROUND: usize = 128;
 
 /// If there are at least this many leases, promotion spreads their expiries.
@@ -184,6 +196,8 @@ struct Lease {
     queued_at: Option<Duration>,
     /// The checkpoint that this primary has proposed and not applied yet.
     proposed: Option<ProposedCheckpoint>,
+    /// Whether the member was paused since the last grant, renewal or promotion.
+    was_paused: bool,
 }
 
 /// A checkpoint on its way through the raft log.
@@ -197,7 +211,14 @@ enum ProposedCheckpoint {
 
 impl Lease {
     fn new(ttl: i64, remaining_ttl: i64) -> Self {
-        Self { ttl, remaining_ttl, expiry: None, queued_at: None, proposed: None }
+        Self {
+            ttl,
+            remaining_ttl,
+            expiry: None,
+            queued_at: None,
+            proposed: None,
+            was_paused: false,
+        }
     }
 
     /// Returns the seconds that the lease has left for a new primary.
@@ -207,6 +228,19 @@ impl Lease {
 
     fn is_expired(&self, now: Duration) -> bool {
         self.expiry.is_some_and(|expiry| expiry <= now)
+    }
+
+    /// Extends the lease after a pause, unless it had expired before. `restart` is the time from which it would count after a restart.
+    ///
+    /// As with a renewal, the expiry queue finds the later expiry when the earlier one comes.
+    fn resume(&mut self, pause: Pause, restart: Duration) {
+        let Some(expiry) = self.expiry.filter(|expiry| *expiry > pause.after) else { return };
+        let mut expiry = expiry.saturating_add(pause.length);
+        if !mem::replace(&mut self.was_paused, true) {
+            let restarted = restart.saturating_add(seconds(self.remaining()));
+            expiry = restarted.clamp(expiry, expiry.saturating_add(pause.length));
+        }
+        self.expiry = Some(expiry);
     }
 
     fn row(&self, id: LeaseId) -> leasepb::Lease {
@@ -230,6 +264,11 @@ pub struct Lessor {
     expiry: ExpiryQueue,
     /// Empty unless this member is the primary and checkpoints are enabled.
     checkpoints: Checkpoints,
+    /// The `extend` of the last promotion.
+    extend: Duration,
+    pauses: PauseDetector,
+    /// Length of the pauses that [`Lessor::tick`] has not returned yet.
+    paused: Duration,
 }
 
 impl Lessor {
@@ -243,6 +282,9 @@ impl Lessor {
             primary_term: None,
             expiry: ExpiryQueue::default(),
             checkpoints: Checkpoints::default(),
+            extend: Duration::ZERO,
+            pauses: PauseDetector::default(),
+            paused: Duration::ZERO,
         }
     }
 
@@ -289,9 +331,34 @@ impl Lessor {
         self.primary_term
     }
 
+    /// Records that the member runs. After the first call, call it every [`TICK`]: a much longer gap counts as a pause.
+    /// Returns for how long the primary has stopped the time of its leases since the last call.
+    pub fn tick(&mut self, now: Duration) -> Duration {
+        self.pauses.start(now);
+        self.advance(now);
+        mem::take(&mut self.paused)
+    }
+
+    /// Extends the leases if the member was paused until `now`. Every method that reads or sets an expiry calls this first.
+    ///
+    /// Returns the time to use: the caller may have read its clock before a pause that another thread has reported since.
+    fn advance(&mut self, now: Duration) -> Duration {
+        if let Some(pause) = self.pauses.observe(now)
+            && self.is_primary()
+            && !self.is_empty()
+        {
+            self.paused = self.paused.saturating_add(pause.length);
+            for lease in self.leases.values_mut() {
+                lease.resume(pause, now.saturating_add(self.extend));
+            }
+        }
+        now.max(self.pauses.resumed())
+    }
+
     /// Whether the lease exists and has expired.
     #[must_use]
-    pub fn is_expired(&self, id: LeaseId, now: Duration) -> bool {
+    pub fn is_expired(&mut self, id: LeaseId, now: Duration) -> bool {
+        let now = self.advance(now);
         self.leases.get(&id).is_some_and(|lease| lease.is_expired(now))
     }
 
@@ -308,7 +375,8 @@ impl Lessor {
     }
 
     /// Returns the granted and the remaining time of a lease.
-    pub fn time_to_live(&self, id: LeaseId, now: Duration) -> Result<TimeToLive, NotFound> {
+    pub fn time_to_live(&mut self, id: LeaseId, now: Duration) -> Result<TimeToLive, NotFound> {
+        let now = self.advance(now);
         let lease = self.leases.get(&id).ok_or(NotFound { id })?;
         let whole = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
         let remaining = lease.expiry.map(|expiry| match expiry.checked_sub(now) {
@@ -352,6 +420,7 @@ impl Lessor {
         if self.contains(id) {
             return Err(GrantError::Exists { id });
         }
+        let now = self.advance(now);
         let ttl = ttl.max(self.config.min_ttl);
         let mut lease = Lease::new(ttl, 0);
         rows::put(writer, &lease.row(id));
@@ -389,6 +458,7 @@ impl Lessor {
 
     /// Renews a lease for its full time to live. Takes constant time, apart from the lookup.
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Result<Renewal, RenewError> {
+        let now = self.advance(now);
         let term = self.primary_term.ok_or(RenewError::NotPrimary)?;
         let lease = self.leases.get_mut(&id).ok_or(RenewError::NotFound { id })?;
         if lease.is_expired(now) {
@@ -400,6 +470,7 @@ impl Lessor {
             return Ok(Renewal::ClearCheckpoint);
         }
         let ttl = lease.ttl;
+        lease.was_paused = false;
         self.expiry.set(id, lease, now.saturating_add(seconds(ttl)));
         Ok(Renewal::Renewed { ttl, term })
     }
@@ -407,6 +478,7 @@ impl Lessor {
     /// Returns up to `limit` expired leases, in order of expiry, which the caller revokes through the log. Each is
     /// reported again after [`Config::retry_after`] as long as it exists. Returns none if this member is not the primary.
     pub fn expired(&mut self, now: Duration, limit: usize) -> Vec<LeaseId> {
+        let now = self.advance(now);
         self.expiry.due(&mut self.leases, now, self.config.retry_after, limit)
     }
 
@@ -419,7 +491,9 @@ impl Lessor {
     /// Makes this member the primary of a term. Every lease now has its remaining time (the full time to live, or that of the
     /// last checkpoint) plus `extend` (the election timeout). If there are many leases, their expiries are spread.
     pub fn promote(&mut self, term: u64, extend: Duration, now: Duration) {
+        let now = self.advance(now);
         self.primary_term = Some(term);
+        self.extend = extend;
         self.expiry.clear();
         self.checkpoints.clear();
         let mut order: Vec<(Duration, LeaseId)> = self
@@ -436,6 +510,7 @@ impl Lessor {
         for (expiry, id) in order {
             if let Some(lease) = self.leases.get_mut(&id) {
                 lease.queued_at = None;
+                lease.was_paused = false;
                 self.expiry.set(id, lease, expiry);
                 self.checkpoints.schedule(
                     self.config.checkpoint_interval,
@@ -462,6 +537,7 @@ impl Lessor {
     /// Returns up to `limit` leases that are due for a checkpoint, with their remaining seconds (upstream: 1000 for
     /// one entry). After a checkpoint is applied, the next one of that lease is due an interval later.
     pub fn due_checkpoints(&mut self, now: Duration, limit: usize) -> Vec<(LeaseId, i64)> {
+        let now = self.advance(now);
         let mut due = Vec::new();
         while due.len() < limit {
             let Some(id) = self.checkpoints.pop_due(now) else { break };

@@ -200,18 +200,18 @@ fn lease_revoke_keeps_the_expiry_queue_small() {
 fn lease_time_to_live_is_in_whole_seconds() {
     let mut w = primary();
     w.grant(1, 60, at(0)).unwrap();
-    let left = |w: &World, now| w.lessor.time_to_live(LeaseId(1), now).unwrap().remaining;
+    let left = |w: &mut World, now| w.lessor.time_to_live(LeaseId(1), now).unwrap().remaining;
     assert_eq!(
         w.lessor.time_to_live(LeaseId(1), at(0)),
         Ok(TimeToLive { granted: 60, remaining: Some(60) })
     );
-    assert_eq!(left(&w, at_ms(1)), Some(59));
-    assert_eq!(left(&w, at_ms(59_001)), Some(0));
-    assert_eq!(left(&w, at_ms(60_999)), Some(0));
-    assert_eq!(left(&w, at_ms(62_500)), Some(-2));
+    assert_eq!(left(&mut w, at_ms(1)), Some(59));
+    assert_eq!(left(&mut w, at_ms(59_001)), Some(0));
+    assert_eq!(left(&mut w, at_ms(60_999)), Some(0));
+    assert_eq!(left(&mut w, at_ms(62_500)), Some(-2));
     assert_eq!(w.lessor.time_to_live(LeaseId(2), at(0)), Err(NotFound { id: LeaseId(2) }));
     w.lessor.demote();
-    assert_eq!(left(&w, at(0)), None);
+    assert_eq!(left(&mut w, at(0)), None);
     w.grant(2, MAX_TTL, Duration::MAX).unwrap();
 }
 
@@ -388,6 +388,112 @@ fn lease_rows_have_the_bytes_of_real_etcd() {
     let bytes = view.get(backend::schema::Bucket::Lease, &row.id.to_be_bytes()).unwrap().unwrap();
     // The same bytes as in the fixture from a real etcd member.
     assert_eq!(*bytes, *b"\x08\x81\xf8\xe0\xbb\x89\xfd\xdc\xa6\x69\x10\x88\x27");
+}
+
+/// Returns a primary that detects pauses, with an election timeout of a second, and with lease 1 granted at 0 s.
+fn ticking(config: Config, ttl: i64) -> World {
+    let mut w = world(config);
+    w.lessor.tick(at(0));
+    w.lessor.promote(1, Duration::from_secs(1), at(0));
+    w.grant(1, ttl, at(0)).unwrap();
+    w
+}
+
+impl World {
+    /// Ticks between these times. Returns the first time at which a lease is reported as expired.
+    fn run(&mut self, from_ms: u64, to_ms: u64) -> Option<u64> {
+        (from_ms..=to_ms).step_by(250).find(|ms| {
+            self.lessor.tick(at_ms(*ms));
+            !self.expired(at_ms(*ms)).is_empty()
+        })
+    }
+}
+
+#[test]
+fn lease_lasts_as_long_after_a_long_pause_as_after_a_restart() {
+    let first_calls: [fn(&mut Lessor, Duration); 5] = [
+        |lessor, now| assert_eq!(lessor.tick(now), Duration::from_millis(50_750)),
+        |lessor, now| assert_eq!(lessor.expired(now, 1), []),
+        |lessor, now| assert!(!lessor.is_expired(LeaseId(1), now)),
+        |lessor, now| assert_eq!(lessor.time_to_live(LeaseId(1), now).unwrap().remaining, Some(11)),
+        |lessor, now| assert_eq!(lessor.due_checkpoints(now, 1), []),
+    ];
+    for first_call in first_calls {
+        let mut w = ticking(Config::default(), TTL);
+        assert_eq!(w.run(0, 9000), None);
+        first_call(&mut w.lessor, at(60));
+        assert_eq!(w.run(60_000, 100_000), Some(71_000));
+    }
+}
+
+#[test]
+fn keep_alive_that_waited_during_a_pause_renews_the_lease() {
+    let mut w = ticking(Config::default(), TTL);
+    for now in [60, 120, 180] {
+        assert_eq!(w.lessor.renew(LeaseId(1), at(now)), Ok(Renewal::Renewed { ttl: TTL, term: 1 }));
+    }
+    // After a renewal, the next pause counts as the first.
+    assert_eq!(w.run(240_000, 300_000), Some(251_000));
+}
+
+#[test]
+fn short_pause_does_not_restart_a_long_lease() {
+    let mut w = ticking(Config::default(), 100);
+    assert_eq!(w.run(0, 90_000), None);
+    assert_eq!(w.run(92_250, 200_000), Some(104_000));
+}
+
+#[test]
+fn late_ticks_are_no_pause() {
+    let mut w = ticking(Config::default(), TTL);
+    for ms in (0..10_000).step_by(700) {
+        assert_eq!(w.lessor.tick(at_ms(ms)), Duration::ZERO);
+    }
+    assert_eq!(w.expired(at(10)), [1]);
+}
+
+#[test]
+fn repeated_pauses_do_not_keep_the_lease_of_a_dead_holder() {
+    for pause_ms in [750, 3000, 60_000] {
+        for run_ms in [0, 250, 1000, 8000] {
+            let mut w = ticking(Config::default(), TTL);
+            // The member runs for two TTLs and an election timeout at most. Each pause includes one tick of that.
+            let cycles = 21_000 / (run_ms + 250) + 1;
+            let mut starts = (0..cycles).map(|cycle| cycle * (run_ms + pause_ms));
+            let has_expired = starts.any(|ms| w.run(ms, ms + run_ms).is_some());
+            assert!(has_expired, "pauses of {pause_ms} ms after {run_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn pause_does_not_revive_a_lease_whose_revocation_is_under_way() {
+    let mut w = ticking(Config::default(), TTL);
+    assert_eq!(w.run(0, 10_000), Some(10_000));
+    assert_eq!(w.lessor.renew(LeaseId(1), at(60)), Err(RenewError::Expired { id: LeaseId(1) }));
+    assert_eq!(w.expired(at(60)), [1]);
+}
+
+#[test]
+fn lease_that_is_granted_across_a_pause_counts_from_its_end() {
+    // The apply stage reads its clock before or after the pause.
+    for (is_ticked, granted) in [(true, at(0)), (false, at(60))] {
+        let mut w = ticking(Config::default(), 1000);
+        if is_ticked {
+            w.lessor.tick(at(60));
+        }
+        w.grant(2, TTL, granted).unwrap();
+        assert_eq!(w.run(60_000, 100_000), Some(70_000));
+    }
+}
+
+#[test]
+fn lease_with_a_checkpoint_continues_from_it_after_a_pause() {
+    let mut w = ticking(with_checkpoints(), 1000);
+    assert_eq!(w.run(0, 400_000), None);
+    w.lessor.checkpoint(LeaseId(1), 700, true, at(400), &mut w.writer).unwrap();
+    assert_eq!(w.lessor.due_checkpoints(at(5000), 1), [(LeaseId(1), 701)]);
+    assert_eq!(w.run(5_000_000, 6_000_000), Some(5_701_000));
 }
 
 mod model {

@@ -307,7 +307,7 @@ pub(crate) fn time_to_live_as_leader(
     request: LeaseTimeToLiveRequest,
 ) -> LeaseLookup<LeaseTimeToLiveResponse> {
     let id = LeaseId(request.id);
-    let lessor = server.leases.lessor();
+    let mut lessor = server.leases.lessor();
     // A new leader may not have applied the grant yet, so it cannot say that the lease does not exist.
     if !lessor.is_primary() {
         return LeaseLookup::NotPrimary;

@@ -1,63 +1,141 @@
-//! Revokes expired leases and checkpoints the others, whenever this member leads. [`stages::authority`] has the rules.
+//! Revokes expired leases and checkpoints the others, whenever this member leads.
 //!
-//! A round revokes up to [`lease::EXPIRED_PER_ROUND`] leases, and ends when they are applied. After a full round, the next one follows a
-//! pause as long as that round. So revocations slow down when the cluster does, where etcd has a fixed rate of 1000 a second.
+//! [`stages::authority`] decides whether it may, and [`Pace`] when a round of up to [`lease::EXPIRED_PER_ROUND`] revocations begins. This
+//! task gives them the time and the voters' applied indexes. Each round and each status request is a task of its own, so a slow commit or
+//! a voter that does not respond delays no round.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease::LeaseId;
-use machine::RequestError;
+use lease::{LeaseId, Pace};
+use machine::{Member, RequestError};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
 use raft::Term;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
+use super::peer_status;
 use crate::ops;
 use crate::state::{Proposal, Refusal, Server};
 
-/// Interval between two rounds, as in etcd, unless more leases have expired.
-const INTERVAL: Duration = Duration::from_millis(500);
-/// Longest pause after a full round. On a slow link a round takes long, but costs the members little.
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// Delay before a request for a voter's applied index.
+const POLL_DELAY: Duration = Duration::from_millis(10);
+/// The same if the last request gave none. A voter that runs etcd never does.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of checkpoints in one entry, as in etcd.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 
 /// Runs until the member stops.
 pub(crate) async fn run(server: Arc<Server>) {
-    let mut next_round = Instant::now();
+    tokio::join!(tick(&server), expire(&server));
+}
+
+/// Lets the lessor detect pauses of the process. It must wait for nothing but its timer.
+async fn tick(server: &Server) {
     loop {
-        sleep_until(next_round).await;
-        let begun = Instant::now();
-        next_round = begun + INTERVAL;
-        // A quarantined leader refuses renewals until it has handed over.
-        if !server.raft.status.is_leader() || server.quarantine.is_active() {
+        let paused = server.leases.lessor().tick(server.leases.now());
+        if !paused.is_zero() {
+            tracing::info!(?paused, "extended the leases, because this member was paused");
+        }
+        sleep(lease::TICK).await;
+    }
+}
+
+async fn expire(server: &Arc<Server>) {
+    let (mut pace, mut voters, mut rounds) = (Pace::default(), Voters::default(), JoinSet::new());
+    loop {
+        let applied = if pace.has_backlog() { voters.poll(server) } else { Vec::new() };
+        let next_round = pace.next_round(server.raft.status.commit().0, &applied);
+        let wait = next_round.map_or(Duration::MAX, |at| at.saturating_sub(server.leases.now()));
+        if wait.is_zero() {
+            let (term, expired) = take_due(server).await;
+            let round = pace.begin_round(&server.leases.lessor(), &expired, server.leases.now());
+            let server = Arc::clone(server);
+            rounds.spawn(async move {
+                revoke_all(&server, term, expired).await;
+                round
+            });
             continue;
         }
-        let authority = server.raft.status.authority();
-        let checkpointing = Arc::clone(&server.leases.checkpointing).lock_owned().await;
-        let due = authority.due_leases(&mut server.leases.lessor(), server.leases.now());
-        if due.checkpoints.is_empty() {
-            drop(checkpointing);
-        } else {
-            // In a separate task, because revocations must not wait for it.
-            let server = Arc::clone(&server);
-            tokio::spawn(async move {
-                checkpoint(&server, authority.term, &due.checkpoints).await;
-                drop(checkpointing);
-            });
-        }
-        let mut revocations = JoinSet::new();
-        for &id in &due.expired {
-            let server = Arc::clone(&server);
-            revocations.spawn(async move { revoke(&server, authority.term, id).await });
-        }
-        while revocations.join_next().await.is_some() {}
-        if due.expired.len() == lease::EXPIRED_PER_ROUND {
-            next_round = Instant::now() + begun.elapsed().min(PAUSE_MAX);
+        tokio::select! {
+            () = sleep(wait) => {}
+            Some(Ok(round)) = rounds.join_next() => pace.end_round(round, server.leases.now()),
+            Some(()) = voters.receive() => {}
         }
     }
+}
+
+/// The applied indexes of the other voters, from their `/retcd/status`.
+#[derive(Default)]
+struct Voters {
+    /// The result of the last request to each voter.
+    applied: BTreeMap<u64, Option<u64>>,
+    /// The voters for which `requests` has a task.
+    asked: BTreeSet<u64>,
+    requests: JoinSet<(u64, Option<u64>)>,
+}
+
+impl Voters {
+    /// Returns the last known applied index of each connected voter, and asks for a newer one.
+    fn poll(&mut self, server: &Arc<Server>) -> Vec<Option<u64>> {
+        let Some(transport) = server.peers.transport() else { return Vec::new() };
+        let known = server.cluster.get();
+        let is_live_voter =
+            |member: &&Member| !member.is_learner && transport.active_since(member.id).is_some();
+        let voters: Vec<_> = known.membership.members().filter(is_live_voter).collect();
+        self.applied.retain(|id, _| voters.iter().any(|voter| voter.id == *id));
+        for &voter in &voters {
+            if self.asked.insert(voter.id) {
+                let has_failed = self.applied.get(&voter.id) == Some(&None);
+                let (server, voter) = (Arc::clone(server), voter.clone());
+                self.requests.spawn(async move {
+                    sleep(if has_failed { RETRY_DELAY } else { POLL_DELAY }).await;
+                    let status = peer_status::fetch_one(&server, &voter).await;
+                    (voter.id, status.known().and_then(|status| Some(status.applied?.0)))
+                });
+            }
+        }
+        voters.iter().map(|voter| self.applied.get(&voter.id).copied().flatten()).collect()
+    }
+
+    /// Waits for the result of one request. Returns `None` if there is no request.
+    async fn receive(&mut self) -> Option<()> {
+        let (id, applied) = self.requests.join_next().await?.ok()?;
+        self.asked.remove(&id);
+        self.applied.insert(id, applied);
+        Some(())
+    }
+}
+
+/// Proposes the checkpoints that are due. Returns the leases of the next round, and the term in which they may be revoked.
+async fn take_due(server: &Arc<Server>) -> (Term, Vec<LeaseId>) {
+    // A quarantined leader refuses renewals until it has handed over.
+    if !server.raft.status.is_leader() || server.quarantine.is_active() {
+        return (server.raft.status.term(), Vec::new());
+    }
+    let checkpointing = Arc::clone(&server.leases.checkpointing).lock_owned().await;
+    let authority = server.raft.status.authority();
+    let due = authority.due_leases(&mut server.leases.lessor(), server.leases.now());
+    if !due.checkpoints.is_empty() {
+        // In a separate task, because revocations must not wait for it.
+        let server = Arc::clone(server);
+        tokio::spawn(async move {
+            checkpoint(&server, authority.term, &due.checkpoints).await;
+            drop(checkpointing);
+        });
+    }
+    (authority.term, due.expired)
+}
+
+async fn revoke_all(server: &Arc<Server>, term: Term, expired: Vec<LeaseId>) {
+    let mut revocations = JoinSet::new();
+    for id in expired {
+        let server = Arc::clone(server);
+        revocations.spawn(async move { revoke(&server, term, id).await });
+    }
+    while revocations.join_next().await.is_some() {}
 }
 
 async fn revoke(server: &Server, term: Term, id: LeaseId) {

@@ -29,7 +29,8 @@ pub(super) async fn fetch(server: &Arc<Server>) -> Vec<(u64, PeerStatus)> {
     responses
 }
 
-async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
+/// Asks one member, at each of its URLs until it responds.
+pub(super) async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
     for url in &member.peer_urls {
         match ask(server.peers.client(), url, server.local.cluster_id).await {
             PeerStatus::Known(status) if status.member_id.is_some_and(|id| id != member.id) => {

@@ -112,6 +112,10 @@ impl Live {
 
     /// Revokes expired leases and proposes checkpoints for the others, as the server does while the member leads.
     pub(super) fn expire(&mut self, env: &mut Env) {
+        // A lessor that notices pauses would hide these bugs.
+        if !matches!(env.plant, PlantedBug::AuthorityNeverEnds | PlantedBug::DeposedLeaderRevokes) {
+            lock(&self.machine().lessor()).tick(self.local(env));
+        }
         if self.status.role == Role::Leader || env.plant == PlantedBug::DeposedLeaderRevokes {
             let term = self.authority.term;
             let lessor = self.machine().lessor();

@@ -185,3 +185,41 @@ async fn renewal_that_is_not_polled_does_not_block_lease_expiry() {
     }
     member.stop().await;
 }
+
+#[tokio::test]
+async fn lease_outlives_a_pause_of_the_member_and_then_expires() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = start_with_lease(unconnected::config(dir.path()), 2).await;
+    let server = unconnected::server(&member);
+    // The member's tasks run on this thread.
+    std::thread::sleep(Duration::from_millis(2500));
+    assert_eq!(renew(server, LeaseId(7)).await, Ok(Some(2)));
+    wait_until_all_expire(server).await;
+    member.stop().await;
+}
+
+#[tokio::test]
+async fn more_leases_expire_than_may_be_pending_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+    let mut grants = tokio::task::JoinSet::new();
+    for id in 1..=2500 {
+        let server = Arc::clone(unconnected::server(&member));
+        let grant = Op::LeaseGrant(LeaseGrantRequest { id, ttl: 2 });
+        grants.spawn(async move { server.raft.propose(grant.into()).await.map(drop) });
+        if grants.len() == 100 {
+            std::mem::take(&mut grants).join_all().await.into_iter().for_each(Result::unwrap);
+        }
+    }
+    wait_until_all_expire(unconnected::server(&member)).await;
+    member.stop().await;
+}
+
+async fn wait_until_all_expire(server: &Server) {
+    let expired = async {
+        while !server.leases.lessor().is_empty() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(testenv::TIMEOUT, expired).await.unwrap();
+}
