@@ -165,8 +165,7 @@ impl Error {
     /// Returns true if the store has no room.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        use io::ErrorKind::{QuotaExceeded, StorageFull};
-        matches!(self, Self::Io { cause, .. } if matches!(cause.kind(), StorageFull | QuotaExceeded))
+        matches!(self, Self::Io { cause, .. } if vfs::is_volume_full(cause))
     }
 
     /// Returns true if the object does not exist.

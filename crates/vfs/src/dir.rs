@@ -58,7 +58,7 @@ pub trait Dir: Send + Sync + fmt::Debug {
     /// Makes new, renamed and removed names durable (`fsync` of the directory).
     fn sync(&self) -> io::Result<()>;
 
-    /// Returns the free space of the file system that an unprivileged user may fill, or `None` if it is unknown or unlimited.
+    /// Returns the free space of the file system that this process may fill, or `None` if it is unknown or unlimited.
     fn free_bytes(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }

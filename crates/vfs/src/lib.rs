@@ -25,6 +25,12 @@ pub use file::{File, Lock, Map};
 
 use std::io;
 
+/// Returns whether an error means that the volume has no space for this process: it is full (`ENOSPC`), or a quota is used up (`EDQUOT`).
+#[must_use]
+pub fn is_volume_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// Refuses anything but a plain file name, so that no path can lead out of the directory.
 fn check_name(name: &str) -> io::Result<()> {
     if name.is_empty() || name == "." || name == ".." || name.contains(['/', '\0']) {

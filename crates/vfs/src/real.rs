@@ -7,6 +7,7 @@
 //! [`RealDir::open_for_tool`] and [`single_file`].
 
 mod direct;
+mod free_space;
 mod owner;
 mod single;
 
@@ -259,14 +260,7 @@ impl Dir for RealDir {
     }
 
     fn free_bytes(&self) -> io::Result<Option<u64>> {
-        match rustix::fs::fstatvfs(&self.fd) {
-            // File systems without a size (ramfs, some FUSE ones) report no blocks at all.
-            Ok(stat) => {
-                Ok((stat.f_blocks > 0).then(|| stat.f_bavail.saturating_mul(stat.f_frsize)))
-            }
-            Err(Errno::NOSYS) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        free_space::measure(&self.fd)
     }
 }
 
@@ -510,8 +504,7 @@ fn map_file(file: &fs::File, len: usize) -> io::Result<Map> {
     }
     // SAFETY: the mapping is read-only and shared. A `&[u8]` into it is sound if the bytes under a live reference do not change
     // and stay inside the file. `bolt` guarantees both: it holds the exclusive file lock, never writes to a page that an open
-    // transaction can reach, and truncates the file only after its last transaction. The documentation of `Map::bytes` demands the
-    // same of every caller.
+    // transaction can reach, and truncates no such page. The documentation of `Map::bytes` demands the same of every caller.
     let map = unsafe { memmap2::MmapOptions::new().len(len).map(file)? };
     Ok(Map { inner: MapInner::Live(map) })
 }
