@@ -314,7 +314,9 @@ impl Db {
         self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_poisoned(&self) -> bool {
+    /// Returns whether a write transaction has failed in a way that leaves the content of the disk unknown.
+    #[must_use]
+    pub fn is_poisoned(&self) -> bool {
         // Set while holding the writer's state, read after taking it: the mutex orders the two.
         self.shared.poisoned.load(Ordering::Relaxed)
     }
@@ -335,18 +337,21 @@ impl Db {
     ///
     /// The new length is durable before any page beyond the old end is written, so no meta refers to pages that the
     /// file system has lost.
-    pub(crate) fn grow(&self, writer: &mut Writer, high_water: PageId) -> Result<Arc<View>, Error> {
-        let result = self.grow_inner(writer, high_water);
-        self.poison_on_error(result)
-    }
-
-    fn grow_inner(&self, writer: &mut Writer, high_water: PageId) -> Result<Arc<View>, Error> {
+    pub(crate) fn grow(
+        &self,
+        writer: &mut Writer,
+        high_water: PageId,
+        growth_bytes_max: u64,
+    ) -> Result<Arc<View>, Error> {
         let current = Arc::clone(&self.current());
         let page_size = u64::from(current.meta.page_size);
         // bbolt also keeps one page more than needed.
         let needed = (high_water.0 + 1) * page_size;
         let mut view = Arc::clone(&current.view);
         let file = &self.shared.file;
+        if (high_water.0 - current.meta.high_water.0) * page_size > growth_bytes_max {
+            return file.io("grow", Err(std::io::ErrorKind::StorageFull.into()));
+        }
         let reserved = view.map.bytes().len() as u64;
         let is_live = view.map.is_live();
         if is_live && needed > reserved {
@@ -360,11 +365,21 @@ impl Db {
             let len_bytes = if map_bytes <= grow_bytes { map_bytes } else { needed + grow_bytes };
             file.io("grow", file.file.set_len(len_bytes))?;
             if self.syncs() {
-                file.io("sync", file.file.sync_all())?;
+                self.poison_on_error(file.io("sync", file.file.sync_all()))?;
             }
             writer.file_bytes = len_bytes;
         }
         Ok(view)
+    }
+
+    /// Frees the space that a failed commit has taken beyond the current state.
+    pub(crate) fn give_back(&self, writer: &mut Writer) -> Result<(), Error> {
+        let len_bytes = self.stats().size_bytes;
+        if len_bytes < writer.file_bytes {
+            self.shared.file.io("truncate", self.shared.file.file.set_len(len_bytes))?;
+            writer.file_bytes = len_bytes;
+        }
+        Ok(())
     }
 
     /// Writes consecutive pages starting at `at`, and checks that the memory map shows them. Called in ascending order.
@@ -372,12 +387,9 @@ impl Db {
         let page_size = index(u64::from(self.page_size()));
         let file = &self.shared.file;
         let offset = at.0 * page_size as u64;
-        let result = file.io("write", file.file.write_at(bytes, offset)).and_then(|()| {
-            // The bytes are still in the CPU caches, so this costs little compared to the sync that follows.
-            view.check_written(at, bytes, page_size)
-                .map_err(|damage| file.corrupt(page_size, damage))
-        });
-        self.poison_on_error(result)
+        file.io("write", file.file.write_at(bytes, offset))?;
+        // The bytes are still in the CPU caches, so this costs little compared to the sync that follows.
+        view.check_written(at, bytes, page_size).map_err(|damage| file.corrupt(page_size, damage))
     }
 
     /// Syncs the pages, writes and syncs the meta page, and makes the new state the current one.

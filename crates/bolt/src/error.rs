@@ -1,7 +1,8 @@
 //! Errors, grouped by the reaction that they need.
 //!
 //! After [`Error::Locked`] the caller may try again. `Io`, `Corrupt` and `Poisoned` mean that the file can no longer
-//! be trusted, and the member should stop. The others are mistakes of the caller, and leave the transaction unchanged.
+//! be trusted, and the member should stop. The exception is a commit that found no space, and left the database
+//! [writable](crate::Db::is_poisoned). The others are mistakes of the caller, and leave the transaction unchanged.
 
 use std::io;
 
@@ -69,4 +70,12 @@ pub enum Error {
     /// `apply_sorted` was given keys that do not strictly ascend.
     #[error("keys do not strictly ascend")]
     KeysOutOfOrder,
+}
+
+impl Error {
+    /// Whether the volume had no space for the operation.
+    #[must_use]
+    pub fn is_volume_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if vfs::is_volume_full(source))
+    }
 }

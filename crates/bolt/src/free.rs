@@ -274,6 +274,21 @@ impl PageAllocator {
         Ok(())
     }
 
+    /// Undoes a commit that was not published. It has allocated these runs, and began with this high water mark.
+    pub(crate) fn roll_back(&mut self, allocated: impl Iterator<Item = Run>, high_water: PageId) {
+        let pages = |run: Run| run.start.0..run.start.0 + run.pages;
+        // `release` has emptied this list when the transaction began.
+        for page in self.newly_freed.drain(..).flat_map(|freed| pages(freed.run)) {
+            self.pending.remove(page);
+        }
+        for page in allocated.flat_map(pages).filter(|page| *page < high_water.0) {
+            self.free.insert(page);
+        }
+        self.high_water = high_water.0;
+        self.born.truncate(index(high_water.0));
+        self.search_starts.clear();
+    }
+
     /// Returns the content of the stored free list: all free and pending pages, in ascending order.
     pub(crate) fn stored_list(&self) -> Vec<u64> {
         let mut list: Vec<u64> = self.free.iter().chain(self.pending.iter()).collect();

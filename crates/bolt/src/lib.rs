@@ -19,7 +19,7 @@
 //! - a page that a reader can still reach is not overwritten;
 //! - no input makes this crate panic, recurse or allocate without a bound: every number from the file is checked, and damage is
 //!   an [`Error::Corrupt`] that names file, page and offset;
-//! - after a failed write or sync the database accepts no further writes.
+//! - after a failed write or sync the database accepts no further writes, unless the volume had no space for new pages.
 //!
 //! Deliberately absent: etcd's bucket names, clocks, threads, and batching of transactions.
 

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Pages of the base state are never overwritten. No page is allocated before the commit, so dropping a transaction
-//! has no effect.
+//! has no effect. For the same reason, a commit whose pages find no space can be undone: it gives back the space that it took, and the
+//! database stays writable.
 
 mod draft;
 mod rebalance;
@@ -33,12 +34,18 @@ pub struct WriteTx {
     writer: Option<Box<Writer>>,
     tx: TxId,
     draft: Draft,
+    growth_bytes_max: u64,
 }
 
 impl WriteTx {
     pub(crate) fn new(db: Db, writer: Box<Writer>, tx: TxId) -> Self {
         let draft = Draft::new(db.read(), db.options().fill_percent);
-        Self { db, writer: Some(writer), tx, draft }
+        Self { db, writer: Some(writer), tx, draft, growth_bytes_max: u64::MAX }
+    }
+
+    /// Makes the commit fail as on a full volume, before it writes anything, if the database would grow by more than this.
+    pub fn limit_growth(&mut self, bytes: u64) {
+        self.growth_bytes_max = bytes;
     }
 
     /// Number of this transaction.
@@ -87,8 +94,8 @@ impl WriteTx {
 
     /// Writes all changes and makes them durable; readers that begin afterwards see them. Writes nothing if there are no changes.
     ///
-    /// After [`Error::Corrupt`] from a page that had to be read, the database stays usable. An I/O error poisons
-    /// it: only opening it again shows whether the commit succeeded.
+    /// After [`Error::Corrupt`] from a page that had to be read, or if new pages find no space, the database stays usable. Any other
+    /// I/O error poisons it: only opening it again shows whether the commit succeeded.
     pub fn commit(self) -> Result<CommitStats, Error> {
         self.commit_timed(&|| Duration::ZERO)
     }
@@ -103,36 +110,30 @@ impl WriteTx {
         stats.nodes_merged = self.draft.rebalance()?;
         stats.times.rebalance = now().saturating_sub(begin);
         stats.tx_id = self.tx.0;
-        let Some(writer) = self.writer.as_deref_mut() else { return Ok(stats) };
-        // From here on the record of free pages changes. It matches the file again only when the commit is complete.
-        let result = Self::write(&self.db, writer, &mut self.draft, self.tx, &mut stats, now);
-        if result.is_err() {
-            self.db.poison();
-        }
-        result.map(|()| stats)
-    }
-
-    fn write(
-        db: &Db,
-        writer: &mut Writer,
-        draft: &mut Draft,
-        tx: TxId,
-        stats: &mut CommitStats,
-        now: &dyn Fn() -> Duration,
-    ) -> Result<(), Error> {
-        let begin = now();
-        let sync_freelist = db.options().sync_freelist;
-        let spilled = draft.spill(&mut writer.allocator, tx, sync_freelist)?;
+        let Self { db, writer, draft, tx, growth_bytes_max } = &mut self;
+        let Some(writer) = writer.as_deref_mut() else { return Ok(stats) };
+        let (spill_begin, high_water) = (now(), writer.allocator.high_water());
+        // From here on the record of free pages changes. It matches the file again only when the commit is complete or undone.
+        let spilled = draft.spill(&mut writer.allocator, *tx, db.options().sync_freelist);
+        let spilled = spilled.inspect_err(|_| db.poison())?;
         stats.nodes_split = spilled.nodes_split;
         let spilled_at = now();
-        stats.times.spill = spilled_at.saturating_sub(begin);
-        let view = db.grow(writer, spilled.meta.high_water)?;
-        draft.write(&spilled, db, &view, stats)?;
-        let written = spilled.written();
-        let state = NewState { meta: spilled.meta, written };
-        let published = db.publish(writer, view, &state, stats);
+        stats.times.spill = spilled_at.saturating_sub(spill_begin);
+        let written = db
+            .grow(writer, spilled.meta.high_water, *growth_bytes_max)
+            .and_then(|view| draft.write(&spilled, db, &view, &mut stats).map(|()| view));
+        let view = match written {
+            Err(error) if error.is_volume_full() && !db.is_poisoned() => {
+                writer.allocator.roll_back(spilled.runs(), high_water);
+                db.give_back(writer).inspect_err(|_| db.poison())?;
+                return Err(error);
+            }
+            written => written.inspect_err(|_| db.poison())?,
+        };
+        let state = NewState { meta: spilled.meta, written: spilled.written() };
+        db.publish(writer, view, &state, &mut stats).inspect_err(|_| db.poison())?;
         stats.times.write = now().saturating_sub(spilled_at);
-        published
+        Ok(stats)
     }
 }
 

@@ -63,6 +63,11 @@ pub(crate) struct Spilled {
 }
 
 impl Spilled {
+    /// Returns all runs that were allocated.
+    pub(super) fn runs(&self) -> impl Iterator<Item = Run> {
+        self.images.iter().map(|image| image.run)
+    }
+
     /// Returns the first pages of all tree nodes that are written.
     pub(super) fn written(&self) -> Vec<PageId> {
         let in_tree = |image: &&Image| matches!(image.content, ImageContent::Items { .. });

@@ -248,6 +248,36 @@ fn commit_on_full_disk_fails_and_keeps_last_state() {
 }
 
 #[test]
+fn commit_without_space_gives_its_pages_back_and_the_next_one_works() {
+    for sync_freelist in [false, true] {
+        let (disk, options) = (SimDisk::new(), options(sync_freelist));
+        let db = Db::open(&disk.dir(), "db", &options).unwrap();
+        let (mut random, mut model) = (Random(3), Model::default());
+        let mut failures = 0;
+        for round in 0..60 {
+            let (used_bytes, size_bytes) = (disk.used_bytes(), db.stats().size_bytes);
+            disk.set_capacity((round % 3 > 0).then_some(used_bytes + 700));
+            match commit(&db, &mut random, &model) {
+                Ok(next) => model = next,
+                Err(error) => {
+                    failures += 1;
+                    assert!(error.is_volume_full() && !db.is_poisoned(), "{error}");
+                    assert_eq!(db.stats().size_bytes, size_bytes);
+                    assert!(disk.used_bytes() <= used_bytes);
+                }
+            }
+        }
+        assert!(failures > 0);
+        let free_pages = db.stats().free_pages + db.stats().pending_pages;
+        drop(db);
+        disk.set_capacity(None);
+        disk.kill();
+        let (db, found) = state_of(&disk, &options);
+        assert_eq!((found, db.stats().free_pages), (model, free_pages));
+    }
+}
+
+#[test]
 fn commits_are_deterministic() {
     let journals = [0, 1].map(|_| record(11, &options(true), 20).0);
     assert_eq!(format!("{:?}", journals[0].ops()), format!("{:?}", journals[1].ops()));
