@@ -9,6 +9,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} is stalled. Run etcdctl doctor."
+      - alert: RetcdDiskSpaceShort
+        expr: retcd_disk_space_short{job!=""} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The volume of {{ $labels.instance }} is nearly full. Run etcdctl doctor."
       - alert: RetcdDamageFound
         expr: retcd_scrub_damage_found{job!=""} == 1
         labels: { severity: critical }

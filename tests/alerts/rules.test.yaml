@@ -5,6 +5,8 @@ tests:
     input_series:
       - { series: 'retcd_disk_stalled{job="good", instance="m1"}', values: 0+0x180 }
       - { series: 'retcd_disk_stalled{job="bad", instance="m1"}', values: 1+0x180 }
+      - { series: 'retcd_disk_space_short{job="good", instance="m1"}', values: 0+0x180 }
+      - { series: 'retcd_disk_space_short{job="bad", instance="m1"}', values: 1+0x180 }
       - { series: 'retcd_scrub_damage_found{job="good", instance="m1", check="wal"}', values: 0+0x180 }
       - { series: 'retcd_scrub_damage_found{job="bad", instance="m1", check="wal"}', values: 1+0x180 }
       - { series: 'retcd_scrub_quarantined{job="good", instance="m1"}', values: 0+0x180 }
@@ -47,6 +49,7 @@ tests:
         eval_time: 3h
         exp_samples:
           - { labels: '{alertname="RetcdDiskStalled", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdDiskSpaceShort", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDamageFound", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdMemberQuarantined", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDefragmentationFailing", job="bad"}', value: 1 }

@@ -64,8 +64,9 @@ def fill_history(cluster, size):
 
 
 def fill_volume(member, left):
-    with open(member.volume / "other", "wb") as file:
-        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(member.volume).free - left)
+    with open(member.volume / "other", "ab") as file:
+        if (excess := shutil.disk_usage(member.volume).free - left) > 0:
+            os.posix_fallocate(file.fileno(), file.tell(), excess)
     return member.volume / "other"
 
 
@@ -177,14 +178,16 @@ def two_voters(cluster):
 
 @fault()
 def disk_full(cluster):
-    filler = fill_volume(cluster.b, 1 << 20)
+    filler = fill_volume(cluster.b, 8 << 20)
 
-    def put_is_refused():
-        with suppress(AssertionError):
-            cluster.ctl("put", "key", "value", at=cluster.b)
-        assert "NOSPACE" in cluster.ctl("alarm", "list")
+    def member_is_short() -> None:
+        # The member frees its next WAL segment first.
+        fill_volume(cluster.b, 8 << 20)
+        assert any(member["facts"] and member["facts"]["is_short_of_space"] for member in cluster.doctor()["members"])
 
-    eventually(put_is_refused)
+    eventually(member_is_short)
+    cluster.ctl("put", "key", "value", at=cluster.b)
+    assert "NOSPACE" not in cluster.ctl("alarm", "list")
     findings = cluster.expect("disk-space", cluster.b)
     assert findings[0]["severity"] == "critical"
     filler.unlink()

@@ -63,6 +63,7 @@ impl MemberStatus {
         let is_unverified = self.provenance == Provenance::Unverified;
         self.data_objection().or(first([
             (self.is_stalled, "its disk is stalled"),
+            (duty != Duty::BeCopied && self.is_short_of_space, "its volume is nearly full"),
             (self.is_stopping, "it is stopping"),
             (duty == Duty::Lead && self.is_defragmenting, "it is defragmenting"),
             (

@@ -7,6 +7,7 @@
 //! | [`scrub`] | what the hashes prove; quarantine, and the request for a repair | `server::tasks::scrub` |
 //! | [`join`] | whether a member without data bootstraps, joins or waits | `server::member::auto_join` |
 //! | [`defrag`] | when a member defragments, and when it clears its NOSPACE alarm | `server::tasks::auto_defrag` |
+//! | [`space`] | what follows from a shortage of disk space: a leadership transfer, the NOSPACE alarm, refusing clients | `server::tasks::space` |
 //! | [`reconfigure`] | the steps of `member replace` and `member shrink` | `etcdctl` |
 //!
 //! Members learn about each other from their [`MemberStatus`]. Nothing here is replicated, and a restart forgets all of it.
@@ -22,6 +23,7 @@ mod leader_priority;
 mod promotion;
 pub mod reconfigure;
 pub mod scrub;
+pub mod space;
 mod status;
 pub mod supervisor;
 

@@ -23,6 +23,12 @@ pub struct MemberStatus {
     pub db_bytes: u64,
     /// Its disk is stalled.
     pub is_stalled: bool,
+    /// Its volume is nearly full.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_short_of_space: bool,
+    /// Its volume is full, so that it completes no writes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_out_of_space: bool,
     /// Its database does not match its digest.
     pub is_damaged: bool,
     /// Scrubbing has found malformed pages in its database. Its rows, and so its hashes, may still be right.

@@ -26,7 +26,7 @@ pub struct CommitStats {
     pub bytes_written: u64,
     /// The consistent index that is now durable.
     pub consistent_index: u64,
-    /// Duration of each step, as measured by [`CommitJob::run_timed`].
+    /// Duration of each step, as measured by [`CommitJob::try_run`].
     pub times: bolt::CommitTimes,
 }
 
@@ -61,40 +61,60 @@ impl CommitJob {
     /// Writes the buffer as one transaction, syncs the file, and switches views to the new tree.
     ///
     /// An error is fatal: the backend gives out no more jobs ([`crate::Reader::check_health`] fails), and the member must stop.
-    pub fn run(self) -> Result<CommitStats, Error> {
-        self.run_timed(&|| Duration::ZERO)
+    pub fn run(mut self) -> Result<CommitStats, Error> {
+        let db = self.shared.lock().db.clone();
+        self.commit(&db, u64::MAX, &|| Duration::ZERO)
+            .inspect_err(|error| self.shared.poison(error))
     }
 
-    /// Like [`CommitJob::run`], but also measures its steps with the given clock, which may start at any value.
-    pub fn run_timed(mut self, now: &dyn Fn() -> Duration) -> Result<CommitStats, Error> {
+    /// Like [`CommitJob::run`], but a lack of space is not fatal. If the volume is full, or the file would grow by more than
+    /// `growth_bytes_max`, nothing changes and the job comes back. Run it again, or pass it to [`crate::Writer::take_back`].
+    ///
+    /// The steps are measured with the clock `now`, which may start at any value.
+    pub fn try_run(
+        mut self,
+        growth_bytes_max: u64,
+        now: &dyn Fn() -> Duration,
+    ) -> Result<Result<CommitStats, Self>, Error> {
         let db = self.shared.lock().db.clone();
-        let result = self.digest_change().and_then(|change| Ok((self.write(&db, now)?, change)));
-        self.has_ended = true;
-        match result {
-            Ok((stats, digest_change)) => {
-                let tree = db.read();
-                let has_deleted_rows = !self.pending.read().row_deletes.is_empty();
-                let mut state = self.shared.lock();
-                if has_deleted_rows {
-                    state.row_history = Arc::default();
-                }
-                let old = std::mem::replace(&mut state.tree, tree);
-                if let Some(digest) = &mut state.digest {
-                    digest.sum = digest.sum.plus(digest_change);
-                }
-                let written = state.committing.take();
-                state.is_busy = false;
-                drop(state);
-                self.shared.record_digest();
-                // Freeing the buffer and the old tree's pages takes a while, so do it after releasing the lock.
-                drop((old, written));
-                Ok(stats)
-            }
-            Err(error) => {
-                self.shared.poison(&error);
-                Err(error)
-            }
+        match self.commit(&db, growth_bytes_max, now) {
+            Err(Error::Bolt(error)) if error.is_volume_full() && !db.is_poisoned() => Ok(Err(self)),
+            result => result.map(Ok).inspect_err(|error| self.shared.poison(error)),
         }
+    }
+
+    /// Ends the job without running it, and returns its buffer.
+    pub(crate) fn into_buffer(mut self) -> (Arc<PendingWrites>, Watermark) {
+        self.has_ended = true;
+        (Arc::clone(&self.pending), self.watermark)
+    }
+
+    fn commit(
+        &mut self,
+        db: &bolt::Db,
+        growth_bytes_max: u64,
+        now: &dyn Fn() -> Duration,
+    ) -> Result<CommitStats, Error> {
+        let digest_change = self.digest_change()?;
+        let stats = self.write(db, growth_bytes_max, now)?;
+        self.has_ended = true;
+        let tree = db.read();
+        let has_deleted_rows = !self.pending.read().row_deletes.is_empty();
+        let mut state = self.shared.lock();
+        if has_deleted_rows {
+            state.row_history = Arc::default();
+        }
+        let old = std::mem::replace(&mut state.tree, tree);
+        if let Some(digest) = &mut state.digest {
+            digest.sum = digest.sum.plus(digest_change);
+        }
+        let written = state.committing.take();
+        state.is_busy = false;
+        drop(state);
+        self.shared.record_digest();
+        // Freeing the buffer and the old tree's pages takes a while, so do it after releasing the lock.
+        drop((old, written));
+        Ok(stats)
     }
 
     /// Returns the amount that this commit adds to the digest.
@@ -115,10 +135,16 @@ impl CommitJob {
         Ok(change)
     }
 
-    fn write(&self, db: &bolt::Db, now: &dyn Fn() -> Duration) -> Result<CommitStats, Error> {
+    fn write(
+        &self,
+        db: &bolt::Db,
+        growth_bytes_max: u64,
+        now: &dyn Fn() -> Duration,
+    ) -> Result<CommitStats, Error> {
         // The writer no longer adds to this buffer, so holding its lock delays no write.
         let maps = self.pending.read();
         let mut tx = db.write()?;
+        tx.limit_growth(growth_bytes_max);
         for bucket in Bucket::ALL {
             let meta_rows =
                 if bucket == Bucket::Meta { self.meta_rows(&mut tx)? } else { Vec::new() };

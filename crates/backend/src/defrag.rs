@@ -28,7 +28,7 @@ use crate::schema::Bucket;
 use crate::shared::{Shared, live_bytes};
 use crate::{DB_FILE, Error, Size, TMP_PREFIX};
 
-/// Disk space that a copy leaves free, because a full disk makes the next WAL write or commit fatal: two WAL segments. A smaller
+/// Disk space that a copy leaves free, because a full disk stops WAL writes and commits: two WAL segments. A smaller
 /// database is copied in a moment, and its reserve is its own size.
 pub const DISK_RESERVE_BYTES: u64 = 128 << 20;
 
@@ -190,10 +190,8 @@ impl DefragJob {
     fn rename(&self, tmp: &str) -> Result<(), Error> {
         let dir = &self.shared.dir;
         dir.rename(tmp, DB_FILE).map_err(|error| {
-            let has_changed_nothing = matches!(
-                error.kind(),
-                ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::PermissionDenied
-            );
+            let has_changed_nothing =
+                vfs::is_volume_full(&error) || error.kind() == ErrorKind::PermissionDenied;
             let error = io_error("rename", dir.path(), tmp)(error);
             if !has_changed_nothing {
                 self.shared.poison(&error);

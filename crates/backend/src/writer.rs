@@ -53,8 +53,8 @@ pub struct Writer {
     /// The last row ever put. The next one must be greater.
     last_row: Option<RowKey>,
     consistent: Consistent,
-    /// Size of the rows in `current` that were deleted again.
-    dropped_bytes: u64,
+    /// See [`Writer::scattered_deletions`].
+    scattered_deletions: u64,
 }
 
 impl Writer {
@@ -66,7 +66,7 @@ impl Writer {
             watermark: Watermark::default(),
             last_row: None,
             consistent: Consistent::default(),
-            dropped_bytes: 0,
+            scattered_deletions: 0,
         };
         writer.reload()?;
         Ok(writer)
@@ -80,7 +80,7 @@ impl Writer {
             Consistent { index: meta::consistent_index(&view)?, term: meta::term(&view)? };
         self.current = Arc::clone(&self.shared.lock().current);
         self.watermark = Watermark::default();
-        self.dropped_bytes = 0;
+        self.scattered_deletions = 0;
         Ok(())
     }
 
@@ -115,6 +115,10 @@ impl Writer {
             assert!(key > last, "row {} is put after {}", key.revision, last.revision);
         }
         self.last_row = Some(key);
+        self.push_row(key, value);
+    }
+
+    fn push_row(&mut self, key: RowKey, value: Bytes) {
         self.current.add_bytes(value.len() + ROW_OVERHEAD_BYTES);
         self.current.rows.push(self.watermark.rows, Row { key, value });
         self.watermark.rows = next_count(self.watermark.rows);
@@ -128,9 +132,6 @@ impl Writer {
         assert_not_negative(key);
         self.watermark.ops = next_count(self.watermark.ops);
         self.current.delete_row(key, self.watermark.ops);
-        if let Some(value) = self.current.rows.find(self.watermark.rows, key) {
-            self.dropped_bytes += (value.len() + ROW_OVERHEAD_BYTES) as u64;
-        }
     }
 
     /// Adds or replaces a row of any other bucket. Callers outside this crate go through [`crate::schema`].
@@ -152,8 +153,9 @@ impl Writer {
     fn set(&mut self, bucket: Bucket, key: Bytes, value: Option<Bytes>) {
         assert!(bucket != Bucket::Key, "rows of the key bucket have their own way in");
         self.watermark.ops = next_count(self.watermark.ops);
-        if let Some(value) = &value {
-            self.current.add_bytes(key.len() + value.len() + ENTRY_OVERHEAD_BYTES);
+        match &value {
+            Some(value) => self.current.add_bytes(key.len() + value.len() + ENTRY_OVERHEAD_BYTES),
+            None => self.scattered_deletions += 1,
         }
         self.current.set(bucket, key, value, self.watermark.ops);
     }
@@ -200,10 +202,16 @@ impl Writer {
         self.current.bytes()
     }
 
-    /// Like [`Writer::pending_bytes`], without the rows that were deleted again: a commit does not write those.
+    /// Number of these operations that delete outside the `key` bucket, such as a lease. Each may rewrite a page of its own.
     #[must_use]
-    pub fn commit_bytes(&self) -> u64 {
-        self.pending_bytes().saturating_sub(self.dropped_bytes)
+    pub fn scattered_deletions(&self) -> u64 {
+        self.scattered_deletions
+    }
+
+    /// The oldest row of the `key` bucket that no commit has taken.
+    #[must_use]
+    pub fn first_pending_row(&self) -> Option<RowKey> {
+        (self.watermark.rows > 0).then(|| self.current.rows.get(0).key)
     }
 
     /// Like [`Writer::pending_bytes`], plus the bytes that a running commit is writing.
@@ -235,9 +243,38 @@ impl Writer {
         state.committing = Some(Arc::clone(&taken));
         drop(state);
         self.current = fresh;
-        self.dropped_bytes = 0;
+        self.scattered_deletions = 0;
         let watermark = std::mem::take(&mut self.watermark);
         Some(CommitJob::new(Arc::clone(&self.shared), taken, watermark, self.consistent))
+    }
+
+    /// Takes back a commit that has found no space. Its writes and the later ones become one buffer, so that the next commit leaves out
+    /// the rows that a compaction deletes meanwhile. Also publishes. Call it between entries.
+    pub fn take_back(&mut self, job: CommitJob) {
+        let later = (std::mem::take(&mut self.current), std::mem::take(&mut self.watermark));
+        self.scattered_deletions = 0;
+        for (buffer, watermark) in [job.into_buffer(), later] {
+            for row in (0..watermark.rows).map(|index| buffer.rows.get(index)) {
+                self.push_row(row.key, row.value.clone());
+            }
+            let maps = buffer.read();
+            for bucket in Bucket::ALL {
+                for (key, value) in maps.range(bucket, &[], None, watermark.ops) {
+                    self.set(bucket, key.clone(), value.cloned());
+                }
+            }
+            maps.row_deletes.keys().for_each(|key| self.delete_row(*key));
+        }
+        self.publish();
+        let mut state = self.shared.lock();
+        let replaced = (
+            state.committing.take(),
+            std::mem::replace(&mut state.current, Arc::clone(&self.current)),
+        );
+        state.is_busy = false;
+        drop(state);
+        // Freeing the buffers takes a while, so do it after releasing the lock.
+        drop(replaced);
     }
 
     /// Takes a defragmentation or one step of it, to be run on the thread that runs commits. Returns `None` when

@@ -85,6 +85,8 @@ pub struct Facts {
     pub data_dir: Option<String>,
     /// The volume of its database, and that of its WAL if it has a directory of its own. Empty if they were not measured.
     pub volumes: Vec<Volume>,
+    /// Whether it reports that a volume is nearly full.
+    pub is_short_of_space: bool,
     /// Its use of file descriptors.
     pub descriptors: Option<Descriptors>,
     /// Why it would not start again, by [`DATA_DIR`] or another subject. `None` if that was not checked.
@@ -140,6 +142,11 @@ pub struct PeerFacts {
 }
 
 impl Facts {
+    /// Returns whether a full volume explains that its disk is stalled, and that it refuses clients.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.is_short_of_space && self.stalled.is_some() && !self.volumes.is_empty()
+    }
+
     /// Returns the quota; `None` if there is none, or it is unknown.
     #[must_use]
     pub fn quota_bytes(&self) -> Option<u64> {

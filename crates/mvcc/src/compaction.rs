@@ -29,6 +29,9 @@ const KEYS_PER_ROW_LOOKUP: usize = 16;
 /// Index leaves processed under one lock: about 20 microseconds, unless much history is removed.
 const LEAVES_PER_LOCK: usize = 8;
 
+/// Size of a row in its page without its value: its key and its element.
+const ROW_OVERHEAD_BYTES: u64 = 33;
+
 /// A compaction in progress.
 #[derive(Debug)]
 pub struct Compaction {
@@ -71,6 +74,8 @@ pub enum CompactionStep {
         rows: Vec<RowKey>,
         /// The step reached its limit of rows: pause before the next one, as etcd does.
         is_full: bool,
+        /// Size of the rows that stay between them. The commit of the deletions may have to write those again.
+        kept_bytes: u64,
     },
     /// The compaction at this revision is complete. Drop it once this is applied.
     Finished {
@@ -96,7 +101,7 @@ impl CompactionStep {
     pub fn apply(self, writer: &mut backend::Writer) -> ControlFlow<()> {
         match self {
             CompactionStep::Again { .. } => ControlFlow::Continue(()),
-            CompactionStep::Delete { rows, is_full: _ } => {
+            CompactionStep::Delete { rows, .. } => {
                 for row in rows {
                     writer.delete_row(row);
                 }
@@ -130,6 +135,18 @@ impl Compaction {
     /// # Errors
     /// If a row cannot be read. Fatal.
     pub fn step(&mut self, limit: usize) -> Result<CompactionStep, StorageError> {
+        self.step_within(limit, u64::MAX)
+    }
+
+    /// Like [`Compaction::step`], but also ends when the rows that stay have this size.
+    ///
+    /// # Errors
+    /// Those of [`Compaction::step`].
+    pub fn step_within(
+        &mut self,
+        limit: usize,
+        kept_bytes_max: u64,
+    ) -> Result<CompactionStep, StorageError> {
         if self.shared.content().incarnation != self.incarnation {
             self.phase = Phase::Done;
             return Ok(CompactionStep::Abandoned);
@@ -166,19 +183,23 @@ impl Compaction {
                 }
                 Ok(CompactionStep::Again { is_waiting: false })
             }
-            Phase::Rows { .. } => self.step_rows(limit.max(1)),
+            Phase::Rows { .. } => self.step_rows(limit.max(1), kept_bytes_max),
             Phase::Done => Ok(CompactionStep::Abandoned),
         }
     }
 
-    fn step_rows(&mut self, limit: usize) -> Result<CompactionStep, StorageError> {
+    fn step_rows(
+        &mut self,
+        limit: usize,
+        kept_bytes_max: u64,
+    ) -> Result<CompactionStep, StorageError> {
         let Phase::Rows { after, hasher } = &mut self.phase else {
             return Ok(CompactionStep::Abandoned);
         };
         let view = self.shared.backend.view();
         let end = Bound::Excluded(Revision::first_of(self.revision.saturating_add(1)));
         let mut delete = Vec::new();
-        let mut seen = 0;
+        let (mut seen, mut kept_bytes, mut is_full) = (0, 0, false);
         for row in view.rows((*after, end))? {
             let (key, value) = row?;
             seen += 1;
@@ -191,18 +212,20 @@ impl Compaction {
             }
             let user_key = key_of(&value)
                 .map_err(|malformed| StorageError::row(key.revision, malformed.0).within(&view))?;
-            if !content().index.keeps(user_key, key.revision, self.revision) {
+            if content().index.keeps(user_key, key.revision, self.revision) {
+                kept_bytes += value.len() as u64 + ROW_OVERHEAD_BYTES;
+            } else {
                 delete.push(key);
             }
             *after = Bound::Excluded(key.revision);
-            if seen == limit {
+            is_full = seen == limit || kept_bytes > kept_bytes_max;
+            if is_full {
                 break;
             }
         }
-        let is_full = seen == limit;
         if is_full || !delete.is_empty() {
             // If this step was not full, the next one finds no row and finishes.
-            return Ok(CompactionStep::Delete { rows: delete, is_full });
+            return Ok(CompactionStep::Delete { rows: delete, is_full, kept_bytes });
         }
         if let Some(hasher) = hasher {
             self.shared.hashes().store(hasher.finish());

@@ -20,7 +20,7 @@ use stages::commit::{self, AfterCommit, Job};
 use stages::defrag::DefragPolicy;
 use stages::log::LogFiles;
 use stages::node::{self, Effect, Input};
-use stages::{ApplyStage, Committer, Environment, LogWriter, NodeLoop};
+use stages::{ApplyStage, Committer, Environment, LogWriter, NodeLoop, SpaceStatus};
 use vfs::Dir;
 
 /// Steps so small that the defragmentation of a simulated database takes several.
@@ -117,6 +117,7 @@ struct Surroundings {
     taps: Vec<Tap>,
     answered: Vec<Answered>,
     has_new_segment: bool,
+    space: SpaceStatus,
 }
 
 impl Environment for Surroundings {
@@ -131,6 +132,10 @@ impl Environment for Surroundings {
 
     fn segment_wanted(&mut self) {
         self.has_new_segment = true;
+    }
+
+    fn space_changed(&mut self, status: &SpaceStatus, _space: &stages::Space) {
+        self.space = status.clone();
     }
 
     fn batch_begins(&mut self, entries: &[replica::Committed]) {
@@ -245,7 +250,7 @@ impl Solo {
         let mut apply = ApplyStage::new(
             member.machine,
             policy,
-            volumes,
+            (volumes.clone(), Arc::clone(dir)),
             (member.snapshot_index, member.wal.unreleased_bytes()),
             member.compaction,
         );
@@ -260,7 +265,7 @@ impl Solo {
                 (HEARTBEAT, 10 * HEARTBEAT),
                 Duration::ZERO,
             ),
-            committer: Committer::new(member.backend, dirs.snap, settings.catchup_entries),
+            committer: Committer::new(member.backend, dirs.snap, volumes, settings.catchup_entries),
             preallocator,
             around: Surroundings::default(),
             inputs: Vec::new(),
@@ -321,6 +326,17 @@ impl Solo {
     /// Queues a request for a commit, which is otherwise not due if no row has changed.
     pub fn request_commit(&mut self) {
         self.inputs.push(Input::Apply(stages::apply::Request::Commit(())));
+    }
+
+    /// Returns the state of disk space.
+    #[must_use]
+    pub fn space(&self) -> &SpaceStatus {
+        &self.around.space
+    }
+
+    /// Queues the request for the NOSPACE alarm, which the member raises if it is short of disk space.
+    pub fn request_space_alarm(&mut self) {
+        self.inputs.push(Input::Apply(stages::apply::Request::RaiseSpaceAlarm));
     }
 
     /// Passes the entries that are applied from now on to these log archives.
@@ -428,8 +444,11 @@ impl Solo {
             {
                 let rest = self.after_commit.split_off(1);
                 self.jobs.push_front(Job::Commit { job, then: rest.into() });
-            } else {
-                self.committer.commit(job, &mut self.around)?;
+            } else if let Err(job) = self.committer.commit(job, &mut self.around)? {
+                let (then, took) = (self.after_commit.drain(..).collect(), Duration::ZERO);
+                let refused = Box::new(commit::Refused { job, then, took });
+                self.inputs.push(Input::Apply(stages::apply::Request::CommitRefused(refused)));
+                return self.settle();
             }
         } else if let Some(after) = self.after_commit.pop_front() {
             let mut effects = Vec::new();

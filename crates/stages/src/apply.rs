@@ -11,12 +11,14 @@
 //! then gather in the raft log, whose own limits stop the leader's appends and the clients' proposals.
 //!
 //! A request that takes the database over its quota is answered when the NOSPACE alarm stands, as in etcd (`over_quota`).
-//! The stage proposes the alarm itself, also when a volume is nearly full (`disk_space`).
+//! The stage proposes the alarm itself. It also watches the free space (`disk_space`), and knows the alarms that were raised for that
+//! (`space_alarms`).
 
 mod disk_space;
 mod due;
 mod install;
 mod over_quota;
+mod space_alarms;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,20 +27,32 @@ use std::time::Duration;
 use bytes::Bytes;
 use machine::{Effect, Machine};
 use prost::Message as _;
+use proto::etcdserverpb::AlarmType;
 use raft::{LogIndex, Term};
 use replica::Input;
+use vfs::Dir;
 
-use crate::commit::{AfterCommit, Job};
+use crate::commit::{AfterCommit, Job, Refused};
 use crate::defrag::{DefragPolicy, Scheduler, Stepped};
 use crate::{Environment, Volumes, compaction};
 use disk_space::DiskSpace;
 use over_quota::OverQuota;
+use space_alarms::SpaceAlarms;
+
+/// Most deletions of leases in one commit. Each may rewrite a page, so the file grows by 16 MB at most.
+const SCATTERED_DELETIONS_MAX: u64 = 4096;
 
 /// Requests of callers and of other stages. `W` is the caller who waits for an answer.
 #[derive(Debug)]
 pub enum Request<W> {
-    /// The committer has finished its last job.
+    /// The committer has finished a commit.
     JobEnded,
+    /// The committer has found no space for a commit.
+    CommitRefused(Box<Refused<W>>),
+    /// The committer has found no space for the file of a raft snapshot.
+    SnapshotRefused,
+    /// Raise the NOSPACE alarm, if this member is still short of disk space.
+    RaiseSpaceAlarm,
     /// Commit everything that is applied by now.
     Commit(W),
     /// Defragment the database.
@@ -187,20 +201,21 @@ pub struct ApplyStage<W> {
 
 impl<W> ApplyStage<W> {
     /// Makes the stage of a member that starts with the raft snapshot of this index, and with the compaction that a crash
-    /// interrupted, if there was one. `wal_bytes` is [`wal::Wal::unreleased_bytes`].
+    /// interrupted, if there was one. `wal_bytes` is [`wal::Wal::unreleased_bytes`]. `member_dir` takes files that etcd does not have.
     #[must_use]
     pub fn new(
         mut machine: Machine,
         policy: Policy,
-        volumes: Volumes,
+        (volumes, member_dir): (Volumes, Arc<dyn Dir>),
         (last_snapshot, wal_bytes): (u64, u64),
         compaction: Option<mvcc::Compaction>,
     ) -> Self {
         volumes.plan_snapshot(disk_space::file_bytes(&machine.snapshot()));
+        let alarms = SpaceAlarms::load(member_dir, machine.writer().consistent().index);
         Self {
             backend: machine.writer().reader(),
             machine,
-            disk_space: DiskSpace::new(volumes, wal_bytes, policy.snapshot_bytes),
+            disk_space: DiskSpace::new(volumes, alarms, wal_bytes),
             policy,
             orders: VecDeque::new(),
             waiting_orders: 0,
@@ -250,7 +265,7 @@ impl<W> ApplyStage<W> {
             Order::Apply(batch) => self.apply(batch, env, output)?,
             Order::Install(snapshot) => self.install(&snapshot, env, output)?,
             Order::Leadership(term) => self.set_leadership(term, env),
-            Order::Request(request) => self.take_request(request, env)?,
+            Order::Request(request) => self.take_request(request, env, output)?,
             Order::Stop => self.is_stopping = true,
         }
         Ok(true)
@@ -279,6 +294,12 @@ impl<W> ApplyStage<W> {
 
     fn is_backlog_full(&mut self) -> bool {
         self.machine.writer().uncommitted_bytes() > self.policy.backlog_bytes
+            // A commit that waits for space may need a later compaction.
+            || (self.has_many_deletions() && self.disk_space.commit_retry_at.is_none())
+    }
+
+    fn has_many_deletions(&mut self) -> bool {
+        self.machine.writer().scattered_deletions() >= SCATTERED_DELETIONS_MAX
     }
 
     /// Takes a request; [`ApplyStage::run_due_work`] carries it out.
@@ -286,10 +307,17 @@ impl<W> ApplyStage<W> {
         &mut self,
         request: Request<W>,
         env: &mut impl Environment,
+        output: &mut Output<W>,
     ) -> Result<(), machine::Fatal> {
         match request {
             // The next job is started by the due work.
-            Request::JobEnded => self.saved_snapshot = self.last_snapshot,
+            Request::JobEnded => {
+                self.saved_snapshot = self.last_snapshot;
+                self.set_commit_retry(None, env);
+            }
+            Request::CommitRefused(refused) => self.commit_refused(*refused, env),
+            Request::SnapshotRefused => self.snapshot_refused(env),
+            Request::RaiseSpaceAlarm => self.raise_space_alarm(env, output),
             Request::Commit(waiter) => self.after_commit.push(AfterCommit::Answer(waiter)),
             Request::Defragment(waiter) => self.defrag.request(waiter),
             Request::HurryDefrag => self.defrag.is_hurried = true,
@@ -322,12 +350,17 @@ impl<W> ApplyStage<W> {
             self.disk_space.count_entry(data.len());
             let entry = to_machine(committed)?;
             env.entry_begins(&entry, &self.machine);
+            let alarms_before = self.machine.alarms().list(AlarmType::Nospace.into());
             let meter = |request_id, bytes| env.may_respond(request_id, bytes);
             let applied =
                 self.machine.apply_with_hasher(&entry, now, &meter, env.password_hasher())?;
             let end = env.now();
             env.entry_applied(&entry, &applied, &self.machine, end.saturating_sub(begin));
             begin = end;
+            if applied.op == Some("Alarm") && matches!(applied.outcome, Some(Ok(_))) {
+                self.disk_space.alarms.applied(last.0, data.clone(), &alarms_before);
+                self.disk_space.report(env);
+            }
             output.events.extend(applied.events);
             let mut alarm = None;
             for effect in applied.effects {
@@ -371,8 +404,8 @@ impl<W> ApplyStage<W> {
         env.batch_applied(&self.machine);
         self.release_over_quota(output);
         output.inputs.push(Input::Applied(done));
-        self.check_space_if_due(env, output);
-        self.want_snapshot_if_due(last.0, env);
+        self.check_space_if_due(begin, env);
+        self.want_snapshot_if_due(last.0);
         Ok(())
     }
 

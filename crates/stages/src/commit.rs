@@ -4,17 +4,18 @@
 //! the commit of its state, because the database must contain everything that the log forgets. The steps of a
 //! [defragmentation](crate::defrag) or a [compaction] run between the commits.
 //!
-//! Any error ends the committer, and with it the member: otherwise uncommitted rows would fill the memory. The one exception
-//! is a defragmentation that failed before it changed anything.
+//! A commit or a raft snapshot that finds no [space](crate::space) changes nothing, and the apply stage repeats it later. Any other
+//! error ends the committer, and with it the member, except that of a defragmentation that failed before it changed anything.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use backend::CommitJob;
 use proto::{raftpb, walpb};
 use raft::{LogIndex, Message};
 use vfs::Dir;
 
-use crate::{Environment, apply, compaction, defrag, node, snapshot_file};
+use crate::{Environment, Volumes, apply, compaction, defrag, node, snapshot_file};
 
 /// A job. `W` is a caller who waits for its end.
 #[derive(Debug)]
@@ -43,6 +44,17 @@ pub enum AfterCommit<W> {
     Answer(W),
     /// Members are too far behind: send them the state of the commit, with these messages.
     SendState(Vec<Message>, raftpb::Snapshot),
+}
+
+/// A commit that has found no space.
+#[derive(Debug)]
+pub struct Refused<W> {
+    /// The changes.
+    pub job: CommitJob,
+    /// The work that waited for it.
+    pub then: Vec<AfterCommit<W>>,
+    /// Duration of the attempt.
+    pub took: Duration,
 }
 
 /// Result of a job.
@@ -76,6 +88,7 @@ pub enum CommitFailure {
 pub struct Committer {
     backend: backend::Reader,
     snap_dir: Arc<dyn Dir>,
+    volumes: Volumes,
     /// Entries that stay in memory behind a raft snapshot.
     catchup_entries: u64,
 }
@@ -83,8 +96,13 @@ pub struct Committer {
 impl Committer {
     /// Makes the committer of an open database. `snap_dir` holds the raft snapshots.
     #[must_use]
-    pub fn new(backend: backend::Reader, snap_dir: Arc<dyn Dir>, catchup_entries: u64) -> Self {
-        Self { backend, snap_dir, catchup_entries }
+    pub fn new(
+        backend: backend::Reader,
+        snap_dir: Arc<dyn Dir>,
+        volumes: Volumes,
+        catchup_entries: u64,
+    ) -> Self {
+        Self { backend, snap_dir, volumes, catchup_entries }
     }
 
     /// Does a job and adds the results to `effects`, including the end of the job.
@@ -99,11 +117,16 @@ impl Committer {
     ) -> Result<(), CommitFailure> {
         let ended = match job {
             Job::Commit { job, then } => {
-                self.commit(job, env)?;
-                for after in then {
-                    self.finish(after, env, effects)?;
+                let begin = env.now();
+                if let Err(job) = self.commit(job, env)? {
+                    let took = env.now().saturating_sub(begin);
+                    apply::Request::CommitRefused(Box::new(Refused { job, then, took }))
+                } else {
+                    for after in then {
+                        self.finish(after, env, effects)?;
+                    }
+                    apply::Request::JobEnded
                 }
-                apply::Request::JobEnded
             }
             Job::Defragment(step) => {
                 let stepped = step.run(env, effects);
@@ -117,15 +140,18 @@ impl Committer {
         Ok(())
     }
 
-    /// Commits the database.
+    /// Commits the database. Returns the job if there is no space for it.
     ///
     /// # Errors
     /// The database cannot be written.
-    pub fn commit(&self, job: CommitJob, env: &mut impl Environment) -> Result<(), CommitFailure> {
+    pub fn commit(
+        &self,
+        job: CommitJob,
+        env: &mut impl Environment,
+    ) -> Result<Result<(), CommitJob>, CommitFailure> {
         let begin = env.now();
-        let stats = job.run_timed(&|| env.now().saturating_sub(begin))?;
-        env.committed(&stats, env.now().saturating_sub(begin));
-        Ok(())
+        let attempt = self.volumes.commit(job, &|| env.now().saturating_sub(begin))?;
+        Ok(attempt.map(|stats| env.committed(&stats, env.now().saturating_sub(begin))))
     }
 
     /// Does a task that waited for a commit, which is durable now.
@@ -159,7 +185,10 @@ impl Committer {
         env: &mut impl Environment,
         effects: &mut Vec<Effect<W>>,
     ) -> Result<(), wal::Error> {
-        snapshot_file::save(&self.snap_dir, &snapshot, env)?;
+        if !snapshot_file::save(&self.snap_dir, &snapshot, env)? {
+            effects.push(Effect::Node(node::Input::Apply(apply::Request::SnapshotRefused)));
+            return Ok(());
+        }
         let raftpb::Snapshot { data, metadata } = snapshot;
         let raftpb::SnapshotMetadata { conf_state, index, term } = metadata;
         // The committed database covers the snapshot, so those that were received before are no longer needed.

@@ -8,6 +8,9 @@
 //! thread that is woken for a put may have to wait for the step's core. A step that takes more than half of its interval is followed by a
 //! pause of its own length, up to a full interval. A step that had to wait for a commit is larger, so that a compaction keeps its pace
 //! under load. A row that cannot be read stops the member.
+//!
+//! A deleted row makes the commit write its whole leaf again, with any large value in it. So the steps count the size of the rows that
+//! stay. At the limit of [`crate::space`] they wait for a commit, whose freed pages the next one reuses.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,6 +39,7 @@ pub(crate) fn pace(batch: usize, pause: Duration) -> (usize, Duration) {
 pub struct Step {
     compaction: Compaction,
     rows: usize,
+    kept_bytes_max: u64,
 }
 
 /// The result of a step, for the apply stage.
@@ -49,7 +53,7 @@ pub struct Stepped {
 impl Step {
     pub(crate) fn run(mut self, env: &impl Environment) -> Stepped {
         let begin = env.now();
-        let result = self.compaction.step(self.rows);
+        let result = self.compaction.step_within(self.rows, self.kept_bytes_max);
         Stepped { compaction: self.compaction, result, took: env.now().saturating_sub(begin) }
     }
 }
@@ -66,6 +70,9 @@ pub(crate) struct Scheduler {
     next_step: Option<Duration>,
     /// When the first compaction began, and the rows that it has removed so far.
     progress: Option<(Duration, usize)>,
+    /// The bytes that the buffered deletions make the next commit write again, and the same for the last commit that was taken.
+    rewritten_bytes: u64,
+    taken_bytes: u64,
 }
 
 impl Scheduler {
@@ -94,12 +101,23 @@ impl Scheduler {
 
     pub(crate) fn commit_taken(&mut self) {
         self.has_turn = true;
+        self.taken_bytes = std::mem::take(&mut self.rewritten_bytes);
+    }
+
+    /// Records that the last commit has found no space, so its deletions are buffered again.
+    pub(crate) fn commit_refused(&mut self) {
+        self.rewritten_bytes += std::mem::take(&mut self.taken_bytes);
+    }
+
+    pub(crate) fn rewritten_bytes(&self) -> u64 {
+        self.rewritten_bytes
     }
 
     /// Returns the next step, if one is due. Call it only while the committer has no job.
     pub(crate) fn take_step(
         &mut self,
         (rows, interval): (usize, Duration),
+        kept_bytes_max: u64,
         is_commit_due: bool,
         now: Duration,
     ) -> Option<Step> {
@@ -112,7 +130,7 @@ impl Scheduler {
         self.progress.get_or_insert((now, 0));
         let missed =
             (1..CATCH_UP_FACTOR_MAX).filter(|&steps| interval.saturating_mul(steps) < delay);
-        Some(Step { compaction, rows: rows.saturating_mul(1 + missed.count()) })
+        Some(Step { compaction, rows: rows.saturating_mul(1 + missed.count()), kept_bytes_max })
     }
 
     /// Buffers the deletions of a step. Returns the summary if the compaction has finished.
@@ -125,7 +143,13 @@ impl Scheduler {
     ) -> Result<Option<CompactionDone>, StorageError> {
         let Stepped { compaction, result, took } = stepped;
         let (step, begin) = (result?, env.now());
-        let rows = if let CompactionStep::Delete { rows, .. } = &step { rows.len() } else { 0 };
+        let mut rows = 0;
+        if let CompactionStep::Delete { rows: deleted, kept_bytes, .. } = &step
+            && !deleted.is_empty()
+        {
+            rows = deleted.len();
+            self.rewritten_bytes += kept_bytes;
+        }
         let pause = match step.wants_pause() {
             true => interval.saturating_sub(took).max(took.min(interval)),
             false => Duration::ZERO,
@@ -173,10 +197,10 @@ mod tests {
     fn compaction_takes_turns_with_commits_and_makes_up_for_the_delay() {
         let (mut scheduler, ms) = (scheduler(), Duration::from_millis);
         scheduler.next_step = Some(ms(100));
-        assert!(scheduler.take_step(PACE, false, ms(99)).is_none());
-        assert!(scheduler.take_step(PACE, true, ms(100)).is_none());
+        assert!(scheduler.take_step(PACE, 1, false, ms(99)).is_none());
+        assert!(scheduler.take_step(PACE, 1, true, ms(100)).is_none());
         scheduler.commit_taken();
-        assert_eq!(scheduler.take_step(PACE, true, ms(121)).unwrap().rows, 11 * 200);
+        assert_eq!(scheduler.take_step(PACE, 1, true, ms(121)).unwrap().rows, 11 * 200);
         assert_eq!((scheduler.revisions(), scheduler.deadline()), (Some((1, 1)), None));
     }
 }

@@ -4,7 +4,7 @@
 //! request ─► Compacting ─────────► Committing ─────────► Copying ────────────────► Idle
 //!            earlier compactions   their deletions       step, commit, step, ...   the old file is truncated
 //!            finish                are committed         the last step swaps       in steps, once no view uses it
-//!                                  └───── later compactions are suspended ─────┘
+//!                                                        └ later compactions wait ┘
 //! ```
 //!
 //! The apply stage owns the `Scheduler`, and the committer runs each [`Step`]. The copy travels with the step, and returns in
@@ -224,7 +224,7 @@ impl<W> Scheduler<W> {
     }
 
     pub(crate) fn suspends_compaction(&self) -> bool {
-        matches!(self.phase, Phase::Committing(_) | Phase::Copying(_) | Phase::Stepping)
+        matches!(self.phase, Phase::Copying(_) | Phase::Stepping)
     }
 
     /// Starts a requested defragmentation. `compactions` are the revisions of the first and the last unfinished compaction.
@@ -250,6 +250,13 @@ impl<W> Scheduler<W> {
             let waiters = mem::take(waiters);
             self.phase = Phase::Copying(Run { rewrite: Rewrite::default(), waiters, began: None });
             self.committed_bytes = 0;
+        }
+    }
+
+    /// Records that the last commit has found no space. A copy that was to begin after it waits for the next one.
+    pub(crate) fn commit_refused(&mut self) {
+        if let Phase::Copying(Run { began: None, waiters, .. }) = &mut self.phase {
+            self.phase = Phase::Committing(mem::take(waiters));
         }
     }
 

@@ -105,14 +105,11 @@ pub trait Environment {
     /// The apply stage has measured the volumes.
     fn space_measured(&mut self, _space: &crate::Space) {}
 
-    /// A volume is nearly full, so the member raises the NOSPACE alarm.
-    fn volume_full(&mut self, _space: &crate::Space) {}
+    /// The member's state of disk space has changed.
+    fn space_changed(&mut self, _status: &crate::SpaceStatus, _space: &crate::Space) {}
 
     /// A raft snapshot of this size is due, but does not fit.
     fn snapshot_skipped(&mut self, _bytes: u64) {}
-
-    /// Commits of the database wait for free space from now on, or have stopped waiting.
-    fn commits_wait_for_space(&mut self, _is_waiting: bool) {}
 
     /// The NOSPACE alarm was not active within the request timeout.
     fn alarm_not_raised(&mut self) {}

@@ -64,5 +64,5 @@ pub use environment::{CompactionDone, Environment, LogWrite};
 pub use log::LogWriter;
 pub use node::NodeLoop;
 pub use read_index::ReadIndex;
-pub use space::{Space, Volumes};
+pub use space::{Space, SpaceStatus, Volumes};
 pub use wal_reader::WalReader;

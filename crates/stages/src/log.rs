@@ -3,6 +3,9 @@
 //! Raft snapshots are recorded here too: a snapshot file counts only when the log has a record of it. Then the log
 //! releases the segments that the snapshot covers, and `purge` decides when they are removed.
 //!
+//! Space is reserved before a write. On a full volume, writes wait in order and are tried again. To the other stages that is a stalled
+//! disk: the member acknowledges nothing more, and its memory stays bounded.
+//!
 //! Databases that came with the leader's snapshots stay until the state machine has installed them: the log may be at a later
 //! snapshot already ([`crate::commit`] removes them).
 
@@ -16,8 +19,15 @@ use raft::{Append, HardState, LogIndex, Message};
 use vfs::Dir;
 use wal::{Batch, Wal};
 
+use crate::space::RETRY;
 use crate::{Environment, LogWrite, Volumes, snapshot_file};
 use purge::Purger;
+
+/// Most bytes that the record of an entry adds to its data. A hard state is not larger.
+const RECORD_BYTES: usize = 64;
+
+/// Enough for the record of a raft snapshot. Writes leave room for two, because that record lets the WAL shrink.
+const SNAPSHOT_RECORD_BYTES: u64 = 256;
 
 /// Work for the log writer.
 #[derive(Debug)]
@@ -64,6 +74,8 @@ pub struct LogWriter {
     purger: Purger,
     /// Writes to be made durable.
     writes: Vec<Append>,
+    /// When to try again, if they wait for space.
+    retry_at: Option<Duration>,
     /// The last snapshot to be recorded. It covers what an earlier one does.
     snapshot: Option<walpb::Snapshot>,
     /// Kept between calls for its memory.
@@ -75,9 +87,10 @@ impl LogWriter {
     #[must_use]
     pub fn new(wal: Wal, files: LogFiles, now: Duration) -> Self {
         Self {
+            purger: Purger::new(files, &wal, now),
             wal,
-            purger: Purger::new(files, now),
             writes: Vec::new(),
+            retry_at: None,
             snapshot: None,
             records: Vec::new(),
         }
@@ -103,7 +116,7 @@ impl LogWriter {
         self.writes.len()
     }
 
-    /// Makes all writes durable and adds them to `persisted`, in order. `is_alone`: the member leads a cluster of one, so its entries are
+    /// Makes all writes that find space durable and adds them to `persisted`, in order. `is_alone`: the member leads a cluster of one, so its entries are
     /// committed as soon as they are durable. Their commit index is written with them, for a start with `--force-new-cluster` and for
     /// other tools, which discard what may not be committed.
     ///
@@ -119,14 +132,32 @@ impl LogWriter {
             return Ok(());
         }
         let begin = env.now();
+        if self.retry_at.is_some_and(|at| begin < at) {
+            return Ok(());
+        }
+        let mut count = self.writes.len();
+        while count > 0 && !self.make_room(count, env)? {
+            count /= 2;
+        }
+        let waits = count < self.writes.len();
+        if std::mem::replace(&mut self.retry_at, waits.then_some(begin + RETRY)).is_some() != waits
+        {
+            self.purger.files.volumes.set_wal_waits(waits);
+        }
+        if count == 0 {
+            return Ok(());
+        }
         let mut received = None;
-        for append in &self.writes {
+        for append in &self.writes[..count] {
             if let Some(snapshot) = &append.snapshot {
                 // Write the earlier appends first, so that they stay before the snapshot.
                 self.wal.commit()?;
-                let snapshot = raft::codec::snapshot_to_proto(snapshot);
-                replace_log(&mut self.wal, &self.purger.files.snap_dir, &snapshot, env)?;
-                let index = snapshot.metadata.index;
+                // The leader's snapshot takes the place of the log so far. Its file and its database lie ready.
+                let raftpb::SnapshotMetadata { conf_state, index, term } =
+                    raft::codec::snapshot_to_proto(snapshot).metadata;
+                env.received_snapshot_saved(index, term);
+                let conf_state = Some(conf_state);
+                self.wal.save_snapshot(&walpb::Snapshot { index, term, conf_state })?;
                 received = Some(index);
                 // The record of a snapshot counts only with a commit index that covers it. It has to be durable before entries
                 // follow: if a power cut kept these and not the commit index, the log would have a gap.
@@ -164,12 +195,37 @@ impl LogWriter {
             writing: env.now().saturating_sub(encoded),
             is_synced: written.synced,
         };
-        env.log_written(&self.writes, &write);
+        env.log_written(&self.writes[..count], &write);
         if written.cut {
             self.purger.segment_began();
         }
-        persisted.append(&mut self.writes);
+        persisted.extend(self.writes.drain(..count));
         Ok(())
+    }
+
+    /// Reserves space for the first `count` writes, and saves the files of their snapshots. Returns false if the volume is full.
+    fn make_room(&mut self, count: usize, env: &mut impl Environment) -> Result<bool, wal::Error> {
+        let writes = &self.writes[..count];
+        let snapshots = || writes.iter().filter_map(|append| append.snapshot.as_ref());
+        let entries = writes.iter().flat_map(|append| &append.entries);
+        let bytes = entries.map(|entry| entry.data.len() + RECORD_BYTES).sum::<usize>()
+            + count * RECORD_BYTES;
+        let records = 2 + snapshots().count() as u64;
+        if !self.wal.reserve(bytes as u64 + records * SNAPSHOT_RECORD_BYTES)? {
+            return Ok(false);
+        }
+        for snapshot in snapshots().map(raft::codec::snapshot_to_proto) {
+            if !snapshot_file::save(&self.purger.files.snap_dir, &snapshot, env)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns when the next turn is due, if no work comes before: to repeat writes, or to look at the free space.
+    #[must_use]
+    pub fn deadline(&self, now: Duration) -> Option<Duration> {
+        self.retry_at.or(self.purger.deadline(now))
     }
 
     /// Records the snapshot whose file is complete, if there is one, and removes files that are no longer needed. Call it
@@ -178,7 +234,12 @@ impl LogWriter {
     /// # Errors
     /// As [`LogWriter::write`], or files cannot be removed.
     pub fn record_snapshot(&mut self, env: &mut impl Environment) -> Result<(), wal::Error> {
-        if let Some(snapshot) = self.snapshot.take() {
+        // The record counts only with a commit index that covers it, which may be among the writes that wait.
+        let (has_writes, commit) = (!self.writes.is_empty(), self.wal.hard_state().commit);
+        if self.snapshot.as_ref().is_some_and(|snapshot| !has_writes || snapshot.index <= commit)
+            && self.wal.reserve(SNAPSHOT_RECORD_BYTES)?
+            && let Some(snapshot) = self.snapshot.take()
+        {
             // The record first: without it, the removal of older files could take the last snapshot that has one.
             self.wal.save_snapshot(&snapshot)?;
             self.release_to(snapshot.index);
@@ -201,7 +262,7 @@ impl LogWriter {
     /// Whether records wait for the next write, because only the commit index has changed.
     #[must_use]
     pub fn has_staged(&self) -> bool {
-        self.wal.staged_bytes() > 0
+        self.wal.staged_bytes() > 0 && self.retry_at.is_none()
     }
 
     /// Writes these records without making them durable. Call it when no other write follows soon: the log of a process that is killed then
@@ -210,7 +271,7 @@ impl LogWriter {
     /// # Errors
     /// As [`LogWriter::write`].
     pub fn write_staged(&mut self) -> Result<(), wal::Error> {
-        self.wal.write_staged()
+        if self.wal.reserve(0)? { self.wal.write_staged() } else { Ok(()) }
     }
 
     /// Returns a handle with which another thread makes the next segment ready.
@@ -232,18 +293,4 @@ impl LogWriter {
 /// node loop first: it must see a write before any answer to its responses.
 pub fn take_responses(persisted: &mut [Append]) -> Vec<Message> {
     persisted.iter_mut().flat_map(|append| append.responses.drain(..)).collect()
-}
-
-/// Puts a snapshot that came from the leader in the place of the log so far: the file first, then the record of it. Its database
-/// lies ready already.
-fn replace_log(
-    wal: &mut Wal,
-    snap_dir: &Arc<dyn Dir>,
-    snapshot: &raftpb::Snapshot,
-    env: &mut impl Environment,
-) -> Result<(), wal::Error> {
-    snapshot_file::save(snap_dir, snapshot, env)?;
-    let raftpb::SnapshotMetadata { conf_state, index, term } = snapshot.metadata.clone();
-    env.received_snapshot_saved(index, term);
-    wal.save_snapshot(&walpb::Snapshot { index, term, conf_state: Some(conf_state) })
 }

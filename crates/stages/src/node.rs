@@ -286,9 +286,12 @@ impl<W> NodeLoop<W> {
         if log.pending_writes() > 0 {
             let is_alone = self.status.role == Role::Leader;
             log.write(is_alone, env, &mut self.persisted)?;
-            self.writes_under_way -= self.persisted.len();
-            self.confirm_writes();
-            return Ok(true);
+            // Otherwise the writes wait for space, and a later turn tries again.
+            if !self.persisted.is_empty() {
+                self.writes_under_way -= self.persisted.len();
+                self.confirm_writes();
+                return Ok(true);
+            }
         }
         let mut output = Output::default();
         let mut goes_on = apply.step(env, &mut output)?;

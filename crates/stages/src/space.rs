@@ -1,23 +1,28 @@
-//! The budget of disk space: how the WAL and the database share their volumes, and when writes must stop.
+//! The budget of disk space: how the WAL and the database share their volumes, and when a member is short of space.
 //!
-//! The member's own needs come first. As free space shrinks, these things happen in this order:
+//! As free space shrinks, these things happen in this order:
 //!
 //! | Free space is less than | Then | Decided by |
 //! | --- | --- | --- |
-//! | the reserve and three WAL segments | raft snapshots come sooner, and all segments that they cover may be purged | `Space::wal_excess` |
-//! | the reserve | the member raises the NOSPACE alarm. Deletions, compactions and restarts use the reserve | [`Space::is_full`] |
-//! | the next commit of the database | the WAL gives up its reserved segment. If that is not enough, the commit waits, and the member goes on from memory and the WAL | `Space::fits_commit` |
+//! | the reserve and three WAL segments | the WAL shrinks: a raft snapshot follows each segment, and the segments that it covers are purged | `Space::wal_excess` |
+//! | the reserve | the WAL gives up its next segment | `Space::needs_next_segment` |
+//! | the reserve, even with all that the WAL can give up | the member is short of space. It goes on, and `automation::space` decides what follows | [`Space::is_short`] |
+//! | the next write and a floor of 1 MB | that WAL write or commit waits, and is tried again | [`wal::Wal::reserve`], `Volumes::commit` |
 //!
-//! A raft snapshot contains the v2 store, and is written beside the previous one. If it is large, its size adds to the reserve.
+//! Writes are not estimated. The WAL allocates its space before it writes, and a commit that does not fit is undone. So a quota that
+//! the free space does not show ends in the last row too. A raft snapshot contains the v2 store, and is written beside the previous
+//! one. If it is large, its size adds to the reserve.
 //!
-//! The log writer and the apply stage each have a [`Volumes`], and take a [`Space`] from it when they decide. Free space that cannot be
-//! measured counts as unlimited. All sizes are multiples of a WAL segment, so the simulator runs the same rules on small disks.
+//! The stages share one [`Volumes`], and take a [`Space`] from it when they decide. Free space that cannot be measured counts as
+//! unlimited. The limits are multiples of a WAL segment, so the simulator runs the same rules on small disks.
 //!
 //! Upstream: none. etcd exits when a volume is full.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
+use backend::{CommitJob, CommitStats};
 use vfs::Dir;
 use wal::{Preallocator, Wal};
 
@@ -28,6 +33,25 @@ const MARGIN_SEGMENTS: u64 = 3;
 /// A raft snapshot below this size has little more than the members. This only matters for the simulator's small segments.
 const LARGE_SNAPSHOT_BYTES_MIN: u64 = 4096;
 
+/// Most bytes that a compaction makes one commit write again. The next commit reuses their old pages, so the file grows by about this.
+const REWRITE_BYTES_MAX: u64 = 8_000_000;
+
+/// Time after which a write that has found no space is tried again.
+pub(crate) const RETRY: Duration = Duration::from_millis(200);
+
+/// A member's state of disk space, as the apply stage reports it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SpaceStatus {
+    /// See [`Space::is_short`].
+    pub is_short: bool,
+    /// Whether the next write to the WAL waits for space.
+    pub wal_waits: bool,
+    /// Whether the next commit of the database waits for space.
+    pub commit_waits: bool,
+    /// The members whose NOSPACE alarms are known to have no other cause than disk space.
+    pub alarms: Vec<u64>,
+}
+
 /// Handles that measure the volumes of a member.
 #[derive(Debug, Clone)]
 pub struct Volumes {
@@ -35,28 +59,46 @@ pub struct Volumes {
     wal: Preallocator,
     segments: wal::NeededSegments,
     backend: backend::Reader,
-    /// See [`Space::snapshot_file_bytes`]. Relaxed, because it is only an estimate.
-    snapshot_file_bytes: Arc<AtomicU64>,
+    reported: Arc<Reported>,
+}
+
+/// The stages' reports about their files. Each value has one writer, and is relaxed, because a later measurement corrects it.
+#[derive(Debug, Default)]
+struct Reported {
+    snapshot_file_bytes: AtomicU64,
+    old_segments: AtomicU64,
+    wal_waits: AtomicBool,
+    commit_waits: AtomicBool,
 }
 
 impl Volumes {
     /// `db_dir` is the directory of `backend`.
     #[must_use]
     pub fn new(db_dir: Arc<dyn Dir>, wal: &Wal, backend: backend::Reader) -> Self {
-        Self {
-            db_dir,
-            wal: wal.preallocator(),
-            segments: wal.needed_segments(),
-            backend,
-            snapshot_file_bytes: Arc::default(),
-        }
+        let (segments, reported) = (wal.needed_segments(), Arc::default());
+        Self { db_dir, wal: wal.preallocator(), segments, backend, reported }
     }
 
     /// Sets space aside for a raft snapshot of this size.
     pub(crate) fn plan_snapshot(&self, bytes: usize) {
         let bytes = bytes as u64;
         let is_large = bytes >= (self.segment_bytes() / 16).max(LARGE_SNAPSHOT_BYTES_MIN);
-        self.snapshot_file_bytes.store(if is_large { bytes } else { 0 }, Ordering::Relaxed);
+        self.reported
+            .snapshot_file_bytes
+            .store(if is_large { bytes } else { 0 }, Ordering::Relaxed);
+    }
+
+    /// Sets the number of segments that the WAL could purge, now or after a raft snapshot.
+    pub(crate) fn set_old_segments(&self, count: usize) {
+        self.reported.old_segments.store(count as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_wal_waits(&self, waits: bool) {
+        self.reported.wal_waits.store(waits, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_commit_waits(&self, waits: bool) {
+        self.reported.commit_waits.store(waits, Ordering::Relaxed);
     }
 
     /// Returns the size of a WAL segment.
@@ -71,36 +113,62 @@ impl Volumes {
         self.segments.file_names()
     }
 
-    /// Measures. Takes two system calls.
+    /// Measures. Takes a few system calls.
     #[must_use]
     pub fn space(&self) -> Space {
+        let space = self.measure();
+        // One volume looks like two if a segment is freed between the two calls.
+        if space.is_one_volume() { space } else { self.measure() }
+    }
+
+    fn measure(&self) -> Space {
         let free_bytes = |dir: &Arc<dyn Dir>| {
             let measured = dir.free_bytes().inspect_err(|error| {
                 tracing::debug!(path = %dir.path().display(), %error, "failed to measure free space");
             });
             measured.ok().flatten().unwrap_or(u64::MAX)
         };
-        let backend::Size { total_bytes: db_bytes, in_use_bytes } = self.backend.size();
+        let db_bytes = self.backend.size().total_bytes;
         Space {
             segment_bytes: self.segment_bytes(),
+            // Before the free space, so that a segment that is freed meanwhile is not missed.
+            has_next_segment: self.wal.has_next(),
+            old_segments: self.reported.old_segments.load(Ordering::Relaxed),
             db_free_bytes: free_bytes(&self.db_dir),
             wal_free_bytes: free_bytes(self.wal.dir()),
-            has_next_segment: self.wal.has_next(),
-            snapshot_file_bytes: self.snapshot_file_bytes.load(Ordering::Relaxed),
+            needed_segments: self.segments.count(),
+            snapshot_file_bytes: self.reported.snapshot_file_bytes.load(Ordering::Relaxed),
             db_bytes,
-            reusable_bytes: db_bytes.saturating_sub(in_use_bytes),
             unused_bytes: db_bytes.saturating_sub(self.backend.live_bytes()),
+            wal_waits: self.reported.wal_waits.load(Ordering::Relaxed),
+            commit_waits: self.reported.commit_waits.load(Ordering::Relaxed),
         }
     }
 
-    /// Frees the space of the next WAL segment for the database, if the two seem to share a volume.
-    pub(crate) fn release_next_segment(&self, space: &Space) {
-        if space.has_next_segment
-            && space.is_one_volume()
-            && let Err(error) = self.wal.release()
-        {
-            tracing::warn!(%error, "failed to remove the reserved WAL segment");
+    /// Runs a commit if it leaves the floor free, if need be in the space of the next WAL segment. Otherwise returns the job.
+    pub(crate) fn commit(
+        &self,
+        job: CommitJob,
+        now: &dyn Fn() -> Duration,
+    ) -> Result<Result<CommitStats, CommitJob>, backend::Error> {
+        let growth_bytes =
+            |space: &Space| space.db_free_bytes.saturating_sub(self.wal.step_bytes());
+        let space = self.space();
+        match job.try_run(growth_bytes(&space), now)? {
+            Err(job) if self.release_next_segment(&space) => {
+                job.try_run(growth_bytes(&self.space()), now)
+            }
+            attempt => Ok(attempt),
         }
+    }
+
+    /// Frees the space of the next WAL segment for the database, if the two seem to share a volume. Returns whether it did.
+    pub(crate) fn release_next_segment(&self, space: &Space) -> bool {
+        space.is_one_volume()
+            && self.wal.release().unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to remove the reserved WAL segment");
+                false
+            })
     }
 }
 
@@ -119,31 +187,40 @@ pub struct Space {
     pub wal_free_bytes: u64,
     /// Whether the WAL has reserved its next segment.
     pub(crate) has_next_segment: bool,
-    /// Size of the next raft snapshot; zero if the margin of a commit covers it.
+    /// Segments that the WAL could purge, now or after a raft snapshot.
+    old_segments: u64,
+    /// Segments that no raft snapshot covers, including the current one.
+    needed_segments: usize,
+    /// Size of the next raft snapshot; zero if it is small.
     pub snapshot_file_bytes: u64,
     /// Size of the database.
     pub db_bytes: u64,
-    /// Its free pages.
-    reusable_bytes: u64,
     /// Its free pages, and those that only a later commit will free. Under a NOSPACE alarm, there may be no such commit.
     unused_bytes: u64,
+    pub(crate) wal_waits: bool,
+    pub(crate) commit_waits: bool,
 }
 
 impl Space {
-    /// Returns the space that clients cannot fill: a quarter of what the database could have, but between a quarter of a segment and one and
-    /// a half. That is room for the writes in progress, and to defragment a database that deletions have made small.
+    /// Returns the space that clients should not fill: a quarter of what the database could have, but between a quarter of a segment and
+    /// one and a half. That is room for the writes in progress, and to defragment a database that deletions have made small.
     ///
     /// It is less than what a copy of the database leaves free ([`backend::DISK_RESERVE_BYTES`]), so that defragmentations and backups
-    /// raise no alarm.
+    /// cause no shortage.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
-        reserve_bytes(self.db_free_bytes.saturating_add(self.db_bytes), self.segment_bytes)
+        reserve_bytes(self.db_room_bytes().saturating_add(self.db_bytes), self.segment_bytes)
     }
 
-    /// Returns the free space that a second database of this size needs, so that it raises no NOSPACE alarm.
+    /// Returns the free space that a second database of this size needs, so that it causes no shortage.
     #[must_use]
     pub fn needed_for_copy(db_bytes: u64, free_bytes: u64) -> u64 {
         db_bytes + reserve_bytes(free_bytes.saturating_add(db_bytes), wal::SEGMENT_BYTES)
+    }
+
+    /// Returns whether the free space of a volume could be measured.
+    pub(crate) fn is_known(&self) -> bool {
+        self.db_free_bytes.min(self.wal_free_bytes) < u64::MAX
     }
 
     /// Returns whether the WAL and the database seem to share a volume.
@@ -151,62 +228,73 @@ impl Space {
         self.wal_free_bytes.abs_diff(self.db_free_bytes) < self.segment_bytes / 16
     }
 
+    /// Returns the space that the WAL can give up.
+    fn spare_bytes(&self) -> u64 {
+        (self.old_segments + u64::from(self.has_next_segment)) * self.segment_bytes
+    }
+
+    /// Returns the free space of the database's volume once the WAL has shrunk.
+    fn db_room_bytes(&self) -> u64 {
+        self.db_free_bytes.saturating_add(if self.is_one_volume() { self.spare_bytes() } else { 0 })
+    }
+
+    /// Returns the same for the WAL's volume.
+    fn wal_room_bytes(&self) -> u64 {
+        self.wal_free_bytes.saturating_add(self.spare_bytes())
+    }
+
     /// Returns the free space that the WAL must leave on its volume.
     fn wal_reserve_bytes(&self) -> u64 {
         self.reserve_bytes() + if self.is_one_volume() { self.snapshot_file_bytes } else { 0 }
     }
 
-    /// Returns whether writes must stop, with `uncommitted_bytes` still on their way to the database.
+    /// Returns whether the member is short of space, with `uncommitted_bytes` still on their way to the database. If it `was_short`, it
+    /// needs a quarter more, so that the shortage does not come back at once.
     ///
     /// Free pages count, so that deleting and compacting is enough to go on. But they may be too scattered for large values, so a quarter
     /// of the reserve must be outside the file.
     #[must_use]
-    pub fn is_full(&self, uncommitted_bytes: u64) -> bool {
-        let reserve_bytes = self.reserve_bytes();
+    pub fn is_short(&self, uncommitted_bytes: u64, was_short: bool) -> bool {
+        let needed = |bytes: u64| if was_short { bytes / 4 * 5 } else { bytes };
+        let reserve_bytes = needed(self.reserve_bytes());
         let unused_bytes = self.unused_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
-        self.db_free_bytes.saturating_add(unused_bytes)
-            < reserve_bytes + self.snapshot_file_bytes + uncommitted_bytes
-            || (!self.has_next_segment && self.wal_free_bytes < self.segment_bytes / 4)
+        self.wal_waits
+            || self.commit_waits
+            || self.wal_room_bytes() < needed(self.segment_bytes / 4)
+            || self.db_room_bytes().saturating_add(unused_bytes)
+                < reserve_bytes + self.snapshot_file_bytes + uncommitted_bytes
     }
 
-    /// Returns the free space with which the database's volume and the WAL's accept writes, also after an alarm.
+    /// Returns the free space with which a shortage ends on the database's volume and on the WAL's.
     #[must_use]
     pub fn needed_bytes(&self) -> (u64, u64) {
-        (self.reserve_bytes() / 4 * 5 + self.snapshot_file_bytes, self.segment_bytes / 4)
+        (self.reserve_bytes() / 4 * 5 + self.snapshot_file_bytes, self.segment_bytes / 16 * 5)
     }
 
-    /// Returns whether there is so much room that an alarm would not come back at once.
+    /// Returns whether there is so much room that a shortage would end.
     #[must_use]
     pub fn has_room_again(&self) -> bool {
-        !self.is_full(self.reserve_bytes() / 4)
+        !self.is_short(0, true)
     }
 
     /// Returns the size of the proposals that a member may have in progress. An alarm cannot stop them any more, and those of all members
     /// need space twice: in the WAL and in the database.
     #[must_use]
     pub fn proposed_bytes_max(&self) -> u64 {
-        let next_bytes = if self.has_next_segment { self.segment_bytes } else { 0 };
-        let wal_bytes = self.wal_free_bytes.saturating_add(next_bytes);
-        wal_bytes.min(self.db_free_bytes.saturating_add(self.reusable_bytes)) / 32
+        self.wal_room_bytes().min(self.db_room_bytes().saturating_add(self.unused_bytes)) / 32
     }
 
     /// Returns whether a deletion with tombstones of this size may be proposed. They may fill their pages only in part.
     #[must_use]
     pub fn fits_tombstones(&self, bytes: u64) -> bool {
-        bytes < self.segment_bytes / 16 || self.fits_commit(bytes / 2 * 3)
+        let small_bytes = self.segment_bytes / 16;
+        bytes < small_bytes
+            || bytes / 2 * 3 + small_bytes <= self.db_room_bytes().saturating_add(self.unused_bytes)
     }
 
-    /// Returns whether a commit of this size, and a raft snapshot after it, will probably find room.
-    pub(crate) fn fits_commit(&self, bytes: u64) -> bool {
-        self.db_free_bytes >= self.segment_bytes / 256
-            && self.db_free_bytes.saturating_add(self.reusable_bytes)
-                >= bytes + self.segment_bytes / 16
-    }
-
-    /// Returns whether the next raft snapshot fits. The commit before it waits for the space of a small one.
-    pub(crate) fn fits_snapshot(&self) -> bool {
-        self.snapshot_file_bytes == 0
-            || self.db_free_bytes >= self.snapshot_file_bytes + self.segment_bytes / 16
+    /// Returns how many bytes a compaction may make the next commit write again.
+    pub(crate) fn rewrite_bytes_max(&self) -> u64 {
+        (self.db_free_bytes / 4).max(self.segment_bytes / 256).min(REWRITE_BYTES_MAX)
     }
 
     /// Returns whether only the last raft snapshot should be kept.
@@ -215,8 +303,16 @@ impl Space {
             || self.db_free_bytes < self.reserve_bytes() + 2 * self.snapshot_file_bytes
     }
 
+    /// Returns whether a write to the WAL's volume waits. Under a quota, that may happen with any amount of free space.
+    fn is_wal_volume_full(&self) -> bool {
+        self.wal_waits || (self.commit_waits && self.is_one_volume())
+    }
+
     /// Returns the number of segments that the WAL should give up, whoever needs them.
     pub(crate) fn wal_excess(&self) -> usize {
+        if self.is_wal_volume_full() {
+            return usize::MAX;
+        }
         let wanted_bytes = self.wal_reserve_bytes() + MARGIN_SEGMENTS * self.segment_bytes;
         let missing_bytes = wanted_bytes.saturating_sub(self.wal_free_bytes);
         usize::try_from(missing_bytes.div_ceil(self.segment_bytes)).unwrap_or(usize::MAX)
@@ -224,12 +320,19 @@ impl Space {
 
     /// Returns whether the next segment fits beside the reserve.
     pub(crate) fn fits_segment(&self) -> bool {
-        self.wal_free_bytes >= self.wal_reserve_bytes() + self.segment_bytes
+        !self.is_wal_volume_full()
+            && self.wal_free_bytes >= self.wal_reserve_bytes() + self.segment_bytes
+    }
+
+    /// Returns whether the next segment takes space of the reserve. Once it is the current one, it cannot be given up.
+    pub(crate) fn needs_next_segment(&self) -> bool {
+        self.has_next_segment && self.wal_free_bytes < self.wal_reserve_bytes()
     }
 
     /// Returns the size of the entries after which a raft snapshot is due, if `usual_bytes` is that with enough space.
     pub(crate) fn snapshot_bytes(&self, usual_bytes: u64) -> u64 {
-        if self.wal_excess() > 0 { usual_bytes.min(self.segment_bytes / 4) } else { usual_bytes }
+        let frees_space = self.wal_excess() > 0 && self.needed_segments > 1;
+        if frees_space { usual_bytes.min(self.segment_bytes / 256) } else { usual_bytes }
     }
 }
 
@@ -239,66 +342,91 @@ mod tests {
 
     const MB: u64 = 1_000_000;
 
-    fn space(free_mb: u64, db_mb: u64, reusable_mb: u64) -> Space {
+    /// Returns a volume whose WAL has nothing to give up.
+    fn space(free_mb: u64, db_mb: u64, unused_mb: u64) -> Space {
         Space {
             segment_bytes: wal::SEGMENT_BYTES,
             db_free_bytes: free_mb * MB,
             wal_free_bytes: free_mb * MB,
-            has_next_segment: true,
+            has_next_segment: false,
+            old_segments: 0,
+            needed_segments: 1,
             snapshot_file_bytes: 0,
             db_bytes: db_mb * MB,
-            reusable_bytes: reusable_mb * MB,
-            unused_bytes: reusable_mb * MB,
+            unused_bytes: unused_mb * MB,
+            wal_waits: false,
+            commit_waits: false,
         }
     }
 
     #[test]
-    fn wal_shrinks_before_writes_stop_and_writes_stop_before_commits_wait() {
+    fn wal_shrinks_and_gives_up_its_next_segment_before_the_member_is_short() {
         let state = |free_mb| {
-            let space = space(free_mb, 2_000, 0);
-            (space.wal_excess(), space.is_full(0), space.fits_commit(0))
+            let space = Space { has_next_segment: true, ..space(free_mb, 2_000, 0) };
+            (space.wal_excess(), space.needs_next_segment(), space.is_short(0, false))
         };
-        assert_eq!(state(288), (0, false, true));
-        assert_eq!(state(96), (3, false, true));
-        assert_eq!(state(95), (4, true, true));
-        assert_eq!(state(3), (5, true, false));
+        assert_eq!(state(288), (0, false, false));
+        assert_eq!(state(96), (3, false, false));
+        assert_eq!(state(32), (4, true, false));
+        assert_eq!(state(31), (5, true, true));
     }
 
     #[test]
-    fn copy_of_the_database_that_passes_its_own_check_raises_no_alarm() {
+    fn segments_that_can_be_purged_count_before_they_are() {
+        assert!(space(0, 2_000, 0).is_short(0, false));
+        assert!(!Space { old_segments: 2, ..space(0, 2_000, 0) }.is_short(0, false));
+        let apart = Space { wal_free_bytes: 5_000 * MB, old_segments: 2, ..space(0, 2_000, 0) };
+        assert!(apart.is_short(0, false));
+    }
+
+    #[test]
+    fn shortage_ends_with_a_quarter_more_than_the_reserve() {
+        assert!(!space(96, 2_000, 0).is_short(0, false));
+        assert!(!space(119, 2_000, 0).has_room_again() && space(120, 2_000, 0).has_room_again());
+    }
+
+    #[test]
+    fn write_that_waits_is_a_shortage_whatever_the_free_space() {
+        let plenty = space(10_000, 1, 0);
+        for space in [Space { wal_waits: true, ..plenty }, Space { commit_waits: true, ..plenty }] {
+            assert!(space.is_short(0, false) && space.wal_excess() > 0 && !space.fits_segment());
+        }
+    }
+
+    #[test]
+    fn copy_of_the_database_that_passes_its_own_check_causes_no_shortage() {
         for db_mb in [20, 100, 134, 700, 8_000] {
             let left_mb = db_mb.min(backend::DISK_RESERVE_BYTES / MB);
-            assert!(!space(left_mb, db_mb, 0).is_full(MB), "{db_mb} MB");
+            assert!(!space(left_mb, db_mb, 0).is_short(MB, false), "{db_mb} MB");
         }
     }
 
     #[test]
-    fn writes_stop_while_a_large_snapshot_still_fits() {
+    fn shortage_begins_while_a_large_snapshot_still_fits() {
         let space = |free_mb| Space { snapshot_file_bytes: 100 * MB, ..space(free_mb, 2_000, 0) };
-        assert!(!space(196).is_full(0) && space(195).is_full(0));
-        assert!(space(110).fits_snapshot() && !space(100).fits_snapshot());
+        assert!(!space(196).is_short(0, false) && space(195).is_short(0, false));
         assert!(Space { wal_free_bytes: u64::MAX, ..space(250) }.is_short_for_snapshots());
         assert_eq!(Space { wal_free_bytes: 300 * MB, ..space(5_000) }.wal_excess(), 0);
     }
 
     #[test]
     fn small_database_fits_on_a_small_volume() {
-        assert!(!space(20, 1, 0).is_full(MB));
-        assert!(space(15, 1, 0).is_full(0));
+        assert!(!space(20, 1, 0).is_short(MB, false));
+        assert!(space(15, 1, 0).is_short(0, false));
     }
 
     #[test]
     fn free_pages_make_room_without_a_defragmentation() {
-        assert!(space(90, 2_000, 0).is_full(0));
-        assert!(!space(90, 2_000, 1_000).is_full(500 * MB));
-        assert!(Space { reusable_bytes: 0, ..space(90, 2_000, 1_000) }.has_room_again());
-        assert!(space(20, 2_000, 1_000).is_full(0));
+        assert!(space(90, 2_000, 0).is_short(0, false));
+        assert!(!space(90, 2_000, 1_000).is_short(500 * MB, false));
+        assert!(space(90, 2_000, 1_000).has_room_again());
+        assert!(space(20, 2_000, 1_000).is_short(0, false));
     }
 
     #[test]
-    fn wal_on_its_own_volume_is_full_only_without_a_next_segment() {
+    fn wal_on_its_own_volume_is_short_only_without_a_next_segment() {
         let space = Space { wal_free_bytes: 0, ..space(10_000, 1, 0) };
-        assert!(!space.is_full(0));
-        assert!(Space { has_next_segment: false, ..space }.is_full(0));
+        assert!(space.is_short(0, false));
+        assert!(!Space { has_next_segment: true, ..space }.is_short(0, false));
     }
 }

@@ -70,6 +70,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the volume had no space for the operation.
+    #[must_use]
+    pub fn is_volume_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if vfs::is_volume_full(source))
+    }
+
     /// Attaches the file and the step to an error of the operating system.
     pub(crate) fn io(file: impl ToString, action: &'static str) -> impl FnOnce(io::Error) -> Error {
         move |source| Error::Io { file: file.to_string(), action, source }

@@ -130,6 +130,8 @@ pub struct Wal {
     current: Segment,
     /// Offset of the next write in the current segment.
     offset: u64,
+    /// The current segment has space up to this offset.
+    reserved_bytes: u64,
     zero_fill: ZeroFill,
     staged: Encoder,
     must_sync: bool,
@@ -166,7 +168,7 @@ impl Wal {
 
         let preallocator = Preallocator::new(dir.clone(), options.segment_bytes);
         preallocator.remove_leftovers()?;
-        let Reserved { name: reserved, file } = preallocator.take()?;
+        let Reserved { name: reserved, file, len_bytes } = preallocator.take()?;
         let segment_name = SegmentName { seq: 0, index: 0 };
         let segment_path = format!("{path}/{segment_name}");
         let mut head = Encoder::new(0);
@@ -188,6 +190,7 @@ impl Wal {
             older: VecDeque::new(),
             current: Segment { name: segment_name, file, path: segment_path },
             offset: head.buffer.len() as u64,
+            reserved_bytes: len_bytes,
             zero_fill: ZeroFill::default(),
             staged: Encoder::new(head.chain),
             must_sync: false,
@@ -265,6 +268,7 @@ impl Wal {
             older: segments,
             current,
             offset,
+            reserved_bytes: offset,
             zero_fill: ZeroFill::default(),
             staged: Encoder::new(chain),
             must_sync: false,
@@ -283,6 +287,35 @@ impl Wal {
             repair: None,
         };
         Ok((Unrepaired { wal, torn: torn.map(|torn| torn.what) }, recovered))
+    }
+
+    /// Makes sure that the staged records and `bytes` more have space in the current segment. Returns false if the volume is full, even
+    /// without the next segment. Nothing is lost then, and the caller may try again. An append that finds no space is fatal.
+    pub fn reserve(&mut self, bytes: u64) -> Result<bool, Error> {
+        let end = self.offset + self.staged.buffer.len() as u64 + bytes;
+        Ok(end <= self.reserved_bytes
+            || self.grow(end)?
+            || (self.preallocator.release()? && self.grow(end)?))
+    }
+
+    /// Reserves space up to a step beyond `end`, if the volume has it.
+    fn grow(&mut self, end: u64) -> Result<bool, Error> {
+        let Segment { file, path, .. } = &self.current;
+        let step_bytes = self.preallocator.step_bytes();
+        let (old_bytes, new_bytes) = (self.reserved_bytes.max(self.offset), end + step_bytes);
+        if !self.preallocator.has_free(new_bytes - old_bytes + step_bytes) {
+            return Ok(false);
+        }
+        match file.allocate(new_bytes) {
+            Ok(()) => self.reserved_bytes = new_bytes,
+            // The file system may have kept a part.
+            Err(error) if vfs::is_volume_full(&error) => {
+                file.set_len(old_bytes)
+                    .map_err(Error::io(path, "truncate after the reservation"))?;
+            }
+            Err(error) => return Err(Error::io(path, "reserve space")(error)),
+        }
+        Ok(end <= self.reserved_bytes)
     }
 
     /// Encodes a batch after the records that are staged already, without writing to disk. Call [`Wal::commit`]
@@ -328,17 +361,12 @@ impl Wal {
         Ok(())
     }
 
-    /// Writes the staged records. The last append to a segment goes beyond its reserved space, so on a full volume it takes the space of
-    /// the next segment.
+    /// Writes the staged records. If they find no space, they take that of the next segment: on a copy-on-write file system, a
+    /// reservation is no guarantee.
     fn write_buffer(&self) -> Result<(), Error> {
         let write = || self.current.file.write_at(&self.staged.buffer, self.offset);
         let written = match write() {
-            Err(error)
-                if error.kind() == std::io::ErrorKind::StorageFull
-                    && self.preallocator.release()? =>
-            {
-                write()
-            }
+            Err(error) if vfs::is_volume_full(&error) && self.preallocator.release()? => write(),
             written => written,
         };
         written.map_err(Error::io(&self.current.path, "append"))
@@ -480,7 +508,8 @@ impl Wal {
         let written = match append.is_empty() {
             true => Ok(()),
             false => self.write_buffer().and_then(|()| {
-                let filled = self.zero_fill.run(&**file, append, self.options.segment_bytes);
+                let end = self.reserved_bytes.min(self.options.segment_bytes);
+                let filled = self.zero_fill.run(&**file, append, end);
                 filled.map_err(Error::io(&self.current.path, "append"))
             }),
         };
@@ -503,7 +532,11 @@ impl Wal {
         if self.offset < self.options.segment_bytes {
             return Ok(false);
         }
-        let cut = self.cut();
+        let cut = match self.preallocator.take() {
+            // The segment stays the current one until the next fits.
+            Err(error) if error.is_volume_full() => return Ok(false),
+            next => next.and_then(|reserved| self.cut(reserved)),
+        };
         self.has_failed = cut.is_err();
         cut.map(|()| true)
     }
@@ -512,12 +545,11 @@ impl Wal {
     ///
     /// The old segment and the first records of the new one are durable before the new one gets its name: only the
     /// last segment may end inside a record, and the chain of checksums continues from one segment to the next.
-    fn cut(&mut self) -> Result<(), Error> {
+    fn cut(&mut self, reserved: Reserved) -> Result<(), Error> {
         let old = &self.current;
         old.file.set_len(self.offset).map_err(Error::io(&old.path, "truncate the full segment"))?;
         old.file.sync_data().map_err(Error::io(&old.path, "sync"))?;
 
-        let reserved = self.preallocator.take()?;
         let mut head = Encoder::new(self.staged.chain);
         head.crc();
         head.metadata(&self.metadata);
@@ -540,6 +572,7 @@ impl Wal {
         self.older.push_back(std::mem::replace(&mut self.current, new));
         self.publish_needed();
         self.offset = head.buffer.len() as u64;
+        self.reserved_bytes = reserved.len_bytes;
         self.zero_fill = ZeroFill::default();
         self.staged.chain = head.chain;
         Ok(())

@@ -13,6 +13,12 @@ impl NeededSegments {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = names.collect();
     }
 
+    /// Returns their number.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
     /// Returns their file names, oldest first. The oldest ones may be released and purged right afterwards.
     #[must_use]
     pub fn file_names(&self) -> Vec<String> {

@@ -3,7 +3,7 @@
 //! Reserving 64 MB takes milliseconds. It is done while the current segment fills, so that appends need not wait for it.
 //!
 //! A reservation never takes the last space of a volume, which the database may need. A log that must begin a segment then gets
-//! a file without reserved space, which grows with each append.
+//! a file with little reserved space, which [grows in steps](crate::Wal::reserve).
 //!
 //! Upstream: server/storage/wal/file_pipeline.go (3.5.30). Differs: the caller provides the thread, and a file left by
 //! an earlier process is emptied first, since its content could otherwise follow the first records of the new segment.
@@ -17,6 +17,9 @@ use crate::Error;
 
 /// Two names alternate, because one file may still wait for its rename while the next one is being created.
 const NAMES: u64 = 2;
+
+/// Enough for the first records of a segment. Only the small segments of tests have less in a step.
+const STEP_BYTES_MIN: u64 = 512;
 
 /// Returns the name of the reserved file with this number.
 fn file_name(count: u64) -> String {
@@ -48,6 +51,7 @@ struct Slot {
 pub(crate) struct Reserved {
     pub(crate) name: String,
     pub(crate) file: Arc<dyn File>,
+    pub(crate) len_bytes: u64,
 }
 
 impl Preallocator {
@@ -88,10 +92,20 @@ impl Preallocator {
         &self.dir
     }
 
-    /// Returns the free space that a reservation needs.
+    /// Returns the size by which a segment grows beyond its reservation. It always leaves as much free.
     #[must_use]
-    pub fn needed_bytes(&self) -> u64 {
-        self.segment_bytes / 4 * 5
+    pub fn step_bytes(&self) -> u64 {
+        (self.segment_bytes / 64).max(STEP_BYTES_MIN)
+    }
+
+    /// Returns whether the volume has this much free space. If that is unknown, the attempt tells.
+    pub(crate) fn has_free(&self, bytes: u64) -> bool {
+        self.dir.free_bytes().unwrap_or(None).is_none_or(|free| free >= bytes)
+    }
+
+    /// Returns whether a segment may be reserved although no caller has asked for it.
+    pub(crate) fn has_plenty(&self) -> bool {
+        self.has_free(self.segment_bytes / 2 * 5)
     }
 
     /// Returns the reserved file, and creates it now if there is none.
@@ -126,9 +140,10 @@ impl Preallocator {
     pub fn release(&self) -> Result<bool, Error> {
         let mut slot = self.lock();
         let Some(name) = slot.ready.take().map(|reserved| reserved.name) else { return Ok(false) };
+        let removed = self.dir.remove(&name);
+        // Only now, so that its space is always counted: as reserved, or as free.
         self.has_next.store(false, Ordering::Relaxed);
-        self.dir.remove(&name).map_err(Error::io(self.path(&name), "remove"))?;
-        Ok(true)
+        removed.map(|()| true).map_err(Error::io(self.path(&name), "remove"))
     }
 
     /// Removes the reserved file, and reserves no more.
@@ -137,7 +152,7 @@ impl Preallocator {
         self.release().map(drop)
     }
 
-    /// Creates the next file. If the volume has no room for it, that is an error only if it `needs_space`.
+    /// Creates the next file. Unless it `needs_space` for a whole segment, one step is enough.
     fn reserve(&self, slot: &mut Slot, needs_space: bool) -> Result<Reserved, Error> {
         let name = file_name(slot.count);
         let file = self
@@ -150,25 +165,23 @@ impl Preallocator {
         {
             return Err(Error::Locked { file: self.path(&name) });
         }
-        // If the free space is unknown, the attempt tells.
-        let free_bytes = self.dir.free_bytes().unwrap_or(None);
-        let reserved = match free_bytes.is_none_or(|free| free >= self.needed_bytes()) {
-            true => file.allocate(self.segment_bytes),
+        let allocate = |len_bytes| file.allocate(len_bytes).map(|()| len_bytes);
+        let fits =
+            if needs_space { self.has_free(self.segment_bytes / 4 * 5) } else { self.has_plenty() };
+        let mut reserved = match fits {
+            true => allocate(self.segment_bytes),
             false => Err(std::io::ErrorKind::StorageFull.into()),
         };
         // An incomplete reservation is useless, and takes space that a compaction may need.
-        match reserved {
-            Ok(()) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::StorageFull && !needs_space => {
-                file.set_len(0).map_err(Error::io(self.path(&name), "empty the next segment"))?;
-            }
-            Err(error) => {
-                let _ = self.dir.remove(&name);
-                return Err(Error::io(self.path(&name), "reserve the next segment")(error));
-            }
+        if !needs_space && reserved.as_ref().is_err_and(vfs::is_volume_full) {
+            reserved = file.set_len(0).and_then(|()| allocate(self.step_bytes()));
         }
+        let len_bytes = reserved.map_err(|error| {
+            let _ = self.dir.remove(&name);
+            Error::io(self.path(&name), "reserve the next segment")(error)
+        })?;
         slot.count += 1;
-        Ok(Reserved { name, file })
+        Ok(Reserved { name, file, len_bytes })
     }
 
     fn path(&self, name: &str) -> String {

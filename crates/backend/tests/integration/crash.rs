@@ -187,6 +187,36 @@ fn defrag_on_full_disk_fails_and_leaves_database_usable() {
     check_image(&disk, &BTreeMap::from([(50, model)]), 50, "at the end");
 }
 
+#[test]
+fn commit_without_space_is_taken_back_and_committed_with_later_writes() {
+    let disk = SimDisk::new();
+    let (mut writer, reader) = backend::open(&disk.dir(), &options()).unwrap();
+    let (mut model, mut seed) = (Content::new(), Seeded::new(2));
+    let mut refusals = 0;
+    for round in 0..30 {
+        for index in 1..10 {
+            apply(&mut writer, &mut model, round * 10 + index, &mut seed);
+        }
+        // By turns, the volume is full, the limit is reached, and there is space.
+        disk.set_capacity((round % 3 == 0).then(|| disk.used_bytes()));
+        let growth_bytes_max = if round % 3 == 1 { 0 } else { u64::MAX };
+        let job = writer.take_commit().unwrap();
+        apply(&mut writer, &mut model, round * 10 + 10, &mut seed);
+        writer.publish();
+        let earlier = reader.view();
+        if let Err(job) = job.try_run(growth_bytes_max, &|| std::time::Duration::ZERO).unwrap() {
+            refusals += 1;
+            writer.take_back(job);
+        }
+        assert_eq!(without_index(content(&reader.view())), model);
+        assert_eq!(without_index(content(&earlier)), model);
+    }
+    assert!(refusals >= 2, "{refusals}");
+    writer.take_commit().unwrap().run().unwrap();
+    drop((writer, reader));
+    check_image(&disk, &BTreeMap::from([(300, model)]), 300, "at the end");
+}
+
 /// Creates a database at `index`, as another member would send it.
 fn sent_database(index: u64) -> (Vec<u8>, Content) {
     let disk = SimDisk::new();

@@ -7,15 +7,23 @@ use super::{Check, Cluster, Diagnosis, Member};
 use crate::command::command;
 use crate::facts::{DATA_DIR, Descriptors, Facts, Volume};
 
-/// A volume is reported this long before writes stop: two WAL segments.
+/// A volume is reported this long before its member is short of space: two WAL segments.
 const DISK_MARGIN_BYTES: u64 = 128_000_000;
 /// The share at which members warn in their logs.
 const DESCRIPTORS_WARNING_PERCENT: u64 = 80;
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     for (member, facts) in cluster.known() {
+        let margin = |volume: &&Volume| volume.free_bytes.saturating_sub(volume.needed_bytes);
+        let fullest = facts.volumes.iter().min_by_key(margin);
         for volume in &facts.volumes {
-            disk_space(member, facts, volume, out);
+            disk_space(
+                member,
+                facts,
+                volume,
+                facts.is_short_of_space && fullest == Some(volume),
+                out,
+            );
         }
         if facts.is_retcd && facts.volumes.is_empty() {
             out.skipped(Some(member), "free disk space: the member has not reported it");
@@ -39,16 +47,24 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     }
 }
 
-fn disk_space(member: &Member, facts: &Facts, volume: &Volume, out: &mut Diagnosis) {
+/// `is_short`: the member says so, which under a quota it may do with any amount of free space.
+fn disk_space(
+    member: &Member,
+    facts: &Facts,
+    volume: &Volume,
+    is_short: bool,
+    out: &mut Diagnosis,
+) {
     let Volume { path, free_bytes, needed_bytes } = volume;
-    if *free_bytes >= needed_bytes.saturating_add(DISK_MARGIN_BYTES) {
+    if !is_short && *free_bytes >= needed_bytes.saturating_add(DISK_MARGIN_BYTES) {
         return;
     }
     // On a full volume, a member gives up its spare WAL segment, which makes some space free again.
     let has_alarm =
         facts.alarms.iter().flatten().any(|(id, kind)| *id == facts.id && kind == "NOSPACE");
-    let state = if free_bytes < needed_bytes { "full" } else { "nearly full" };
-    let severity = if free_bytes < needed_bytes || has_alarm { Critical } else { Warning };
+    let is_full = is_short || free_bytes < needed_bytes;
+    let state = if is_full { "full" } else { "nearly full" };
+    let severity = if is_full || has_alarm { Critical } else { Warning };
     out.found(
         (Check::DiskSpace, severity),
         Some(member),
@@ -59,7 +75,7 @@ fn disk_space(member: &Member, facts: &Facts, volume: &Volume, out: &mut Diagnos
             format_bytes(*needed_bytes)
         ),
         (
-            "Delete other files there, or enlarge the volume. Never delete a file of the member. To see the volume, on its machine",
+            "Delete other files there, or enlarge the volume or its quota. Never delete a file of the member. To see the volume, on its machine",
             command(&["df", "-h", "--", path]),
         ),
     );

@@ -35,6 +35,9 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
 }
 
 fn disk(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosis) {
+    if facts.waits_for_space() {
+        return;
+    }
     let mut evidence: Vec<String> =
         facts.stalled.iter().map(|stage| format!("its {stage} makes no progress")).collect();
     let timed = [
@@ -218,6 +221,19 @@ fn alarms(cluster: &Cluster, out: &mut Diagnosis) {
                     cluster.recheck(),
                 ),
             ),
+            "NOSPACE"
+                if member
+                    .and_then(|member| member.facts.as_ref())
+                    .is_some_and(|facts| facts.is_short_of_space) =>
+            {
+                (
+                    "the cluster refuses puts",
+                    (
+                        "Free disk space, or delete keys and compact. An alarm for disk space ends by itself. Then check again",
+                        cluster.recheck(),
+                    ),
+                )
+            }
             "NOSPACE" => (
                 "the cluster refuses puts",
                 (

@@ -331,32 +331,39 @@ impl Environment for MemberEnvironment {
         self.backlog.limit_large(space.proposed_bytes_max());
     }
 
-    fn volume_full(&mut self, space: &stages::Space) {
-        tracing::warn!(
-            database_volume_free = gotext::format_bytes(space.db_free_bytes),
-            wal_volume_free = gotext::format_bytes(space.wal_free_bytes),
-            reserve = gotext::format_bytes(space.reserve_bytes()),
-            reserve_for_v2_snapshot = gotext::format_bytes(space.snapshot_file_bytes),
-            current_db_size = gotext::format_bytes(space.db_bytes),
-            "the volume is nearly full; raising the NOSPACE alarm. Free disk space, or delete keys and compact; then run `etcdctl alarm disarm`"
-        );
+    fn space_changed(&mut self, status: &stages::SpaceStatus, space: &stages::Space) {
+        let before = self.raft_status.set_space(status.clone());
+        match (before.is_short, status.is_short) {
+            (false, true) => tracing::warn!(
+                database_volume_free = gotext::format_bytes(space.db_free_bytes),
+                wal_volume_free = gotext::format_bytes(space.wal_free_bytes),
+                reserve = gotext::format_bytes(space.reserve_bytes()),
+                reserve_for_v2_snapshot = gotext::format_bytes(space.snapshot_file_bytes),
+                current_db_size = gotext::format_bytes(space.db_bytes),
+                "the volume is nearly full. Free disk space, or delete keys and compact"
+            ),
+            (true, false) => tracing::info!("the volume has enough free space again"),
+            (false, false) | (true, true) => {}
+        }
+        for (action, path, waits) in [
+            ("write the WAL", self.config.wal_path(), (before.wal_waits, status.wal_waits)),
+            ("commit the database", self.db_path(), (before.commit_waits, status.commit_waits)),
+        ] {
+            match waits {
+                (false, true) => {
+                    tracing::error!(path = %path.display(), "no space to {action}; waiting until disk space is freed");
+                }
+                (true, false) => tracing::info!("there is space to {action} again"),
+                (false, false) | (true, true) => {}
+            }
+        }
     }
 
     fn snapshot_skipped(&mut self, bytes: u64) {
         tracing::warn!(
             snapshot_size = gotext::format_bytes(bytes),
-            "no space for a raft snapshot of the v2 store; the WAL grows until disk space is freed"
+            "no space for a raft snapshot; the WAL cannot shrink until disk space is freed"
         );
-    }
-
-    fn commits_wait_for_space(&mut self, is_waiting: bool) {
-        self.raft_status.set_commit_waits_for_space(is_waiting);
-        if is_waiting {
-            let path = self.db_path();
-            tracing::error!(path = %path.display(), "no space to commit the database; waiting until disk space is freed");
-        } else {
-            tracing::info!("there is space to commit the database again");
-        }
     }
 
     fn alarm_not_raised(&mut self) {

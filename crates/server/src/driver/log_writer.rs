@@ -55,8 +55,11 @@ impl LogDriver {
         } else if is_awaited {
             due.now(Stage::Node);
         }
+        let now = self.env.now();
         if self.log.has_staged() {
-            due.staged(self.env.now());
+            due.staged(now);
+        } else if let Some(deadline) = self.log.deadline(now) {
+            due.by(Stage::Log, deadline);
         }
         Ok(())
     }

@@ -73,6 +73,10 @@ pub(super) async fn txn(call: &mut Call, request: TxnRequest) -> Result<TxnResul
     if is_read_only(&request) {
         return read_only_txn(call, &request).await;
     }
+    for delete in large_deletions::ranges(&request) {
+        // Boxed, so that other transactions do not pay for the size of this future.
+        Box::pin(large_deletions::check(call, delete)).await?;
+    }
     let (server, credentials) = (call.server(), call.credentials());
     let identity =
         txn_ranges::check(server, call.services().large_reads(), credentials, &request).await?;

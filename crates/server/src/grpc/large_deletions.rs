@@ -1,12 +1,13 @@
-//! Refuses the deletion of a range if this member's volume has no space for its tombstones.
+//! Refuses the deletion of a range, also in a transaction, if this member's volume has no space for its tombstones.
 //!
-//! A deletion takes space before a compaction frees any. If it does not fit, no later commit does, so the member would wait until the
-//! volume is enlarged.
+//! A deletion takes space before a compaction frees any. If it does not fit, no later commit does, so the member would wait for more
+//! space, or for a compaction that drops the tombstones.
 //!
 //! Upstream: none. etcd exits when the commit fails.
 
 use mvcc::KeyRange;
-use proto::etcdserverpb::DeleteRangeRequest;
+use proto::etcdserverpb::request_op::Request as TxnOp;
+use proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
@@ -15,6 +16,22 @@ use super::status;
 
 /// Size of a tombstone without its key.
 const TOMBSTONE_BYTES: u64 = 40;
+
+/// Returns the deletions of ranges in both branches of a transaction, at any depth.
+pub(super) fn ranges(request: &TxnRequest) -> Vec<&DeleteRangeRequest> {
+    let mut found = Vec::new();
+    for op in request.success.iter().chain(&request.failure) {
+        match &op.request {
+            Some(TxnOp::RequestDeleteRange(delete)) if !delete.range_end.is_empty() => {
+                found.push(delete)
+            }
+            Some(TxnOp::RequestTxn(nested)) => found.extend(ranges(nested)),
+            Some(TxnOp::RequestDeleteRange(_) | TxnOp::RequestPut(_) | TxnOp::RequestRange(_))
+            | None => {}
+        }
+    }
+    found
+}
 
 /// Fails if the tombstones of this request would not fit.
 pub(super) async fn check(call: &Call, request: &DeleteRangeRequest) -> Result<(), Status> {
@@ -45,7 +62,7 @@ pub(super) async fn check(call: &Call, request: &DeleteRangeRequest) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use proto::etcdserverpb::PutRequest;
+    use proto::etcdserverpb::{PutRequest, RequestOp};
     use rpc::etcdserverpb::kv_client::KvClient;
 
     use super::*;
@@ -65,12 +82,19 @@ mod tests {
         }
         unconnected::server(&member).raft.commit().await.unwrap();
         disk.set_free_bytes(Some(12_000_000));
+        // The shortage begins when the WAL has given up its next segment.
+        let server = unconnected::server(&member);
+        server.raft.commit().await.unwrap();
+        server.raft.status.space().wait_for(|space| space.is_short).await.unwrap();
         let up_to = |end: &'static str| DeleteRangeRequest {
             key: "0".into(),
             range_end: end.into(),
             prev_kv: false,
         };
         let refusal = kv.delete_range(up_to("9")).await.unwrap_err();
+        assert!(refusal.message().contains("to delete 500 keys at once"), "{refusal}");
+        let success = vec![RequestOp { request: Some(TxnOp::RequestDeleteRange(up_to("9"))) }];
+        let refusal = kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap_err();
         assert!(refusal.message().contains("to delete 500 keys at once"), "{refusal}");
         assert_eq!(kv.delete_range(up_to("1")).await.unwrap().into_inner().deleted, 100);
         member.stop().await;

@@ -10,6 +10,9 @@
 //! TLS handshakes run concurrently, so a slow one delays no other connection. A [`Gate`] refuses the connections for which no
 //! file descriptor is left.
 //!
+//! A member whose volume is full closes its client connections, and then serves only HTTP/1. An error for each call would not do: gRPC
+//! clients keep using a server as long as they are connected to it.
+//!
 //! While a member emulates etcd 3.5, its peer ports pass gRPC clients on to [`serve_on_peer_port`].
 //!
 //! Upstream: server/embed/serve.go, client/pkg/transport/unix_listener.go (3.5.30).
@@ -114,6 +117,8 @@ pub(crate) struct GrpcOptions {
     memory: Budget,
     /// For all listeners but those for metrics.
     pub(crate) admission: Admission,
+    /// Whether gRPC clients are refused now.
+    pub(crate) refusing: watch::Receiver<bool>,
 }
 
 impl GrpcOptions {
@@ -121,6 +126,7 @@ impl GrpcOptions {
         Self {
             memory: memory.clone(),
             admission: Admission::Unreserved,
+            refusing: watch::channel(false).1,
             max_concurrent_streams: config.max_concurrent_streams,
             keepalive_interval: Some(config.keepalive_interval)
                 .filter(|interval| !interval.is_zero()),
@@ -209,9 +215,12 @@ pub(crate) async fn serve(
     traffic: Traffic,
     tls: Option<&Acceptor>,
     call_router: CallRouter,
-    options: GrpcOptions,
+    mut options: GrpcOptions,
     stopping: watch::Receiver<bool>,
 ) {
+    if traffic == Traffic::Metrics {
+        options.refusing = watch::channel(false).1;
+    }
     let address = listener.address();
     match (traffic, listener.security) {
         (Traffic::Metrics, _) => tracing::info!(address, "serving metrics"),
@@ -238,7 +247,7 @@ pub(crate) async fn serve(
         let limits_pings = traffic == Traffic::Grpc || !stream.is_secure();
         options.of_connection(traffic != Traffic::Grpc, limits_pings)
     };
-    serve_connections(incoming, &call_router, of_connection, &options.memory, stopping).await;
+    serve_connections(incoming, &call_router, of_connection, &options, stopping).await;
 }
 
 /// Serves the gRPC clients that connect to a peer port, until `stopping` is true. They have the limits of a client port.
@@ -250,7 +259,7 @@ pub(crate) async fn serve_on_peer_port(
 ) {
     let incoming = Incoming::PeerPorts(clients);
     let of_connection = |_: &tls::Stream| options.of_connection(false, true);
-    serve_connections(incoming, &call_router, of_connection, &options.memory, stopping).await;
+    serve_connections(incoming, &call_router, of_connection, &options, stopping).await;
 }
 
 /// Serves these connections until `stopping` is true and their calls have ended.
@@ -258,20 +267,26 @@ async fn serve_connections(
     mut incoming: Incoming,
     call_router: &CallRouter,
     options: impl Fn(&tls::Stream) -> ConnectionOptions,
-    memory: &Budget,
+    GrpcOptions { memory, refusing, .. }: &GrpcOptions,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let mut connections = JoinSet::new();
+    let (mut connections, mut refusing) = (JoinSet::new(), refusing.clone());
     loop {
         let (stream, ticket) = tokio::select! {
             // An error means that the member is gone, so it counts as a stop too.
             _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+            Ok(()) = refusing.changed() => {
+                if *refusing.borrow() {
+                    connections.abort_all();
+                }
+                continue;
+            }
             Some(admitted) = incoming.next() => admitted,
             else => break,
         };
         let (options, memory, stopping) = (options(&stream), memory.clone(), stopping.clone());
-        let router = ConnectionRouter::new(call_router, &stream);
+        let router = ConnectionRouter::new(call_router, &stream, !*refusing.borrow());
         connections.spawn(async move {
             let ended = tokio::select! {
                 biased;

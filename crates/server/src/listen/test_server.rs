@@ -92,6 +92,13 @@ impl TestServer {
         TcpStream::connect(self.address).await.unwrap()
     }
 
+    /// Returns the sender that makes the listeners refuse gRPC clients.
+    pub(super) fn refuses_clients(&mut self) -> watch::Sender<bool> {
+        let (sender, receiver) = watch::channel(false);
+        self.options.refusing = receiver;
+        sender
+    }
+
     pub(super) fn folder(&self) -> &std::path::Path {
         self.data_dir.path()
     }

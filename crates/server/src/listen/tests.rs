@@ -354,6 +354,26 @@ async fn call_oddly(
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_refuses_clients_closes_grpc_connections_and_serves_http1() {
+    let _watchdog = testenv::watchdog();
+    let mut server = TestServer::without_listener(|_| {}).await;
+    let refuses = server.refuses_clients();
+    server.listen_tcp(Security::Plain, None).await;
+    let read = "/etcdserverpb.KV/Range";
+    let mut old = server.connect().await;
+    assert!(call_oddly(&mut old, read, None, None).await);
+    refuses.send_replace(true);
+    // Ends with the connection, whether that is closed or reset.
+    let _ = old.read_to_end(&mut Vec::new()).await;
+    assert!(!call_oddly(server.connect().await, read, None, None).await);
+    let version = answer(&mut server.connect().await, "GET /version").await;
+    assert!(version.starts_with("HTTP/1.1 200 OK"), "{version}");
+    refuses.send_replace(false);
+    assert!(call_oddly(server.connect().await, read, None, None).await);
+    server.stop().await;
+}
+
 /// Clients send as authority the text that names their endpoints: a URL, a list, or the path of a socket.
 #[tokio::test(flavor = "multi_thread")]
 async fn http2_authority_may_be_any_text() {

@@ -179,6 +179,8 @@ impl Member {
     }
 
     pub(crate) fn connection_options(&self) -> listen::GrpcOptions {
-        listen::GrpcOptions::of(&self.server.config, &self.server.memory)
+        let mut options = listen::GrpcOptions::of(&self.server.config, &self.server.memory);
+        options.refusing = self.server.refuses_clients.subscribe();
+        options
     }
 }

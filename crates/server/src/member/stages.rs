@@ -53,7 +53,7 @@ use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
-use crate::tasks::{auto_defrag, history, scrub, supervisor};
+use crate::tasks::{auto_defrag, history, scrub, space, supervisor};
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -91,6 +91,8 @@ impl Member {
         backup::history_file::prepare(&config, &origin).map_err(|source| {
             StartError::Directory { path: backup::history_file::path(&config), source }
         })?;
+        let member_dir = vfs::real::RealDir::open(config.member_dir())
+            .map_err(|source| StartError::Directory { path: config.member_dir(), source })?;
         let config = Arc::new(config);
         let memory = memory::Budget::new(config.memory_limit);
         let limits = memory::Limits::new(config.memory_limit);
@@ -176,6 +178,7 @@ impl Member {
                 ..MemberStatus::default()
             }),
             quarantine: Default::default(),
+            refuses_clients: watch::Sender::new(false),
             websocket_tasks: Arc::default(),
             runtime: Arc::new(RuntimeConfig::new(&config)),
             rate_limits: Default::default(),
@@ -287,13 +290,13 @@ impl Member {
         log_limits.proposed_bytes =
             log_limits.proposed_bytes.min(volumes.space().reserve_bytes() / 2);
         let now = epoch.elapsed();
-        let mut node = NodeLoop::new(
-            replica,
-            LogWriter::new(wal, log_files, now),
-            ApplyStage::new(machine, policy, volumes, (snapshot_index, wal_bytes), compaction),
-            (config.heartbeat, config.election),
-            now,
-        );
+        let log = LogWriter::new(wal, log_files, now);
+        let files = (volumes.clone(), member_dir);
+        let mut apply =
+            ApplyStage::new(machine, policy, files, (snapshot_index, wal_bytes), compaction);
+        // Before a peer can ask: a member that restarts must not seem to have room.
+        apply.check_space(&mut env.clone());
+        let mut node = NodeLoop::new(replica, log, apply, (config.heartbeat, config.election), now);
         node.set_limits(log_limits);
         node.set_batch_interval(config.replication_batch_interval);
         let stage_error = |source| StartError::System { what: "start a thread", source };
@@ -323,7 +326,8 @@ impl Member {
             node.detach(*stages);
         }
         let snap_dir = Arc::clone(&dirs.snap);
-        let committer = Committer::new(backend.clone(), dirs.snap, config.snapshot_catchup_entries);
+        let committer =
+            Committer::new(backend.clone(), dirs.snap, volumes, config.snapshot_catchup_entries);
         let hub = Arc::clone(&watching);
         let (reader_node, reader_env) = (node_sender.clone(), env.clone());
         let stages = vec![
@@ -357,6 +361,7 @@ impl Member {
         tasks.spawn(cluster_version::watch_downgrade(Arc::clone(&server)));
         tasks.spawn(old_patch_versions::watch(Arc::clone(&server)));
         tasks.spawn(stall::watch(Arc::clone(&server), activities));
+        tasks.spawn(space::run(Arc::clone(&server)));
         tasks.spawn(auto_defrag::run(Arc::clone(&server)));
         tasks.spawn(supervisor::run(Arc::clone(&server)));
         tasks.spawn(scrub::run(Arc::clone(&server), wal_scrubber));

@@ -138,6 +138,12 @@ fn must_stop((step, file): &Kind, error: io::ErrorKind) -> bool {
     }
 }
 
+/// Returns whether a full volume makes the member repeat this kind of operation. Other tests cover that, because it takes a while, and
+/// because the meta page of the database is an exception.
+fn waits_for_space((step, file): &Kind) -> bool {
+    matches!((step, file.as_str()), (Step::Write | Step::Resize, "db") | (_, "tmp" | "renamed tmp"))
+}
+
 /// Runs a member on a disk. `failing`: the kind of operation that fails once, the number of such operations before that, and
 /// the error. Returns how often each kind of operation occurred, and the failure that ended the member, if any.
 async fn work(
@@ -198,6 +204,9 @@ async fn fail_each_step(is_alone: bool, error: io::ErrorKind) {
     assert!(has(Step::Rename, "db.tmp") && has(Step::Rename, "tmp") && has(Step::Sync, "db"));
     assert!(has(Step::SyncDir, "db.tmp") && has(Step::SyncDir, "renamed db.tmp"));
     for (kind, count) in steps {
+        if error == io::ErrorKind::StorageFull && waits_for_space(&kind) {
+            continue;
+        }
         for after in 0..count {
             let (_, ended) = work(is_alone, Some((kind.clone(), after, error))).await;
             let what = format!("{error:?}, alone: {is_alone}, {kind:?} after {after}: {ended:?}");
@@ -222,7 +231,7 @@ async fn disk_failure_stops_a_cluster_member_unless_the_file_is_disposable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disk_full_stops_a_member_unless_the_file_is_disposable() {
+async fn disk_full_stops_a_member_if_a_sync_or_a_write_to_reserved_space_fails() {
     let _watchdog = testenv::watchdog();
     fail_each_step(true, io::ErrorKind::StorageFull).await;
 }
@@ -242,11 +251,11 @@ async fn shutdown_reports_failure_of_the_last_commit() {
         let (member, routes) = start(quiet_config(dir.path()), &disk, is_alone).await;
         put(&routes, "a").await.unwrap();
         disk.set_rule(|step, name| match (step, name) {
-            (Step::Write, "db") => Err(io::ErrorKind::StorageFull.into()),
+            (Step::Write, "db") => Err(io::ErrorKind::TimedOut.into()),
             (_, _) => Ok(()),
         });
         let failure = failure_while_stopping(member).await;
-        assert!(failure.contains("no storage space"), "{failure}");
+        assert!(failure.contains("timed out"), "{failure}");
         // The routes keep the database open.
         drop(routes);
         // The write is in the log, although it is missing in the database.
@@ -272,7 +281,7 @@ async fn shutdown_completes_although_a_running_commit_fails() {
                 let _ = reached.send(());
                 // Returns when the sender is dropped.
                 let _ = may_fail.lock().unwrap().recv();
-                Err(io::ErrorKind::StorageFull.into())
+                Err(io::ErrorKind::TimedOut.into())
             }
             (_, _) => Ok(()),
         });
@@ -427,7 +436,12 @@ async fn put_waits_while_too_much_is_uncommitted_and_leases_do_not() {
     const VALUE_BYTES: usize = 32 << 20;
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::new();
-    let config = Config { max_request_bytes: 2 * VALUE_BYTES as u64, ..quiet_config(dir.path()) };
+    let config = Config {
+        max_request_bytes: 2 * VALUE_BYTES as u64,
+        // It adds to the request timeout, which must outlast a large commit on a busy machine.
+        election: Duration::from_secs(30),
+        ..quiet_config(dir.path())
+    };
     let (member, routes) = unconnected::start_on_disk(config, &disk).await;
     let server = Arc::clone(&member.server);
     let (may_go_on, defragmentation) = start_waiting_defragmentation(&disk, &routes).await;

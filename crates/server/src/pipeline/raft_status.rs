@@ -1,4 +1,4 @@
-//! Raft's status on this member: term, leader, commit index, applied index, and whether a stage is stalled.
+//! Raft's status on this member: term, leader, commit index, applied index, whether a stage is stalled, and the state of disk space.
 //!
 //! The node loop and the apply stage write it, and request handlers read it at any time. Each value is a separate atomic, so two
 //! values that a reader loads may come from different moments. For response headers and health checks that is good enough.
@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use raft::{LogIndex, NodeId, Role, Term};
 use replica::Status;
-use stages::Authority;
 use stages::stall::Stage;
+use stages::{Authority, SpaceStatus};
 use tokio::sync::watch;
 
 /// Latest status of raft. Tasks can also wait for a change of leader, or until an entry is applied.
@@ -36,8 +36,8 @@ pub(crate) struct RaftStatus {
     progress: watch::Sender<u64>,
     /// The stage that is stalled, as [`crate::tasks::stall`] found.
     stalled: watch::Sender<Option<Stage>>,
-    /// Whether the next commit of the database waits for disk space.
-    commit_waits: AtomicBool,
+    /// The state of disk space, as the apply stage found it.
+    space: watch::Sender<SpaceStatus>,
     /// The leader's authority over leases.
     authority: watch::Sender<Authority>,
 }
@@ -61,7 +61,7 @@ impl RaftStatus {
             leadership: watch::channel(0).0,
             progress: watch::channel(applied).0,
             stalled: watch::channel(None).0,
-            commit_waits: AtomicBool::new(false),
+            space: watch::Sender::default(),
             authority: watch::Sender::default(),
         }
     }
@@ -197,13 +197,19 @@ impl RaftStatus {
         self.stalled.send_replace(stalled);
     }
 
-    pub(crate) fn set_commit_waits_for_space(&self, is_waiting: bool) {
-        self.commit_waits.store(is_waiting, Ordering::Relaxed);
+    /// Sets the state of disk space, and returns the previous one.
+    pub(crate) fn set_space(&self, status: SpaceStatus) -> SpaceStatus {
+        self.space.send_replace(status)
+    }
+
+    /// Returns a receiver of the state of disk space.
+    pub(crate) fn space(&self) -> watch::Receiver<SpaceStatus> {
+        self.space.subscribe()
     }
 
     /// Returns whether the next commit of the database waits for disk space.
     pub(crate) fn commit_waits_for_space(&self) -> bool {
-        self.commit_waits.load(Ordering::Relaxed)
+        self.space.borrow().commit_waits
     }
 
     /// Returns the stage that is stalled, if there is one.

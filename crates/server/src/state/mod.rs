@@ -97,6 +97,8 @@ pub(crate) struct Server {
     pub(crate) backup_requests: backup_requests::BackupRequests,
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) quarantine: quarantine::Quarantine,
+    /// Whether the client ports refuse gRPC connections, because the volume is full. `tasks::space` decides that.
+    pub(crate) refuses_clients: watch::Sender<bool>,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }
 
@@ -110,12 +112,17 @@ impl Server {
         };
         let known = self.cluster.get();
         let members = known.membership.members().map(|member| member.id);
+        let space = self.raft.status.space().borrow().clone();
         MemberStatus {
             member_id: Some(id),
             token: self.config.initial_cluster_token.clone(),
             applied: Some((self.raft.status.applied().0, self.storage.store.current_revision())),
             db_bytes: self.storage.backend.size().total_bytes,
             is_stalled: self.raft.status.stalled().is_some(),
+            is_short_of_space: space.is_short,
+            // Until the backlog is full, the member serves from memory and the WAL.
+            is_out_of_space: space.wal_waits
+                || (space.commit_waits && self.pipeline.backlog.is_full()),
             is_damaged: integrity.is_damaged,
             has_damaged_pages: self.metrics.scrubbing.database.is_damaged.get() > 0,
             provenance: integrity.provenance,

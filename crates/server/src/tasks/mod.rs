@@ -1,5 +1,5 @@
 //! Background tasks that run as long as the member: lease expiry, auto-compaction, corruption checks, the cluster version,
-//! promotions and leadership transfers, backups, automatic defragmentation, scrubbing, warnings about open files and old etcd releases, and the detection of stalled disks.
+//! promotions and leadership transfers, backups, automatic defragmentation, scrubbing, warnings about open files and old etcd releases, stalled disks and full volumes.
 //!
 //! The tasks of the automatic features only collect facts and carry out the decisions of [`automation`].
 //! Work that a client can request too is in [`crate::ops`].
@@ -18,6 +18,7 @@ pub(crate) mod peer_status;
 mod peer_versions;
 pub(crate) mod pre_3_5_members;
 pub(crate) mod scrub;
+pub(crate) mod space;
 pub(crate) mod stall;
 pub(crate) mod supervisor;
 pub(crate) mod v2_expiry;

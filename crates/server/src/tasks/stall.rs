@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use stages::SpaceStatus;
 use stages::node::Input;
 use stages::stall::{Sample, StallDetector};
 use tokio::time::MissedTickBehavior;
@@ -20,12 +21,14 @@ pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
     let mut detector = StallDetector::new(server.config.election_ticks());
     let mut interval = tokio::time::interval(server.config.heartbeat);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let space = server.raft.status.space();
     loop {
         interval.tick().await;
         let [wal, commit, apply] = sampler.sample();
-        // Without commits, a leader can send no snapshot.
-        let commit =
-            if server.raft.status.commit_waits_for_space() { Sample::Waiting } else { commit };
+        // A write that waits for space is a stall too: without commits, a leader can send no snapshot.
+        let SpaceStatus { wal_waits, commit_waits, .. } = *space.borrow();
+        let wal = if wal_waits { Sample::Waiting } else { wal };
+        let commit = if commit_waits { Sample::Waiting } else { commit };
         let stalled = detector.tick([wal, commit, apply]);
         if stalled == server.raft.status.stalled() {
             continue;

@@ -29,7 +29,9 @@ pub(crate) async fn run(server: Arc<Server>) {
     loop {
         tokio::time::sleep(config.election / 2).await;
         let has_changed = stalls.has_changed().unwrap_or(false);
-        let has_stalled = stalls.borrow_and_update().is_some() || has_changed;
+        // A leader of an earlier release does not know the shortage, and would prefer this member.
+        let is_short = status.space().borrow().is_short;
+        let has_stalled = stalls.borrow_and_update().is_some() || has_changed || is_short;
         let mut facts = facts(&server, has_stalled);
         let mut actions = supervisor.observe(&facts, epoch.elapsed());
         // The request fails only while the member stops.

@@ -11,6 +11,7 @@ use super::marks::{Mark, Marks};
 use super::plant::PlantedBug;
 use super::swarm::{Fault, Swarm};
 use super::transfer::SecondCopy;
+use super::volumes::{Filled, Placement};
 use super::witness::Witness;
 use crate::net::Net;
 use crate::queue::Queue;
@@ -21,7 +22,7 @@ use crate::violation::Violation;
 /// Share of the seeds that give a degraded run.
 const DEGRADED_PERCENT: u64 = 20;
 
-/// Share of the other seeds for each special kind of run: latency between sites, small volumes, and contested leases.
+/// Share of the other seeds for each special kind of run: latency between sites, small or full volumes, and contested leases.
 const SPECIAL_PERCENT: u64 = 5;
 
 /// A period in which a member runs, from a start to the next stop.
@@ -96,6 +97,7 @@ pub(super) enum Event {
     Operate,
     FreeDisk(u64),
     Disarm,
+    CheckSpace,
     CheckProgress,
     CheckRecovery,
 }
@@ -180,11 +182,13 @@ pub(super) struct Env {
     pub(super) is_calm: bool,
     /// The condition of a degraded run, while it lasts.
     pub(super) degraded: Option<Degraded>,
+    /// The volumes that another process keeps full, while that lasts.
+    pub(super) filled: Option<Filled>,
 }
 
 impl Env {
     pub(super) fn new(seed: u64, options: Options) -> Self {
-        let Options { plant, keep_trace, only_pauses_leaders, only_degrades } = options;
+        let Options { plant, keep_trace, only_pauses_leaders, only_degrades, only_fills } = options;
         let mut swarm = Swarm::draw(seed);
         if plant == PlantedBug::ReceivedGoesEarly {
             swarm = swarm.with_databases_sent_twice();
@@ -194,14 +198,16 @@ impl Env {
         }
         let may_degrade = plant == PlantedBug::None && !only_pauses_leaders;
         let is_drawn = |kind| may_degrade && Stream::new(seed, kind).percent(SPECIAL_PERCENT);
-        if only_degrades
+        if let Some(placement) = only_fills {
+            swarm = swarm.with_full_volumes(placement);
+        } else if only_degrades
             || matches!(plant, PlantedBug::StallNotReported | PlantedBug::QueueingCountsAsStall)
             || (may_degrade && Stream::new(seed, "degraded").percent(DEGRADED_PERCENT))
         {
             swarm = swarm.with_degradation(seed);
         } else if plant == PlantedBug::ReadsNotPipelined || is_drawn("sites") {
             swarm = swarm.with_sites(seed);
-        } else if plant == PlantedBug::FreeSpaceUnknown || is_drawn("volumes") {
+        } else if is_drawn("volumes") {
             swarm = swarm.with_small_volumes(seed);
         } else if plant == PlantedBug::RevokeOutlivesTerm || is_drawn("leases and transfers") {
             swarm = swarm.with_contested_leases(Fault::Transfer);
@@ -209,6 +215,9 @@ impl Env {
             swarm = swarm.with_contested_leases(Fault::PauseLeader);
         } else if plant == PlantedBug::SegmentsNotHeld || is_drawn("slow transfers") {
             swarm = swarm.with_slow_transfers();
+        } else if plant == PlantedBug::ShortageStopsCluster || is_drawn("full volumes") {
+            let placement = Stream::new(seed, "placement").pick(&Placement::ALL);
+            swarm = swarm.with_full_volumes(placement.unwrap_or(Placement::All));
         }
         Self {
             queue: Queue::default(),
@@ -232,6 +241,7 @@ impl Env {
             transferee: (0, 0),
             is_calm: false,
             degraded: None,
+            filled: None,
             swarm,
         }
     }

@@ -3,7 +3,7 @@
 use crate::marks::marks;
 
 marks! {
-    exempt: [EntriesPurged];
+    exempt: [EntriesPurged, DiskFull];
     Elected: "a leader was elected",
     Deposed: "a leader stepped down while it was up",
     LeaderChangedWithLeases: "leadership changed while there were leases",
@@ -44,9 +44,13 @@ marks! {
     CrashedAll: "all members crashed at once",
     DiskFailed: "a step on the disk failed, and the member stopped",
     DiskFull: "a disk was full, and the member stopped",
-    VolumeFull: "a member raised the NOSPACE alarm because its volume was nearly full",
+    VolumeFull: "a member was short of disk space",
     CommitWaitedForSpace: "a commit of the database waited for free space",
-    AlarmCleared: "the operator cleared a NOSPACE alarm",
+    WalWaitedForSpace: "a write to the WAL waited for free space",
+    SpaceAlarmRaised: "a member raised the NOSPACE alarm because no majority had disk space",
+    SpaceAlarmCleared: "a member cleared the NOSPACE alarm because a majority had disk space again",
+    ShortLeaderYielded: "a leader gave up leadership because it was short of disk space",
+    VolumesFilled: "progress was checked while another process filled volumes",
     EntriesFromWal: "a follower was sent entries from the WAL",
     EntriesPurged: "a follower needed entries that were purged from the WAL",
     DiskSlow: "a disk was slow",

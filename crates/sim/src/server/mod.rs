@@ -21,7 +21,7 @@
 //! | `faults`, `operator`, `recovery` | faults, membership changes, and the recovery at the end |
 //! | `degraded` | runs in which one condition lasts, and the checks of progress meanwhile |
 //! | `sites` | runs with latency between sites, and the check of round trips |
-//! | `volumes` | volumes that fill up, and the operator who clears the alarms |
+//! | `volumes` | volumes that fill up, the members' reactions, and the checks of progress meanwhile |
 //! | `node` | a member: its disk, and its state while it runs |
 //! | `workers`, `connection` | the threads that share the stages, and the responses that they write directly |
 //! | `threads`, `surroundings` | the turns of the stages, and the observer that checks them |
@@ -71,6 +71,7 @@ pub use crate::trace::Line;
 pub use crate::violation::Violation;
 pub use marks::{Mark, Marks};
 pub use plant::PlantedBug;
+pub use volumes::Placement;
 
 use world::World;
 
@@ -85,6 +86,8 @@ pub struct Options {
     pub only_pauses_leaders: bool,
     /// Whether the run is a degraded one, whatever the seed says: disks are slow or hang, and progress is checked meanwhile.
     pub only_degrades: bool,
+    /// The members whose volumes another process keeps full, if that is the only fault, whatever the seed says.
+    pub only_fills: Option<Placement>,
 }
 
 impl Default for Options {
@@ -94,6 +97,7 @@ impl Default for Options {
             keep_trace: false,
             only_pauses_leaders: false,
             only_degrades: false,
+            only_fills: None,
         }
     }
 }

@@ -121,6 +121,7 @@ pub(super) struct Live {
     pub(super) has_run: [bool; Actor::COUNT],
     pub(super) detector: StallDetector,
     pub(super) stalled: Option<Stage>,
+    pub(super) handover: automation::space::Handover,
     /// On a slow disk: the length of `log_in` when the current write began. Later work waits for the next write.
     pub(super) log_batch: Option<usize>,
     /// On a slow disk: when the first of the current commit's two syncs ends.
@@ -217,11 +218,7 @@ impl Node {
             && machine.membership().members().len() <= 1;
         let preallocator = member.wal.preallocator();
         let (wal_reader, wal_bytes) = (WalReader::new(&member.wal), member.wal.unreleased_bytes());
-        let measured = match env.plant {
-            PlantedBug::FreeSpaceUnknown => SimDisk::new().dir(),
-            _ => Arc::clone(&dirs.snap),
-        };
-        let volumes = Volumes::new(measured, &member.wal, member.backend.clone());
+        let volumes = Volumes::new(Arc::clone(&dirs.snap), &member.wal, member.backend.clone());
         let files = LogFiles {
             // Simulated transfers are often slower than the writes.
             held_bytes: WITHOUT_LIMIT,
@@ -249,7 +246,7 @@ impl Node {
         let mut apply = ApplyStage::new(
             machine,
             policy,
-            volumes,
+            (volumes.clone(), self.disk.dir()),
             (snapshot_index, wal_bytes),
             member.compaction,
         );
@@ -272,6 +269,7 @@ impl Node {
             committer: Committer::new(
                 member.backend.clone(),
                 Arc::clone(&dirs.snap),
+                volumes,
                 flags.catch_up,
             ),
             wal_reader,
@@ -297,6 +295,7 @@ impl Node {
             has_run: [false; Actor::COUNT],
             detector: StallDetector::new(env.swarm.election_ticks),
             stalled: None,
+            handover: automation::space::Handover::default(),
             log_batch: None,
             first_sync_us: None,
             alarms_us: [0; Actor::COUNT],

@@ -148,6 +148,12 @@ impl World {
     }
 
     fn plan_addition(&mut self) {
+        let id = self.plan_learner();
+        self.operator.tasks.push_back(Task::Promote(id));
+    }
+
+    /// Plans the addition of a learner, and returns its number.
+    pub(super) fn plan_learner(&mut self) -> u64 {
         let id = self.operator.next_node;
         self.operator.next_node += 1;
         let seconds = self.env.now_us() / 1_000_000;
@@ -157,7 +163,7 @@ impl World {
         self.env.routes.insert(raft_id, id);
         self.nodes.insert(id, Node::new(id, raft_id, beginning, &mut self.env));
         self.operator.tasks.push_back(Task::Add(id));
-        self.operator.tasks.push_back(Task::Promote(id));
+        id
     }
 
     pub(super) fn operate(&mut self) {

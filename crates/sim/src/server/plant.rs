@@ -53,8 +53,8 @@ pub enum PlantedBug {
     RevokeOutlivesTerm,
     /// A read waits for the end of the round before its own.
     ReadsNotPipelined,
-    /// The free space of the database's volume is not measured.
-    FreeSpaceUnknown,
+    /// A member raises the NOSPACE alarm for its own volume, whatever room the others have.
+    ShortageStopsCluster,
     /// The log writer is not told which WAL segments a follower needs.
     SegmentsNotHeld,
     /// A guest of the node loop wakes no worker for the work that it leaves.
@@ -86,7 +86,7 @@ impl PlantedBug {
         Self::AuthorityNeverEnds,
         Self::RevokeOutlivesTerm,
         Self::ReadsNotPipelined,
-        Self::FreeSpaceUnknown,
+        Self::ShortageStopsCluster,
         Self::SegmentsNotHeld,
         Self::GuestWakesNobody,
         Self::MissedPollIgnored,

@@ -69,6 +69,7 @@ impl World {
         self.healed_us = Some(env.now_us());
         env.is_calm = true;
         env.degraded = None;
+        env.filled = None;
         env.trace(0, "heal all", [0; 3]);
         env.net.calm();
         let swarm = &mut env.swarm;

@@ -8,7 +8,7 @@ use machine::{Effect, Machine};
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
 use stages::defrag::Cancellation;
 use stages::stall::Stage;
-use stages::{Environment, LogWrite};
+use stages::{Environment, LogWrite, SpaceStatus};
 
 use super::degraded::Degraded;
 use super::env::{Env, Event, Life, Step};
@@ -44,6 +44,7 @@ pub(super) struct Seen {
     pub(super) uncommitted: u64,
     /// Whether the log has begun a new segment, so that the next one must be preallocated.
     pub(super) has_new_segment: bool,
+    pub(super) space: SpaceStatus,
     /// Whether a defragmentation is copying.
     pub(super) is_defragmenting: bool,
     /// The leases from before an installed snapshot, for a planted bug.
@@ -160,14 +161,19 @@ impl Environment for Surroundings<'_> {
         self.trace("not in wal", [fetch.first.0, 0, 0]);
     }
 
-    fn volume_full(&mut self, space: &stages::Space) {
-        self.env.mark(Mark::VolumeFull);
-        self.trace("volume full", [space.db_free_bytes, space.reserve_bytes(), space.db_bytes]);
-    }
-
-    fn commits_wait_for_space(&mut self, is_waiting: bool) {
-        self.env.mark(Mark::CommitWaitedForSpace);
-        self.trace("commit waits", [u64::from(is_waiting), 0, 0]);
+    fn space_changed(&mut self, status: &SpaceStatus, space: &stages::Space) {
+        for (is_so, mark) in [
+            (status.is_short, Mark::VolumeFull),
+            (status.commit_waits, Mark::CommitWaitedForSpace),
+            (status.wal_waits, Mark::WalWaitedForSpace),
+        ] {
+            if is_so {
+                self.env.mark(mark);
+            }
+        }
+        let waits = 10 * u64::from(status.wal_waits) + u64::from(status.commit_waits);
+        self.trace("short", [u64::from(status.is_short), waits, space.db_free_bytes]);
+        self.seen.space = status.clone();
     }
 
     fn batch_begins(&mut self, entries: &[replica::Committed]) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::degraded::{Condition, ONSET_US};
+use super::volumes::Placement;
 use crate::net::Quality;
 use crate::rng::Stream;
 
@@ -132,6 +133,8 @@ pub(super) struct Swarm {
     pub(super) has_sites: bool,
     /// The size of each volume, if it is small. See [`super::volumes`].
     pub(super) volume_bytes: Option<u64>,
+    /// The members whose volumes another process keeps full.
+    pub(super) full_volumes: Option<Placement>,
 }
 
 const SECOND_US: u64 = 1_000_000;
@@ -227,6 +230,7 @@ impl Swarm {
             revocations_wait_percent: 30,
             has_sites: false,
             volume_bytes: None,
+            full_volumes: None,
         }
     }
 
@@ -359,6 +363,23 @@ impl Swarm {
             weights: vec![0; Fault::ALL.len()],
             volume_bytes: Some(Stream::new(seed, "volume").between((8, 14)) * segment_bytes),
             ..self
+        }
+    }
+
+    /// Returns parameters with which another process fills some volumes, and no other fault occurs.
+    pub(super) fn with_full_volumes(self, placement: Placement) -> Self {
+        Self {
+            founders: self.founders.max(3),
+            chaos_us: 15 * SECOND_US,
+            pre_vote: true,
+            drift_ppm: 0,
+            is_ordered: true,
+            transfer_us: 0,
+            think_us: 20_000,
+            mix: MIX,
+            volume_bytes: None,
+            full_volumes: Some(placement),
+            ..self.with_small_volumes(0)
         }
     }
 

@@ -167,6 +167,8 @@ impl Live {
         around.end()?;
         if log.has_staged() {
             self.due.staged(now);
+        } else if let Some(deadline) = log.deadline(now) {
+            self.due.by(Stage::Log, deadline);
         }
         if is_armed && self.seen.durable_writes > writes {
             // Stop before the responses are sent.
@@ -213,7 +215,9 @@ impl Live {
         let samples = [Actor::Log, Actor::Committer, Actor::Apply].map(|actor| {
             let has_progressed =
                 has_run[actor as usize] && env.plant != PlantedBug::QueueingCountsAsStall;
-            if self.awake[actor as usize] && !has_progressed {
+            let waits_for_space = (actor == Actor::Log && self.seen.space.wal_waits)
+                || (actor == Actor::Committer && self.seen.space.commit_waits);
+            if (self.awake[actor as usize] && !has_progressed) || waits_for_space {
                 Sample::Waiting
             } else {
                 Sample::Alive
@@ -323,6 +327,9 @@ impl Live {
         }
         let told = of_outcome(outcome);
         env.witness.acknowledged(name, &told)?;
+        if let Some(filled) = env.filled.as_mut().filter(|_| !told.is_refused) {
+            filled.acknowledged(self.id(), now_us);
+        }
         if told.is_refused {
             env.mark(Mark::WriteRefused);
         } else {
@@ -362,7 +369,9 @@ impl Live {
                 commit::Effect::Node(input) => self.push_input(input, env),
                 commit::Effect::Answer((), Ok(())) => {}
                 commit::Effect::Answer((), Err(why))
-                    if self.has_bad_disk || why.contains("not enough disk space") =>
+                    if self.has_bad_disk
+                        || env.filled.is_some()
+                        || why.contains("not enough disk space") =>
                 {
                     env.mark(Mark::DefragmentationFailed);
                     env.trace(self.id(), "no defrag", [why.len() as u64, 0, 0]);

@@ -116,6 +116,7 @@ impl World {
                 // A leader that is short of space gives up the segments.
                 && self.nodes.get(&from).is_some_and(|node| !node.has_bad_disk)
                 && self.env.swarm.volume_bytes.is_none()
+                && self.env.swarm.full_volumes.is_none()
             {
                 let now = self.env.now_us();
                 let detail = format!("n{} gets another one at {now} us: {taken:?}", to.node);

@@ -14,7 +14,7 @@ use super::marks::Mark;
 use super::node::{Live, Node, State, Stopping};
 use super::operator::Operator;
 use super::transfer::{Taken, Transfer};
-use super::volumes::DISARM_US;
+use super::volumes::{DISARM_US, Placement};
 use super::watching::Watcher;
 use crate::violation::{Violation, broken};
 
@@ -79,9 +79,10 @@ impl World {
         env.after(1_500_000, Event::Fault);
         env.after(1_500_000, Event::Operate);
         env.after(DISARM_US, Event::Disarm);
+        env.after(DISARM_US, Event::CheckSpace);
         env.after(ONSET_US, Event::CheckProgress);
         env.after(env.swarm.chaos_us, Event::CheckRecovery);
-        Self {
+        let mut world = Self {
             operator: Operator::new(founding.cluster_id, count + 1, env.swarm.changes_flags),
             env,
             nodes,
@@ -93,7 +94,11 @@ impl World {
             healed_us: None,
             partition: 0,
             has_ended: false,
+        };
+        if world.env.swarm.full_volumes == Some(Placement::Learner) {
+            world.plan_learner();
         }
+        world
     }
 
     /// Handles events until the run ends.
@@ -155,6 +160,7 @@ impl World {
             Event::Operate => self.operate(),
             Event::FreeDisk(id) => self.free_disk(id),
             Event::Disarm => return self.disarm(),
+            Event::CheckSpace => return self.check_space(),
             Event::CheckProgress => return self.check_progress(),
             Event::CheckRecovery => return self.check_recovery(),
         }

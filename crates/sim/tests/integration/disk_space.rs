@@ -7,7 +7,8 @@ use machine::Version;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest,
+    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, request_op,
 };
 use sim::{Settings, Solo};
 use vfs::sim::SimDisk;
@@ -32,17 +33,29 @@ fn start(disk: &SimDisk, settings: &Settings) -> Solo {
     member
 }
 
-/// Applies a request, and commits if there is room. Returns whether it succeeded.
+/// Applies a request, and commits if there is room. Raises the alarm in a shortage, as the server does. Returns whether the request
+/// succeeded.
 fn run(member: &mut Solo, request: Request) -> bool {
     member.take_answered();
     member.propose(request);
     member.settle().unwrap();
     let outcome = member.take_answered().into_iter().find_map(|answered| answered.outcome);
     for _ in 0..6 {
+        if member.space().is_short {
+            member.request_space_alarm();
+        }
         member.step_committer().unwrap();
         member.settle().unwrap();
     }
-    outcome.unwrap().is_ok()
+    outcome.is_some_and(|outcome| outcome.is_ok())
+}
+
+/// Lets the committer work for a while.
+fn work(member: &mut Solo, steps: usize) {
+    for _ in 0..steps {
+        member.pass_time(Duration::from_millis(100));
+        member.step_committer().unwrap();
+    }
 }
 
 fn put(member: &mut Solo) -> bool {
@@ -118,17 +131,92 @@ fn compaction_recovers_from_a_deletion_whose_tombstones_do_not_fit() {
         run(member, Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }))
     };
     assert!(delete(&mut member, 1, 1000));
-    assert!(member.machine().writer().pending_ops() > 0, "the commit waits");
+    assert!(member.space().commit_waits);
+    // A defragmentation waits for that commit, and must not hold up the compaction.
+    member.defragment().unwrap();
     // A compaction keeps the tombstones of its own revision.
     assert!(delete(&mut member, 0, 1));
     compact(&mut member);
-    // Each step of the compaction is a job of the committer.
-    for _ in 0..20 {
-        member.step_committer().unwrap();
-    }
-    member.pass_time(Duration::from_secs(1));
+    work(&mut member, 200);
+    assert_eq!(member.defragmented(), Some(Ok(())));
+    assert!(!member.space().is_short);
     disarm(&mut member);
     assert_eq!(member.machine().writer().pending_ops(), 0);
+}
+
+#[test]
+fn compaction_that_rewrites_every_leaf_needs_little_space() {
+    let disk = SimDisk::new();
+    let mut member = start(&disk, &settings());
+    for number in 0..200 {
+        // Each large value shares its leaf with the small one before it.
+        let put = |key: String, bytes| RequestOp {
+            request: Some(request_op::Request::RequestPut(PutRequest {
+                key: key.into(),
+                value: vec![1; bytes].into(),
+                ..PutRequest::default()
+            })),
+        };
+        let success = vec![put("heartbeat".to_owned(), 10), put(format!("object{number}"), 6_000)];
+        assert!(run(&mut member, Request::Txn(TxnRequest { success, ..TxnRequest::default() })));
+    }
+    let backend = member.machine().writer().reader();
+    let before = backend.size().total_bytes;
+    disk.set_capacity(Some(disk.used_bytes() + 2 * SEGMENT_BYTES));
+    let revision = member.machine().revision();
+    compact(&mut member);
+    for _ in 0..300 {
+        work(&mut member, 1);
+        assert!(!member.space().is_short);
+    }
+    assert_eq!(
+        backend::schema::meta::finished_compaction(&backend.view()).unwrap(),
+        Some(revision)
+    );
+    assert!(backend.size().total_bytes < before + before / 8, "{before} to {:?}", backend.size());
+}
+
+#[test]
+fn revocations_wait_for_a_commit_before_they_rewrite_too_many_pages() {
+    let mut member = start(&SimDisk::new(), &settings());
+    member.take_answered();
+    let ids = || (0..12).map(|round| round * 500 + 1..=round * 500 + 500);
+    for round in ids() {
+        round
+            .for_each(|id| member.propose(Request::LeaseGrant(LeaseGrantRequest { id, ttl: 900 })));
+        work(&mut member, 3);
+    }
+    // The committer does not run meanwhile.
+    for round in ids() {
+        round.for_each(|id| member.propose(Request::LeaseRevoke(LeaseRevokeRequest { id })));
+        member.settle().unwrap();
+        assert!(member.machine().writer().scattered_deletions() <= 4_500);
+    }
+    work(&mut member, 10);
+    assert_eq!(member.take_answered().iter().filter(|it| it.outcome.is_some()).count(), 12_000);
+}
+
+#[test]
+fn writes_wait_for_space_in_the_wal_and_none_is_lost() {
+    let disk = SimDisk::new();
+    let mut member = start(&disk, &settings());
+    let value = |member: &mut Solo| {
+        let put =
+            PutRequest { key: "k".into(), value: vec![1; 9_000].into(), ..PutRequest::default() };
+        member.propose(Request::Put(put));
+        work(member, 3);
+    };
+    // No alarm stops these writes, as on a follower whose leader has room.
+    for _ in 0..30 {
+        disk.set_capacity(Some(disk.used_bytes()));
+        value(&mut member);
+    }
+    assert!(member.space().wal_waits && member.machine().revision() < 31);
+    disk.set_capacity(None);
+    work(&mut member, 20);
+    assert!(!member.space().is_short);
+    drop(member);
+    assert_eq!(start(&disk, &settings()).machine().revision(), 31);
 }
 
 #[test]
@@ -166,12 +254,16 @@ fn member_outlives_a_volume_that_another_process_has_filled() {
     let disk = SimDisk::new();
     let mut member = start(&disk, &settings());
     assert!(put(&mut member));
-    disk.set_capacity(Some(disk.used_bytes()));
-    put(&mut member);
-    assert!(!put(&mut member));
-    assert!(member.machine().writer().pending_ops() > 0, "the commit waits");
+    // The other process also takes the space that the member frees.
+    assert!((0..5).any(|_| {
+        disk.set_capacity(Some(disk.used_bytes()));
+        !put(&mut member)
+    }));
+    let member_id = member.machine().member_id();
+    assert_eq!(member.space().alarms, [member_id]);
     disk.set_capacity(None);
-    member.pass_time(Duration::from_secs(1));
+    work(&mut member, 10);
+    assert!(!member.space().is_short);
     disarm(&mut member);
     assert!(put(&mut member));
     assert_eq!(member.machine().writer().pending_ops(), 0);

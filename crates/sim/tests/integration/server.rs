@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use sim::server::{self, Mark, Marks, Options, PlantedBug, Run};
+use sim::server::{self, Mark, Marks, Options, Placement, PlantedBug, Run};
 
 /// Default number of seeds: few enough for every run of the tests.
 const SEEDS: u64 = 40;
@@ -141,6 +141,26 @@ fn cluster_makes_progress_while_disks_are_slow_or_hang() {
     }
 }
 
+/// A run ends well only if every member serves again, and no alarm is left. No operator helps. `SIM_VOLUME_SEEDS` sets the
+/// number of runs.
+#[test]
+fn full_volumes_cost_at_most_their_members_and_service_returns_with_the_space() {
+    let mut all = Marks::default();
+    let seeds = from_environment("SIM_VOLUME_SEEDS").unwrap_or(10);
+    for (seed, placement) in (1..=seeds).zip(Placement::ALL.into_iter().cycle()) {
+        let run = server::run(seed, Options { only_fills: Some(placement), ..Options::default() });
+        assert!(run.violation.is_none(), "{placement:?}: {run}\ndrawn: {}", run.drawn);
+        assert!(run.marks.count(Mark::VolumeFull) > 0, "{placement:?}, seed {seed}");
+        if placement == Placement::Leader {
+            assert!(run.marks.count(Mark::ShortLeaderYielded) > 0, "seed {seed}");
+        }
+        all.add(&run.marks);
+    }
+    for mark in [Mark::CommitWaitedForSpace, Mark::WalWaitedForSpace, Mark::SpaceAlarmCleared] {
+        assert!(all.count(mark) > 0, "never happened: {}", mark.text());
+    }
+}
+
 /// Returns the checks that may find a planted bug.
 fn expected(plant: PlantedBug) -> &'static [&'static str] {
     match plant {
@@ -156,7 +176,7 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
         PlantedBug::WatchOverInstall | PlantedBug::WatchResumesLate => {
             &["watch: every event, once and in order", "watch: honest progress"]
         }
-        PlantedBug::FreeSpaceUnknown => &["no stage fails"],
+        PlantedBug::ShortageStopsCluster => &["a healthy majority keeps committing"],
         PlantedBug::SegmentsNotHeld => &["a member that took a database catches up"],
         PlantedBug::GuestWakesNobody => &["due stages run"],
         PlantedBug::MissedPollIgnored => &["every response is written"],

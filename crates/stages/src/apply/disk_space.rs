@@ -1,13 +1,17 @@
-//! The apply stage's part in the [budget of disk space](crate::space): raft snapshots by size, the NOSPACE alarm, and commits that wait.
+//! The apply stage's part in the [budget of disk space](crate::space): it measures, reports the [`SpaceStatus`], takes raft snapshots
+//! by size, and repeats commits and snapshots that have found no space.
 //!
-//! The stage measures before each commit, and between commits after every few megabytes of entries.
+//! The stage measures before each commit, after every few megabytes of entries, and from time to time.
 
 use std::time::Duration;
 
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType};
 
-use super::{ApplyStage, Output};
+use super::space_alarms::{PROPOSER, SpaceAlarms};
+use super::{ApplyStage, Output, over_quota};
+use crate::commit::{AfterCommit, Refused};
+use crate::space::{RETRY, SpaceStatus};
 use crate::{Environment, Space, Volumes};
 
 /// Approximate size of an entry's records in the WAL without its data, including a hard state.
@@ -16,63 +20,82 @@ const RECORD_BYTES: u64 = 64;
 /// Measurements for each WAL segment's worth of entries.
 const CHECKS_PER_SEGMENT: u64 = 16;
 
-/// Bytes that a byte of a v2 request may add to a raft snapshot: it is escaped for JSON, and stored as a value and in an event.
-const SNAPSHOT_GROWTH_MAX: u64 = 12;
+/// Longest time between two measurements, because other processes fill and free the volume too. During a shortage it is [`RETRY`].
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time after which a commit that has found no room is tried again.
-const RETRY: Duration = Duration::from_millis(200);
+/// Pause between two attempts at work that may take long: a large commit, or encoding the v2 store.
+const LONG_RETRY: Duration = Duration::from_secs(5);
 
-/// The sizes that decide when the stage measures free space and takes a snapshot.
+/// Length of the pause after a commit without space, in durations of that attempt.
+const PAUSE_FACTOR: u32 = 4;
+
+/// The last measurement, and the sizes and times that decide when the stage measures, commits and takes a snapshot.
 #[derive(Debug)]
 pub(super) struct DiskSpace {
-    volumes: Volumes,
-    /// Size of the entries since the last raft snapshot.
-    wal_bytes: u64,
-    /// The size at which the next one is due.
-    snapshot_bytes: u64,
-    /// The index at which a snapshot was last skipped for lack of space.
-    skipped_at: u64,
+    pub(super) volumes: Volumes,
+    pub(super) alarms: SpaceAlarms,
+    pub(super) space: Space,
+    /// The status that the environment has.
+    status: SpaceStatus,
+    measure_at: Duration,
     /// Size of the entries since the last measurement.
     unmeasured_bytes: u64,
-    retry_at: Option<Duration>,
+    /// Size of the entries since the last raft snapshot.
+    wal_bytes: u64,
+    /// When a shortage may make the stage look at the size of the v2 store again.
+    replan_at: Duration,
+    /// When to try again, if a commit waits for space.
+    pub(super) commit_retry_at: Option<Duration>,
+    /// The same for a raft snapshot.
+    pub(super) snapshot_retry_at: Option<Duration>,
 }
 
 impl DiskSpace {
-    pub(super) fn new(volumes: Volumes, wal_bytes: u64, snapshot_bytes: u64) -> Self {
+    pub(super) fn new(volumes: Volumes, alarms: SpaceAlarms, wal_bytes: u64) -> Self {
         Self {
+            space: volumes.space(),
             volumes,
+            alarms,
+            status: SpaceStatus::default(),
+            measure_at: Duration::ZERO,
+            unmeasured_bytes: 0,
             wal_bytes,
-            snapshot_bytes,
-            skipped_at: 0,
-            unmeasured_bytes: u64::MAX,
-            retry_at: None,
+            replan_at: Duration::ZERO,
+            commit_retry_at: None,
+            snapshot_retry_at: None,
         }
-    }
-
-    pub(super) fn measure(&self) -> Space {
-        self.volumes.space()
-    }
-
-    /// Measures with the present size of a raft snapshot. That encodes the v2 store, which may take long.
-    fn measure_with_snapshot(&self, machine: &machine::Machine) -> Space {
-        self.volumes.plan_snapshot(file_bytes(&machine.snapshot()));
-        self.measure()
     }
 
     pub(super) fn count_entry(&mut self, data_bytes: usize) {
         let bytes = RECORD_BYTES + data_bytes as u64;
         self.wal_bytes += bytes;
-        self.unmeasured_bytes = self.unmeasured_bytes.saturating_add(bytes);
+        self.unmeasured_bytes += bytes;
     }
 
     pub(super) fn snapshot_taken(&mut self, file_bytes: usize) {
         self.volumes.plan_snapshot(file_bytes);
-        self.wal_bytes = 0;
+        (self.wal_bytes, self.snapshot_retry_at) = (0, None);
     }
 
-    /// Returns when to try again, if a commit waits for space.
-    pub(super) fn retry_at(&self) -> Option<Duration> {
-        self.retry_at
+    /// Returns when to measure or to repeat a snapshot.
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        let may_change = self.space.is_known() || self.status.is_short;
+        may_change.then_some(self.measure_at).into_iter().chain(self.snapshot_retry_at).min()
+    }
+
+    /// Tells the environment if the status has changed.
+    pub(super) fn report(&mut self, env: &mut impl Environment) {
+        self.report_shortage(self.status.is_short, env);
+    }
+
+    fn report_shortage(&mut self, is_short: bool, env: &mut impl Environment) {
+        let Space { wal_waits, commit_waits, .. } = self.space;
+        let status =
+            SpaceStatus { is_short, wal_waits, commit_waits, alarms: self.alarms.members() };
+        if status != self.status {
+            env.space_changed(&status, &self.space);
+            self.status = status;
+        }
     }
 }
 
@@ -83,94 +106,79 @@ pub(super) fn file_bytes(snapshot: &proto::raftpb::Snapshot) -> usize {
 
 impl<W> ApplyStage<W> {
     /// Asks for a raft snapshot if the entries up to `last` are enough, by count or by size.
-    ///
-    /// Its file contains the whole v2 store. The reserve has space for a file like the last one, so the snapshot has to be skipped only if
-    /// that store has grown, or another process has taken the space.
-    pub(super) fn want_snapshot_if_due(&mut self, last: u64, env: &mut impl Environment) {
+    pub(super) fn want_snapshot_if_due(&mut self, last: u64) {
+        let disk = &self.disk_space;
+        let is_due = last.saturating_sub(self.last_snapshot) > self.policy.snapshot_count
+            || disk.wal_bytes >= disk.space.snapshot_bytes(self.policy.snapshot_bytes);
+        self.is_snapshot_wanted |= is_due && disk.snapshot_retry_at.is_none();
+    }
+
+    pub(super) fn check_space_if_due(&mut self, now: Duration, env: &mut impl Environment) {
         let disk = &mut self.disk_space;
-        let count = last.saturating_sub(self.last_snapshot.max(disk.skipped_at));
-        let is_due = count > self.policy.snapshot_count || disk.wal_bytes >= disk.snapshot_bytes;
-        if self.is_snapshot_wanted || !is_due {
-            return;
-        }
-        let mut space = disk.measure();
-        if space.db_free_bytes / SNAPSHOT_GROWTH_MAX < space.snapshot_file_bytes + disk.wal_bytes {
-            space = disk.measure_with_snapshot(&self.machine);
-        }
-        self.is_snapshot_wanted = space.fits_snapshot();
-        if !self.is_snapshot_wanted {
-            env.snapshot_skipped(space.snapshot_file_bytes);
-            (disk.wal_bytes, disk.skipped_at) = (0, last);
+        self.is_snapshot_wanted |= disk.snapshot_retry_at.take_if(|at| now >= *at).is_some();
+        if now >= disk.measure_at
+            || disk.unmeasured_bytes >= disk.volumes.segment_bytes() / CHECKS_PER_SEGMENT
+        {
+            self.check_space(env);
         }
     }
 
-    /// Returns the size of the next commit. The tombstones of a large deletion may not fit. A compaction drops them from the commit, which
-    /// waits for its end.
-    pub(super) fn commit_bytes(&mut self) -> u64 {
-        match self.is_compacting() {
-            true => self.machine.writer().pending_bytes(),
-            false => self.machine.writer().commit_bytes(),
-        }
-    }
-
-    pub(super) fn check_space_if_due(
-        &mut self,
-        env: &mut impl Environment,
-        output: &mut Output<W>,
-    ) {
-        let DiskSpace { volumes, unmeasured_bytes, .. } = &self.disk_space;
-        if *unmeasured_bytes >= volumes.segment_bytes() / CHECKS_PER_SEGMENT {
-            self.check_space(env, output);
-        }
-    }
-
-    /// Returns whether the next commit may begin. A commit that ran out of space would stop the member.
-    pub(super) fn has_space_for_commit(
-        &mut self,
-        env: &mut impl Environment,
-        output: &mut Output<W>,
-    ) -> bool {
-        let now = env.now();
-        if self.disk_space.retry_at.is_some_and(|at| now < at) {
-            return false;
-        }
-        let space = self.check_space(env, output);
-        let fits = space.fits_commit(self.commit_bytes());
-        if !fits {
-            self.disk_space.volumes.release_next_segment(&space);
-        }
-        if fits == self.disk_space.retry_at.is_some() {
-            env.commits_wait_for_space(!fits);
-        }
-        self.disk_space.retry_at = (!fits).then_some(now + RETRY);
-        fits
-    }
-
-    /// Measures, and raises this member's NOSPACE alarm if a volume is nearly full.
-    fn check_space(&mut self, env: &mut impl Environment, output: &mut Output<W>) -> Space {
-        let mut space = self.disk_space.measure();
-        env.space_measured(&space);
-        self.disk_space.unmeasured_bytes = 0;
-        self.disk_space.snapshot_bytes = space.snapshot_bytes(self.policy.snapshot_bytes);
-        let uncommitted_bytes = self.machine.writer().uncommitted_bytes();
-        if !space.is_full(uncommitted_bytes) || self.over_quota.is_some() {
-            return space;
-        }
-        let (member_id, alarm) = (self.machine.member_id(), AlarmType::Nospace.into());
-        let is_member = self.machine.membership().member(member_id).is_some();
-        let raised = self.machine.alarms().list(alarm);
-        if !is_member || raised.iter().any(|raised| raised.member_id == member_id) {
-            return space;
-        }
+    /// Measures the free space, and reports the status if it has changed.
+    pub fn check_space(&mut self, env: &mut impl Environment) {
+        let (now, disk) = (env.now(), &mut self.disk_space);
+        let (uncommitted_bytes, was_short) =
+            (self.machine.writer().uncommitted_bytes(), disk.status.is_short);
+        let is_short = |space: &Space| space.is_short(uncommitted_bytes, was_short);
+        disk.space = disk.volumes.space();
         // The v2 store may have shrunk since the last snapshot.
-        if space.snapshot_file_bytes > 0 {
-            space = self.disk_space.measure_with_snapshot(&self.machine);
+        if disk.space.snapshot_file_bytes > 0 && is_short(&disk.space) && now >= disk.replan_at {
+            disk.volumes.plan_snapshot(file_bytes(&self.machine.snapshot()));
+            (disk.space, disk.replan_at) = (disk.volumes.space(), env.now() + LONG_RETRY);
         }
-        if space.is_full(uncommitted_bytes) {
-            env.volume_full(&space);
-            let action = AlarmAction::Activate.into();
-            self.raise_alarm(AlarmRequest { action, member_id, alarm }, None, env, output);
+        env.space_measured(&disk.space);
+        disk.report_shortage(is_short(&disk.space), env);
+        disk.unmeasured_bytes = 0;
+        disk.measure_at = now + if disk.status.is_short { RETRY } else { CHECK_INTERVAL };
+    }
+
+    /// Proposes this member's NOSPACE alarm, unless the shortage has ended or there is an alarm already.
+    pub(super) fn raise_space_alarm(&mut self, env: &mut impl Environment, output: &mut Output<W>) {
+        self.check_space(env);
+        if self.disk_space.status.is_short && !self.machine.alarms().stands(AlarmType::Nospace) {
+            let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
+            let request = AlarmRequest { action, member_id: self.machine.member_id(), alarm };
+            output.inputs.push(over_quota::propose(request, PROPOSER, env.next_request_id()));
         }
-        space
+    }
+
+    /// Takes back a commit that has found no space, with the work that waited for it.
+    pub(super) fn commit_refused(&mut self, refused: Refused<W>, env: &mut impl Environment) {
+        let Refused { job, then, took } = refused;
+        self.machine.writer().take_back(job);
+        for after in then {
+            match after {
+                AfterCommit::SaveSnapshot(_) => self.is_snapshot_wanted = true,
+                AfterCommit::SendState(receivers, _) => self.receivers.extend(receivers),
+                AfterCommit::Installed(_) | AfterCommit::Answer(_) => self.after_commit.push(after),
+            }
+        }
+        self.defrag.commit_refused();
+        self.compactions.commit_refused();
+        let pause = took.saturating_mul(PAUSE_FACTOR).clamp(RETRY, LONG_RETRY);
+        self.set_commit_retry(Some(env.now() + pause), env);
+    }
+
+    /// Sets when a commit that waits for space is tried again; `None` after a successful one.
+    pub(super) fn set_commit_retry(&mut self, at: Option<Duration>, env: &mut impl Environment) {
+        let before = std::mem::replace(&mut self.disk_space.commit_retry_at, at);
+        if before.is_some() != at.is_some() {
+            self.disk_space.volumes.set_commit_waits(at.is_some());
+            self.check_space(env);
+        }
+    }
+
+    /// Plans another attempt at a raft snapshot whose file has found no space.
+    pub(super) fn snapshot_refused(&mut self, env: &impl Environment) {
+        self.disk_space.snapshot_retry_at = Some(env.now() + LONG_RETRY);
     }
 }

@@ -26,6 +26,7 @@ impl<W> ApplyStage<W> {
             }
             return Ok(());
         }
+        self.check_space_if_due(env.now(), env);
         self.defrag.advance(self.compactions.revisions());
         if self.is_migration_due {
             self.migrate_storage(env)?;
@@ -41,13 +42,14 @@ impl<W> ApplyStage<W> {
         // A commit that is due while a job runs waits for the job's end, which is an order.
         let has_job = self.has_job();
         let commit = self.pending_since.map(|since| since + self.policy.commit_interval);
-        let commit = self.disk_space.retry_at().or(commit);
+        let commit = self.disk_space.commit_retry_at.or(commit);
         let timeout = self.policy.request_timeout;
         let alarm = self.over_quota.as_ref().map(|over_quota| over_quota.deadline(timeout));
         let defrag = self.defrag.deadline(self.jobs_checked).filter(|_| !has_job);
-        let compaction =
-            self.compactions.deadline().filter(|_| !has_job && !self.defrag.suspends_compaction());
-        let due = [commit.filter(|_| !has_job), defrag, compaction, alarm];
+        let may_compact = !has_job && self.compaction_allowance().is_some();
+        let compaction = self.compactions.deadline().filter(|_| may_compact);
+        let space = self.disk_space.deadline().filter(|_| !self.is_stopping);
+        let due = [commit.filter(|_| !has_job), defrag, compaction, alarm, space];
         due.into_iter().flatten().min()
     }
 
@@ -55,6 +57,7 @@ impl<W> ApplyStage<W> {
     fn migrate_storage(&mut self, env: &mut impl Environment) -> Result<(), machine::Fatal> {
         // The entry that lowered the version asked for a snapshot, which is on disk when the committer is idle again.
         let may_lower = !self.is_snapshot_wanted
+            && self.disk_space.snapshot_retry_at.is_none()
             && !self.has_job()
             && self.saved_snapshot == self.last_snapshot;
         match self.machine.migrate_storage(may_lower)? {
@@ -82,6 +85,8 @@ impl<W> ApplyStage<W> {
             self.compactions.step_ended(stepped, self.machine.writer(), pause, env)?
         {
             self.is_commit_wanted = true;
+            // A commit that waits for space may be smaller now.
+            self.disk_space.commit_retry_at = self.disk_space.commit_retry_at.map(|_| env.now());
             env.compaction_finished(&done, &self.machine);
         }
         Ok(())
@@ -91,16 +96,26 @@ impl<W> ApplyStage<W> {
         compaction::pace(self.policy.compaction_batch, self.policy.compaction_pause)
     }
 
+    /// Returns how many bytes the next step of a compaction may make the next commit write again; `None` if the step must wait.
+    fn compaction_allowance(&mut self) -> Option<u64> {
+        let (_, revision) = self.compactions.revisions()?;
+        let (limit, writer) = (self.disk_space.space.rewrite_bytes_max(), self.machine.writer());
+        // The tombstones of a large deletion may not fit. Only a complete compaction drops them from the commit.
+        let may_shrink_commit = self.disk_space.commit_retry_at.is_some()
+            && writer.pending_bytes() > limit
+            && writer.first_pending_row().is_some_and(|row| row.revision.main < revision);
+        let used = if may_shrink_commit { 0 } else { self.compactions.rewritten_bytes() };
+        (used < limit && !self.defrag.suspends_compaction()).then(|| limit - used)
+    }
+
     /// Returns a step of a defragmentation or a compaction, if one is due.
     fn take_step(&mut self, is_commit_due: bool, now: Duration) -> Option<Job<W>> {
         if let Some(step) = self.defrag.take_step(self.machine.writer(), is_commit_due, now) {
             return Some(Job::Defragment(Box::new(step)));
         }
-        if self.defrag.suspends_compaction() {
-            return None;
-        }
+        let allowance = self.compaction_allowance()?;
         self.compactions
-            .take_step(self.compaction_pace(), is_commit_due, now)
+            .take_step(self.compaction_pace(), allowance, is_commit_due, now)
             .map(|step| Job::Compact(Box::new(step)))
     }
 
@@ -124,6 +139,8 @@ impl<W> ApplyStage<W> {
         let is_due =
             self.pending_since.is_some_and(|since| now >= since + self.policy.commit_interval)
                 || ops >= self.policy.commit_ops
+                || self.has_many_deletions()
+                || self.compactions.rewritten_bytes() >= self.disk_space.space.rewrite_bytes_max()
                 || self.machine.writer().pending_bytes()
                     >= self.policy.commit_bytes.min(self.policy.backlog_bytes);
         let is_wanted = self.is_commit_wanted
@@ -131,24 +148,22 @@ impl<W> ApplyStage<W> {
             || self.defrag.waits_for_commit()
             || !self.after_commit.is_empty()
             || !self.receivers.is_empty();
-        let is_due = is_due || is_wanted || self.disk_space.retry_at().is_some();
-        let mut step = self.take_step(is_due, now);
-        if step.is_none() && is_due {
-            if self.has_space_for_commit(env, output) {
-                output.jobs.extend(self.commit(env)?);
-            } else {
-                // The commit loses its turn. The end of a defragmentation frees space, and a compaction can shrink the commit.
-                step = self.take_step(false, now);
-            }
-        }
-        output.jobs.extend(step);
+        // While a commit waits for space, the end of a defragmentation frees some, and a compaction can shrink the commit.
+        let is_due = self.disk_space.commit_retry_at.map_or(is_due || is_wanted, |at| now >= at);
+        let job = match self.take_step(is_due, now) {
+            None if is_due => self.commit(env)?,
+            step => step,
+        };
+        output.jobs.extend(job);
         Ok(())
     }
 
     fn commit(&mut self, env: &mut impl Environment) -> Result<Option<Job<W>>, backend::Error> {
+        self.check_space(env);
+        self.disk_space.alarms.record(self.machine.writer().consistent().index);
+        let takes_snapshot = self.is_snapshot_wanted && self.disk_space.commit_retry_at.is_none();
         // Before the job is taken: it is the state of the commit.
-        let state = (self.is_snapshot_wanted || !self.receivers.is_empty())
-            .then(|| self.machine.snapshot());
+        let state = (takes_snapshot || !self.receivers.is_empty()).then(|| self.machine.snapshot());
         let bytes = self.machine.writer().pending_bytes();
         let Some(job) = self.machine.writer().take_commit() else {
             // No job is running, so the backend has failed. To go on would leave the commit due for ever.
@@ -160,8 +175,9 @@ impl<W> ApplyStage<W> {
         self.compactions.commit_taken();
         let mut then = Vec::new();
         if let Some(state) = &state
-            && std::mem::take(&mut self.is_snapshot_wanted)
+            && takes_snapshot
         {
+            self.is_snapshot_wanted = false;
             env.snapshot_begins(state.metadata.index, self.last_snapshot);
             self.last_snapshot = state.metadata.index;
             self.disk_space.snapshot_taken(file_bytes(state));
@@ -178,20 +194,20 @@ impl<W> ApplyStage<W> {
 
     /// Commits what is left. Only when the stage [has ended](ApplyStage::has_ended).
     ///
-    /// A commit without space is skipped: the WAL has its entries, and the attempt would fill the volume for good.
+    /// A commit without space is skipped: the WAL has its entries.
     ///
     /// # Errors
     /// The database cannot be committed.
     pub fn last_commit(&mut self) -> Result<(), machine::Fatal> {
-        if !self.disk_space.measure().fits_commit(self.commit_bytes()) {
+        self.disk_space.alarms.record(self.machine.writer().consistent().index);
+        let Some(job) = self.machine.writer().take_commit() else {
+            return Ok(self.backend.check_health()?);
+        };
+        if let Err(job) = self.disk_space.volumes.commit(job, &|| Duration::ZERO)? {
+            self.machine.writer().take_back(job);
             tracing::warn!(
                 "no space for the last commit of the database; the next start restores its writes from the WAL, so do not copy the database file alone"
             );
-            return Ok(self.backend.check_health()?);
-        }
-        match self.machine.writer().take_commit() {
-            Some(job) => job.run().map(drop)?,
-            None => self.backend.check_health()?,
         }
         Ok(())
     }

@@ -30,6 +30,8 @@ impl<W> ApplyStage<W> {
         self.last_snapshot = index.0;
         self.saved_snapshot = index.0;
         self.disk_space.snapshot_taken(snapshot.data.len());
+        self.disk_space.alarms.forget();
+        self.disk_space.report(env);
         self.is_migration_due = true;
         self.is_snapshot_wanted = false;
         self.is_commit_wanted = true;

@@ -48,7 +48,7 @@ impl<W> ApplyStage<W> {
     ) {
         let over_quota = self.over_quota.get_or_insert_with(|| {
             let now = env.now();
-            output.inputs.push(propose(alarm, env.next_request_id()));
+            output.inputs.push(propose(alarm, "", env.next_request_id()));
             OverQuota { alarm, answers: Vec::new(), since: now, proposed: now }
         });
         over_quota.answers.extend(answer);
@@ -75,14 +75,18 @@ impl<W> ApplyStage<W> {
             env.alarm_not_raised();
         } else if now >= over_quota.proposed + RETRY {
             over_quota.proposed = now;
-            output.inputs.push(propose(over_quota.alarm, env.next_request_id()));
+            output.inputs.push(propose(over_quota.alarm, "", env.next_request_id()));
         }
     }
 }
 
-fn propose(alarm: AlarmRequest, request_id: u64) -> Input {
+pub(super) fn propose(alarm: AlarmRequest, username: &str, request_id: u64) -> Input {
     let request = InternalRaftRequest {
-        header: Some(RequestHeader { id: request_id, ..RequestHeader::default() }),
+        header: Some(RequestHeader {
+            id: request_id,
+            username: username.to_owned(),
+            auth_revision: 0,
+        }),
         request: Some(Op::Alarm(alarm)),
         ..InternalRaftRequest::default()
     };

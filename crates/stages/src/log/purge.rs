@@ -18,7 +18,7 @@ use super::LogFiles;
 use crate::Environment;
 use crate::space::Space;
 
-/// Longest time between two looks at the free space, while the WAL is written. Other processes may fill the volume too.
+/// Longest time between two looks at the free space. Other processes may fill the volume too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// See the [module's documentation](self).
@@ -34,21 +34,38 @@ pub(super) struct Purger {
     /// Whether there may be files to remove.
     is_wanted: bool,
     next_check: Duration,
+    /// Whether the free space could be measured at the last check.
+    is_measured: bool,
     /// When files were last removed; at first, when the member started.
     purged_at: Duration,
 }
 
 impl Purger {
-    pub(super) fn new(files: LogFiles, now: Duration) -> Self {
-        Self {
+    pub(super) fn new(files: LogFiles, wal: &Wal, now: Duration) -> Self {
+        let purger = Self {
             files,
             needed_after: None,
             db_bytes: 0,
             snapshot: None,
             is_wanted: false,
             next_check: Duration::ZERO,
+            is_measured: false,
             purged_at: now,
-        }
+        };
+        // After an error, the first check fails too.
+        purger.report_segments(wal.segment_indexes().map_or(0, |indexes| indexes.len()));
+        purger
+    }
+
+    /// Reports that the WAL has this many segments.
+    fn report_segments(&self, count: usize) {
+        let is_purged = self.files.segments_max > 0;
+        self.files.volumes.set_old_segments(if is_purged { count.saturating_sub(1) } else { 0 });
+    }
+
+    /// Returns when an idle log writer should check again.
+    pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {
+        self.is_measured.then_some(now + CHECK_INTERVAL)
     }
 
     pub(super) fn hold(&mut self, needed_after: Option<LogIndex>) {
@@ -80,6 +97,7 @@ impl Purger {
         }
         self.next_check = now + CHECK_INTERVAL.min(self.files.purge_interval);
         let mut space = self.files.volumes.space();
+        self.is_measured = space.is_known();
         if self.needed_after.is_some() {
             self.db_bytes = self.db_bytes.max(space.db_bytes);
         }
@@ -101,19 +119,23 @@ impl Purger {
             if is_short {
                 // The space is needed now.
                 drop(segments);
-                space = self.files.volumes.space();
             } else if !segments.is_empty() {
                 env.segments_purged(segments);
             }
         }
+        self.report_segments(count);
         if is_time || is_short {
             (self.is_wanted, self.purged_at) = (false, now);
             self.purge_snapshots(self.files.snapshots_max, env)?;
         }
-        // With a single segment, the WAL cannot wait for a purge, and may take from the reserve.
-        let fits_beside_one = space.wal_free_bytes >= wal.preallocator().needed_bytes();
+        if is_short {
+            space = self.files.volumes.space();
+        }
+        if space.needs_next_segment() {
+            self.files.volumes.release_next_segment(&space);
+        }
         // The reservation is missing after a cut, and after a full volume has taken its space.
-        if !space.has_next_segment && (space.fits_segment() || (count == 1 && fits_beside_one)) {
+        if !space.has_next_segment && space.fits_segment() {
             env.segment_wanted();
         }
         Ok(())

@@ -36,7 +36,7 @@ impl Unrepaired {
     /// Clears everything after the last record, and makes all records durable. Returns the log, and a [`Repair`] if the cleared
     /// part had any data.
     pub fn repair(self) -> Result<(Wal, Option<Repair>), Error> {
-        let Self { wal, torn } = self;
+        let Self { mut wal, torn } = self;
         let Wal { dir, current, offset, .. } = &wal;
         // First, because the copy may need their space.
         wal.preallocator.remove_leftovers()?;
@@ -53,9 +53,12 @@ impl Unrepaired {
             }
             None => None,
         };
-        clear_tail(current, *offset, wal.options.segment_bytes)?;
+        let wanted_bytes =
+            if wal.preallocator.has_plenty() { wal.options.segment_bytes } else { 0 };
+        let reserved_bytes = clear_tail(current, *offset, wanted_bytes)?;
         current.file.sync_data().map_err(Error::io(&current.path, "sync"))?;
         dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))?;
+        wal.reserved_bytes = reserved_bytes;
         Ok((wal, repair))
     }
 }
@@ -129,8 +132,9 @@ fn visit_data<T>(
     Ok(None)
 }
 
-/// Zeroes everything after the last record, which may be part of a batch, so that it cannot be mistaken for records later.
-fn clear_tail(segment: &Segment, end: u64, segment_bytes: u64) -> Result<(), Error> {
+/// Zeroes everything after the last record, which may be part of a batch, so that it cannot be mistaken for records later. Reserves
+/// the old length again, or `wanted_bytes` if that is more. Returns the reserved length.
+fn clear_tail(segment: &Segment, end: u64, wanted_bytes: u64) -> Result<u64, Error> {
     let len_bytes = segment.file.len_bytes().map_err(Error::io(&segment.path, "read length"))?;
     if len_bytes > end {
         segment
@@ -138,9 +142,11 @@ fn clear_tail(segment: &Segment, end: u64, segment_bytes: u64) -> Result<(), Err
             .set_len(end)
             .map_err(Error::io(&segment.path, "truncate after the last record"))?;
     }
-    match segment.file.allocate(len_bytes.max(segment_bytes)) {
+    let len_bytes = len_bytes.max(wanted_bytes);
+    let reserved = match segment.file.allocate(len_bytes) {
         // Without a reservation appends only take longer. A full disk must not prevent a member from starting.
-        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
-        reserved => reserved.map_err(Error::io(&segment.path, "reserve segment")),
-    }
+        Err(error) if vfs::is_volume_full(&error) => segment.file.set_len(end).map(|()| end),
+        reserved => reserved.map(|()| len_bytes),
+    };
+    reserved.map_err(Error::io(&segment.path, "reserve segment"))
 }

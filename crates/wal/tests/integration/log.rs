@@ -334,6 +334,29 @@ fn wal_append_on_a_full_disk_takes_the_space_of_the_next_segment() {
 }
 
 #[test]
+fn wal_reserves_space_until_the_volume_is_full_and_goes_on_when_space_returns() {
+    let disk = SimDisk::new();
+    let options = Options { segment_bytes: 1 << 16 };
+    let mut log = Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap();
+    log.preallocator().run().unwrap();
+    disk.set_capacity(Some(disk.used_bytes()));
+    let mut last = 0;
+    for (capacity, count_min) in [(disk.used_bytes(), 100), (disk.used_bytes() + 200_000, 280)] {
+        disk.set_capacity(Some(capacity));
+        while log.reserve(1_100).unwrap() {
+            last += 1;
+            log.append(&Batch { entries: &[entry(1, last, 1_000)], hard_state: None }).unwrap();
+        }
+        assert!(last >= count_min, "{last}");
+    }
+    drop(log);
+    disk.crash(&mut LoseAll);
+    let (_, recovered) =
+        Wal::open(&disk.dir(), "wal", &walpb::Snapshot::default(), &options).unwrap();
+    assert_eq!(recovered.entries.len() as u64, last);
+}
+
+#[test]
 fn wal_with_a_torn_record_opens_without_room_to_copy_the_segment() {
     let disk = SimDisk::new();
     let options = Options { segment_bytes: 1 << 20 };

@@ -163,6 +163,9 @@ pub(super) const HEALTH: &[Metric] = &[
         "1 if a WAL write, a database commit or apply has stopped making progress.",
         |s| flag(s.server.raft.status.stalled().is_some()),
     ),
+    gauge("retcd_disk_space_short", "1 if the member's volume is nearly full.", |s| {
+        flag(s.server.raft.status.space().borrow().is_short)
+    }),
     counter("etcd_server_health_success", "Successful /health checks.", |s| {
         s.metrics.checks.succeeded.get()
     }),

@@ -19,6 +19,10 @@ pub(crate) async fn defragment(
     server: &Server,
     timeout: Option<Duration>,
 ) -> Result<(), MaintenanceError> {
+    if server.raft.status.commit_waits_for_space() {
+        // The copy begins after a commit, so the caller would wait in vain.
+        server.raft.commit().await?;
+    }
     let announcement = Announcement::new(server);
     let stops_serving = server.config.stops_grpc_on_defrag;
     let not_serving = stops_serving.then(|| NotServing::begin(&server.storage.defragmentations));

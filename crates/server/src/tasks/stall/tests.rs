@@ -11,7 +11,7 @@ use tower_service::Service as _;
 use crate::config::Config;
 use crate::member::faulty::{FaultyDisk, Step};
 use crate::member::unconnected;
-use crate::state::Refusal;
+use crate::state::{RaftNode, Refusal};
 
 fn config(dir: &std::path::Path) -> Config {
     let (heartbeat, election) = (Duration::from_millis(10), Duration::from_millis(100));
@@ -66,17 +66,28 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
     }
 }
 
+/// Lets all writes to the database fail from the next commit on, although the volume reports free space.
+async fn use_up_quota(disk: &FaultyDisk, raft: &RaftNode) {
+    raft.commit().await.unwrap();
+    disk.set_rule(|step, name| match (step, name) {
+        (Step::Write, "db") => Err(std::io::ErrorKind::QuotaExceeded.into()),
+        _ => Ok(()),
+    });
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_without_space_is_a_stall_and_fails_its_callers() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
     let (member, _) = unconnected::start_on_disk(config(dir.path()), &disk).await;
     let raft = &unconnected::server(&member).raft;
     let mut stalls = raft.status.stalls();
-    disk.set_free_bytes(Some(0));
+    use_up_quota(&disk, raft).await;
+    let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+    raft.propose(Op::Put(put).into()).await.unwrap();
     let refusal = raft.commit().await.unwrap_err();
     assert!(matches!(refusal, Refusal::Request(machine::RequestError::NoSpace)), "{refusal}");
     stalls.wait_for(|stalled| *stalled == Some(Stage::Commit)).await.unwrap();
-    disk.set_free_bytes(None);
+    disk.set_rule(|_, _| Ok(()));
     stalls.wait_for(Option::is_none).await.unwrap();
     raft.commit().await.unwrap();
     member.stop().await;
@@ -89,13 +100,7 @@ async fn shutdown_skips_a_commit_without_space_and_the_wal_restores_it() {
     let raft = &unconnected::server(&member).raft;
     let put = PutRequest { key: "k".into(), ..PutRequest::default() };
     raft.propose(Op::Put(put).into()).await.unwrap();
-    disk.set_free_bytes(Some(0));
-    // After this refusal, no commit is running.
-    raft.commit().await.unwrap_err();
-    disk.set_rule(|step, name| match (step, name) {
-        (Step::Write, "db") => Err(std::io::ErrorKind::StorageFull.into()),
-        _ => Ok(()),
-    });
+    use_up_quota(&disk, raft).await;
     let delete = DeleteRangeRequest { key: "k".into(), ..DeleteRangeRequest::default() };
     raft.propose(Op::DeleteRange(delete).into()).await.unwrap();
     unconnected::shut_down(member).await.unwrap();

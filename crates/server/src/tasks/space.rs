@@ -1,0 +1,169 @@
+//! Carries out what [`automation::space`] decides while this member is short of disk space, or knows an alarm for disk space.
+//!
+//! The apply stage measures the space. Each change that it reports begins a round, in which the task asks the other voters. So of two
+//! voters that run short, the later one finds the shortage of the other at once.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use automation::PeerStatus;
+use automation::fitness::Candidate;
+use automation::space::{Facts, Handover};
+use proto::etcdserverpb::{AlarmMember, AlarmType};
+use raft::NodeId;
+use stages::apply::Request;
+use tokio::task::JoinSet;
+
+use super::peer_status;
+use crate::ops::alarms;
+use crate::state::Server;
+
+/// Runs as long as the member.
+pub(crate) async fn run(server: Arc<Server>) {
+    let mut changes = server.raft.status.space();
+    let (mut handover, epoch, election) =
+        (Handover::default(), Instant::now(), server.config.election);
+    // Clearing waits for a quorum, which must not delay the next round.
+    let mut clearing = JoinSet::new();
+    loop {
+        let own = changes.borrow_and_update().clone();
+        if !own.is_short && own.alarms.is_empty() {
+            refuse_clients(&server, false);
+            // Fails only if the sender is dropped, but `server` owns it.
+            let _ = changes.changed().await;
+            continue;
+        }
+        let facts = collect_facts(&server).await;
+        refuse_clients(&server, facts.must_refuse_clients());
+        clearing.try_join_next();
+        if facts.must_raise_alarm() {
+            tracing::warn!(
+                "no majority of the voters has enough disk space; raising the NOSPACE alarm. It ends by itself when space returns"
+            );
+            server.pipeline.node.send_all([Request::RaiseSpaceAlarm.into()]);
+        } else if let Some(to) = handover.decide(&facts, election, epoch.elapsed()) {
+            tracing::warn!(member_id = %NodeId(to), "transferring leadership, because the volume is nearly full");
+            server.pipeline.node.send_all([replica::Input::TransferLeader(NodeId(to)).into()]);
+        } else if facts.must_clear_alarms() && clearing.is_empty() {
+            clearing.spawn(clear_alarms(Arc::clone(&server), own.alarms));
+        }
+        let _ = tokio::time::timeout(election / 2, changes.changed()).await;
+    }
+}
+
+/// Asks the other voters. A silent one does not delay an alarm that the others justify.
+async fn collect_facts(server: &Arc<Server>) -> Facts {
+    let (known, commit) = (server.cluster.get(), server.raft.status.commit().0);
+    let (mut facts, mut requests) = (Facts::default(), JoinSet::new());
+    for member in known.membership.members().filter(|member| !member.is_learner) {
+        if member.id == server.local.member_id {
+            facts.is_voter = true;
+            continue;
+        }
+        let corrupt = AlarmMember { member_id: member.id, alarm: AlarmType::Corrupt.into() };
+        let (at, server, member) = (facts.voters.len(), Arc::clone(server), member.clone());
+        facts.voters.push(Candidate {
+            id: member.id,
+            has_started: !member.name.is_empty(),
+            is_connected: false,
+            lag: u64::MAX,
+            has_corrupt_alarm: known.alarms.list(corrupt.alarm).contains(&corrupt),
+            status: PeerStatus::Unreachable,
+        });
+        requests.spawn(async move { (at, peer_status::fetch_one(&server, &member).await) });
+    }
+    loop {
+        facts.own = server.status();
+        facts.has_alarm = server.cluster.get().alarms.stands(AlarmType::Nospace);
+        if facts.must_raise_alarm() {
+            return facts;
+        }
+        let Some(Ok((at, status))) = requests.join_next().await else { break };
+        facts.voters[at].status = status;
+    }
+    facts.is_leader = server.raft.status.is_leader() && !facts.own.is_stopping;
+    if facts.is_leader && facts.own.is_short_of_space {
+        for follower in server.raft.followers().await.unwrap_or_default() {
+            if let Some(voter) = facts.voters.iter_mut().find(|voter| voter.id == follower.id.0) {
+                voter.is_connected = facts.own.connected_members.contains(&voter.id);
+                voter.lag = commit.saturating_sub(follower.match_index.0);
+            }
+        }
+    }
+    facts
+}
+
+/// Clears the alarms of these members, unless one has got another cause meanwhile.
+async fn clear_alarms(server: Arc<Server>, members: Vec<u64>) {
+    for member_id in members {
+        // This member may not have applied the entry that cleared the alarm, or raised it again.
+        if server.raft.linearizable().await.is_err()
+            || !server.raft.status.space().borrow().alarms.contains(&member_id)
+        {
+            continue;
+        }
+        let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
+        let member_id = NodeId(member_id);
+        match alarms::clear(&server, alarm).await {
+            Ok(()) => {
+                tracing::info!(%member_id, "cleared the NOSPACE alarm: a majority of the voters has enough disk space again");
+            }
+            Err(error) => {
+                tracing::warn!(%member_id, %error, "failed to clear the NOSPACE alarm; retrying");
+            }
+        }
+    }
+}
+
+fn refuse_clients(server: &Server, refuses: bool) {
+    if !server.refuses_clients.send_if_modified(|was| std::mem::replace(was, refuses) != refuses) {
+        return;
+    }
+    if refuses {
+        tracing::warn!("the volume is full; refusing gRPC clients, so that they use other members");
+    } else {
+        tracing::info!("serving gRPC clients again");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use machine::RequestError;
+    use proto::etcdserverpb::PutRequest;
+    use proto::etcdserverpb::internal_raft_request::Request as Op;
+
+    use super::*;
+    use crate::member::faulty::FaultyDisk;
+    use crate::member::unconnected;
+    use crate::state::Refusal;
+
+    async fn wait_for_alarms(server: &Server, count: usize) {
+        let mut changes = server.cluster.changes();
+        let nospace = AlarmType::Nospace.into();
+        changes.wait_for(|known| known.alarms.list(nospace).len() == count).await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn alarm_for_disk_space_ends_by_itself_after_a_restart_and_other_alarms_stay() {
+        let _watchdog = testenv::watchdog();
+        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+        let (member, _) = unconnected::start_on_disk(unconnected::config(dir.path()), &disk).await;
+        let server = unconnected::server(&member);
+        // Less than the reserve, but enough for every write.
+        disk.set_free_bytes(Some(10_000_000));
+        server.raft.commit().await.unwrap();
+        wait_for_alarms(server, 1).await;
+        let put = || Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() }).into();
+        let refusal = server.raft.propose(put()).await.unwrap_err();
+        assert_eq!(refusal, Refusal::Request(RequestError::NoSpace));
+        alarms::raise(server, 7, AlarmType::Nospace).await.unwrap();
+        member.stop().await;
+
+        let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+        let server = unconnected::server(&member);
+        wait_for_alarms(server, 1).await;
+        assert_eq!(server.cluster.get().alarms.list(AlarmType::Nospace.into())[0].member_id, 7);
+        assert!(server.raft.status.space().borrow().alarms.is_empty());
+        member.stop().await;
+    }
+}
