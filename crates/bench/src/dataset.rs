@@ -68,15 +68,7 @@ impl Dataset {
     /// Stores all keys.
     pub(crate) async fn store(&self, endpoint: &str) -> Result<()> {
         let connection = Connection::open(endpoint, &Access::default()).await?;
-        let target = connection.method(grpc::TXN);
-        let batch = (BATCH_BYTES_MAX / self.value_bytes).clamp(1, BATCH_KEYS_MAX);
-        for first in (0..self.count).step_by(batch) {
-            let put = |index| pb::RequestOp { request: Some(Op::RequestPut(self.put(index))) };
-            let success = (first..self.count.min(first + batch)).map(put).collect();
-            let request = frame(&pb::TxnRequest { success, ..Default::default() });
-            connection.unary(&target, request).await.context("store keys")?;
-        }
-        Ok(())
+        store_puts(&connection, (0..self.count).map(|index| self.put(index))).await
     }
 
     /// Stores each key with a put of its own, so that the raft log gets as many entries.
@@ -101,6 +93,27 @@ impl Dataset {
         ensure!(kv.value == self.value(index), "wrong value of {:?}", kv.key);
         Ok(())
     }
+}
+
+/// Makes the puts in their order, in few transactions. Puts that may share a transaction must have different keys.
+pub(crate) async fn store_puts(
+    connection: &Connection,
+    puts: impl Iterator<Item = pb::PutRequest>,
+) -> Result<()> {
+    let (target, mut puts) = (connection.method(grpc::TXN), puts.peekable());
+    while puts.peek().is_some() {
+        let (mut success, mut bytes) = (Vec::new(), 0);
+        while success.len() < BATCH_KEYS_MAX
+            && let Some(put) =
+                puts.next_if(|put| success.is_empty() || bytes + put.value.len() <= BATCH_BYTES_MAX)
+        {
+            bytes += put.value.len();
+            success.push(pb::RequestOp { request: Some(Op::RequestPut(put)) });
+        }
+        let request = frame(&pb::TxnRequest { success, ..Default::default() });
+        connection.unary(&target, request).await.context("store keys")?;
+    }
+    Ok(())
 }
 
 /// Checks the body of a range response as it arrives. It must have all keys of a dataset first; other keys may follow.

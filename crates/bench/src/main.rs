@@ -5,6 +5,7 @@
 //! bench put --rate 5000                                            the same, open loop
 //! bench compare real ours                                          every row, two servers in turn
 //! bench degraded real ours                                         the same with slow disks, links and clients
+//! bench degraded etcd-3.7 ours --seed 1                            generated faults, data and maintenance
 //! bench memory ours                                                a member under its memory limit
 //! bench defrag real ours                                           a defragmentation under load
 //! bench backup real ours                                           an encrypted backup under load, and its restore
@@ -81,7 +82,7 @@ enum Command {
     Run(Run),
     /// The same workloads on two servers in turn.
     Compare(CompareArguments),
-    /// Clusters of two servers with slow disks, slow links and misbehaving clients.
+    /// Clusters of two servers with slow disks, slow links and misbehaving clients; with `--seed`, in generated scenarios.
     Degraded(degraded::CompareArguments),
     /// Some of these conditions on one server; fails if a count exceeds its bound.
     DegradedCheck(degraded::CheckArguments),

@@ -10,12 +10,16 @@ use super::figures::Figure;
 use crate::bad_clients::Load;
 
 /// Members by their roles before the fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Members {
+    /// A fourth member, which only generated scenarios add.
+    Learner,
     Leader,
     /// A single follower, always the same.
     Follower,
+    #[value(name = "majority")]
     Followers,
+    /// All voters.
     All,
 }
 
@@ -25,6 +29,8 @@ pub(super) enum Fault {
     Syncs(Members, SyncDelays),
     /// Sets all links from the first members to the second.
     Links(Members, Members, Link),
+    /// Only this many bytes stay free on their volumes. Needs [`Environment::volume_bytes`].
+    Fill(Members, u64),
     /// SIGSTOP.
     Pause(Members),
     /// SIGKILL, and a restart when the condition ends.
@@ -62,7 +68,7 @@ pub(super) const CHECKED: &[(&str, &[(Figure, f64)])] = &[
 ];
 
 impl Condition {
-    fn new(name: &str, faults: &[Fault]) -> Self {
+    pub(super) fn new(name: &str, faults: &[Fault]) -> Self {
         Self {
             name: name.to_owned(),
             faults: faults.to_vec(),

@@ -1,8 +1,12 @@
 //! The figures of a run, the rule that says when one server is worse than another, and the Markdown table.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::compare::median;
+
+/// Service that has not returned this long after a fault counts as never returning.
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A quantity that a run measures. Less is better for all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +33,10 @@ pub(super) enum Figure {
     Transfers,
     /// The time until that follower had caught up; infinite if it did not.
     CatchUpSeconds,
+    /// The peak size of a member's database file, less its size before the fault.
+    GrowthMb,
+    /// The time from the end of the fault until service had returned; infinite if it did not.
+    RecoverySeconds,
 }
 
 /// The results of a run.
@@ -43,6 +51,8 @@ struct Column {
     margin: f64,
     /// Added to the margin if the reference had an election: election timeouts are random, between one and two seconds.
     election_margin: f64,
+    /// A value up to this is never worse.
+    floor: f64,
 }
 
 const fn column(
@@ -51,7 +61,7 @@ const fn column(
     decimals: usize,
     (factor, margin, election_margin): (f64, f64, f64),
 ) -> Column {
-    Column { figure, heading, decimals, factor, margin, election_margin }
+    Column { figure, heading, decimals, factor, margin, election_margin, floor: 0.0 }
 }
 
 const COLUMNS: [Column; 8] = [
@@ -68,10 +78,19 @@ const COLUMNS: [Column; 8] = [
 ];
 
 /// Figures that only some conditions have. They are printed below the table.
-const EXTRAS: [Column; 3] = [
+const EXTRAS: [Column; 5] = [
     column(Figure::Exits, "members that exited", 0, (1.0, 0.0, 0.0)),
     column(Figure::Transfers, "database transfers", 0, (1.0, 0.0, 0.0)),
     column(Figure::CatchUpSeconds, "seconds to catch up", 1, (1.25, 2.0, 0.0)),
+    // Maintenance may need as much space as in etcd, or 32 MB if that is more.
+    Column { floor: 32.0, ..column(Figure::GrowthMb, "file growth MB", 0, (1.25, 0.0, 0.0)) },
+    // Only whether service returns is compared. A slow return shows as failed requests.
+    column(
+        Figure::RecoverySeconds,
+        "seconds until service",
+        1,
+        (1.0, RECOVERY_TIMEOUT.as_secs_f64(), 0.0),
+    ),
 ];
 
 impl Column {
@@ -101,10 +120,30 @@ impl Column {
         {
             return false;
         }
-        let had_election = reference[&Figure::Elections] > 0.0;
+        let had_election = reference.get(&Figure::Elections).is_some_and(|count| *count > 0.0);
         let margin = self.margin + if had_election { self.election_margin } else { 0.0 };
-        subject[&self.figure] > reference[&self.figure] * self.factor + margin
+        subject[&self.figure] > (reference[&self.figure] * self.factor + margin).max(self.floor)
     }
+}
+
+fn columns(figures: &[Figure]) -> impl Iterator<Item = &Column> {
+    COLUMNS.iter().chain(&EXTRAS).filter(|column| figures.contains(&column.figure))
+}
+
+/// Returns true if the subject is worse beyond noise in one of these figures.
+pub(super) fn is_worse(figures: &[Figure], reference: &Figures, subject: &Figures) -> bool {
+    columns(figures).any(|column| column.is_worse(reference, subject))
+}
+
+/// These figures of both servers on one line, marked as in the table.
+pub(super) fn side_by_side(
+    figures: &[Figure],
+    reference: Option<&Figures>,
+    subject: Option<&Figures>,
+) -> String {
+    let parts = columns(figures)
+        .map(|column| format!("{} {}", column.heading, column.cell(reference, subject)));
+    parts.collect::<Vec<_>>().join(", ")
 }
 
 /// The median of each figure; `None` without runs.

@@ -2,7 +2,8 @@
 //!
 //! Each of the [`conditions`] is a [`run`] on a new cluster. The [`client`] reaches all members through its [`balancer`]
 //! and writes a [`history`], from which the [`figures`] are computed. [`compare`] prints them for two servers;
-//! [`check`] holds one server to bounds on counts, and [`blame()`] checks its diagnosis.
+//! [`check`] holds one server to bounds on counts, and [`blame()`] checks its diagnosis. With a seed, [`compare`] runs
+//! [`generated`] scenarios instead of the conditions.
 //!
 //! A run has its own threads: one for the cluster and the proxy between its members, one for the well-behaved client,
 //! and one for misbehaving clients. A run that fails keeps its folder and does not stop the others.
@@ -13,6 +14,7 @@ mod catch_up;
 mod client;
 mod conditions;
 mod figures;
+mod generated;
 mod history;
 mod run;
 mod stalls;
@@ -34,6 +36,9 @@ use crate::{load, process, report};
 
 /// The default `--command-timeout` of etcdctl.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long each condition's fault lasts, unless `--seconds` is given.
+const FAULT_TIME: Duration = Duration::from_secs(12);
 
 /// The short form has a long timeout, so that a busy machine does not make requests fail.
 const CHECK_PLAN: Plan = Plan {
@@ -73,18 +78,21 @@ pub(crate) struct CompareArguments {
     reference: String,
     /// The server under test.
     subject: String,
-    /// Seconds that each fault lasts.
-    #[arg(long, default_value = "12", value_parser = load::parse_seconds)]
-    seconds: Duration,
-    /// Runs of each condition on each server; the table has the medians.
-    #[arg(long, default_value = "1")]
-    rounds: NonZeroUsize,
+    /// Seconds that each fault lasts [default: 12, and 7 in a scenario].
+    #[arg(long, value_parser = load::parse_seconds)]
+    seconds: Option<Duration>,
+    /// Runs of each condition on each server; the table has the medians [default: 1]. A scenario fails if it is worse in this many
+    /// rounds [default: 3].
+    #[arg(long)]
+    rounds: Option<NonZeroUsize>,
     /// Flags for the subject only. `{folder}` stands for the folder of a run.
     #[arg(long = "subject-flag", allow_hyphen_values = true)]
     subject_flags: Vec<String>,
-    /// List the conditions and exit.
+    /// List the conditions or scenarios, and exit.
     #[arg(long)]
     list: bool,
+    #[command(flatten)]
+    selection: generated::Selection,
     #[command(flatten)]
     common: Common,
 }
@@ -114,6 +122,10 @@ impl<'a> Job<'a> {
 
 /// Runs the conditions on both servers and prints the table. Fails afterwards if a run has failed.
 pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
+    let scenarios = arguments.selection.scenarios();
+    if !scenarios.is_empty() {
+        return generated::compare(arguments, &scenarios);
+    }
     let mut conditions = conditions::select(&arguments.common.rows)?;
     if arguments.list {
         conditions.iter().for_each(|condition| report::print_line(&condition.name));
@@ -123,16 +135,17 @@ pub(crate) fn compare(arguments: &CompareArguments) -> Result<()> {
     ensure!(!conditions.is_empty(), "{}", skipped.join("\n"));
     let kinds = [Kind::parse(&arguments.reference)?, Kind::parse(&arguments.subject)?];
     // The two servers run side by side, so that a change in the machine's speed affects both.
-    let runs_per_condition = arguments.rounds.get() * kinds.len();
+    let rounds = arguments.rounds.map_or(1, NonZeroUsize::get);
+    let runs_per_condition = rounds * kinds.len();
     let mut jobs = Vec::new();
     for condition in &conditions {
-        for _ in 0..arguments.rounds.get() {
+        for _ in 0..rounds {
             jobs.push(Job::new(&kinds[0], condition));
             jobs.push(Job { flags: &arguments.subject_flags, ..Job::new(&kinds[1], condition) });
         }
     }
     let plan = Plan {
-        fault_time: arguments.seconds,
+        fault_time: arguments.seconds.unwrap_or(FAULT_TIME),
         request_timeout: REQUEST_TIMEOUT,
         must_serve: false,
         must_blame: false,

@@ -7,10 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use testkit::cluster::{Cluster, Config, Kind, Node, SyncDelays};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until};
 
 use super::blame::{BAD_CLIENTS, Blame};
@@ -23,7 +25,8 @@ use crate::background::Background;
 use crate::bad_clients;
 use crate::process::{self, PeakMemory};
 
-const MEMBERS: usize = 3;
+/// The number of voters.
+pub(super) const MEMBERS: usize = 3;
 
 /// Time after the faults that is still measured.
 const RECOVERY: Duration = Duration::from_secs(3);
@@ -36,7 +39,7 @@ const SERVED: [(Operation, usize); 3] =
     [(Operation::Put, 10), (Operation::Get, 10), (Operation::Page, 3)];
 
 /// Longest wait until the cluster is healthy or the client is served. An election with slow disks can take many rounds.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(45);
+pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Longest wait for the members to close the sockets of clients that have left.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +47,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member may keep this many more descriptors without a leak, for example for idle connections to its peers.
 const DESCRIPTOR_MARGIN: usize = 20;
 
-const POLL: Duration = Duration::from_millis(50);
+pub(super) const POLL: Duration = Duration::from_millis(50);
+
+/// Shrinking a volume fails if its member has just written more than is to stay free.
+const SHRINK_ATTEMPTS: usize = 100;
 
 /// Settings of a run.
 #[derive(Clone, Copy, Debug)]
@@ -101,8 +107,8 @@ pub(super) async fn run(
     wait_served(&client, &history).await.context("before the fault")?;
 
     let before = cluster.wait_healthy(PROGRESS_TIMEOUT).await?;
-    let memory = PeakMemory::start(pids(&cluster));
-    let mut run = Run { cluster, leader: before.leader, memory, loads: Vec::new() };
+    let memory = Some(PeakMemory::start(pids(&cluster)));
+    let mut run = Run { memory, ..Run::new(cluster, before.leader) };
     let descriptors = run.descriptors()?;
     let follower = run.indexes(Members::Follower)[0];
     if condition.has_catch_up() {
@@ -123,10 +129,10 @@ pub(super) async fn run(
     let mut blamed = None;
     if plan.must_blame {
         let blame = run.blame(kind, condition);
-        blamed = Some(tokio::task::spawn_blocking(move || blame.wait()).await??);
+        blamed = Some(spawn_blocking(move || blame.wait()).await??);
     }
     if condition.exhausts_resource() {
-        figures.insert(Figure::Exits, run.collect_exits().await? as f64);
+        figures.insert(Figure::Exits, run.collect_exits().await?.len() as f64);
     }
     let load_actions = run.repair(condition).await?;
     sleep(RECOVERY).await;
@@ -149,7 +155,7 @@ pub(super) async fn run(
         (Figure::ExpiredLeases, expired? as f64),
         (Figure::PeerMb, peer_bytes / 1e6),
         (Figure::PeerBytesPerPut, peer_bytes / history.attempts(Operation::Put, start) as f64),
-        (Figure::MemoryMib, run.memory.peak_mib()),
+        (Figure::MemoryMib, run.memory.as_ref().map_or(0.0, PeakMemory::peak_mib)),
         (Figure::LeakedDescriptors, leaked as f64),
     ]);
     Ok(Measured {
@@ -162,7 +168,7 @@ pub(super) async fn run(
 }
 
 /// Waits until requests of each kind succeed that start from now on, or until the client ends with its own error.
-async fn wait_served(client: &Background<usize>, history: &SharedHistory) -> Result<()> {
+pub(super) async fn wait_served(client: &Background<usize>, history: &SharedHistory) -> Result<()> {
     let start = Instant::now();
     for (operation, needed) in SERVED {
         while history.lock().successes(operation, start) < needed && !client.has_ended() {
@@ -185,18 +191,42 @@ fn pids(cluster: &Cluster) -> Vec<u32> {
     cluster.nodes().iter().filter_map(Node::pid).collect()
 }
 
+/// Shrinks the tmpfs of a data directory until `free_bytes` are left. That has the effect of filling it, but takes no time or memory.
+fn shrink_volume(data_dir: &Path, free_bytes: u64) -> Result<()> {
+    let volume = data_dir.parent().context("no volume")?;
+    let mut errors = Vec::new();
+    for _ in 0..SHRINK_ATTEMPTS {
+        let space = rustix::fs::statvfs(volume).context("measure a volume")?;
+        let size = (space.f_blocks - space.f_bfree) * space.f_frsize + free_bytes;
+        let mut mount = Command::new("mount");
+        mount.arg("-o").arg(format!("remount,size={size}")).arg(volume);
+        let output = mount.output().context("run mount")?;
+        if output.status.success() {
+            return Ok(());
+        }
+        errors = output.stderr;
+    }
+    bail!("shrink {}: {}", volume.display(), String::from_utf8_lossy(&errors))
+}
+
 /// The cluster while faults are injected.
-struct Run {
-    cluster: Cluster,
+pub(super) struct Run {
+    pub(super) cluster: Cluster,
     /// The leader before the faults.
     leader: usize,
-    memory: PeakMemory,
+    /// `None` if memory is not measured.
+    memory: Option<PeakMemory>,
     loads: Vec<Background<u64>>,
 }
 
 impl Run {
-    fn indexes(&self, members: Members) -> Vec<usize> {
+    pub(super) fn new(cluster: Cluster, leader: usize) -> Self {
+        Self { cluster, leader, memory: None, loads: Vec::new() }
+    }
+
+    pub(super) fn indexes(&self, members: Members) -> Vec<usize> {
         let after_leader = match members {
+            Members::Learner => return vec![MEMBERS],
             Members::Leader => 0..1,
             Members::Follower => 1..2,
             Members::Followers => 1..MEMBERS,
@@ -205,7 +235,7 @@ impl Run {
         after_leader.map(|offset| (self.leader + offset) % MEMBERS).collect()
     }
 
-    async fn inject(&mut self, fault: Fault) -> Result<()> {
+    pub(super) async fn inject(&mut self, fault: Fault) -> Result<()> {
         match fault {
             Fault::Syncs(members, delays) => {
                 for index in self.indexes(members) {
@@ -217,6 +247,13 @@ impl Run {
                     for to in self.indexes(receivers) {
                         self.cluster.proxy().context("no proxy")?.set(from, to, link);
                     }
+                }
+            }
+            Fault::Fill(members, free_bytes) => {
+                for index in self.indexes(members) {
+                    let data_dir = self.cluster.nodes()[index].data_dir().to_owned();
+                    // The proxy between the members shares this thread.
+                    spawn_blocking(move || shrink_volume(&data_dir, free_bytes)).await??;
                 }
             }
             Fault::Pause(members) => {
@@ -256,6 +293,7 @@ impl Run {
             Fault::Links(Members::All, members, _)
             | Fault::Links(members, ..)
             | Fault::Syncs(members, _)
+            | Fault::Fill(members, _)
             | Fault::Pause(members)
             | Fault::Kill(members) => Some(self.indexes(members)),
             Fault::Restart(_) | Fault::Clients(..) | Fault::FollowerReturns => None,
@@ -269,19 +307,21 @@ impl Run {
         }
     }
 
-    /// Returns the number of members that have exited. [`Self::repair`] starts them again.
-    async fn collect_exits(&mut self) -> Result<usize> {
-        let mut exits = 0;
-        for index in 0..MEMBERS {
-            exits += usize::from(self.cluster.wait_ended(index, Duration::ZERO).await?.is_some());
+    /// Returns the members that have exited by themselves since the last call. [`Self::repair`] starts them again.
+    pub(super) async fn collect_exits(&mut self) -> Result<Vec<usize>> {
+        let mut exits = Vec::new();
+        for index in self.cluster.running() {
+            if self.cluster.wait_ended(index, Duration::ZERO).await?.is_some() {
+                exits.push(index);
+            }
         }
         Ok(exits)
     }
 
     /// Ends all faults, and returns the number of successful actions of the misbehaving clients.
-    async fn repair(&mut self, condition: &Condition) -> Result<u64> {
+    pub(super) async fn repair(&mut self, condition: &Condition) -> Result<u64> {
         self.cluster.proxy().context("no proxy")?.heal();
-        for index in 0..MEMBERS {
+        for index in self.cluster.members() {
             if condition.environment.volume_bytes.is_some() {
                 self.cluster.grow_volume(index).await?;
             }
@@ -302,7 +342,9 @@ impl Run {
 
     fn start_node(&mut self, index: usize) -> Result<()> {
         self.cluster.start_node(index)?;
-        self.memory.set_pids(pids(&self.cluster));
+        if let Some(memory) = &self.memory {
+            memory.set_pids(pids(&self.cluster));
+        }
         Ok(())
     }
 

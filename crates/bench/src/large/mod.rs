@@ -8,7 +8,7 @@
 //! database has that size. The compaction removes these old revisions. [`steps`] run beside puts of 10,000 objects from all over the key
 //! space, and beside idle watches. Times depend on the machine, so they are only printed; the command fails if a step does.
 
-mod leases;
+pub(crate) mod leases;
 mod objects;
 mod steps;
 
