@@ -17,7 +17,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Job {
     Compaction,
-    /// One request deletes half of the keys, and a compaction follows.
+    /// Deletes half of the keys in one request, and compacts.
     Deletion,
     Defrag,
     /// The download of `etcdctl snapshot save`.

@@ -1,4 +1,4 @@
-//! One scenario on one cluster.
+//! Runs a scenario on a new cluster.
 //!
 //! ```text
 //! start, store the shape │ client warms up │ fault, and the job │ until service returns │ requests in progress end

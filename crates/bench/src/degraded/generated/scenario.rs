@@ -16,7 +16,7 @@ use crate::degraded::conditions::{Condition, Fault, Members};
 /// Room for the largest shape, its copy and its WAL, with so much left that no member is short of space without a fault.
 const VOLUME_BYTES: u64 = 1 << 30;
 
-/// One value of each dimension. It determines the whole run, so its name is enough to repeat it.
+/// A value for each dimension. It determines the whole run, so its name is enough to repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::degraded) struct Scenario {
     pub(super) fault: FaultKind,
