@@ -5,7 +5,6 @@ import shutil
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 
 from cluster import OPERATOR, QUOTA, SETUPS, TIMEOUTS, encode, eventually, launcher, run
