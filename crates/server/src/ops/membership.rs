@@ -187,9 +187,13 @@ async fn propose(
     prepare: impl Fn() -> Result<Vec<u8>, MembershipError>,
 ) -> Result<Vec<Member>, MembershipError> {
     let begun = Instant::now();
+    let timed_out = |_| -> MembershipError {
+        Refusal::from(server.raft.leader_view().explain_timeout(begun)).into()
+    };
     let attempts = async {
-        // The change before this one may be lost. It must not block the others until it times out.
-        let _turn = timeout(server.config.election, server.raft.conf_change_turn.lock()).await;
+        // Without the turn, the check would miss the change in progress. The shorter timeout leaves a proposal time to finish.
+        let turn = timeout(server.config.request_timeout(), server.raft.conf_change_turn.lock());
+        let _turn = turn.await.map_err(timed_out)?;
         loop {
             match server.raft.propose_conf_change(kind, id, prepare()?).await {
                 Err(Refusal::Dropped) => {}
@@ -198,10 +202,9 @@ async fn propose(
             sleep(server.config.heartbeat).await;
         }
     };
-    let outcome = timeout(REQUEST_TIMEOUTS * server.config.request_timeout(), attempts).await;
-    outcome.unwrap_or_else(|_| {
-        Err(Refusal::from(server.raft.leader_view().explain_timeout(begun)).into())
-    })
+    timeout(REQUEST_TIMEOUTS * server.config.request_timeout(), attempts)
+        .await
+        .map_err(timed_out)?
 }
 
 /// Waits a few heartbeats for a learner to catch up. Otherwise a promotion that is requested as soon as the learner serves

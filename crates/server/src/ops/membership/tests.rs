@@ -218,6 +218,26 @@ async fn simultaneous_membership_changes_are_checked_one_after_the_other() {
 }
 
 #[tokio::test]
+async fn membership_change_is_never_proposed_while_an_earlier_one_is_in_progress() {
+    let _watchdog = testenv::watchdog();
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(patient_config(&dir)).await;
+    let server = unconnected::server(&member);
+    let earlier = server.raft.conf_change_turn.lock().await;
+    let expire = async {
+        tokio::time::pause();
+        tokio::time::advance(server.config.request_timeout()).await;
+        tokio::time::resume();
+    };
+    let (added, ()) =
+        tokio::join!(biased; add(server, PeerUrls(socket_url(&dir, "a")), true), expire);
+    assert!(matches!(added, Err(MembershipError::Refused(Refusal::Timeout(_)))), "{added:?}");
+    assert_eq!(list(server).len(), 1);
+    drop(earlier);
+    member.stop().await;
+}
+
+#[tokio::test]
 async fn membership_change_times_out_without_a_leader_or_if_the_leader_discards_it() {
     let _watchdog = testenv::watchdog();
     let dir = tempfile::tempdir().unwrap();
