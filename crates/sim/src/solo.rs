@@ -46,6 +46,8 @@ pub struct Settings {
     pub files_kept: usize,
     /// Number of rows that one step of a compaction visits.
     pub compaction_batch: usize,
+    /// Uncommitted bytes above which no entry is applied.
+    pub backlog_bytes: u64,
     /// A bug to plant.
     pub plant: PlantedBug,
 }
@@ -61,6 +63,7 @@ impl Default for Settings {
             catchup_entries: 3,
             files_kept: 2,
             compaction_batch: 8,
+            backlog_bytes: u64::MAX,
             plant: PlantedBug::None,
         }
     }
@@ -239,7 +242,7 @@ impl Solo {
             commit_interval: Duration::ZERO,
             commit_ops: u64::MAX,
             commit_bytes: u64::MAX,
-            backlog_bytes: u64::MAX,
+            backlog_bytes: settings.backlog_bytes,
             snapshot_count: settings.snapshot_count,
             snapshot_bytes: settings.snapshot_bytes,
             compaction_batch: settings.compaction_batch,
@@ -337,6 +340,22 @@ impl Solo {
     /// Queues the request for the NOSPACE alarm, which the member raises if it is short of disk space.
     pub fn request_space_alarm(&mut self) {
         self.inputs.push(Input::Apply(stages::apply::Request::RaiseSpaceAlarm));
+    }
+
+    /// Reports that the leader's snapshot has found no space, as the transport does.
+    pub fn refuse_download(&mut self) {
+        self.inputs.push(Input::Apply(stages::apply::Request::DownloadRefused));
+    }
+
+    /// Asks the stages to stop.
+    pub fn request_stop(&mut self) {
+        self.inputs.push(Input::Stop);
+    }
+
+    /// Returns whether they have stopped.
+    #[must_use]
+    pub fn has_stopped(&self) -> bool {
+        self.node.has_ended()
     }
 
     /// Passes the entries that are applied from now on to these log archives.

@@ -51,6 +51,8 @@ pub enum Request<W> {
     CommitRefused(Box<Refused<W>>),
     /// The committer has found no space for the file of a raft snapshot.
     SnapshotRefused,
+    /// The transport has found no space for the database of the leader's snapshot.
+    DownloadRefused,
     /// Raise the NOSPACE alarm, if this member is still short of disk space.
     RaiseSpaceAlarm,
     /// Commit everything that is applied by now.
@@ -284,8 +286,12 @@ impl<W> ApplyStage<W> {
             return self.orders.pop_front();
         }
         // The end of the job is a request too. And a former leader must stop counting the time of leases at once.
-        let overtakes =
-            |order: &Order<W>| matches!(order, Order::Request(_) | Order::Leadership(None));
+        // Space may never return, so a stop does not wait for it: the WAL has the entries that stay unapplied.
+        let commit_waits = self.disk_space.commit_retry_at.is_some();
+        let overtakes = |order: &Order<W>| {
+            matches!(order, Order::Request(_) | Order::Leadership(None))
+                || (commit_waits && matches!(order, Order::Stop))
+        };
         let waiting =
             self.orders.range(self.waiting_orders..).take_while(|order| !overtakes(order));
         self.waiting_orders += waiting.count();
@@ -317,6 +323,7 @@ impl<W> ApplyStage<W> {
             }
             Request::CommitRefused(refused) => self.commit_refused(*refused, env),
             Request::SnapshotRefused => self.snapshot_refused(env),
+            Request::DownloadRefused => self.set_download_waits(true, env),
             Request::RaiseSpaceAlarm => self.raise_space_alarm(env, output),
             Request::Commit(waiter) => self.after_commit.push(AfterCommit::Answer(waiter)),
             Request::Defragment(waiter) => self.defrag.request(waiter),
@@ -404,6 +411,7 @@ impl<W> ApplyStage<W> {
         env.batch_applied(&self.machine);
         self.release_over_quota(output);
         output.inputs.push(Input::Applied(done));
+        self.set_download_waits(false, env);
         self.check_space_if_due(begin, env);
         self.want_snapshot_if_due(last.0);
         Ok(())

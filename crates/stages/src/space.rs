@@ -48,8 +48,18 @@ pub struct SpaceStatus {
     pub wal_waits: bool,
     /// Whether the next commit of the database waits for space.
     pub commit_waits: bool,
+    /// Whether the database of the leader's snapshot waits for space.
+    pub download_waits: bool,
     /// The members whose NOSPACE alarms are known to have no other cause than disk space.
     pub alarms: Vec<u64>,
+}
+
+impl SpaceStatus {
+    /// Returns whether the member can complete no write. Until its backlog is full, it serves from memory and the WAL.
+    #[must_use]
+    pub fn is_out_of_space(&self, is_backlog_full: bool) -> bool {
+        self.wal_waits || self.download_waits || (self.commit_waits && is_backlog_full)
+    }
 }
 
 /// Handles that measure the volumes of a member.
@@ -69,6 +79,7 @@ struct Reported {
     old_segments: AtomicU64,
     wal_waits: AtomicBool,
     commit_waits: AtomicBool,
+    download_waits: AtomicBool,
 }
 
 impl Volumes {
@@ -99,6 +110,10 @@ impl Volumes {
 
     pub(crate) fn set_commit_waits(&self, waits: bool) {
         self.reported.commit_waits.store(waits, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_download_waits(&self, waits: bool) {
+        self.reported.download_waits.store(waits, Ordering::Relaxed);
     }
 
     /// Returns the size of a WAL segment.
@@ -142,6 +157,7 @@ impl Volumes {
             unused_bytes: db_bytes.saturating_sub(self.backend.live_bytes()),
             wal_waits: self.reported.wal_waits.load(Ordering::Relaxed),
             commit_waits: self.reported.commit_waits.load(Ordering::Relaxed),
+            download_waits: self.reported.download_waits.load(Ordering::Relaxed),
         }
     }
 
@@ -199,6 +215,7 @@ pub struct Space {
     unused_bytes: u64,
     pub(crate) wal_waits: bool,
     pub(crate) commit_waits: bool,
+    pub(crate) download_waits: bool,
 }
 
 impl Space {
@@ -260,6 +277,7 @@ impl Space {
         let unused_bytes = self.unused_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
         self.wal_waits
             || self.commit_waits
+            || self.download_waits
             || self.wal_room_bytes() < needed(self.segment_bytes / 4)
             || self.db_room_bytes().saturating_add(unused_bytes)
                 < reserve_bytes + self.snapshot_file_bytes + uncommitted_bytes
@@ -305,7 +323,7 @@ impl Space {
 
     /// Returns whether a write to the WAL's volume waits. Under a quota, that may happen with any amount of free space.
     fn is_wal_volume_full(&self) -> bool {
-        self.wal_waits || (self.commit_waits && self.is_one_volume())
+        self.wal_waits || ((self.commit_waits || self.download_waits) && self.is_one_volume())
     }
 
     /// Returns the number of segments that the WAL should give up, whoever needs them.
@@ -356,6 +374,7 @@ mod tests {
             unused_bytes: unused_mb * MB,
             wal_waits: false,
             commit_waits: false,
+            download_waits: false,
         }
     }
 

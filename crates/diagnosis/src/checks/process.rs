@@ -65,14 +65,19 @@ fn disk_space(
     let is_full = is_short || free_bytes < needed_bytes;
     let state = if is_full { "full" } else { "nearly full" };
     let severity = if is_full || has_alarm { Critical } else { Warning };
+    // `needed_bytes` leaves out the writes that wait, whose size the member may not know.
+    let needed = if is_short && free_bytes >= needed_bytes {
+        "more".to_owned()
+    } else {
+        format!("at least {}", format_bytes(*needed_bytes))
+    };
     out.found(
         (Check::DiskSpace, severity),
         Some(member),
         format!("the disk of {} is {state}", member.label()),
         format!(
-            "the volume of {path} has {} of free space, and writes need {}",
-            format_bytes(*free_bytes),
-            format_bytes(*needed_bytes)
+            "the volume of {path} has {} of free space, and writes need {needed}",
+            format_bytes(*free_bytes)
         ),
         (
             "Delete other files there, or enlarge the volume or its quota. Never delete a file of the member. To see the volume, on its machine",

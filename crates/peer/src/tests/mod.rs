@@ -30,6 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 enum HostCall {
     Unreachable(u64),
     SnapshotSent(u64, bool),
+    NoSpaceForSnapshot,
     RemovedBy(u64),
 }
 
@@ -59,6 +60,10 @@ impl Host for RecordingHost {
 
     fn snapshot_sent(&self, to: NodeId, ok: bool) {
         let _ = self.host_calls.send(HostCall::SnapshotSent(to.0, ok));
+    }
+
+    fn no_space_for_snapshot(&self) {
+        let _ = self.host_calls.send(HostCall::NoSpaceForSnapshot);
     }
 
     fn is_removed(&self, id: u64) -> bool {

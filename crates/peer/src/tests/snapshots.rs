@@ -132,6 +132,12 @@ async fn snapshot_that_fails_is_reported_and_leaves_no_file() {
         members[0].expect_call(HostCall::SnapshotSent(2, false)).await;
         assert!(members[1].files().is_empty(), "{kind:?}");
     }
+    // The volume is full.
+    members[1].disk.set_capacity(Some(100_000));
+    send(&members[0], snapshot_message(1, 2, 5));
+    members[0].expect_call(HostCall::SnapshotSent(2, false)).await;
+    members[1].expect_call(HostCall::NoSpaceForSnapshot).await;
+    members[1].disk.set_capacity(None);
     // Raft's queue is full.
     members[1].host.is_full.store(true, Ordering::SeqCst);
     send(&members[0], snapshot_message(1, 2, 5));

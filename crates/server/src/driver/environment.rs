@@ -348,10 +348,11 @@ impl Environment for MemberEnvironment {
         for (action, path, waits) in [
             ("write the WAL", self.config.wal_path(), (before.wal_waits, status.wal_waits)),
             ("commit the database", self.db_path(), (before.commit_waits, status.commit_waits)),
+            ("receive a snapshot", self.db_path(), (before.download_waits, status.download_waits)),
         ] {
             match waits {
                 (false, true) => {
-                    tracing::error!(path = %path.display(), "no space to {action}; waiting until disk space is freed");
+                    tracing::error!(path = %path.display(), "no space to {action}; waiting until disk space is freed. If the other members have gone on, deleting keys does not help this one: enlarge its volume, or replace it");
                 }
                 (true, false) => tracing::info!("there is space to {action} again"),
                 (false, false) | (true, true) => {}

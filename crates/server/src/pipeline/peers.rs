@@ -168,6 +168,10 @@ impl Host for TransportHost {
         self.node.send_all([Input::SnapshotSent { to, is_taken: ok }.into()]);
     }
 
+    fn no_space_for_snapshot(&self) {
+        self.node.send_all([stages::apply::Request::DownloadRefused.into()]);
+    }
+
     fn snapshot_obstacle(&self) -> Option<&'static str> {
         self.is_suspect.load(Ordering::Relaxed).then_some(
             "this member's data differs from that of another member, which is more likely to be right. Start the members that are down. \

@@ -120,9 +120,7 @@ impl Server {
             db_bytes: self.storage.backend.size().total_bytes,
             is_stalled: self.raft.status.stalled().is_some(),
             is_short_of_space: space.is_short,
-            // Until the backlog is full, the member serves from memory and the WAL.
-            is_out_of_space: space.wal_waits
-                || (space.commit_waits && self.pipeline.backlog.is_full()),
+            is_out_of_space: space.is_out_of_space(self.pipeline.backlog.is_full()),
             is_damaged: integrity.is_damaged,
             has_damaged_pages: self.metrics.scrubbing.database.is_damaged.get() > 0,
             provenance: integrity.provenance,

@@ -194,7 +194,7 @@ impl World {
         MemberStatus {
             is_stalled: live.stalled.is_some(),
             is_short_of_space: space.is_short,
-            is_out_of_space: space.wal_waits || (space.commit_waits && is_backlogged),
+            is_out_of_space: space.is_out_of_space(is_backlogged),
             ..MemberStatus::default()
         }
     }

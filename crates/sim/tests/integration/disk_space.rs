@@ -220,6 +220,38 @@ fn writes_wait_for_space_in_the_wal_and_none_is_lost() {
 }
 
 #[test]
+fn stop_does_not_wait_for_space_and_loses_no_write() {
+    let (disk, settings) = (SimDisk::new(), Settings { backlog_bytes: 4_000, ..settings() });
+    let mut member = start(&disk, &settings);
+    // The current WAL segment is reserved, so only the commits find no space.
+    for _ in 0..8 {
+        disk.set_capacity(Some(disk.used_bytes()));
+        let value = vec![1; 5_000].into();
+        member.propose(Request::Put(PutRequest { key: "k".into(), value, ..Default::default() }));
+        work(&mut member, 3);
+    }
+    assert!(member.space().commit_waits && member.machine().revision() < 9);
+    member.request_stop();
+    work(&mut member, 10);
+    assert!(member.has_stopped());
+    drop(member);
+    disk.set_capacity(None);
+    let mut member = start(&disk, &settings);
+    work(&mut member, 30);
+    assert_eq!(member.machine().revision(), 9);
+}
+
+#[test]
+fn member_is_out_of_space_from_a_refused_download_until_it_makes_progress() {
+    let mut member = start(&SimDisk::new(), &settings());
+    member.refuse_download();
+    work(&mut member, 10);
+    assert!(member.space().is_short && member.space().is_out_of_space(false));
+    assert!(put(&mut member));
+    assert!(!member.space().is_short && !member.space().is_out_of_space(false));
+}
+
+#[test]
 fn snapshots_of_a_large_v2_store_do_not_fill_the_volume() {
     let disk = SimDisk::new();
     disk.set_capacity(Some(5 * SEGMENT_BYTES));

@@ -89,9 +89,14 @@ impl DiskSpace {
     }
 
     fn report_shortage(&mut self, is_short: bool, env: &mut impl Environment) {
-        let Space { wal_waits, commit_waits, .. } = self.space;
-        let status =
-            SpaceStatus { is_short, wal_waits, commit_waits, alarms: self.alarms.members() };
+        let Space { wal_waits, commit_waits, download_waits, .. } = self.space;
+        let status = SpaceStatus {
+            is_short,
+            wal_waits,
+            commit_waits,
+            download_waits,
+            alarms: self.alarms.members(),
+        };
         if status != self.status {
             env.space_changed(&status, &self.space);
             self.status = status;
@@ -166,6 +171,8 @@ impl<W> ApplyStage<W> {
         self.compactions.commit_refused();
         let pause = took.saturating_mul(PAUSE_FACTOR).clamp(RETRY, LONG_RETRY);
         self.set_commit_retry(Some(env.now() + pause), env);
+        // A stop that was passed over may overtake now.
+        self.waiting_orders = 0;
     }
 
     /// Sets when a commit that waits for space is tried again; `None` after a successful one.
@@ -173,6 +180,14 @@ impl<W> ApplyStage<W> {
         let before = std::mem::replace(&mut self.disk_space.commit_retry_at, at);
         if before.is_some() != at.is_some() {
             self.disk_space.volumes.set_commit_waits(at.is_some());
+            self.check_space(env);
+        }
+    }
+
+    /// Sets whether the leader's snapshot waits for space. The leader repeats it, and any progress of this member ends the wait.
+    pub(super) fn set_download_waits(&mut self, waits: bool, env: &mut impl Environment) {
+        if self.disk_space.space.download_waits != waits {
+            self.disk_space.volumes.set_download_waits(waits);
             self.check_space(env);
         }
     }

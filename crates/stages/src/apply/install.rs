@@ -31,6 +31,7 @@ impl<W> ApplyStage<W> {
         self.saved_snapshot = index.0;
         self.disk_space.snapshot_taken(snapshot.data.len());
         self.disk_space.alarms.forget();
+        self.set_download_waits(false, env);
         self.disk_space.report(env);
         self.is_migration_due = true;
         self.is_snapshot_wanted = false;
