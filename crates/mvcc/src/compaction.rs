@@ -141,7 +141,7 @@ impl Compaction {
     /// Like [`Compaction::step`], but also ends when the rows that stay have this size.
     ///
     /// # Errors
-    /// Those of [`Compaction::step`].
+    /// If a row cannot be read. The error is fatal.
     pub fn step_within(
         &mut self,
         limit: usize,

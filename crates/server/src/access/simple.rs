@@ -26,7 +26,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// Minimum time between two removals of expired tokens. Without them, tokens that are never used again would accumulate.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// Limit on the tokens, which then take about 50 MB. With the default lifetime, it takes 800 logins a second to reach it.
+/// Limit on the number of tokens. With the default lifetime, it takes 800 logins a second to reach it.
 const TOKENS_MAX: usize = 250_000;
 
 /// The tokens that this member knows.
