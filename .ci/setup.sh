@@ -47,6 +47,17 @@ install_test_programs() {
     conda_install weed seaweedfs
 }
 
+install_kubernetes() {
+    local missing=()
+    installed containerd || missing+=(containerd)
+    installed runc || missing+=(runc)
+    installed iptables || [ -x /usr/sbin/iptables ] || missing+=(iptables)
+    [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
+    apt_install "${missing[@]}"
+    conda_install kubelet kubernetes-{server,node,client,helm} coredns
+    conda_install weed seaweedfs
+}
+
 # Returns whether the external test data has this directory. A clone does not have it, so a full run may skip the checks that need
 # it, with a notice. Missing data is a failure if RETCD_SHARED is set, or if the step was named and would check nothing.
 # Usage: has_shared DIRECTORY CHECK, where CHECK is a step or a test.

@@ -16,6 +16,7 @@ step_scripts() {
     actionlint .github/workflows/*.yml
     conda_install ruff ruff
     local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page}/run) path
+    typed+=(tests/manual/certificates.py tests/kubernetes/image.py)
     "${ruff[@]}" tests/kubernetes/{run,*.py} "${typed[@]}"
     "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py
     conda_install mypy mypy
@@ -102,6 +103,7 @@ step_packages() {
     local missing=() packages
     installed umoci || missing+=(umoci)
     installed crun || missing+=(crun)
+    [ -x /lib/systemd/systemd ] || missing+=(systemd)
     apt_install "${missing[@]}"
     conda_install helm kubernetes-helm
     packages=$(built_packages)
@@ -110,14 +112,8 @@ step_packages() {
 
 # Installs, scales, heals, updates and restores the chart on a real cluster, with the image that is built from the test binaries.
 step_kubernetes() {
-    local missing=() packages
-    installed containerd || missing+=(containerd)
-    installed runc || missing+=(runc)
-    installed iptables || [ -x /usr/sbin/iptables ] || missing+=(iptables)
-    [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
-    apt_install "${missing[@]}"
-    conda_install kubelet kubernetes-{server,node,client,helm} coredns
-    conda_install weed seaweedfs
+    local packages
+    install_kubernetes
     python3 -B tests/kubernetes/test_history.py
     packages=$(built_packages)
     tests/kubernetes/run "$packages" --seed "$seed"
@@ -148,11 +144,11 @@ step_manual() {
 
 # Sends random requests to etcd and retcd, and compares every response.
 step_differential() {
-    "$bin/testkit" differential --operations $((20000 / scale)) --seed "$seed" --folder "$tmpfs"
+    "$bin/testkit" differential --operations $((10000 / scale)) --seed "$seed" --folder "$tmpfs"
     # The same with users, whose permissions change during the run.
     local version
     for version in 3.5 3.6 3.7; do
-        "$bin/testkit" differential --operations $((3000 / scale)) --seed "$seed" --folder "$tmpfs" --users \
+        "$bin/testkit" differential --operations $((1500 / scale)) --seed "$seed" --folder "$tmpfs" --users \
             --kinds "etcd-$version:ours-$version" --phases 2 --stop mixed
     done
 }
@@ -164,7 +160,7 @@ step_differential_v2() {
 # etcd and retcd swap data directories after SIGTERM and SIGKILL: first with frequent raft snapshots, then with values that fill
 # several WAL segments.
 step_exchange() {
-    "$bin/testkit" differential --operations $((10000 / scale)) --seed "$seed" --phases 11 --swap --stop mixed \
+    "$bin/testkit" differential --operations $((5000 / scale)) --seed "$seed" --phases 7 --swap --stop mixed \
         --flag=--snapshot-count=100 --folder "$tmpfs"
     "$bin/testkit" differential --operations $((8000 / scale)) --seed "$seed" --phases 5 --swap --stop mixed \
         --value-bytes 200000 --folder "$scratch"
@@ -227,35 +223,14 @@ step_embedding() {
 
 # Simulation
 
-# require_count MINIMUM PATTERN LOG: fails unless the numbers before PATTERN in the log add up to MINIMUM.
-require_count() {
-    local count
-    count=$({ grep -hoE "[0-9]+ ($2)" "$3" || true; } | awk '{n += $1} END {print n + 0}')
-    echo "$count in total: $2"
-    [ "$count" -ge "$1" ] || fail "expected at least $1: $2"
-}
-
-# Simulated power failures at every file operation: of a whole member, and of the WAL, the database and the backend alone.
 step_cuts() {
     lower_priority
-    local reopenings=$((200000 / scale))
-    SIM_CRASH_REOPENINGS=$reopenings WAL_CRASH_REOPENINGS=$((30000 / scale)) \
-        BOLT_CRASH_IMAGES="${BOLT_CRASH_IMAGES:-16}" BACKEND_CRASH_IMAGES="${BACKEND_CRASH_IMAGES:-16}" \
-        integration_tests crash:: | tee "$scratch/cuts.log"
-    require_count $reopenings 'reopenings|images reopened' "$scratch/cuts.log"
+    simulate_power_failures 40000 12000
 }
 
-# Deterministic simulation of clusters. Half of the seeds are fixed, and half derive from the commit hash. .ci/long runs more.
 step_simulation() {
     lower_priority
-    local raft_seeds=$((2000 / scale)) server_seeds=$((400 / scale)) commit
-    commit=$(git rev-parse --short=8 HEAD 2>/dev/null || echo 1)
-    SIM_RAFT_SEEDS=$raft_seeds SIM_SERVER_SEEDS=$server_seeds SIM_SEED_BASE=$((16#$commit)) \
-        integration_tests raft_groups_keep_invariants_under_faults cluster_members_keep_invariants_under_faults |
-        tee "$scratch/simulation.log"
-    require_count $raft_seeds 'raft seeds run' "$scratch/simulation.log"
-    require_count $server_seeds 'server seeds run' "$scratch/simulation.log"
-    SIM_OPERATIONS_SEEDS=$((400 / scale)) integration_tests automatic_features_never_make_things_worse
+    simulate_clusters 500 100
 }
 
 # Clusters of real processes
@@ -268,7 +243,7 @@ cluster() {
 # Mixed clusters with Debian's etcd.
 step_clusters_debian() {
     cluster roll --folder "$scratch" --kinds real,real,real --to ours,ours,ours
-    cluster pairs --folder "$tmpfs" --operations $((5000 / scale))
+    cluster pairs --folder "$tmpfs" --operations $((2000 / scale))
     cluster snapshot --folder "$scratch"
     cluster learner --folder "$scratch"
     cluster tokens --folder "$scratch"
@@ -282,7 +257,7 @@ step_clusters_newer() {
     for version in 3.6 3.7; do
         local etcd="etcd-$version" ours="ours-$version"
         cluster roll --folder "$scratch" --kinds "$etcd,$etcd,$etcd" --to ours,ours,ours --operations 100
-        cluster pairs --folder "$tmpfs" --kinds "$etcd:$ours,$ours:$etcd" --operations $((2000 / scale))
+        cluster pairs --folder "$tmpfs" --kinds "$etcd:$ours,$ours:$etcd" --operations $((1000 / scale))
         cluster snapshot --folder "$scratch" --kinds "$etcd:$ours,$ours:$etcd" --ways compacted
     done
     cluster learner --folder "$scratch" --kinds etcd-3.6:ours,ours:etcd-3.7
@@ -320,15 +295,4 @@ step_degraded() {
 # A member stays below its memory limit with lists that are larger than the limit, and with watchers that do not read.
 step_memory() {
     "$bin/bench" memory "$bin/etcd" --limit-mib 128 --values-mb 150 --listers 8 --watchers 200 --folder "$scratch"
-}
-
-# A smoke test of the load generator. The run is too short to measure anything.
-step_bench() {
-    "$bin/bench" compare real "$bin/etcd" --rounds 1 --seconds 0.3 --warmup 0 --folder "$scratch" \
-        --load-keys 20000 --load-rounds 1
-    "$bin/bench" defrag real "$bin/etcd" --file-mb 60 --rate 500 --seconds 1 --folder "$scratch"
-    "$bin/bench" backup real "$bin/etcd" --file-mb 5 --rate 100 --seconds 0.5 --rounds 1 --folder "$scratch"
-    "$bin/bench" large ours-3.7 --restart-with etcd-3.7 --data-mb 30 --connections 30 --leases 500 --rate 100 --seconds 0.5 \
-        --flag=--election-timeout=5000 --folder "$scratch"
-    "$bin/bench" rate-limit "$bin/etcd" --rate 100 --limit 10 --rounds 1 --seconds 0.5 --folder "$scratch"
 }

@@ -106,8 +106,10 @@ fi
 [ -e /var/lib/etcd ] || install -d -o etcd -g etcd -m 0700 /var/lib/etcd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    # Does not wait for the member, which may wait for a quorum.
-    [ "$1" = 1 ] || systemctl --no-block try-restart etcd.service
+    # Does not wait for the member, which may wait for a quorum. try-restart would skip such a member.
+    [ "$1" = 1 ] || case $(systemctl is-active etcd.service) in
+        active | activating) systemctl --no-block restart etcd.service ;;
+    esac
 fi
 
 # The service stays enabled, for a package that replaces this one.

@@ -280,13 +280,13 @@ class Release:
 
         def certificate(name: str, subject: str, *extensions: str) -> None:
             key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", f"{directory}/{name}.key"]
-            issuer = ["-CA", f"{directory}/ca.crt", "-CAkey", f"{directory}/ca.key"] if extensions else []
+            issuer = ["-CA", f"{directory}/ca.crt", "-CAkey", f"{directory}/ca.key"] if name != "ca" else []
             added = [f"-addext={extension}" for extension in extensions]
             self._run("openssl", "req", "-x509", *key, *issuer, *added, "-subj", subject, "-out", f"{directory}/{name}.crt")
 
         service, members = f"{self.name}.{self._namespace.name}.svc", f"*.{self.name}-members.{self._namespace.name}.svc"
         leaf = ("basicConstraints=CA:FALSE", "extendedKeyUsage=serverAuth,clientAuth")
-        certificate("ca", "/CN=test-ca")
+        certificate("ca", "/CN=test-ca", "keyUsage=critical,keyCertSign")
         certificate("tls", "/CN=member", *leaf, f"subjectAltName=DNS:{service},DNS:{members},DNS:{members}.cluster.local")
         # The JSON gateway rejects client certificates with a common name.
         certificate("client", "/O=client", *leaf)

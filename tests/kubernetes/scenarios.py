@@ -118,10 +118,19 @@ def split_is_detected(case: Case) -> None:
 
 
 def _s3_store(case: Case) -> tuple[Json, Json]:
-    """Returns the location of an archive, and the values that give access to it."""
-    s3.start()
+    """Returns the location of an archive, and the values that give access to it.
+
+    The server's CA is in the image's trust store, like that of Amazon S3. A secure case has it in a Secret instead.
+    """
+    ca = s3.start()
     case.namespace.create("Secret", "s3", stringData=s3.CREDENTIALS)
-    return {"url": f"s3://{s3.BUCKET}/{case.namespace.name}"}, {"s3": {"secret": "s3", "endpoint": s3.ENDPOINT}}
+    values: Json = {"s3": {"secret": "s3", "endpoint": s3.ENDPOINT}}
+    if case.is_secure:
+        case.namespace.create("Secret", "s3-ca", stringData={"ca.crt": ca})
+        values["s3"]["caSecret"] = "s3-ca"
+    else:
+        values["image"] = {"tag": s3.TRUSTING_TAG}
+    return {"url": f"s3://{s3.BUCKET}/{case.namespace.name}"}, values
 
 
 def _point_in_time(source: Release) -> tuple[str, History]:

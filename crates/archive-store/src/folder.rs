@@ -1,6 +1,11 @@
 //! A store in a folder. A file is written under a temporary name, synced, and renamed; then the folder is synced.
+//! [`access`] decides who may read it.
 
+mod access;
+
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,11 +13,12 @@ use std::time::Duration;
 use archive::{Name, Object, TEMPORARY_SUFFIX};
 use bytes::Bytes;
 use vfs::real::RealDir;
-use vfs::{Dir, File, OpenMode};
+use vfs::{Dir, OpenMode};
 
 use crate::backend::{Level, Piece};
 use crate::worker::Worker;
 use crate::{OBJECTS_MAX, PIECE_BYTES};
+pub use access::{check_folder, explain_denial};
 
 /// Bytes that are written between two syncs. More would delay the WAL, if that is on the same disk.
 const STEP_BYTES: usize = 1 << 20;
@@ -31,7 +37,7 @@ impl Folder {
     /// Lists a subfolder, or the root for `""`. A folder that does not exist yet is empty.
     pub(crate) async fn list(&self, folder: &str) -> io::Result<Level> {
         let path = self.root.join(folder);
-        self.worker.run(move || Ok(unless_missing(list(&path))?.unwrap_or_default())).await
+        self.run(move || Ok(unless_missing(list(&path))?.unwrap_or_default())).await
     }
 
     pub(crate) async fn read(&self, name: &str, offset: u64) -> io::Result<Piece> {
@@ -45,21 +51,27 @@ impl Folder {
             bytes.truncate(len);
             Ok(Piece { bytes: bytes.into(), size_bytes })
         };
-        self.worker.run(read).await
+        self.run(read).await
+    }
+
+    pub(crate) async fn check_writable(&self) -> io::Result<()> {
+        let root = self.root.clone();
+        self.run(move || check_folder(&root)).await
     }
 
     pub(crate) async fn create(&self, name: &str) -> io::Result<NewFile> {
         let (folder, name) = self.split(name);
-        let worker = self.worker.clone();
+        let (root, worker) = (self.root.clone(), self.worker.clone());
         let create = move || {
-            let dir = RealDir::create(folder)?;
+            access::create_folder(&folder)?;
+            let dir = RealDir::open(&folder)?;
             let temporary = format!("{name}{TEMPORARY_SUFFIX}");
             // A leftover may have other permissions, or be a link.
             unless_missing(dir.remove(&temporary))?;
-            let file = dir.open(&temporary, OpenMode::Truncate)?;
+            let file = Arc::new(access::create_file(&root, &folder.join(&temporary))?);
             Ok(NewFile { worker, dir, file, temporary, name, len_bytes: 0 })
         };
-        self.worker.run(create).await
+        self.run(create).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> io::Result<()> {
@@ -79,7 +91,15 @@ impl Folder {
                 removed => removed,
             }
         };
-        unless_missing(self.worker.run(delete).await).map(drop)
+        unless_missing(self.run(delete).await).map(drop)
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let root = self.root.clone();
+        self.worker.run(move || operation().map_err(|error| explain_denial(&root, error))).await
     }
 
     fn split(&self, name: &str) -> (PathBuf, String) {
@@ -95,7 +115,7 @@ impl Folder {
 pub(crate) struct NewFile {
     worker: Worker,
     dir: Arc<dyn Dir>,
-    file: Arc<dyn File>,
+    file: Arc<File>,
     temporary: String,
     name: String,
     len_bytes: u64,
@@ -111,7 +131,7 @@ impl NewFile {
             );
             self.len_bytes += step.len() as u64;
             self.worker
-                .run(move || file.write_at(&step, offset).and_then(|()| file.sync_data()))
+                .run(move || file.write_all_at(&step, offset).and_then(|()| file.sync_data()))
                 .await?;
             if piece.is_empty() {
                 return Ok(());

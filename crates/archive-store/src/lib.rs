@@ -32,6 +32,7 @@ use archive::FormatError;
 
 pub use blocking::BlockingStore;
 pub use codec::{Codec, Identities};
+pub use folder::{check_folder, explain_denial};
 pub use location::{Location, is_url};
 pub use store::Store;
 

@@ -80,6 +80,15 @@ impl Store {
         Self { retry_timeout, on_retry, ..self }
     }
 
+    /// Checks that a folder is writable, without a write. A bucket always passes.
+    ///
+    /// # Errors
+    /// The folder is missing or read-only, or a permission is missing.
+    pub async fn check_writable(&self) -> Result<(), Error> {
+        let Backend::Folder(folder) = &*self.backend else { return Ok(()) };
+        folder.check_writable().await.map_err(|cause| self.failed("write to", "", cause))
+    }
+
     /// Uploads a segment or a mark of a log. Repeating this after an error is harmless.
     ///
     /// # Errors

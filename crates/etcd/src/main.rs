@@ -110,15 +110,15 @@ fn refuse(args: &[String], stop: &Stop) -> ExitCode {
 
 /// `etcd ask-peers`: prints whether the other members have seen this one run. See [`server::Verdict`].
 ///
-/// With `--auto-join` it prints whether this member bootstraps; see [`server::ask_auto_join`]. After `new`, it answers the probes
-/// until its standard input is closed, so that the caller has time to restore a backup.
+/// With `--auto-join` it prints whether this member bootstraps; see [`server::ask_auto_join`]. After `new` and `added-without-auth`,
+/// it answers the probes until its standard input is closed, so that the caller has time to restore a backup and enable authentication.
 fn ask_peers(config: &server::Config) -> ExitCode {
     // The log goes to standard error, whatever the flags say.
     log::install_default(log::Level::Info);
     let print = |verdict: server::Verdict| print_stdout(&format!("{}\n", verdict.name()));
     let report = async |verdict| {
         print(verdict);
-        if verdict == server::Verdict::New {
+        if matches!(verdict, server::Verdict::New | server::Verdict::AddedWithoutAuth) {
             // An error ends the wait, like the end of the input.
             let wait = || std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
             let _ = tokio::task::spawn_blocking(wait).await;

@@ -113,6 +113,7 @@ fn dispatch(arguments: &[OsString], commit: &str) -> Outcome {
         }
         Action::Version => print(&version::banner("etcdutl", &invocation.flags, commit)),
         Action::CheckData => check::data(&invocation),
+        Action::CheckStore => archived::check_store(&invocation),
         Action::Log => entries::log(&invocation),
         Action::Db => rows::db(&invocation),
         Action::SnapshotStatus => status(&invocation),

@@ -19,6 +19,8 @@ pub(crate) enum Action {
     Version,
     /// `check data`
     CheckData,
+    /// `check store`
+    CheckStore,
     /// `log`
     Log,
     /// `db`
@@ -251,6 +253,13 @@ pub(crate) fn root() -> Command {
                 Action::CheckData,
             )
         },
+        command(
+            "store",
+            " <directory>",
+            "Tells whether this user can write backups to a directory, and why not",
+            &[],
+            Action::CheckStore,
+        ),
         certificates::check_command("tls"),
         command(
             "v2store",

@@ -1,4 +1,4 @@
-//! The bill of materials: all crates in the programs, as CycloneDX 1.5 in JSON, and their licence texts.
+//! The bill of materials: all crates in the programs and the data beside them, as CycloneDX 1.5 in JSON, and their licence texts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,17 +7,42 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::content::PROGRAMS;
 use super::release::Release;
 use crate::metadata::{Edges, Metadata, Package};
 
 /// Beginnings of the names of files with a licence, in capital letters.
 const LICENCE_FILES: &[&str] = &["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
 
+/// Files of another project that are packaged beside the programs.
+pub(super) struct Data {
+    /// The crate that they are taken from.
+    pub(super) package: &'static str,
+    /// Their origin, and their place in the package.
+    pub(super) description: String,
+}
+
+impl Data {
+    fn find<'m>(&self, metadata: &'m Metadata) -> Result<&'m Package> {
+        let found = metadata.reachable().into_iter().find(|package| package.name == self.package);
+        found.with_context(|| format!("{} is not a dependency", self.package))
+    }
+}
+
 /// Returns the bill of materials.
-pub(super) fn write(metadata: &Metadata, release: &Release) -> Result<String> {
-    let packages = metadata.built_into(PROGRAMS);
-    let components: Vec<Value> = packages.iter().map(|package| component(package)).collect();
+pub(super) fn write(
+    metadata: &Metadata,
+    release: &Release,
+    programs: &[&str],
+    data: &[Data],
+) -> Result<String> {
+    let packages = metadata.built_into(programs);
+    let mut components: Vec<Value> = packages.iter().map(|package| component(package)).collect();
+    for data in data {
+        let mut component = component(data.find(metadata)?);
+        component["type"] = "data".into();
+        component["description"] = data.description.as_str().into();
+        components.push(component);
+    }
     let dependencies: Vec<Value> = packages
         .iter()
         .map(|package| {
@@ -70,10 +95,22 @@ fn reference(package: &Package) -> String {
     }
 }
 
-/// Returns the licence texts of all crates in the programs, each text once, with the names of its crates.
-pub(super) fn licences(root: &Path, metadata: &Metadata) -> Result<String> {
+/// Returns the licence texts of all crates in the programs and of the data, each text once, with the names of its crates.
+pub(super) fn licences(
+    root: &Path,
+    metadata: &Metadata,
+    programs: &[&str],
+    data: &[Data],
+) -> Result<String> {
+    let mut packages = metadata.built_into(programs);
+    let mut all =
+        "The programs contain these crates, each under the licence below its name.\n".to_owned();
+    for data in data {
+        packages.push(data.find(metadata)?);
+        all += &format!("The crate {} supplies {}.\n", data.package, data.description);
+    }
     let mut texts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for package in metadata.built_into(PROGRAMS) {
+    for package in packages {
         let folder = Path::new(&package.manifest_path).parent().unwrap_or(root);
         for entry in fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))? {
             let entry = entry?;
@@ -88,8 +125,6 @@ pub(super) fn licences(root: &Path, metadata: &Metadata) -> Result<String> {
         }
     }
     let line = "=".repeat(80);
-    let mut all =
-        "The programs contain these crates, each under the licence below its name.\n".to_owned();
     for (text, names) in texts {
         let names: Vec<String> = names.into_iter().collect();
         all += &format!("\n{line}\n{}\n{line}\n\n{text}\n", names.join(", "));
@@ -100,13 +135,15 @@ pub(super) fn licences(root: &Path, metadata: &Metadata) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::dist::content::PROGRAMS;
 
     #[test]
     fn bill_lists_the_crates_of_the_programs_only() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let metadata = Metadata::read(root).unwrap();
         let release = Release::read(root, "x86_64-unknown-linux-gnu").unwrap();
-        let bill: Value = serde_json::from_str(&write(&metadata, &release).unwrap()).unwrap();
+        let bill = write(&metadata, &release, PROGRAMS, &[]).unwrap();
+        let bill: Value = serde_json::from_str(&bill).unwrap();
         let names: Vec<&str> = bill["components"]
             .as_array()
             .unwrap()
@@ -116,6 +153,7 @@ mod tests {
         assert!(names.contains(&"tokio") && names.contains(&"raft"), "{names:?}");
         // A dependency of tests, and one of our tools.
         assert!(!names.contains(&"proptest") && !names.contains(&"protox"), "{names:?}");
-        assert!(licences(root, &metadata).unwrap().contains("Copyright (c) Tokio Contributors"));
+        let licences = licences(root, &metadata, PROGRAMS, &[]).unwrap();
+        assert!(licences.contains("Copyright (c) Tokio Contributors"));
     }
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::release::Release;
-use super::{bill, tools};
+use super::{base, bill, tools};
 use crate::metadata::Metadata;
 
 /// The programs, each named like its crate.
@@ -27,6 +27,10 @@ pub(super) struct Content {
     pub(super) bill: String,
     /// The licences of all crates in the programs. Most of them require that their text comes with the program.
     pub(super) licences: String,
+    /// The bill of materials of the image, which also has the entrypoint and the data of [`base`].
+    pub(super) image_bill: String,
+    /// The licences of everything in that bill.
+    pub(super) image_licences: String,
 }
 
 impl Content {
@@ -62,11 +66,14 @@ impl Content {
                 BTreeMap::new()
             }
         };
+        let (in_image, data) = ([PROGRAMS, &[ENTRYPOINT]].concat(), base::data()?);
         Ok(Self {
             programs,
             help,
-            bill: bill::write(metadata, release)?,
-            licences: bill::licences(root, metadata)?,
+            bill: bill::write(metadata, release, PROGRAMS, &[])?,
+            licences: bill::licences(root, metadata, PROGRAMS, &[])?,
+            image_bill: bill::write(metadata, release, &in_image, &data)?,
+            image_licences: bill::licences(root, metadata, &in_image, &data)?,
         })
     }
 

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! index.json ─► manifest ─┬─► configuration: user, command, ports
-//! manifest.json ──────────┴─► layers: programs (root's); folders for data (the user's)
+//! manifest.json ──────────┴─► layers: root's files; empty folders with other owners or modes
 //! ```
 //!
 //! `manifest.json` is for `docker load` of older versions of Docker, which know no OCI layout. There is no shell and no library in the
-//! image, so programs that are linked dynamically do not run in it.
+//! image, so programs that are linked dynamically do not run in it. [`base`] has the files other than our own.
 //!
 //! There is a [`Variant`] for each emulated version and user. All have the same layers. The default variant also has an archive of its
 //! own, because skopeo and podman need a tag to read an archive with several images.
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::content::{ENTRYPOINT, PROGRAMS};
 use super::release::Release;
 use super::tools::Owner;
-use super::{Packages, tools};
+use super::{Packages, base, tools};
 
 /// The user of Bitnami's image, with its group, so that data on its volumes can be read. The user has no rights and no name.
 const USER: Owner = Owner { user: "1001", group: "0", mode: "ug=rwX,o=" };
@@ -31,7 +31,11 @@ const USER: Owner = Owner { user: "1001", group: "0", mode: "ug=rwX,o=" };
 const WORKING_DIRECTORY: &str = "var/lib/etcd";
 
 /// Folders that belong to the user. New volumes get the owner of the folder that they are mounted on.
-const USER_FOLDERS: &[&str] = &[WORKING_DIRECTORY, "bitnami/etcd"];
+const USER_FOLDERS: &[(&str, Owner)] =
+    &[(WORKING_DIRECTORY, USER), ("var/etcd", USER), ("bitnami/etcd", USER)];
+
+/// As in etcd's image.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The directory of Bitnami's scripts, and those that are links to the entrypoint.
 const SCRIPTS_DIRECTORY: &str = "opt/bitnami/scripts/etcd";
@@ -115,25 +119,31 @@ pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
 
 fn add_layers(packages: &Packages<'_>, layout: &Layout, scratch: &Path) -> Result<Vec<Layer>> {
     let content = packages.content;
-    let programs = scratch.join("programs");
+    let files = scratch.join("files");
+    base::install(&files)?;
     for program in PROGRAMS.iter().chain([&ENTRYPOINT]) {
-        tools::copy(&content.program(program), &programs.join("usr/local/bin").join(program))?;
+        tools::copy(&content.program(program), &files.join("usr/local/bin").join(program))?;
     }
-    tools::put(&programs.join("usr/share/doc/retcd/LICENSES-third-party.txt"), &content.licences)?;
-    let scripts = programs.join(SCRIPTS_DIRECTORY);
+    let texts = files.join("usr/share/doc/retcd");
+    tools::copy(&packages.root.join("LICENSE"), &texts.join("copyright"))?;
+    tools::put(&texts.join("LICENSES-third-party.txt"), &content.image_licences)?;
+    tools::put(&texts.join("bill-of-materials.cdx.json"), &content.image_bill)?;
+    let scripts = files.join(SCRIPTS_DIRECTORY);
     fs::create_dir_all(&scripts).context("create a folder of the image")?;
     for script in SCRIPTS {
         symlink(format!("../../../../usr/local/bin/{ENTRYPOINT}"), scripts.join(script))
             .with_context(|| format!("create the link {script}"))?;
     }
 
-    let mut layers = vec![layout.add_layer(packages, &programs, ".", &Owner::ROOT)?];
-    for folder in USER_FOLDERS {
-        let data = scratch.join("data");
-        fs::create_dir_all(data.join(folder)).context("create a folder of the image")?;
-        layers.push(layout.add_layer(packages, &data, folder, &USER)?);
+    let folders = scratch.join("folders");
+    let entries = || base::SPECIAL_DIRECTORIES.iter().chain(USER_FOLDERS);
+    for (folder, _) in entries() {
+        fs::create_dir_all(folders.join(folder)).context("create a folder of the image")?;
     }
-    Ok(layers)
+    Ok(vec![
+        layout.add_layer(packages, &files, &[(".", Owner::ROOT)])?,
+        layout.add_layer(packages, &folders, entries())?,
+    ])
 }
 
 fn configuration(packages: &Packages<'_>, variant: &Variant, layers: &[Layer]) -> Result<Value> {
@@ -143,7 +153,7 @@ fn configuration(packages: &Packages<'_>, variant: &Variant, layers: &[Layer]) -
     let sums: Vec<&String> = layers.iter().map(|layer| &layer.unpacked_sum).collect();
     let user = if variant.is_root { Owner::ROOT } else { USER };
     // Not a flag: kubeadm's manifest replaces the entrypoint and the command.
-    let mut variables = vec!["PATH=/usr/local/bin".to_owned()];
+    let mut variables = vec![format!("PATH={PATH}")];
     variables.extend(variant.emulated.iter().map(|minor| format!("ETCD_EMULATED_VERSION={minor}")));
     Ok(json!({
         "created": time,
@@ -181,15 +191,25 @@ struct Layout {
 }
 
 impl Layout {
-    fn add_layer(
+    /// Adds a layer with these entries of a folder.
+    fn add_layer<'e>(
         &self,
         packages: &Packages<'_>,
         folder: &Path,
-        entry: &str,
-        owner: &Owner,
+        entries: impl IntoIterator<Item = &'e (&'e str, Owner)>,
     ) -> Result<Layer> {
-        let file = folder.with_extension("tar");
-        tools::tar(folder, entry, owner, packages.release, &file)?;
+        let (file, part) = (folder.with_extension("tar"), folder.with_extension("part"));
+        // One run of tar gives all its entries the same owner.
+        for (entry, owner) in entries {
+            if file.exists() {
+                tools::tar(folder, entry, owner, packages.release, &part)?;
+                tools::run(
+                    Command::new("tar").args(["--concatenate", "--file"]).args([&file, &part]),
+                )?;
+            } else {
+                tools::tar(folder, entry, owner, packages.release, &file)?;
+            }
+        }
         let unpacked_sum = format!("sha256:{}", tools::sum(&file)?);
         let level = format!("-{}", packages.release.gzip_level);
         tools::run(Command::new("gzip").args(["-n", "--force", &level]).arg(&file))?;

@@ -12,6 +12,7 @@
 //! same toolchain give the same bytes.
 
 mod archive;
+mod base;
 mod bill;
 mod build;
 mod chart;
@@ -97,7 +98,8 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<PathBuf> {
     }
     fs::create_dir_all(&output).with_context(|| format!("create {}", output.display()))?;
     let packages = Packages { root, release: &release, content: &content, output: &output };
-    fs::write(output.join(format!("{}.cdx.json", release.name())), &content.bill)
+    // The image has everything that the other packages have.
+    fs::write(output.join(format!("{}.cdx.json", release.name())), &content.image_bill)
         .context("write the bill of materials")?;
     if let Some(counts) = &options.pgo {
         tools::copy(counts, &output.join(format!("{}.profdata", release.name())))?;

@@ -36,6 +36,36 @@ async fn folder_is_created_on_the_first_write_and_is_private() {
     }
 }
 
+#[tokio::test]
+async fn only_a_folder_with_mode_2770_shares_its_backups() {
+    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    for share_mode in [0o2770, 0o770, 0o2750, 0o2775, 0o2777, 0o1777] {
+        let share = tempfile::tempdir().unwrap();
+        fs::set_permissions(&share, fs::Permissions::from_mode(share_mode)).unwrap();
+        let root = share.path().join("cluster");
+        let store = open_folder(&root);
+        publish_chain(&store, 1, 100).await;
+        let expected = if share_mode == 0o2770 { (0o640, 0o770) } else { (0o600, 0o700) };
+        for path in store.list().await.unwrap().iter().map(|object| root.join(&object.name)) {
+            assert_eq!((mode(&path), mode(path.parent().unwrap())), expected, "{share_mode:o}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn folder_with_private_backups_stays_private_until_they_are_shared() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_folder(dir.path());
+    let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+    let mode = |name: String| fs::metadata(dir.path().join(name)).unwrap().permissions().mode();
+    let modes = |chain| ["db", "json", "log"].map(|end| mode(format!("{chain}.{end}")) & 0o777);
+    let old = publish_chain(&store, 1, 100).await.chain;
+    set_mode(dir.path(), 0o2770).unwrap();
+    assert_eq!(modes(publish_chain(&store, 2, 100).await.chain), [0o600, 0o600, 0o700]);
+    set_mode(&dir.path().join(format!("{old}.json")), 0o660).unwrap();
+    assert_eq!(modes(publish_chain(&store, 3, 100).await.chain), [0o640, 0o640, 0o770]);
+}
+
 #[test]
 fn urls_are_parsed_and_invalid_ones_are_not_quoted() {
     let parsed = |url| Location::parse(url).unwrap().to_string();

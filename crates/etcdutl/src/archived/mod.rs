@@ -32,6 +32,7 @@ use pflag::{Failure, Flag, Flags, Kind, flag};
 
 use crate::files::failure;
 use crate::log::{self, text};
+use crate::{Invocation, Outcome, only_argument, print};
 
 pub use database::{Database, database_at};
 pub(crate) use delete::{DELETE_FLAGS, PRUNE_FLAGS, delete, prune};
@@ -113,7 +114,7 @@ impl Archive {
         let location = Location::parse(url).map_err(Failure::arguments)?;
         // A store takes a missing folder for an empty one, which would hide a typing error.
         if let Some(folder) = location.folder() {
-            std::fs::read_dir(folder).map_err(|error| failure("open", folder.display(), &error))?;
+            std::fs::read_dir(folder).map_err(|error| folder_failure("open", folder, error))?;
         }
         let optional = |name| Some(flags.text(name)).filter(|value| !value.is_empty());
         let options = Options {
@@ -194,6 +195,19 @@ impl Archive {
         };
         Failure::error(format!("{error}\n{advice}"))
     }
+}
+
+/// `check store DIRECTORY`. The Helm chart runs it before the members get a backup volume.
+pub(crate) fn check_store(invocation: &Invocation<'_>) -> Outcome {
+    let path = only_argument(invocation, "check store requires exactly one argument")?;
+    let folder = Path::new(OsStr::from_bytes(path));
+    archive_store::check_folder(folder)
+        .map_err(|error| folder_failure("write to", folder, error))?;
+    print(&format!("This user can write backups to {}.\n", folder.display()))
+}
+
+fn folder_failure(step: &str, folder: &Path, error: std::io::Error) -> Failure {
+    failure(step, folder.display(), &archive_store::explain_denial(folder, error))
 }
 
 fn identities(flags: &Flags) -> Result<Identities, Failure> {

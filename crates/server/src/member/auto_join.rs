@@ -8,7 +8,7 @@
 //!             └─► join::next_change ─► remove the former self, or add a learner ─► start ─► finish: promote
 //! ```
 //!
-//! [`automation::join`] makes the decisions, [`requests`] talks to the other members, [`Waiting`] answers peers and probes meanwhile, and
+//! [`automation::join`] makes the decisions, [`requests`] talks to the other members, [`Waiting`] and [`Probes`] respond meanwhile, and
 //! [`record`] keeps the progress on disk.
 //!
 //! The process may be killed at any point. Until it has a WAL, the next start begins again: it removes the learner that the last one
@@ -37,6 +37,7 @@ use self::requests::Requests;
 use super::ask_peers::Verdict;
 use super::bootstrap::{self, StartError};
 use super::joining::{self, Joining};
+use super::probes::Probes;
 use super::serve::Listeners;
 use super::start::run_blocking;
 use super::tls_setup::MemberTls;
@@ -45,6 +46,8 @@ use crate::config::{AutoJoin, ClusterState, Config};
 use crate::listen;
 use crate::state::Server;
 
+/// Name of the readiness check that fails while the member waits.
+const CHECK: &str = "auto_join";
 /// Limits of the pause between two rounds. It grows with the time spent waiting.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -57,6 +60,7 @@ pub(super) async fn prepare(
     config: &mut Config,
     tls: &MemberTls,
     listeners: &mut Listeners,
+    probes: &Probes,
 ) -> Result<Option<Joining>, StartError> {
     let Some(settings) = config.auto_join.clone() else { return Ok(None) };
     let (has_log, record) =
@@ -71,17 +75,14 @@ pub(super) async fn prepare(
     }
 
     let mut newcomer = Newcomer::new(config, &settings, &tls.dialler, record.as_ref())?;
-    let mut waiting = Waiting::new(config, tls, "auto_join");
-    waiting.serve_peers(std::mem::take(&mut listeners.peer), newcomer.routes());
-    waiting.serve_probes(std::mem::take(&mut listeners.metrics));
+    let waiting = Waiting::serve(std::mem::take(&mut listeners.peer), tls, newcomer.routes());
     let joined = tokio::select! {
-        joined = newcomer.join(&waiting) => joined?,
+        joined = newcomer.join(probes) => joined?,
         never = listen::turn_away(&listeners.client) => match never {},
     };
     let is_replacement = newcomer.own.former_cluster.is_some() && !config.learner_serve_reads;
     waiting.stop().await;
     listeners.peer = listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await?;
-    listeners.metrics = listen::bind(&config.listen_metrics_urls, config.socket_reuse_port).await?;
 
     let record = match &joined {
         Some(joined) => {
@@ -129,20 +130,20 @@ pub async fn ask_auto_join(
         report(Verdict::Added).await;
         return Ok(());
     }
-    let (mut peers, mut probes) =
-        (Waiting::new(config, &tls, "auto_join"), Waiting::new(config, &tls, "auto_join"));
     let reuse_port = config.socket_reuse_port;
     let listeners = listen::bind(&config.listen_peer_urls, reuse_port).await?;
-    peers.serve_peers(listeners, newcomer.routes());
-    probes.serve_probes(listen::bind(&config.listen_metrics_urls, reuse_port).await?);
+    let peers = Waiting::serve(listeners, &tls, newcomer.routes());
+    let listeners = listen::bind(&config.listen_metrics_urls, reuse_port).await?;
+    let probes = Probes::serve(listeners, config, &tls, &memory::Budget::new(config.memory_limit));
     let found = newcomer.find_quorum(&probes).await;
     peers.stop().await;
     if found.is_some() {
         let may_be_open = settings.password.is_some() && !newcomer.requests.has_auth().await;
+        probes.set_reason(CHECK, "joining the cluster");
         report(if may_be_open { Verdict::AddedWithoutAuth } else { Verdict::Added }).await;
         return Ok(());
     }
-    probes.set_reason("preparing a new cluster".to_owned());
+    probes.set_reason(CHECK, "preparing a new cluster");
     report(Verdict::New).await;
     Ok(())
 }
@@ -321,7 +322,8 @@ impl<'a> Newcomer<'a> {
     }
 
     /// Waits until a cluster with a quorum has listed its members. Returns `None` if this member is to bootstrap.
-    async fn find_quorum(&mut self, waiting: &Waiting) -> Option<(Cluster, Vec<Member>)> {
+    async fn find_quorum(&mut self, probes: &Probes) -> Option<(Cluster, Vec<Member>)> {
+        probes.set_reason(CHECK, "looking for the cluster");
         loop {
             let wait = match join::survey(&self.own, &self.requests.ask_peers().await) {
                 Ok(Found::NoCluster) => {
@@ -336,14 +338,14 @@ impl<'a> Newcomer<'a> {
                 },
                 Err(wait) => wait,
             };
-            waiting.set_reason(wait.to_string());
+            probes.set_reason(CHECK, &wait.to_string());
             self.rounds.pause(&wait).await;
         }
     }
 
     /// Returns when the member was added as a learner, or with `None` if it is to bootstrap.
-    async fn join(&mut self, waiting: &Waiting) -> Result<Option<Joining>, StartError> {
-        while let Some((cluster, members)) = self.find_quorum(waiting).await {
+    async fn join(&mut self, probes: &Probes) -> Result<Option<Joining>, StartError> {
+        while let Some((cluster, members)) = self.find_quorum(probes).await {
             let changed = match self.plan_change(&cluster, &members).await {
                 Ok((Change::Remove(id), _)) => {
                     self.own.former_cluster = Some(cluster.id);
@@ -365,7 +367,7 @@ impl<'a> Newcomer<'a> {
                 Ok(Some(joining)) => return Ok(Some(joining)),
                 Ok(None) => {}
                 Err(wait) => {
-                    waiting.set_reason(wait.to_string());
+                    probes.set_reason(CHECK, &wait.to_string());
                     self.rounds.pause(&wait).await;
                 }
             }

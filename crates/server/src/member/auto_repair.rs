@@ -21,6 +21,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{interval, timeout};
 
 use super::bootstrap::{self, StartError};
+use super::probes::Probes;
 use super::serve::Listeners;
 use super::start::run_blocking;
 use super::tls_setup::MemberTls;
@@ -38,6 +39,7 @@ pub(super) async fn run(
     config: &Config,
     tls: &MemberTls,
     listeners: &mut Listeners,
+    probes: &Probes,
 ) -> Result<(), StartError> {
     let is_damaged = matches!(&failure, StartError::Open(error) if error.is_database_damaged());
     if config.auto_repair
@@ -71,14 +73,13 @@ pub(super) async fn run(
 
     let (sender, snapshots) = mpsc::channel(1);
     let transport = transport(config, tls, member.metadata, Arc::clone(&snap_dir), Inbox(sender))?;
-    let (mut waiting, contact) =
-        (Waiting::new(config, tls, "auto_repair"), Arc::new(Notify::new()));
-    waiting.set_reason("waiting for the leader's database".to_owned());
-    waiting.serve_peers(
+    let contact = Arc::new(Notify::new());
+    probes.set_reason("auto_repair", "waiting for the leader's database");
+    let waiting = Waiting::serve(
         std::mem::take(&mut listeners.peer),
+        tls,
         routes(member.metadata, &transport, Arc::clone(&contact)),
     );
-    waiting.serve_probes(std::mem::take(&mut listeners.metrics));
     let silence = async {
         while timeout(config.election * SILENT_ELECTIONS, contact.notified()).await.is_ok() {}
     };
@@ -111,7 +112,6 @@ pub(super) async fn run(
     installing.await?;
     repair::log_success(config);
     listeners.peer = listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await?;
-    listeners.metrics = listen::bind(&config.listen_metrics_urls, config.socket_reuse_port).await?;
     Ok(())
 }
 

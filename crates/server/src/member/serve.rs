@@ -6,6 +6,7 @@ use serving::descriptors::Reserve;
 use tls::{Acceptor, Socket};
 use tokio::sync::mpsc;
 
+use super::probes::Probes;
 use super::tls_setup::MemberTls;
 use super::{Member, publish};
 use crate::driver::watching::Watching;
@@ -25,14 +26,13 @@ const FILE_DESCRIPTORS: u16 = 64;
 /// File descriptors for the connections that the transport dials: up to eight for each peer, and the batches of keep-alives.
 const DIALLED_DESCRIPTORS: u16 = 48 + peer::renewals::IN_FLIGHT_MAX;
 
-/// All listeners of a member.
+/// The listeners of a member, except those of [`Probes`].
 #[derive(Debug)]
 pub(super) struct Listeners {
     pub(super) peer: Vec<Listener>,
     pub(super) client: Vec<Listener>,
     /// If there are any, `client` serves only gRPC.
     pub(super) http: Vec<Listener>,
-    pub(super) metrics: Vec<Listener>,
 }
 
 /// The listeners for clients, and everything that is needed to serve them. Until then, connections wait in the kernel's queue.
@@ -48,8 +48,17 @@ pub(super) struct ClientListeners {
 
 impl Member {
     /// Serves peers and metrics, and keeps the other listeners for [`Member::ready`].
-    pub(super) fn serve(&mut self, listeners: Listeners, tls: MemberTls, watching: Arc<Watching>) {
-        let Listeners { peer, client, http, metrics } = listeners;
+    pub(super) fn serve(
+        &mut self,
+        listeners: Listeners,
+        probes: &mut Probes,
+        tls: MemberTls,
+        watching: Arc<Watching>,
+    ) {
+        let Listeners { peer, client, http } = listeners;
+        // Serve metrics before there is a leader: they help to find out why there is none. The member has no other listener yet.
+        (self.listeners, self.stopping.others) =
+            probes.hand_over(http::metrics_router(&self.server, &watching));
         let config = &self.server.config;
         tracing::info!(
             local_member_id = format!("{:x}", self.server.local.member_id),
@@ -61,9 +70,6 @@ impl Member {
             "now serving peer/client/metrics"
         );
         let from_peer_ports = self.serve_peers(peer, tls.peers.as_ref());
-        // Serve metrics before there is a leader: they help to find out why there is none.
-        let router = http::metrics_router(&self.server, &watching);
-        self.listen(metrics, Traffic::Metrics, tls.clients.as_ref(), &router);
         self.client_listeners =
             Some(ClientListeners { client, http, from_peer_ports, tls: tls.clients, watching });
     }
@@ -155,7 +161,7 @@ impl Member {
         ));
     }
 
-    /// Serves these routes on these listeners until the member stops.
+    /// Serves these routes on these client listeners until the member stops.
     pub(super) fn listen(
         &mut self,
         listeners: Vec<Listener>,
@@ -165,10 +171,7 @@ impl Member {
     ) {
         for listener in listeners {
             let options = self.connection_options();
-            let stopping = match traffic {
-                Traffic::All | Traffic::Grpc | Traffic::Http => self.stopping.clients.subscribe(),
-                Traffic::Metrics => self.stopping.subscribe(),
-            };
+            let stopping = self.stopping.clients.subscribe();
             let call_router = call_router.clone();
             let tls = tls.cloned();
             self.listeners.spawn(async move {

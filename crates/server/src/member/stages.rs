@@ -71,6 +71,7 @@ impl Member {
     /// thread cannot be started.
     pub(super) fn start_stages(
         config: Config,
+        memory: memory::Budget,
         (dialler, tokens): (&Dialler, Tokens),
         parts: ::bootstrap::Member,
         joining: Option<Joining>,
@@ -94,7 +95,6 @@ impl Member {
         let member_dir = vfs::real::RealDir::open(config.member_dir())
             .map_err(|source| StartError::Directory { path: config.member_dir(), source })?;
         let config = Arc::new(config);
-        let memory = memory::Budget::new(config.memory_limit);
         let limits = memory::Limits::new(config.memory_limit);
         let inbox_bytes = usize::try_from(limits.log_needed_bytes).unwrap_or(usize::MAX);
         let (node_sender, node_inbox) = sized_mailbox(INBOX_CAPACITY, inbox_bytes, Work::bytes);
@@ -166,7 +166,7 @@ impl Member {
             },
             leases: Leases::new(machine.lessor(), epoch),
             pipeline,
-            memory: memory.clone(),
+            memory,
             metrics: Arc::clone(&metrics),
             traces,
             certificates: Arc::default(),

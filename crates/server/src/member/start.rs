@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::bootstrap::{self, StartError};
+use super::probes::Probes;
 use super::serve::Listeners;
 use super::tls_setup::MemberTls;
 use super::{Member, auto_join, auto_repair, joining};
@@ -23,6 +24,7 @@ pub struct BoundMember {
     tokens: Tokens,
     audit: AuditOutputs,
     listeners: Listeners,
+    metrics: Vec<Listener>,
 }
 
 impl BoundMember {
@@ -62,7 +64,8 @@ impl BoundMember {
             tls,
             tokens,
             audit,
-            listeners: Listeners { peer, client, http, metrics },
+            listeners: Listeners { peer, client, http },
+            metrics,
         })
     }
 
@@ -83,30 +86,43 @@ impl BoundMember {
         &mut self.config
     }
 
-    /// Opens the data directory, starts the stages, and serves peers and metrics. Call [`Member::ready`] next.
+    /// Serves the probes, opens the data directory, starts the stages, and serves peers and metrics. Call [`Member::ready`] next.
     ///
     /// With `--auto-join`, a member without data first waits for its cluster, and adds itself. No client is served before this
     /// returns, so the process may end at any point, as in a crash.
     ///
     /// # Errors
     /// The configuration, the data directory and the cluster do not fit together.
-    pub async fn start(self) -> Result<Member, StartError> {
-        let Self { mut config, tls, tokens, audit, mut listeners } = self;
+    pub async fn start(mut self) -> Result<Member, StartError> {
+        let memory = memory::Budget::new(self.config.memory_limit);
+        let metrics = std::mem::take(&mut self.metrics);
+        let mut probes = Probes::serve(metrics, &self.config, &self.tls, &memory);
+        let started = self.start_with(memory, &mut probes).await;
+        probes.stop().await;
+        started
+    }
+
+    async fn start_with(
+        self,
+        memory: memory::Budget,
+        probes: &mut Probes,
+    ) -> Result<Member, StartError> {
+        let Self { mut config, tls, tokens, audit, mut listeners, .. } = self;
         let configured = config.clone();
-        let joined = auto_join::prepare(&mut config, &tls, &mut listeners).await?;
+        let joined = auto_join::prepare(&mut config, &tls, &mut listeners, probes).await?;
         let unix_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(0));
         let (parts, joining) =
-            match open(&config, &tls.dialler, &listeners.peer, joined, unix_ms).await {
+            match open(&config, &tls.dialler, &listeners.peer, probes, joined, unix_ms).await {
                 Ok(opened) => opened,
                 Err(failure) => {
-                    auto_repair::run(failure, &config, &tls, &mut listeners).await?;
-                    open(&config, &tls.dialler, &listeners.peer, None, unix_ms).await?
+                    auto_repair::run(failure, &config, &tls, &mut listeners, probes).await?;
+                    open(&config, &tls.dialler, &listeners.peer, probes, None, unix_ms).await?
                 }
             };
         let (mut member, watching) =
-            Member::start_stages(config, (&tls.dialler, tokens), parts, joining, unix_ms)?;
+            Member::start_stages(config, memory, (&tls.dialler, tokens), parts, joining, unix_ms)?;
         reload::configure_audit(&member.server, &member.server.config, audit, None)
             .map_err(|source| StartError::System { what: "start the audit log", source })?;
         member.tasks.spawn(auto_join::finish(Arc::clone(&member.server), tls.dialler.clone()));
@@ -121,7 +137,7 @@ impl BoundMember {
                 .get_or_init(|| (tls.clients.clone(), tls.peers.clone(), tls.connector.clone()));
             member.tasks.spawn(crate::tasks::certificates::run(Arc::clone(&member.server)));
         }
-        member.serve(listeners, tls, watching);
+        member.serve(listeners, probes, tls, watching);
         Ok(member)
     }
 }
@@ -135,9 +151,11 @@ async fn open(
     config: &Config,
     dialler: &peer::Dialler,
     peer_listeners: &[Listener],
+    probes: &Probes,
     joined: Option<joining::Joining>,
     seed: u64,
 ) -> Result<(::bootstrap::Member, Option<joining::Joining>), StartError> {
+    probes.set_reason("start", "opening the data directory");
     let own_config = config.clone();
     let has_begun = run_blocking(move || bootstrap::has_begun(&own_config)).await?;
     let opened = open_files(config, dialler, joined, seed, has_begun);

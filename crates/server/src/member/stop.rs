@@ -23,7 +23,7 @@ pub(super) struct Stopping {
     /// Set first. Each connection drops its receiver when it is drained.
     pub(super) clients: watch::Sender<bool>,
     /// Listeners for peers and metrics, which the calls in progress still need.
-    others: watch::Sender<bool>,
+    pub(super) others: watch::Sender<bool>,
 }
 
 impl Stopping {

@@ -67,7 +67,8 @@ fn start_stages(config: Config) -> (Member, Arc<Watching>) {
 fn start_parts(config: Config, parts: ::bootstrap::Member) -> (Member, Arc<Watching>) {
     let dialler = Dialler::new(config.peer_dial_limit(), None);
     let tokens = Tokens::of_config(&config).unwrap();
-    Member::start_stages(config, (&dialler, tokens), parts, None, 1).unwrap()
+    let memory = memory::Budget::new(config.memory_limit);
+    Member::start_stages(config, memory, (&dialler, tokens), parts, None, 1).unwrap()
 }
 
 /// Starts one of two members while the other one never runs, so there is no leader. Returns its client services too, which a

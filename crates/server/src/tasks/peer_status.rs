@@ -16,7 +16,7 @@ use crate::state::Server;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks all other members at once, and returns their responses in the order of their IDs.
-pub(super) async fn fetch(server: &Arc<Server>) -> Vec<(u64, PeerStatus)> {
+pub(crate) async fn fetch(server: &Arc<Server>) -> Vec<(u64, PeerStatus)> {
     let mut requests = JoinSet::new();
     for member in server.cluster.get().membership.members() {
         if member.id != server.local.member_id {

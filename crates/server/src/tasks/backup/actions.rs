@@ -130,6 +130,10 @@ impl Actions {
 
     async fn survey(&self) -> Result<Survey, Error> {
         let catalog = self.store()?.catalog(Scope::Survey(self.settings.cluster_id)).await?;
+        // While others take the backups, this member would notice only at its turn. An empty folder may be a bare mount point.
+        if !catalog.chains.is_empty() {
+            self.store()?.check_writable().await?;
+        }
         self.confirm_state().await?;
         let current = Point {
             index: self.server.raft.status.applied().0,
