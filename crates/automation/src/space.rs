@@ -3,7 +3,7 @@
 //! | If | Then |
 //! | --- | --- |
 //! | the leader is short of space | it transfers leadership to a voter with room |
-//! | a member is out of space, and the others can serve | it refuses gRPC connections, so that clients choose another member |
+//! | a member is out of space, and the others can serve | it refuses clients, so that they choose another member |
 //! | the voters that report a shortage leave no majority with room | each of them raises the NOSPACE alarm, which keeps the room to delete and compact |
 //! | a majority responds, and has room | every member that knows the alarm's cause clears it |
 //!

@@ -87,6 +87,8 @@ pub struct Facts {
     pub volumes: Vec<Volume>,
     /// Whether it reports that a volume is nearly full.
     pub is_short_of_space: bool,
+    /// Whether it refuses clients because a volume is full.
+    pub refuses_clients: bool,
     /// Its use of file descriptors.
     pub descriptors: Option<Descriptors>,
     /// Why it would not start again, by [`DATA_DIR`] or another subject. `None` if that was not checked.
@@ -142,7 +144,7 @@ pub struct PeerFacts {
 }
 
 impl Facts {
-    /// Returns whether a full volume explains that its disk is stalled, and that it refuses clients.
+    /// Returns whether a full volume explains that its disk is stalled.
     pub(crate) fn waits_for_space(&self) -> bool {
         self.is_short_of_space && self.stalled.is_some() && !self.volumes.is_empty()
     }

@@ -112,8 +112,8 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     fn unreachable(&self, to: NodeId);
     /// Reports whether a snapshot reached that member. Called exactly once for each snapshot.
     fn snapshot_sent(&self, to: NodeId, ok: bool);
-    /// Reports that the volume had no space for the database of an incoming snapshot.
-    fn no_space_for_snapshot(&self) {}
+    /// Reports that the volume had no space for the database of the incoming snapshot with this index.
+    fn no_space_for_snapshot(&self, _index: raft::LogIndex) {}
     /// Returns why this member's database must not be copied now, if that is so.
     fn snapshot_obstacle(&self) -> Option<&'static str> {
         None

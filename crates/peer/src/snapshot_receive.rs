@@ -191,14 +191,14 @@ fn store(
     // Relaxed, because the numbers only have to differ.
     let number = shared.receiving.count.fetch_add(1, Ordering::Relaxed);
     let mut download = Download::create(&shared.options.snap_dir, index.0, number)
-        .map_err(write_failed(shared))?;
-    if let Err(error) = write_and_check(shared, &mut download, digest, arriving) {
+        .map_err(write_failed(shared, index))?;
+    if let Err(error) = write_and_check(shared, &mut download, index, digest, arriving) {
         download.discard();
         return Err(error);
     }
     let len_bytes = download.len_bytes();
     let _finishing = shared.receiving.finishing.lock().unwrap_or_else(PoisonError::into_inner);
-    let downloaded = download.keep().map_err(write_failed(shared))?;
+    let downloaded = download.keep().map_err(write_failed(shared, index))?;
     let refusal = match shared.accept_snapshot(message) {
         Ok(Delivery::Taken) => return Ok(len_bytes),
         Ok(Delivery::Full) => "the queue is full".to_owned(),
@@ -212,28 +212,31 @@ fn store(
 fn write_and_check(
     shared: &Shared,
     download: &mut Download,
+    index: LogIndex,
     digest: Option<Digest>,
     mut arriving: mpsc::Receiver<Arrived>,
 ) -> Result<(), ReceiveError> {
     loop {
         match arriving.blocking_recv() {
-            Some(Arrived::Piece(bytes)) => download.write(&bytes).map_err(write_failed(shared))?,
+            Some(Arrived::Piece(bytes)) => {
+                download.write(&bytes).map_err(write_failed(shared, index))?
+            }
             Some(Arrived::End) => break,
             None => return Err(save(io::Error::from(io::ErrorKind::UnexpectedEof))),
         }
     }
     let start = Instant::now();
-    download.sync().map_err(write_failed(shared))?;
+    download.sync().map_err(write_failed(shared, index))?;
     shared.options.metrics.snap_db_fsync.observe(start.elapsed());
     // Reads the whole file. The sender waits for a time that grows with its size.
     machine::check_download(download, digest).map_err(save)
 }
 
 /// Returns a conversion of errors that also tells the host about a full volume.
-fn write_failed(shared: &Shared) -> impl Fn(io::Error) -> ReceiveError {
-    |error| {
+fn write_failed(shared: &Shared, index: LogIndex) -> impl Fn(io::Error) -> ReceiveError {
+    move |error| {
         if vfs::is_volume_full(&error) {
-            shared.host.no_space_for_snapshot();
+            shared.host.no_space_for_snapshot(index);
         }
         save(error)
     }

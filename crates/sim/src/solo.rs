@@ -342,9 +342,10 @@ impl Solo {
         self.inputs.push(Input::Apply(stages::apply::Request::RaiseSpaceAlarm));
     }
 
-    /// Reports that the leader's snapshot has found no space, as the transport does.
-    pub fn refuse_download(&mut self) {
-        self.inputs.push(Input::Apply(stages::apply::Request::DownloadRefused));
+    /// Reports that the leader's snapshot with this index has found no space, as the transport does.
+    pub fn refuse_download(&mut self, index: u64) {
+        self.inputs
+            .push(Input::Apply(stages::apply::Request::DownloadRefused(raft::LogIndex(index))));
     }
 
     /// Asks the stages to stop.

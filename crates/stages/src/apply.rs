@@ -51,8 +51,8 @@ pub enum Request<W> {
     CommitRefused(Box<Refused<W>>),
     /// The committer has found no space for the file of a raft snapshot.
     SnapshotRefused,
-    /// The transport has found no space for the database of the leader's snapshot.
-    DownloadRefused,
+    /// The transport has found no space for the database of the leader's snapshot with this index.
+    DownloadRefused(LogIndex),
     /// Raise the NOSPACE alarm, if this member is still short of disk space.
     RaiseSpaceAlarm,
     /// Commit everything that is applied by now.
@@ -323,7 +323,12 @@ impl<W> ApplyStage<W> {
             }
             Request::CommitRefused(refused) => self.commit_refused(*refused, env),
             Request::SnapshotRefused => self.snapshot_refused(env),
-            Request::DownloadRefused => self.set_download_waits(true, env),
+            Request::DownloadRefused(index) => {
+                // The transfer of a former leader may fail after this member has caught up.
+                if index.0 > self.machine.applied() {
+                    self.set_download_waits(true, env);
+                }
+            }
             Request::RaiseSpaceAlarm => self.raise_space_alarm(env, output),
             Request::Commit(waiter) => self.after_commit.push(AfterCommit::Answer(waiter)),
             Request::Defragment(waiter) => self.defrag.request(waiter),

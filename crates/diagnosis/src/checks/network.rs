@@ -13,7 +13,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     links(cluster, out);
     for member in cluster.members.iter().filter(|member| !is_down(cluster, member)) {
         let Some(evidence) = member.client_url_error.clone() else { continue };
-        if member.facts.as_ref().is_some_and(Facts::waits_for_space) {
+        if member.facts.as_ref().is_some_and(|facts| facts.refuses_clients) {
             continue;
         }
         out.found(

@@ -53,6 +53,15 @@ fn link_is_broken_if_one_side_cannot_dial_but_not_while_raft_reconnects() {
 }
 
 #[test]
+fn client_port_is_not_blamed_if_the_member_refuses_clients() {
+    let mut cluster = healthy();
+    cluster.members[0].client_url_error = Some("connection reset".to_owned());
+    assert_eq!(diagnose(&cluster).findings[0].check.name(), "client-port");
+    cluster.members[0].facts.as_mut().unwrap().refuses_clients = true;
+    assert_eq!(diagnose(&cluster).findings, []);
+}
+
+#[test]
 fn status_is_ok_only_if_all_checks_ran() {
     let mut cluster = healthy();
     for facts in cluster.members.iter_mut().flat_map(|member| &mut member.facts) {

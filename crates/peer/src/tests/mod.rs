@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 enum HostCall {
     Unreachable(u64),
     SnapshotSent(u64, bool),
-    NoSpaceForSnapshot,
+    NoSpaceForSnapshot(u64),
     RemovedBy(u64),
 }
 
@@ -62,8 +62,8 @@ impl Host for RecordingHost {
         let _ = self.host_calls.send(HostCall::SnapshotSent(to.0, ok));
     }
 
-    fn no_space_for_snapshot(&self) {
-        let _ = self.host_calls.send(HostCall::NoSpaceForSnapshot);
+    fn no_space_for_snapshot(&self, index: LogIndex) {
+        let _ = self.host_calls.send(HostCall::NoSpaceForSnapshot(index.0));
     }
 
     fn is_removed(&self, id: u64) -> bool {

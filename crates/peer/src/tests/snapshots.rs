@@ -136,7 +136,7 @@ async fn snapshot_that_fails_is_reported_and_leaves_no_file() {
     members[1].disk.set_capacity(Some(100_000));
     send(&members[0], snapshot_message(1, 2, 5));
     members[0].expect_call(HostCall::SnapshotSent(2, false)).await;
-    members[1].expect_call(HostCall::NoSpaceForSnapshot).await;
+    members[1].expect_call(HostCall::NoSpaceForSnapshot(5)).await;
     members[1].disk.set_capacity(None);
     // Raft's queue is full.
     members[1].host.is_full.store(true, Ordering::SeqCst);

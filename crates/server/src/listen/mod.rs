@@ -11,7 +11,7 @@
 //! file descriptor is left.
 //!
 //! A member whose volume is full closes its client connections, and then serves only HTTP/1. An error for each call would not do: gRPC
-//! clients keep using a server as long as they are connected to it.
+//! clients keep using a server as long as they are connected to it. TLS then prefers HTTP/1.1, so that scrapes and probes go on.
 //!
 //! While a member emulates etcd 3.5, its peer ports pass gRPC clients on to [`serve_on_peer_port`].
 //!
@@ -241,7 +241,8 @@ pub(crate) async fn serve(
             Gate::new(socket, "client", options.admission.clone())
         }
     };
-    let incoming = Incoming::Listener { gate, tls, is_mixed, handshakes: JoinSet::new() };
+    let refusing = options.refusing.clone();
+    let incoming = Incoming::Listener { gate, tls, is_mixed, refusing, handshakes: JoinSet::new() };
     let of_connection = |stream: &tls::Stream| {
         // In etcd, another server handles TLS connections that may carry both gRPC and HTTP, and it does not limit pings.
         let limits_pings = traffic == Traffic::Grpc || !stream.is_secure();
@@ -313,6 +314,8 @@ enum Incoming {
         tls: Option<Acceptor>,
         /// Some connections come without TLS.
         is_mixed: bool,
+        /// See [`GrpcOptions::refusing`].
+        refusing: watch::Receiver<bool>,
         /// Handshakes in progress. Failed ones return `None`.
         handshakes: JoinSet<Option<(tls::Stream, Ticket)>>,
     },
@@ -327,7 +330,7 @@ impl Incoming {
             Self::PeerPorts(clients) => {
                 Some((tls::Stream::Plain(clients.recv().await?), Ticket::default()))
             }
-            Self::Listener { gate, tls, is_mixed, handshakes } => loop {
+            Self::Listener { gate, tls, is_mixed, refusing, handshakes } => loop {
                 let (socket, ticket) = tokio::select! {
                     admitted = gate.accept() => admitted,
                     Some(ended) = handshakes.join_next() => match ended {
@@ -335,8 +338,13 @@ impl Incoming {
                         Ok(None) | Err(_) => continue,
                     },
                 };
-                let Some(acceptor) = tls.clone() else {
+                let Some(acceptor) = tls.as_ref() else {
                     return Some((tls::Stream::Plain(socket), ticket));
+                };
+                let acceptor = if *refusing.borrow() {
+                    acceptor.preferring("http/1.1")
+                } else {
+                    acceptor.clone()
                 };
                 let is_mixed = *is_mixed;
                 handshakes.spawn(async move {

@@ -374,6 +374,22 @@ async fn member_that_refuses_clients_closes_grpc_connections_and_serves_http1() 
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_refuses_clients_negotiates_http1() {
+    let _watchdog = testenv::watchdog();
+    let mut server = TestServer::without_listener(|_| {}).await;
+    let (refuses, certificates) = (server.refuses_clients(), Certificates::new(server.folder()));
+    server.listen_tcp(Security::Secured, Some(&certificates.acceptor())).await;
+    let connector = Connector::new(&certificates.settings("client"), &["h2", "http/1.1"]).unwrap();
+    for (is_refusing, expected) in [(false, "h2"), (true, "http/1.1"), (false, "h2")] {
+        refuses.send_replace(is_refusing);
+        let stream = connector.connect(server.connect().await, "127.0.0.1").await.unwrap();
+        let tls::Stream::Dialled(stream) = stream else { panic!("no TLS") };
+        assert_eq!(stream.get_ref().1.alpn_protocol(), Some(expected.as_bytes()));
+    }
+    server.stop().await;
+}
+
 /// Clients send as authority the text that names their endpoints: a URL, a list, or the path of a socket.
 #[tokio::test(flavor = "multi_thread")]
 async fn http2_authority_may_be_any_text() {

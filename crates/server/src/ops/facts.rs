@@ -90,6 +90,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         data_dir: files.data_dir,
         volumes: files.volumes,
         is_short_of_space: raft.space().borrow().is_short,
+        refuses_clients: *server.refuses_clients.borrow(),
         descriptors: files.descriptors,
         restart_problems: files.restart_problems,
         audit_problem: server.audit.problem(),

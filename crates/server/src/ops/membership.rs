@@ -7,19 +7,25 @@
 //!
 //! - on the leader, raft drops it with an error, and it is checked and proposed again;
 //! - from a follower, the leader discards it silently, and it times out. It is not repeated, because it may only be delayed.
+//!
+//! The turn lasts as long as the proposal may be in progress, whether or not its caller still waits: see [`attempt`].
 
 mod checks;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use automation::PeerStatus;
 use machine::{ConfChangeContext, RequestError, ids};
 use proto::etcdserverpb::Member;
 use raft::ConfChangeKind;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::forward::{self, ForwardError};
-use super::{ApplyTimeout, wait_for_apply};
+use super::{ApplyTimeout, peer_status, wait_for_apply};
 use crate::config::Url;
 use crate::state::{Refusal, Server};
 use checks::{HEALTHY_AFTER, ReconfigView, check_caught_up};
@@ -50,7 +56,7 @@ pub(crate) enum MembershipError {
     NotFound,
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
-    /// Too few voters are connected.
+    /// Too few voters are connected and have disk space.
     #[error("etcdserver: unhealthy cluster")]
     Unhealthy,
     #[error("etcdserver: not leader")]
@@ -98,7 +104,7 @@ pub(crate) fn list(server: &Server) -> Vec<Member> {
 
 /// Adds a voter or a learner. Returns the new member, and all members.
 pub(crate) async fn add(
-    server: &Server,
+    server: &Arc<Server>,
     PeerUrls(mut peer_urls): PeerUrls,
     is_learner: bool,
 ) -> Result<(Option<Member>, Vec<Member>), MembershipError> {
@@ -109,8 +115,9 @@ pub(crate) async fn add(
     let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
     let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
     let context = ConfChangeContext { member, is_promote: false };
+    let full = voters_out_of_space(server, id).await;
     let prepare = || {
-        check_reconfig(server, |view| view.check_add(is_learner))?;
+        check_reconfig(server, &full, |view| view.check_add(is_learner))?;
         Ok(context.encode())
     };
     let members = propose(server, kind, id, prepare).await?;
@@ -118,14 +125,16 @@ pub(crate) async fn add(
 }
 
 /// Removes a member.
-pub(crate) async fn remove(server: &Server, id: u64) -> Result<Vec<Member>, MembershipError> {
-    let prepare = || check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new());
+pub(crate) async fn remove(server: &Arc<Server>, id: u64) -> Result<Vec<Member>, MembershipError> {
+    let full = voters_out_of_space(server, id).await;
+    let prepare =
+        || check_reconfig(server, &full, |view| view.check_remove(id)).map(|()| Vec::new());
     propose(server, ConfChangeKind::RemoveNode, id, prepare).await
 }
 
 /// Replaces the peer URLs of a member.
 pub(crate) async fn update(
-    server: &Server,
+    server: &Arc<Server>,
     id: u64,
     peer_urls: &[String],
 ) -> Result<Vec<Member>, MembershipError> {
@@ -148,7 +157,7 @@ pub(crate) async fn update(
 /// Promotes a learner to a voter, on this member or through the leader. `token` is the client's, which an etcd leader requires if
 /// authentication is on.
 pub(crate) async fn promote(
-    server: &Server,
+    server: &Arc<Server>,
     id: u64,
     token: Option<&str>,
 ) -> Result<Vec<Member>, MembershipError> {
@@ -164,14 +173,15 @@ pub(crate) async fn promote(
 
 /// Promotes a learner, and never forwards. Only the leader knows how far the learner has caught up.
 pub(crate) async fn promote_as_leader(
-    server: &Server,
+    server: &Arc<Server>,
     id: u64,
 ) -> Result<Vec<Member>, MembershipError> {
     let count_refusal =
         |error: &MembershipError| server.metrics.promotions.refused(&error.to_string());
     wait_for_learner(server, id).await.inspect_err(count_refusal)?;
     let promoted = propose(server, ConfChangeKind::AddNode, id, || {
-        check_reconfig(server, |view| view.check_promote()).inspect_err(count_refusal)?;
+        check_reconfig(server, &BTreeSet::new(), |view| view.check_promote())
+            .inspect_err(count_refusal)?;
         let member = machine::Member { id, ..machine::Member::default() };
         Ok(ConfChangeContext { member, is_promote: true }.encode())
     });
@@ -181,7 +191,7 @@ pub(crate) async fn promote_as_leader(
 /// Brings a change of the member `id` through the log. Before each attempt, `prepare` checks the change against the present members,
 /// and returns its encoded context.
 async fn propose(
-    server: &Server,
+    server: &Arc<Server>,
     kind: ConfChangeKind,
     id: u64,
     prepare: impl Fn() -> Result<Vec<u8>, MembershipError>,
@@ -192,12 +202,14 @@ async fn propose(
     };
     let attempts = async {
         // Without the turn, the check would miss the change in progress. The shorter timeout leaves a proposal time to finish.
-        let turn = timeout(server.config.request_timeout(), server.raft.conf_change_turn.lock());
-        let _turn = turn.await.map_err(timed_out)?;
+        let turn = Arc::clone(&server.raft.conf_change_turn).lock_owned();
+        let mut turn = timeout(server.config.request_timeout(), turn).await.map_err(timed_out)?;
         loop {
-            match server.raft.propose_conf_change(kind, id, prepare()?).await {
-                Err(Refusal::Dropped) => {}
-                outcome => return Ok(outcome?),
+            let (reply, attempted) = oneshot::channel();
+            tokio::spawn(attempt(Arc::clone(server), turn, (kind, id, prepare()?), reply));
+            match attempted.await.map_err(|_| Refusal::Stopped)? {
+                Attempted::Dropped(kept) => turn = kept,
+                Attempted::Ended(outcome) => return Ok(outcome?),
             }
             sleep(server.config.heartbeat).await;
         }
@@ -205,6 +217,51 @@ async fn propose(
     timeout(REQUEST_TIMEOUTS * server.config.request_timeout(), attempts)
         .await
         .map_err(timed_out)?
+}
+
+/// The result of an [`attempt`].
+enum Attempted {
+    /// Raft has not taken the change, which keeps its turn.
+    Dropped(OwnedMutexGuard<()>),
+    Ended(Result<Vec<Member>, Refusal>),
+}
+
+/// Proposes a change once. Runs as a task, because a caller that leaves does not stop the change. It holds the turn until:
+///
+/// - the change has an outcome; or
+/// - a read in a later term is confirmed, so that the change is either applied or lost with its leader; or
+/// - the caller has left and a request timeout has passed, because nothing shows that a leader has discarded the change.
+async fn attempt(
+    server: Arc<Server>,
+    turn: OwnedMutexGuard<()>,
+    (kind, id, context): (ConfChangeKind, u64, Vec<u8>),
+    mut reply: oneshot::Sender<Attempted>,
+) {
+    let (raft, mut turn) = (&server.raft, Some(turn));
+    let term = raft.status.term();
+    let release_in_later_term = async {
+        while raft.status.term() == term || raft.linearizable().await.is_err() {
+            sleep(server.config.heartbeat).await;
+        }
+        drop(turn.take());
+        std::future::pending::<Infallible>().await
+    };
+    let abandoned = async {
+        sleep(server.config.request_timeout()).await;
+        reply.closed().await;
+    };
+    let outcome = tokio::select! {
+        biased;
+        outcome = raft.propose_conf_change(kind, id, context) => outcome,
+        () = abandoned => return,
+        never = release_in_later_term => match never {},
+    };
+    let attempted = match turn {
+        Some(turn) if matches!(outcome, Err(Refusal::Dropped)) => Attempted::Dropped(turn),
+        Some(_) | None => Attempted::Ended(outcome),
+    };
+    // Fails if the caller has left.
+    let _ = reply.send(attempted);
 }
 
 /// Waits a few heartbeats for a learner to catch up. Otherwise a promotion that is requested as soon as the learner serves
@@ -229,20 +286,39 @@ fn is_learner(server: &Server, id: u64) -> bool {
     server.cluster.get().membership.member(id).is_some_and(|member| member.is_learner)
 }
 
+/// Returns the voters that report a full volume. The member that is `changed` is not asked: if it hangs, its removal must not wait.
+async fn voters_out_of_space(server: &Arc<Server>, changed: u64) -> BTreeSet<u64> {
+    if !server.config.strict_reconfig_check {
+        return BTreeSet::new();
+    }
+    let is_asked = |member: &machine::Member| {
+        member.id != changed && !member.is_learner && connected_since(server, member.id).is_some()
+    };
+    let others = peer_status::fetch_some(server, is_asked).await;
+    let own = (server.local.member_id, PeerStatus::Known(server.status()));
+    let is_full = |status: &PeerStatus| status.known().is_some_and(|known| known.is_out_of_space);
+    let all = others.into_iter().chain([own]);
+    all.filter(|(_, status)| is_full(status)).map(|(id, _)| id).collect()
+}
+
+fn connected_since(server: &Server, id: u64) -> Option<Instant> {
+    server.peers.transport()?.active_since(id)
+}
+
 /// Runs `check` on the cluster as this member sees it now, unless `--strict-reconfig-check` is off.
 fn check_reconfig(
     server: &Server,
+    out_of_space: &BTreeSet<u64>,
     check: impl FnOnce(&ReconfigView<'_>) -> Result<(), MembershipError>,
 ) -> Result<(), MembershipError> {
     if !server.config.strict_reconfig_check {
         return Ok(());
     }
     let known = server.cluster.get();
-    let since = |id: u64| server.peers.transport().and_then(|peers| peers.active_since(id));
     let mut connected = BTreeSet::new();
     let mut healthy = BTreeSet::new();
     for member in known.membership.members() {
-        let Some(since) = since(member.id) else { continue };
+        let Some(since) = connected_since(server, member.id) else { continue };
         connected.insert(member.id);
         if since.elapsed() >= HEALTHY_AFTER {
             healthy.insert(member.id);
@@ -253,6 +329,7 @@ fn check_reconfig(
         own: server.local.member_id,
         connected: &connected,
         healthy: &healthy,
+        out_of_space,
     })
 }
 

@@ -23,6 +23,7 @@ mod forward;
 pub(crate) mod leases;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
+pub(crate) mod peer_status;
 pub(crate) mod reload;
 pub(crate) mod snapshot;
 mod space;

@@ -168,8 +168,8 @@ impl Host for TransportHost {
         self.node.send_all([Input::SnapshotSent { to, is_taken: ok }.into()]);
     }
 
-    fn no_space_for_snapshot(&self) {
-        self.node.send_all([stages::apply::Request::DownloadRefused.into()]);
+    fn no_space_for_snapshot(&self, index: raft::LogIndex) {
+        self.node.send_all([stages::apply::Request::DownloadRefused(index).into()]);
     }
 
     fn snapshot_obstacle(&self) -> Option<&'static str> {

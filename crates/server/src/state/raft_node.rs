@@ -90,7 +90,7 @@ pub(crate) struct RaftNode {
     /// Leader, term and indexes, as the node loop last published them.
     pub(crate) status: Arc<RaftStatus>,
     /// Held while a membership change of this member is in progress. Raft takes only one at a time.
-    pub(crate) conf_change_turn: tokio::sync::Mutex<()>,
+    pub(crate) conf_change_turn: Arc<tokio::sync::Mutex<()>>,
     local: LocalMember,
     config: Arc<Config>,
     metrics: Arc<Metrics>,
@@ -106,8 +106,7 @@ impl RaftNode {
         access: Arc<Access>,
         pipeline: Pipeline,
     ) -> Self {
-        let (status, conf_change_turn) =
-            (Arc::clone(&pipeline.status), tokio::sync::Mutex::new(()));
+        let (status, conf_change_turn) = (Arc::clone(&pipeline.status), Arc::default());
         Self { status, conf_change_turn, local, config, metrics, access, pipeline }
     }
 
@@ -318,14 +317,7 @@ impl RaftNode {
             node_id: raft::NodeId(member_id),
             context: Bytes::from(context),
         };
-        // Register before waiting for a leader: registered waiters are told when the member stops.
         let mut waiting = self.pipeline.waiters.register(request_id, Bytes::new());
-        if self.status.leader() == raft::NodeId::NONE {
-            tokio::select! {
-                led = self.leader_known() => led?,
-                _ = waiting.outcome() => return Err(Refusal::Stopped),
-            }
-        }
         self.send(Input::ProposeConfChange { request_id, change }, false)?;
         let answer = match waiting.outcome().await {
             Some(Outcome::Applied(outcome)) => outcome?,
@@ -582,16 +574,15 @@ mod tests {
         assert!(tokio::time::timeout(wait, &mut read).await.is_err());
     }
 
-    /// The caller of a membership change decides how long to wait.
+    /// A change that waited here would be proposed after its check is out of date, or its caller has left.
     #[tokio::test(flavor = "multi_thread")]
-    async fn conf_change_waits_for_a_leader() {
+    async fn conf_change_is_dropped_without_a_leader() {
         let dir = tempfile::tempdir().unwrap();
         let config = unconnected::config(dir.path());
         let (member, _) = unconnected::start_without_leader(config);
         let server = unconnected::server(&member);
         let change =
             server.raft.propose_conf_change(raft::ConfChangeKind::RemoveNode, 5, Vec::new());
-        let answer = tokio::time::timeout(Duration::from_millis(300), change).await;
-        assert!(answer.is_err(), "{answer:?}");
+        assert_eq!(change.await, Err(Refusal::Dropped));
     }
 }

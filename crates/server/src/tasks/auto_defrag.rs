@@ -13,10 +13,9 @@ use automation::defrag::{self as policy, Due, Planner, Sample, Turn};
 use gotext::{format_bytes, format_duration};
 use proto::etcdserverpb::AlarmType;
 
-use super::peer_status;
-use crate::ops::alarms;
 use crate::ops::maintenance::MaintenanceError;
 use crate::ops::maintenance::defrag::{self, Announcement};
+use crate::ops::{alarms, peer_status};
 use crate::state::{Refusal, Server};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -16,8 +16,8 @@ use raft::Term;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::peer_status;
 use crate::ops;
+use crate::ops::peer_status;
 use crate::state::{Proposal, Refusal, Server};
 
 /// Delay before a request for a voter's applied index.

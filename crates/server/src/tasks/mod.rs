@@ -14,7 +14,6 @@ pub(crate) mod descriptors;
 pub(crate) mod history;
 pub(crate) mod lease_expiry;
 pub(crate) mod old_patch_versions;
-pub(crate) mod peer_status;
 mod peer_versions;
 pub(crate) mod pre_3_5_members;
 pub(crate) mod scrub;

@@ -14,8 +14,7 @@ use raft::NodeId;
 use stages::apply::Request;
 use tokio::task::JoinSet;
 
-use super::peer_status;
-use crate::ops::alarms;
+use crate::ops::{alarms, peer_status};
 use crate::state::Server;
 
 /// Runs as long as the member.
@@ -120,9 +119,9 @@ fn refuse_clients(server: &Server, refuses: bool) {
         return;
     }
     if refuses {
-        tracing::warn!("the volume is full; refusing gRPC clients, so that they use other members");
+        tracing::warn!("the volume is full; refusing clients, so that they use other members");
     } else {
-        tracing::info!("serving gRPC clients again");
+        tracing::info!("serving clients again");
     }
 }
 

@@ -11,9 +11,8 @@ use proto::etcdserverpb::{AlarmRequest, AlarmType};
 use raft::NodeId;
 use replica::Input;
 
-use super::peer_status;
-use crate::ops::alarms;
 use crate::ops::membership::{self, MembershipError};
+use crate::ops::{alarms, peer_status};
 use crate::state::Server;
 
 /// Runs as long as the member.
@@ -69,7 +68,12 @@ fn facts(server: &Server, has_stalled: bool) -> Facts {
     }
 }
 
-async fn carry_out(server: &Server, action: Action, supervisor: &mut Supervisor, epoch: Instant) {
+async fn carry_out(
+    server: &Arc<Server>,
+    action: Action,
+    supervisor: &mut Supervisor,
+    epoch: Instant,
+) {
     let tell_raft = |input: Input| server.pipeline.node.send_all([input.into()]);
     match action {
         Action::Disarm(found) => {
@@ -127,7 +131,7 @@ async fn carry_out(server: &Server, action: Action, supervisor: &mut Supervisor,
     }
 }
 
-async fn promote(server: &Server, id: u64) {
+async fn promote(server: &Arc<Server>, id: u64) {
     let member_id = NodeId(id);
     let promotion = membership::promote_as_leader(server, id);
     let error = match tokio::time::timeout(server.config.request_timeout(), promotion).await {

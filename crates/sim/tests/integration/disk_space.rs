@@ -244,10 +244,21 @@ fn stop_does_not_wait_for_space_and_loses_no_write() {
 #[test]
 fn member_is_out_of_space_from_a_refused_download_until_it_makes_progress() {
     let mut member = start(&SimDisk::new(), &settings());
-    member.refuse_download();
+    let applied = member.machine().applied();
+    member.refuse_download(applied + 100);
     work(&mut member, 10);
     assert!(member.space().is_short && member.space().is_out_of_space(false));
     assert!(put(&mut member));
+    assert!(!member.space().is_short && !member.space().is_out_of_space(false));
+}
+
+#[test]
+fn refused_download_is_ignored_by_a_member_that_has_caught_up() {
+    let mut member = start(&SimDisk::new(), &settings());
+    assert!(put(&mut member));
+    let applied = member.machine().applied();
+    member.refuse_download(applied);
+    work(&mut member, 10);
     assert!(!member.space().is_short && !member.space().is_out_of_space(false));
 }
 

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use crate::config::{AutoJoin, Config, JoinPassword, Url};
 use crate::member::waiting::id_header;
-use crate::tasks::peer_status;
+use crate::ops::peer_status;
 
 /// The connections to the other members.
 pub(super) struct Requests<'a> {

@@ -26,6 +26,8 @@ pub(super) struct ReconfigView<'a> {
     pub(super) connected: &'a BTreeSet<u64>,
     /// Members that have been connected for at least [`HEALTHY_AFTER`].
     pub(super) healthy: &'a BTreeSet<u64>,
+    /// Members that acknowledge no entries because their volumes are full. They stay connected, whereas etcd would have exited.
+    pub(super) out_of_space: &'a BTreeSet<u64>,
 }
 
 impl ReconfigView<'_> {
@@ -36,6 +38,7 @@ impl ReconfigView<'_> {
     fn healthy_voters(&self) -> usize {
         self.voters()
             .filter(|voter| voter.id == self.own || self.healthy.contains(&voter.id))
+            .filter(|voter| !self.out_of_space.contains(&voter.id))
             .count()
     }
 
@@ -65,7 +68,7 @@ impl ReconfigView<'_> {
         if started < quorum(rest) {
             return Err(MembershipError::NotEnoughStarted);
         }
-        if id != self.own && !self.connected.contains(&id) {
+        if self.out_of_space.contains(&id) || (id != self.own && !self.connected.contains(&id)) {
             // The member is down already, so removing it makes the cluster stronger.
             return Ok(());
         }

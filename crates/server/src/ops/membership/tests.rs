@@ -29,7 +29,25 @@ fn check(
     ask: impl Fn(&ReconfigView<'_>) -> Result<(), MembershipError>,
 ) -> Result<(), MembershipError> {
     let healthy: BTreeSet<u64> = healthy.iter().copied().collect();
-    ask(&ReconfigView { membership, own: 1, connected: &healthy, healthy: &healthy })
+    let out_of_space = &BTreeSet::new();
+    ask(&ReconfigView { membership, own: 1, connected: &healthy, healthy: &healthy, out_of_space })
+}
+
+#[test]
+fn member_that_is_out_of_space_counts_as_down() {
+    let (three, others) = (membership(&[1, 2, 3], &[1, 2, 3], &[]), BTreeSet::from([2, 3]));
+    for full in [1, 3] {
+        let view = ReconfigView {
+            membership: &three,
+            own: 1,
+            connected: &others,
+            healthy: &others,
+            out_of_space: &BTreeSet::from([full]),
+        };
+        assert_eq!(view.check_add(false), Err(MembershipError::Unhealthy));
+        assert_eq!(view.check_remove(2), Err(MembershipError::Unhealthy));
+        assert_eq!(view.check_remove(full), Ok(()));
+    }
 }
 
 #[test]
@@ -267,6 +285,37 @@ async fn membership_change_times_out_without_a_leader_or_if_the_leader_discards_
         leadership.changed().await.unwrap();
     }
     expect_timeout().await;
+    member.stop().await;
+}
+
+#[tokio::test]
+async fn cancelled_membership_change_keeps_its_turn_for_a_request_timeout() {
+    let _watchdog = testenv::watchdog();
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start_without_leader(patient_config(&dir));
+    let server = unconnected::server(&member);
+    server.raft.status.wait_applied(LogIndex(2)).await;
+    let to = NodeId(server.local.member_id);
+    let from = list(server).iter().map(|member| NodeId(member.id)).find(|id| *id != to).unwrap();
+    let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
+    let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
+    server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
+    server
+        .raft
+        .status
+        .leadership()
+        .wait_for(|_| server.raft.status.leader() == from)
+        .await
+        .unwrap();
+
+    let moved = socket_url(&dir, "moved");
+    let brief = Duration::from_millis(10);
+    assert!(timeout(brief, update(server, from.0, &moved)).await.is_err());
+    assert!(timeout(brief, server.raft.conf_change_turn.lock()).await.is_err());
+    tokio::time::pause();
+    tokio::time::advance(server.config.request_timeout()).await;
+    tokio::time::resume();
+    drop(server.raft.conf_change_turn.lock().await);
     member.stop().await;
 }
 

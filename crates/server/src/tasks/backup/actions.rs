@@ -16,9 +16,9 @@ use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
 
 use super::{HistoryFiles, is_damaged, time_of_day};
+use crate::ops::peer_status;
 use crate::pipeline::reads::ReadError;
 use crate::state::{Refusal, Server};
-use crate::tasks::peer_status;
 
 /// Pause between two steps of freeing the copy of the database.
 const RELEASE_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);

@@ -27,9 +27,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::CHECK_DIGEST;
+use crate::ops::peer_status;
 use crate::state::Server;
 use crate::tasks::corruption::{CLUSTER_ID, hash_request};
-use crate::tasks::peer_status;
 
 /// Timeout for the hash of a small database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);

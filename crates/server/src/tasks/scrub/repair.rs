@@ -13,8 +13,8 @@ use vfs::real::RealDir;
 
 use super::quarantine::replacement_advice;
 use crate::config::Config;
+use crate::ops::peer_status;
 use crate::state::Server;
-use crate::tasks::peer_status;
 
 /// Election timeouts between two log lines about a repair that has not happened.
 pub(crate) const REMINDER_ELECTIONS: u32 = 60;

@@ -9,17 +9,26 @@ use machine::Member;
 use peer::{PeerClient, Question};
 use tokio::task::JoinSet;
 
-use super::corruption::CLUSTER_ID;
 use crate::state::Server;
+
+const CLUSTER_ID: &str = "x-etcd-cluster-id";
 
 /// Timeout for the response of one member.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks all other members at once, and returns their responses in the order of their IDs.
 pub(crate) async fn fetch(server: &Arc<Server>) -> Vec<(u64, PeerStatus)> {
+    fetch_some(server, |_| true).await
+}
+
+/// Like [`fetch`], for the members that `is_asked` selects.
+pub(super) async fn fetch_some(
+    server: &Arc<Server>,
+    is_asked: impl Fn(&Member) -> bool,
+) -> Vec<(u64, PeerStatus)> {
     let mut requests = JoinSet::new();
     for member in server.cluster.get().membership.members() {
-        if member.id != server.local.member_id {
+        if member.id != server.local.member_id && is_asked(member) {
             let (server, member) = (Arc::clone(server), member.clone());
             requests.spawn(async move { (member.id, fetch_one(&server, &member).await) });
         }
@@ -30,7 +39,7 @@ pub(crate) async fn fetch(server: &Arc<Server>) -> Vec<(u64, PeerStatus)> {
 }
 
 /// Asks one member, at each of its URLs until it responds.
-pub(super) async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
+pub(crate) async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
     for url in &member.peer_urls {
         match ask(server.peers.client(), url, server.local.cluster_id).await {
             PeerStatus::Known(status) if status.member_id.is_some_and(|id| id != member.id) => {
