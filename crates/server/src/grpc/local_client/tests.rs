@@ -363,7 +363,9 @@ async fn lock_and_campaign_calls_that_wait_outlive_their_token() {
     let login = AuthenticateRequest { name: "root".to_owned(), password: "other".to_owned() };
     let root = users.authenticate(login).await.unwrap().into_inner().token;
     LeaseClient::new(server.services.clone()).lease_revoke(by(&root, revoke)).await.unwrap();
-    assert_eq!(shown(waiting.await.unwrap()), "Unknown etcdserver: invalid auth token");
+    // If the change came before the call had opened its watch, the error is that of the watch, with a prefix.
+    let error = shown(waiting.await.unwrap());
+    assert!(error.ends_with("etcdserver: invalid auth token"), "{error}");
     server.member.stop().await;
 }
 
