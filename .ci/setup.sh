@@ -89,6 +89,15 @@ integration_tests() {
     "${command[@]}" --nocapture "$@"
 }
 
+# Runs the README's test command. With CI=true, a test fails instead of skipping when a prerequisite is missing. RETCD_OPTIONAL lists
+# the exceptions: the caller may leave out the cluster tests, and a clone does not have etcd-io/raft's test data.
+workspace_tests() {
+    local optional=clusters
+    install_test_programs
+    has_shared raft-testdata upstream_scripts || optional+=" shared"
+    CI=true RETCD_OPTIONAL=$optional RETCD_BIN_DIR="$bin" RETCD_SHARED="$shared" cargo test --locked --workspace --no-fail-fast
+}
+
 step_tools() {
     require cargo python3 micromamba
     cargo --version

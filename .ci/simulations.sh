@@ -19,14 +19,15 @@ simulate_power_failures() {
 }
 
 # Simulates raft groups and clusters. Half of the seeds are fixed, and half derive from the commit hash. From 1,000 and 400 seeds on,
-# the runs must also reach all coverage marks.
+# the runs must also reach all coverage marks. The 200 seeds of the automatic features always must.
 # Usage: simulate_clusters RAFT_SEEDS SERVER_SEEDS
 simulate_clusters() {
     local raft_seeds=$(($1 / scale)) server_seeds=$(($2 / scale)) commit
     commit=$(git rev-parse --short=8 HEAD 2>/dev/null || echo 1)
-    SIM_RAFT_SEEDS=$raft_seeds SIM_SERVER_SEEDS=$server_seeds SIM_SEED_BASE=$((16#$commit)) \
-        integration_tests raft_groups_keep_invariants_under_faults cluster_members_keep_invariants_under_faults |
-        tee "$scratch/simulation.log"
+    SIM_RAFT_SEEDS=$raft_seeds SIM_SERVER_SEEDS=$server_seeds SIM_OPERATIONS_SEEDS=200 SIM_SEED_BASE=$((16#$commit)) \
+        integration_tests raft_groups_keep_invariants_under_faults cluster_members_keep_invariants_under_faults \
+        automatic_features_never_make_things_worse | tee "$scratch/simulation.log"
+    require_count 200 'operations seeds run' "$scratch/simulation.log"
     require_count $raft_seeds 'raft seeds run' "$scratch/simulation.log"
     require_count $server_seeds 'server seeds run' "$scratch/simulation.log"
 }

@@ -69,14 +69,9 @@ step_start() {
     tests/start/run "$bin/etcd" "$real/usr/bin/etcdctl"
 }
 
-# With CI=true, a test fails instead of skipping when a prerequisite is missing. RETCD_OPTIONAL lists the exceptions: the cluster tests
-# have their own steps, and a clone does not have etcd-io/raft's test data.
+# The cluster tests have their own steps.
 step_tests() {
-    local optional=clusters
-    install_test_programs
-    has_shared raft-testdata upstream_scripts || optional+=" shared"
-    CI=true RETCD_OPTIONAL=$optional RETCD_CLUSTERS=apart RETCD_BIN_DIR="$bin" RETCD_SHARED="$shared" \
-        cargo test --locked --workspace --no-fail-fast
+    RETCD_CLUSTERS=apart workspace_tests
 }
 
 # Releases, packages and the manual

@@ -6,11 +6,13 @@
 //! - [`lines`], [`connect`] and [`accept`] give blocking pipes and sockets a deadline, and [`watchdog`] a whole test.
 //! - [`wait_until`] waits for a condition.
 //! - [`reserve_address`] returns a loopback port that no other process gets.
+//! - [`count`] chooses between the short and the long form of a test.
 //! - [`check_reference_page`] compares a generated page of the manual with the code.
 //!
 //! This crate is separate from `testkit` so that the tests of a small crate need not compile gRPC.
 
 mod child;
+mod count;
 mod port;
 mod prerequisite;
 mod process;
@@ -23,6 +25,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 pub use child::{ChildExt, CommandExt, lines};
+pub use count::count;
 pub use port::{Reservation, reserve_address, reserve_address_on};
 pub use prerequisite::{is_root, notice, root_or_skip, shared_or_skip, skip};
 pub use process::{Process, Spawner, show_logs_on_error};

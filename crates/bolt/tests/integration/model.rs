@@ -280,10 +280,6 @@ impl History {
     }
 }
 
-fn count(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
-
 fn run(seed: u64) {
     let real = tempfile::tempdir().unwrap();
     // Memory maps of the simulated disk are copies, real ones show later writes. Test both.
@@ -313,7 +309,7 @@ fn transactions_match_btree_map_model() {
     if let Ok(seed) = std::env::var("BOLT_SEED") {
         return run(seed.parse().unwrap());
     }
-    for seed in 0..count("BOLT_SEEDS", 24) {
+    for seed in 0..testenv::count("BOLT_SEEDS", 8, 24) {
         run(seed);
     }
 }

@@ -324,8 +324,7 @@ fn for_each_seed(run: fn(u64)) {
     if let Ok(seed) = std::env::var("MACHINE_SEED") {
         return run(seed.parse().unwrap());
     }
-    let seeds = std::env::var("MACHINE_SEEDS").map_or(200, |count| count.parse().unwrap());
-    (0..seeds).for_each(run);
+    (0..testenv::count("MACHINE_SEEDS", 40, 200)).for_each(run);
 }
 
 #[test]

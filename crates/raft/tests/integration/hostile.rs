@@ -211,8 +211,7 @@ fn run(inputs: Vec<Input>, pre_vote: bool, seed: u64) {
 }
 
 proptest! {
-    // `PROPTEST_CASES` can raise the number.
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(2_000), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(testenv::count("PROPTEST_CASES", 500, 2_000).try_into().unwrap()))]
 
     #[test]
     fn raft_message_from_hostile_peer_never_panics(inputs in vec(any_input(), 0..60), pre_vote: bool, seed: u64) {

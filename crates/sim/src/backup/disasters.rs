@@ -134,7 +134,7 @@ impl World {
 
 #[test]
 fn every_restore_is_right_or_refused_and_stale_backups_show() {
-    let seeds: u64 = std::env::var("SIM_BACKUP_SEEDS").map_or(24, |text| text.parse().unwrap());
+    let seeds = testenv::count("SIM_BACKUP_SEEDS", 8, 24);
     let mut restored = [0; 3];
     for seed in 1..=seeds {
         println!("seed {seed}");

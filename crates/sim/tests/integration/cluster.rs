@@ -14,9 +14,6 @@ use std::time::Instant;
 
 use sim::cluster::{self, Mark, Marks, Options, PlantedBug, Run};
 
-/// Default number of seeds: few enough for every run of the tests.
-const SEEDS: u64 = 200;
-
 /// Default for `SIM_SEED_BASE`.
 const SEED_BASE: u64 = 1_000_000;
 
@@ -36,7 +33,7 @@ fn complaint(run: &Run) -> String {
 
 #[test]
 fn raft_groups_keep_invariants_under_faults() {
-    let wanted = from_environment("SIM_RAFT_SEEDS").unwrap_or(SEEDS);
+    let wanted = testenv::count("SIM_RAFT_SEEDS", 50, 200);
     let base = from_environment("SIM_SEED_BASE").unwrap_or(SEED_BASE);
     let fixed = wanted - wanted / 2;
     let regress: Vec<u64> = include_str!("../regress-seeds.txt")
@@ -99,7 +96,7 @@ fn raft_groups_keep_invariants_under_faults() {
 
 #[test]
 fn raft_simulation_is_reproducible_from_seed() {
-    for seed in 1..=20 {
+    for seed in 1..=testenv::count("SIM_REPEATED_SEEDS", 5, 20) {
         let hash = || {
             let run = cluster::run(seed, Options::default());
             (run.trace_hash, run.events, run.virtual_us)

@@ -15,9 +15,6 @@ use sim::{PlantedBug, Settings, crash, workload};
 /// Disk images per power loss: no unsynced change kept, all kept, only a single one kept, and random choices.
 const IMAGES_A_CUT: u64 = 6;
 
-/// Default for `SIM_CRASH_REOPENINGS`: few enough for every run of the tests.
-const REOPENINGS: u64 = 6_000;
-
 fn from_environment(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
@@ -38,7 +35,7 @@ fn run(seed: u64, plant: PlantedBug) -> Result<crash::Looked, String> {
 
 #[test]
 fn power_loss_after_any_disk_operation_is_recovered() {
-    let wanted = from_environment("SIM_CRASH_REOPENINGS").unwrap_or(REOPENINGS);
+    let wanted = testenv::count("SIM_CRASH_REOPENINGS", 2_000, 6_000);
     let first = from_environment("SIM_SEED").unwrap_or(1);
     let (next, reopenings, cuts) = (AtomicU64::new(first), AtomicU64::new(0), AtomicU64::new(0));
     let failure = Mutex::new(None);

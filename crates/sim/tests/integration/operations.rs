@@ -4,7 +4,7 @@ use sim::operations::{self, Marks, Options, PlantedBug};
 
 #[test]
 fn automatic_features_never_make_things_worse() {
-    let seeds = std::env::var("SIM_OPERATIONS_SEEDS").map_or(200, |text| text.parse().unwrap());
+    let seeds = testenv::count("SIM_OPERATIONS_SEEDS", 50, 200);
     let mut marks = Marks::default();
     for seed in 1..=seeds {
         let run = operations::run(seed, Options::default());

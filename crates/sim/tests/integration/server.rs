@@ -10,9 +10,6 @@ use std::time::Instant;
 
 use sim::server::{self, Mark, Marks, Options, Placement, PlantedBug, Run};
 
-/// Default number of seeds: few enough for every run of the tests.
-const SEEDS: u64 = 40;
-
 /// Default for `SIM_SEED_BASE`.
 const SEED_BASE: u64 = 1_000_000;
 
@@ -32,7 +29,7 @@ fn complaint(run: &Run) -> String {
 
 #[test]
 fn cluster_members_keep_invariants_under_faults() {
-    let wanted = from_environment("SIM_SERVER_SEEDS").unwrap_or(SEEDS);
+    let wanted = testenv::count("SIM_SERVER_SEEDS", 10, 40);
     let base = from_environment("SIM_SEED_BASE").unwrap_or(SEED_BASE);
     let fixed = wanted - wanted / 2;
     let regress: Vec<u64> = include_str!("../regress-server-seeds.txt")
@@ -95,7 +92,7 @@ fn cluster_members_keep_invariants_under_faults() {
 
 #[test]
 fn cluster_simulation_is_reproducible_from_seed() {
-    for seed in 1..=20 {
+    for seed in 1..=testenv::count("SIM_REPEATED_SEEDS", 5, 20) {
         let hash = || {
             let run = server::run(seed, Options::default());
             (run.trace_hash, run.events, run.virtual_us)

@@ -62,7 +62,7 @@ fn rolling_upgrade_keeps_members_equal_under_load() {
 #[test]
 fn mixed_cluster_members_stay_equal() {
     with_kinds(&[NO_ELECTIONS], |setup, first, second| async move {
-        let operations = common::number("RETCD_OPERATIONS", 2_000);
+        let operations = testenv::count("RETCD_OPERATIONS", 600, 2_000);
         let config = pairs::Config { leader: first, follower: second, operations };
         let report = pairs::run(&setup, &config).await?;
         assert!(report.refusals > 0 && report.last.revision > 100, "{report:?}");
@@ -80,7 +80,8 @@ fn mixed_cluster_with_newer_etcd_stays_equal() {
         with_setup(&[NO_ELECTIONS], |setup| async move {
             let leader = Kind::parse("ours")?;
             let follower = Kind::parse(&embed::label(version))?;
-            let config = pairs::Config { leader, follower, operations: 1_000 };
+            let operations = testenv::count("RETCD_OPERATIONS", 600, 1_000);
+            let config = pairs::Config { leader, follower, operations };
             let report = pairs::run(&setup, &config).await?;
             assert!(report.refusals > 0 && report.last.revision > 100, "{report:?}");
             Ok(())

@@ -11,7 +11,7 @@ use crate::common;
 fn config(left: &str, right: &str) -> Config {
     Config {
         seed: common::seed(),
-        operations: common::number("RETCD_OPERATIONS", 3_000),
+        operations: testenv::count("RETCD_OPERATIONS", 600, 3_000),
         left: Kind::parse(left).unwrap(),
         right: Kind::parse(right).unwrap(),
         phases: 1,

@@ -12,7 +12,7 @@ use crate::common;
 fn cve_2023_44487_member_withstands_hostile_connections() {
     let config = Config {
         programs: programs::ours().unwrap(),
-        connections: usize::try_from(common::number("RETCD_CONNECTIONS", 400)).unwrap(),
+        connections: usize::try_from(testenv::count("RETCD_CONNECTIONS", 100, 400)).unwrap(),
         filter: String::new(),
         awaits_deadlines: false,
         is_bound: true,

@@ -356,7 +356,7 @@ async fn lose_and_restore(folder: &Path) -> Result<()> {
     ensure!(chains.len() > 1, "the member that wrote the log was not killed: {listed}");
     let restorable: BTreeSet<i64> = chains.into_iter().flat_map(|(span, _)| span).collect();
     let mut revisions: Vec<i64> = restorable.into_iter().collect();
-    let count = usize::try_from(common::number("RETCD_RESTORES", 100))?;
+    let count = usize::try_from(testenv::count("RETCD_RESTORES", 20, 100))?;
     ensure!(revisions.len() >= count, "only {} revisions can be restored", revisions.len());
     let chosen: Vec<i64> =
         (0..count).map(|_| revisions.swap_remove(random.index(revisions.len()))).collect();

@@ -68,11 +68,11 @@ async fn tls_verdicts_are_those_of_etcd() {
     if !generator.exists() {
         return testenv::skip("etcd", "run `cargo run -p testkit -- build-etcd`");
     }
-    let setting = |name, default: &str| std::env::var(name).unwrap_or(default.to_owned());
-    let (folder, count) = (tempfile::tempdir().unwrap(), setting("TLS_CHAINS", "1000"));
+    let seed = std::env::var("TLS_CHAINS_SEED").unwrap_or("1".to_owned());
+    let (folder, count) = (tempfile::tempdir().unwrap(), testenv::count("TLS_CHAINS", 200, 1_000));
     let output = Command::new(generator)
         .arg(folder.path())
-        .args([&setting("TLS_CHAINS_SEED", "1"), &count])
+        .args([seed, count.to_string()])
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -108,6 +108,5 @@ async fn tls_verdicts_are_those_of_etcd() {
     }
     println!("both accept {accepted}, both refuse {refused}, listed differences {listed}");
     assert!(wrong.is_empty(), "{} differences:\n{}", wrong.len(), wrong.join("\n"));
-    let count: usize = count.parse().unwrap();
     assert!(count < 100 || accepted.min(refused) > count, "the chains are one-sided");
 }

@@ -217,28 +217,30 @@ To apply this, replace --dry-run with --keep-changes-after 13.
     }
 }
 
-fn restores_100_000_deleted_keys(program: &Path) {
+fn restores_many_deleted_keys(program: &Path) {
     // The server's request timeout grows with the election timeout, and the deletion takes seconds on a busy machine.
     let server = Server::start(program, &["--max-txn-ops=2000", NO_ELECTIONS]);
-    let pairs = || (0..100_000).map(|number| (format!("a/{number:06}"), number.to_string()));
+    let keys = testenv::count("RETCD_REVERTED_KEYS", 10_000, 100_000);
+    let filled = i64::try_from(1 + keys.div_ceil(2000)).unwrap();
+    let pairs = || (0..keys).map(|number| (format!("a/{number:06}"), number.to_string()));
     fill(&server.member, 2000, pairs());
-    assert_eq!(server.run("del a/ --prefix"), "100000\n");
-    let (code, text) = server.revert(51, "--write-out=json");
-    assert_eq!((code, &summary(&text)["counts"]), (0, &json!({"restored": 100_000})), "{text}");
-    assert_eq!(summary(&text)["undo_revision"], 52);
+    assert_eq!(server.run("del a/ --prefix"), format!("{keys}\n"));
+    let (code, text) = server.revert(filled, "--write-out=json");
+    assert_eq!((code, &summary(&text)["counts"]), (0, &json!({"restored": keys})), "{text}");
+    assert_eq!(summary(&text)["undo_revision"], filled + 1);
     let found = read(&server.member).kvs.into_iter().map(|kv| (kv.key, kv.value));
     assert!(found.eq(pairs().map(|(key, value)| (key.into(), value.into()))));
 }
 
 #[test]
-fn revert_restores_100_000_deleted_keys() {
-    restores_100_000_deleted_keys(&programs::ours().unwrap().etcd);
+fn revert_restores_many_deleted_keys() {
+    restores_many_deleted_keys(&programs::ours().unwrap().etcd);
 }
 
 #[test]
-fn revert_restores_100_000_deleted_keys_in_real_etcd() {
+fn revert_restores_many_deleted_keys_in_real_etcd() {
     if let Some(real) = programs::real_or_skip() {
-        restores_100_000_deleted_keys(&real.etcd);
+        restores_many_deleted_keys(&real.etcd);
     }
 }
 

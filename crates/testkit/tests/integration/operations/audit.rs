@@ -124,7 +124,7 @@ impl EntryPoints {
 }
 
 #[test]
-fn audit_log_matches_100_000_writes_through_all_entry_points() {
+fn audit_log_matches_the_writes_through_all_entry_points() {
     let (single, written) = common::runtime().block_on(async {
         let single = Single::start(&[OUTPUT, "--emulated-version=3.5", "--enable-v2"]);
         let lease = 7;
@@ -140,7 +140,9 @@ fn audit_log_matches_100_000_writes_through_all_entry_points() {
             address: single.member.endpoint(),
             lease,
         };
-        let written = for_each(100_000, move |number| entry_points.clone().write(number)).await;
+        let writes =
+            usize::try_from(testenv::count("RETCD_AUDITED_WRITES", 2_000, 100_000)).unwrap();
+        let written = for_each(writes, move |number| entry_points.clone().write(number)).await;
         (single, written)
     });
     let expected: BTreeMap<_, _> = written.into_iter().flatten().collect();
@@ -229,14 +231,15 @@ fn audit_output_that_hangs_delays_no_request_and_drops_are_counted() {
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
         let _unread = std::fs::OpenOptions::new().read(true).write(true).open(pipe).unwrap();
         let single = Single::start_in(folder, &[OUTPUT, "--audit-log-rotation-config-json="]);
-        let api = single.api.clone();
         // More than the two buffers of 8 MiB hold.
-        for_each(20_000, move |_| {
-            let api = api.clone();
-            async move { put(&api, &"k".repeat(1000), 1).await.unwrap() }
-        })
-        .await;
-        assert_eq!(single.metric("retcd_audit_records_total"), Some(20_000.0));
+        let put = |number| pb::RequestOp {
+            request: Some(Op::RequestPut(put_request(&format!("{number:0>1000}"), 1))),
+        };
+        let txn = pb::TxnRequest { success: (0..20).map(put).collect(), ..Default::default() };
+        for _ in 0..1000 {
+            single.api.call(Request::Txn(txn.clone())).await.unwrap();
+        }
+        assert_eq!(single.metric("retcd_audit_records_total"), Some(1000.0));
         assert!(single.metric("retcd_audit_dropped_total").unwrap() > 0.0);
         single.member.stop().unwrap();
     });
