@@ -60,7 +60,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Files are missing from the backups of {{ $labels.job }}. Run etcdutl snapshot list."
+          summary: "A backup of {{ $labels.job }} is damaged or unreadable. Run etcdutl snapshot list."
       - alert: RetcdBackupLogLagging
         expr: max by (job, namespace) (retcd_backup_log_lag_seconds{job!=""}) > 600
         for: 5m

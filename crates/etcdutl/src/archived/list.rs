@@ -96,7 +96,8 @@ impl Listing<'_> {
             ["chain", "timeline", "cluster", "member", "revisions", "from", "to", "size", "log"];
         let rows: Vec<Vec<String>> = self.chains.iter().map(|chain| row(chain)).collect();
         let mut text = match rows.is_empty() {
-            true => "No backups.\n".to_owned(),
+            true if self.problems.is_empty() => "No backups.\n".to_owned(),
+            true => "No backup can be read.\n".to_owned(),
             false => gotext::format_table(&columns, &rows),
         };
         for Gap { timeline, after, before } in &self.gaps {

@@ -249,6 +249,16 @@ fn wrong_arguments_are_explained() {
 }
 
 #[test]
+fn list_does_not_call_a_store_empty_whose_manifests_cannot_be_read() {
+    let folder = folder();
+    write_chain(&folder, 1, 5, 0);
+    let manifest = Name::Manifest(ChainId::new(point(5).time, 1));
+    fs::write(folder.path().join("b").join(manifest.to_string()), "{").unwrap();
+    let text = etcdutl(&folder, "snapshot list b").1;
+    assert!(text.starts_with("No backup can be read.\nProblem: "), "{text}");
+}
+
+#[test]
 fn database_at_reads_a_folder_or_a_file() {
     let folder = folder();
     write_chain(&folder, 7, 5, 1);
