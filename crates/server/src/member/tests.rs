@@ -3,6 +3,7 @@
 mod defrag;
 mod drain;
 mod emulated_versions;
+mod lost_change;
 mod one_way_join;
 
 use std::collections::{BTreeMap, HashMap};

@@ -13,11 +13,11 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::*;
 
-const LEADER: &str = "leader";
-const JOINER: &str = "joiner";
+pub(super) const LEADER: &str = "leader";
+pub(super) const JOINER: &str = "joiner";
 const JOINER_ID: u64 = 7;
 /// The socket on which a member listens for other members.
-const PEERS: &str = "peers";
+pub(super) const PEERS: &str = "peers";
 /// Timeout for everything that must happen. It is long enough for a slow machine, and costs nothing in a successful test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -26,7 +26,7 @@ fn url(folder: &Path, socket: &str) -> Url {
 }
 
 /// Returns the configuration of a member with its files in `folder`, which advertises this socket there to other members.
-fn config(name: &str, folder: &Path, advertised: &str) -> Config {
+pub(super) fn config(name: &str, folder: &Path, advertised: &str) -> Config {
     let clients = vec![url(folder, "clients")];
     let advertised = vec![url(folder, advertised)];
     Config {
@@ -42,7 +42,7 @@ fn config(name: &str, folder: &Path, advertised: &str) -> Config {
 }
 
 /// Starts the only member of a cluster and writes a few keys. Its log has forgotten them if `snapshot_count` is small.
-async fn start_leader(config: Config) -> Member {
+pub(super) async fn start_leader(config: Config) -> Member {
     let leader = Member::start(config).await.unwrap();
     for key in ["a", "b", "c", "d"] {
         let put = PutRequest { key: key.into(), ..PutRequest::default() };
@@ -53,7 +53,7 @@ async fn start_leader(config: Config) -> Member {
 }
 
 /// Adds a learner to the cluster, starts it, and waits until it serves clients.
-async fn join(leader: &Member, joiner: Config) -> Member {
+pub(super) async fn join(leader: &Member, joiner: Config) -> Member {
     let peer_urls = joiner.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
     let member =
         machine::Member { id: JOINER_ID, peer_urls, is_learner: true, ..Default::default() };

@@ -1,0 +1,28 @@
+//! Tests of a membership change that is lost with its leader.
+
+use std::time::Duration;
+
+use super::one_way_join::{JOINER, LEADER, PEERS, config, join, start_leader};
+use crate::Member;
+use crate::ops::membership;
+
+#[tokio::test]
+async fn lost_membership_change_gives_up_its_turn_in_the_next_term() {
+    let _watchdog = testenv::watchdog();
+    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let leader = Box::pin(start_leader(config(LEADER, folders[0].path(), PEERS))).await;
+    let learner = Box::pin(join(&leader, config(JOINER, folders[1].path(), PEERS))).await;
+    Box::pin(leader.stop()).await;
+
+    let server = &learner.server;
+    let urls = [format!("unix://{}", folders[1].path().join(PEERS).display())];
+    // It is not polled again, so its timeout cannot end the turn.
+    let mut lost = Box::pin(membership::update(server, server.local.member_id, &urls));
+    assert!(tokio::time::timeout(Duration::from_millis(10), &mut lost).await.is_err());
+    assert!(server.raft.conf_change_turn.try_lock().is_err());
+    let leader = Box::pin(Member::start(config(LEADER, folders[0].path(), PEERS))).await.unwrap();
+    drop(server.raft.conf_change_turn.lock().await);
+    drop(lost);
+    Box::pin(learner.stop()).await;
+    Box::pin(leader.stop()).await;
+}
