@@ -3,7 +3,7 @@
 //! | If | Then |
 //! | --- | --- |
 //! | the leader is short of space | it transfers leadership to a voter with room |
-//! | a member is out of space, and the others can serve | it refuses clients, so that they choose another member |
+//! | a follower's volume is full, and the others can serve | it closes its client ports and raft connections, so that clients, load balancers and members of any release treat it as stopped |
 //! | the voters that report a shortage leave no majority with room | each of them raises the NOSPACE alarm, which keeps the room to delete and compact |
 //! | a majority responds, and has room | every member that knows the alarm's cause clears it |
 //!
@@ -22,6 +22,8 @@ const PAUSE_ELECTIONS_MAX: u32 = 32;
 pub struct Facts {
     /// Its own status.
     pub own: MemberStatus,
+    /// Whether a write to its WAL or database waits for space.
+    pub write_waits: bool,
     /// Whether it is a voter.
     pub is_voter: bool,
     /// Whether it leads.
@@ -52,10 +54,28 @@ impl Facts {
         self.has_alarm && self.has_majority_without(|status| status.is_short_of_space)
     }
 
-    /// Returns whether this member must refuse its clients. Without a better member, they can at least read.
+    /// Returns whether this member must close its client ports. A leader hands over first.
+    ///
+    /// A majority must be better off. Otherwise the clients can at least read here, and a member that still applies entries gets the
+    /// deletions and compactions that may let its commit fit.
     #[must_use]
     pub fn must_refuse_clients(&self) -> bool {
-        self.own.is_out_of_space && self.has_majority_without(|status| status.is_out_of_space)
+        let is_dispensable = if self.own.is_out_of_space {
+            self.has_majority_without(|status| status.is_out_of_space)
+        } else {
+            // The stall shows that the member could not free the space itself.
+            self.write_waits
+                && self.own.is_stalled
+                && self.has_majority_without(|status| status.is_short_of_space)
+        };
+        is_dispensable && !self.is_leader
+    }
+
+    /// Returns whether this member must close its raft connections too. One that waits only for a snapshot keeps them, because nothing
+    /// but the leader's next attempt shows whether that fits.
+    #[must_use]
+    pub fn must_disconnect(&self) -> bool {
+        self.write_waits && self.must_refuse_clients()
     }
 
     /// Returns whether a majority of the voters has responded, and does not have a problem.
@@ -103,10 +123,11 @@ impl Handover {
 mod tests {
     use super::*;
 
-    /// Each letter is a voter: with `r`oom, `s`hort, `o`ut of space, `e`tcd, or silent (`?`). The first is this member.
+    /// Each letter is a voter: with `r`oom, `s`hort, stalled in a `c`ommit, `o`ut of space, `e`tcd, or silent (`?`). The first is this member.
     fn facts(members: &str) -> Facts {
         let status = |letter| MemberStatus {
             is_short_of_space: letter != 'r',
+            is_stalled: "co".contains(letter),
             is_out_of_space: letter == 'o',
             ..MemberStatus::default()
         };
@@ -118,6 +139,7 @@ mod tests {
         let mut letters = members.chars();
         let own = status(letters.next().unwrap());
         Facts {
+            write_waits: own.is_stalled,
             own,
             is_voter: true,
             voters: (2..).zip(letters).map(voter).collect(),
@@ -148,9 +170,19 @@ mod tests {
     #[test]
     fn clients_are_refused_only_if_the_others_can_serve_them() {
         let refuses = |members| facts(members).must_refuse_clients();
-        assert!(["orr", "oee", "osr", "oorrr"].into_iter().all(refuses));
-        assert!(!["o", "or", "oor", "or?", "srr"].into_iter().any(refuses));
+        assert!(["orr", "oee", "osr", "ocr", "oorrr", "crr", "cee"].into_iter().all(refuses));
+        assert!(!["o", "or", "oor", "or?", "srr", "cor", "ccr", "csr"].into_iter().any(refuses));
         assert!(Facts { is_voter: false, ..facts("or") }.must_refuse_clients());
+        assert!(!Facts { is_leader: true, ..facts("orr") }.must_refuse_clients());
+        assert!(!Facts { write_waits: true, ..facts("srr") }.must_refuse_clients());
+    }
+
+    #[test]
+    fn member_disconnects_only_if_it_will_notice_that_space_has_returned() {
+        assert!(facts("orr").must_disconnect() && facts("crr").must_disconnect());
+        assert!(!facts("or?").must_disconnect());
+        let downloading = Facts { write_waits: false, ..facts("orr") };
+        assert!(downloading.must_refuse_clients() && !downloading.must_disconnect());
     }
 
     #[test]

@@ -46,14 +46,8 @@ pub(crate) struct Channels {
 }
 
 impl Channels {
-    /// Creates the channels and starts their tasks.
-    pub(crate) fn start(
-        id: u64,
-        urls: Urls,
-        member_kind: MemberKind,
-        shared: Arc<Shared>,
-        runtime: Handle,
-    ) -> Self {
+    /// Creates channels that do nothing before [`Self::start`].
+    pub(crate) fn new(id: u64, urls: Arc<Urls>, shared: Arc<Shared>, runtime: Handle) -> Self {
         let id = NodeId(id);
         let silence_max = shared.options.dialler.timeouts.read;
         let status = Arc::new(Status::new(id.0, silence_max, shared.options.metrics.of(id.0)));
@@ -62,8 +56,7 @@ impl Channels {
             let (host, status) = (Arc::clone(&shared.host), Arc::clone(&status));
             Arc::new(Outgoing::new(kind, id, host, status, queue_bytes))
         };
-        let urls = Arc::new(urls);
-        let this = Self {
+        Self {
             id,
             prober: Arc::new(Prober::new(
                 id.0,
@@ -79,32 +72,35 @@ impl Channels {
             posts: Arc::new(Queue::new(pipeline::QUEUE_MESSAGES, queue_bytes)),
             runtime,
             tasks: Mutex::default(),
-        };
+        }
+    }
+
+    /// Starts the tasks that post messages and, for a peer, those that dial it.
+    pub(crate) fn start(&self, member_kind: MemberKind) {
         for _ in 0..pipeline::SENDERS {
             let sender = Sender {
-                queue: Arc::clone(&this.posts),
-                urls: Arc::clone(&this.urls),
-                status: Arc::clone(&this.status),
-                shared: Arc::clone(&this.shared),
+                queue: Arc::clone(&self.posts),
+                urls: Arc::clone(&self.urls),
+                status: Arc::clone(&self.status),
+                shared: Arc::clone(&self.shared),
             };
-            this.spawn(sender.run());
+            self.spawn(sender.run());
         }
         if member_kind == MemberKind::Peer {
             for kind in StreamKind::ALL {
                 let incoming = Incoming {
                     kind,
-                    peer: id,
-                    urls: Arc::clone(&this.urls),
-                    status: Arc::clone(&this.status),
-                    shared: Arc::clone(&this.shared),
+                    peer: self.id,
+                    urls: Arc::clone(&self.urls),
+                    status: Arc::clone(&self.status),
+                    shared: Arc::clone(&self.shared),
                 };
-                let streams = this.shared.options.streams.clone();
-                this.spawn_on(incoming.run(), &streams);
+                let streams = self.shared.options.streams.clone();
+                self.spawn_on(incoming.run(), &streams);
             }
-            this.spawn(Arc::clone(&this.prober).run());
-            tracing::info!(remote_peer_id = %id, "started remote peer");
+            self.spawn(Arc::clone(&self.prober).run());
+            tracing::info!(remote_peer_id = %self.id, "started remote peer");
         }
-        this
     }
 
     /// Queues a message for the best available channel. If that is a stream, returns its connection, and the caller must call

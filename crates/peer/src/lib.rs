@@ -261,6 +261,8 @@ struct Known {
     peers: BTreeMap<u64, Arc<Channels>>,
     remotes: BTreeMap<u64, Arc<Channels>>,
     is_stopped: bool,
+    /// See [`Transport::set_disconnected`]. The channels are then not started.
+    is_disconnected: bool,
 }
 
 impl Transport {
@@ -326,7 +328,7 @@ impl Transport {
                 continue;
             }
             match known.get(message.to.0) {
-                Some(_) if !self.shared.callers.admits(message.to.0) => {
+                Some(_) if known.is_disconnected || !self.shared.callers.admits(message.to.0) => {
                     self.shared.host.unreachable(message.to);
                 }
                 Some(remote) => {
@@ -407,7 +409,10 @@ impl Transport {
             }
         };
         let (shared, runtime) = (Arc::clone(&self.shared), self.runtime.clone());
-        let remote = Arc::new(Channels::start(id, parsed, member_kind, shared, runtime));
+        let remote = Arc::new(Channels::new(id, Arc::new(parsed), shared, runtime));
+        if !known.is_disconnected {
+            remote.start(member_kind);
+        }
         match member_kind {
             MemberKind::Peer => {
                 known.peers.insert(id, remote);
@@ -478,6 +483,29 @@ impl Transport {
                 self.update_peer(*id, urls);
             } else {
                 self.add_peer(*id, urls);
+            }
+        }
+    }
+
+    /// Closes all raft connections and refuses new ones, so that the peers see this member as down; or connects again. Changes of the
+    /// membership are recorded meanwhile.
+    pub fn set_disconnected(&self, is_disconnected: bool) {
+        let mut known = self.write();
+        if std::mem::replace(&mut known.is_disconnected, is_disconnected) == is_disconnected {
+            return;
+        }
+        // Each of them is added again by its next request.
+        std::mem::take(&mut known.remotes).values().for_each(|remote| remote.stop());
+        for (id, peer) in &mut known.peers {
+            if is_disconnected {
+                peer.stop();
+                if peer.active_since().is_some() {
+                    peer.status.figures().set_active(false);
+                }
+                let (shared, runtime) = (Arc::clone(&self.shared), self.runtime.clone());
+                *peer = Arc::new(Channels::new(*id, Arc::clone(&peer.urls), shared, runtime));
+            } else {
+                peer.start(MemberKind::Peer);
             }
         }
     }

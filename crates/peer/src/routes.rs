@@ -165,6 +165,13 @@ impl Transport {
         Ok(())
     }
 
+    fn check_connected(&self) -> Result<(), Refusal> {
+        if self.read().is_disconnected {
+            return Err(refuse(StatusCode::SERVICE_UNAVAILABLE, "member is out of disk space"));
+        }
+        Ok(())
+    }
+
     /// Returns the metrics of the member with this id. The id is not verified, so all unknown ids share the same metrics.
     fn figures_of(&self, id: u64) -> Arc<PeerFigures> {
         let is_known = self.read().get(id).is_some();
@@ -204,6 +211,7 @@ async fn post(transport: &Transport, request: Request) -> Response {
 
 async fn post_checked(transport: &Transport, request: Request) -> Result<Response, Refusal> {
     transport.check_caller(request.headers())?;
+    transport.check_connected()?;
     transport.note_caller(request.headers());
     let Shared { room, sizes, .. } = &*transport.shared;
     let bytes =
@@ -271,6 +279,7 @@ async fn snapshot(transport: &Transport, request: Request) -> Response {
 
 async fn snapshot_checked(transport: &Transport, request: Request) -> Result<Response, Refusal> {
     transport.check_caller(request.headers())?;
+    transport.check_connected()?;
     transport.note_caller(request.headers());
     let received = snapshot_receive::receive(&transport.shared, request).await;
     received.map_err(|error| {
@@ -334,6 +343,8 @@ fn stream_checked(transport: &Transport, request: &Request) -> Result<Response, 
     if text(headers, &RAFT_TO) != Some(to.as_str()) {
         return Err(refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
     }
+    // After the peer is looked up: if the transport disconnects later, it stops these channels.
+    transport.check_connected()?;
     let writer = peer.attach(kind).ok_or_else(|| not_found("error sender not found"))?;
     let mut response = Response::new(Body::new(PendingBody));
     response.extensions_mut().insert(TakeOver {

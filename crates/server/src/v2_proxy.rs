@@ -163,7 +163,8 @@ pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Sto
         let (router, stopping) = (router.clone(), stopping.subscribe());
         let (tls, options) = (member_tls.clients.clone(), connections.clone());
         listeners.spawn(async move {
-            listen::serve(listener, Traffic::Http, tls.as_ref(), router, options, stopping).await;
+            listen::serve(listener.into(), Traffic::Http, tls.as_ref(), router, options, stopping)
+                .await;
         });
     }
     systemd::ready();

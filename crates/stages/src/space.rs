@@ -55,6 +55,12 @@ pub struct SpaceStatus {
 }
 
 impl SpaceStatus {
+    /// Returns whether a write to the WAL or a commit waits for space. The member repeats these by itself, unlike a download.
+    #[must_use]
+    pub fn write_waits(&self) -> bool {
+        self.wal_waits || self.commit_waits
+    }
+
     /// Returns whether the member can complete no write. Until its backlog is full, it serves from memory and the WAL.
     #[must_use]
     pub fn is_out_of_space(&self, is_backlog_full: bool) -> bool {

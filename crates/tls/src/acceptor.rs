@@ -55,14 +55,6 @@ impl Acceptor {
         Ok(Self { files, protocols })
     }
 
-    /// Returns an acceptor with the same files, which chooses this one of its ALPN protocols if the client offers it.
-    #[must_use]
-    pub fn preferring(&self, protocol: &str) -> Self {
-        let mut protocols = self.protocols.to_vec();
-        protocols.sort_by_key(|name| name != protocol.as_bytes());
-        Self { files: Arc::clone(&self.files), protocols: protocols.into() }
-    }
-
     /// Reloads the files that have changed, and describes all. Blocks.
     #[must_use]
     pub fn files(&self) -> Vec<FileStatus> {

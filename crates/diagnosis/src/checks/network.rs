@@ -11,11 +11,8 @@ const CLOCK_DRIFT_SECONDS: f64 = 1.0;
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     links(cluster, out);
-    for member in cluster.members.iter().filter(|member| !is_down(cluster, member)) {
+    for member in listening(cluster) {
         let Some(evidence) = member.client_url_error.clone() else { continue };
-        if member.facts.as_ref().is_some_and(|facts| facts.refuses_clients) {
-            continue;
-        }
         out.found(
             (Check::ClientPort, Warning),
             Some(member),
@@ -27,6 +24,13 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
             ),
         );
     }
+}
+
+/// Returns the members that are neither down, nor have closed their connections because a volume is full.
+fn listening(cluster: &Cluster) -> impl Iterator<Item = &Member> {
+    let is_full =
+        |member: &Member| member.facts.as_ref().is_some_and(|facts| facts.refuses_clients);
+    cluster.members.iter().filter(move |member| !is_down(cluster, member) && !is_full(member))
 }
 
 /// Returns what `from` reports about its link to `to`.
@@ -57,8 +61,7 @@ fn links(cluster: &Cluster, out: &mut Diagnosis) {
     let heartbeat_ms =
         |(_, facts): (_, &Facts)| facts.settings.get("heartbeat-interval")?.parse::<f64>().ok();
     let limit = cluster.known().find_map(heartbeat_ms).map_or(HEARTBEAT_SECONDS, |ms| ms / 1e3);
-    let running: Vec<&Member> =
-        cluster.members.iter().filter(|member| !is_down(cluster, member)).collect();
+    let running: Vec<&Member> = listening(cluster).collect();
     let (mut broken, mut slow, mut drifting) = (Vec::new(), Vec::new(), Vec::new());
     for (at, a) in running.iter().enumerate() {
         for b in &running[at + 1..] {

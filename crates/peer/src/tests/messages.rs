@@ -296,6 +296,27 @@ async fn member_learns_that_it_was_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disconnected_member_is_inactive_until_it_connects_again() {
+    let mut members = connected([1, 2]).await;
+    let mut second = members.pop().unwrap();
+    let mut first = members.pop().unwrap();
+    second.transport.set_disconnected(true);
+    assert_eq!(second.transport.active_since(1), None);
+    until("inactive", || first.transport.active_since(2).is_none()).await;
+    assert_eq!(post(&first, &second, &heartbeat(1, 2, 1)).await.status, 503);
+    second.transport.send(vec![heartbeat(2, 1, 1)]);
+    second.expect_call(HostCall::Unreachable(1)).await;
+    let third = Member::start(3).await;
+    second.knows(&third);
+    third.knows(&second);
+
+    second.transport.set_disconnected(false);
+    until("streams", || first.is_read_by(2) && second.is_read_by(1) && third.is_read_by(2)).await;
+    second.transport.send(vec![heartbeat(2, 1, 2)]);
+    assert_eq!(first.next().await, heartbeat(2, 1, 2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_of_another_cluster_is_ignored() {
     let mut first = Member::start(1).await;
     let mut stranger = Member::start_at(2, "127.0.0.1:0".parse().unwrap(), CLUSTER + 1).await;

@@ -107,11 +107,10 @@ impl Future for Routed {
 pub(crate) struct ConnectionRouter {
     router: CallRouter,
     info: ConnectionInfo,
-    accepts_http2: bool,
 }
 
 impl ConnectionRouter {
-    pub(crate) fn new(router: &CallRouter, stream: &tls::Stream, accepts_http2: bool) -> Self {
+    pub(crate) fn new(router: &CallRouter, stream: &tls::Stream) -> Self {
         let info = ConnectionInfo {
             remote: stream.peer_address(),
             local: stream.local_address(),
@@ -119,7 +118,7 @@ impl ConnectionRouter {
             common_name: stream.common_name().map(Arc::from),
             gateway_common_name: None,
         };
-        Self { router: router.clone(), info, accepts_http2 }
+        Self { router: router.clone(), info }
     }
 }
 
@@ -137,10 +136,6 @@ impl RequestHandler for ConnectionRouter {
 
     fn is_endless(&self, target: &[u8]) -> bool {
         is_endless(target)
-    }
-
-    fn accepts_http2(&self) -> bool {
-        self.accepts_http2
     }
 
     fn remote(&self) -> Option<SocketAddr> {

@@ -4,9 +4,6 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use tonic::Status;
 
-/// The error of the gateway and the v2 API while the member [refuses clients](crate::state::Server::refuses_clients).
-pub(super) const VOLUME_FULL: &str = "etcdserver: member is out of disk space; use another member";
-
 /// Creates a response like Go's `http.Error`.
 pub(super) fn error(status: StatusCode, text: &str) -> Response {
     let headers = [

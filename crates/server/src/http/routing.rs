@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, Version, header};
+use axum::http::{Method, StatusCode, Version, header};
 use axum::response::{IntoResponse as _, Response};
 use serving::{metrics_response, profile};
 
 use super::discard_body::UnreadBody;
-use super::errors::{VOLUME_FULL, error, method_not_allowed, not_found, not_grpc};
+use super::errors::{error, method_not_allowed, not_found, not_grpc};
 use super::gateway::{self, Gateway};
 use super::v2::{self, OverV3};
 use super::{cors, debug, health, hosts, metrics_page, paths, status_page, version};
@@ -70,16 +70,11 @@ impl HttpHandler {
             return refusal;
         }
         let origin = cors::allowed_origin(&config.cors, request.headers());
-        let is_http1 = request.version() == Version::HTTP_11;
         let (head, body) = request.into_parts();
         let (body, unread) = UnreadBody::wrap(body);
         let mut response = self.route(Request::from_parts(head, body)).await;
         if let Some(unread) = unread {
             unread.discard().await;
-        }
-        // A load balancer can choose another member only for a new connection.
-        if is_http1 && *self.server.refuses_clients.borrow() {
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         // Pages of other origins must not read the status page, whatever `--cors` says.
         if let Some(origin) =
@@ -147,9 +142,7 @@ impl HttpHandler {
     }
 
     async fn call_gateway(&self, gateway: &Arc<Gateway>, path: &str, request: Request) -> Response {
-        if *self.server.refuses_clients.borrow() {
-            gateway.unavailable(VOLUME_FULL)
-        } else if self.has_ignored_common_name(&request) {
+        if self.has_ignored_common_name(&request) {
             error(
                 StatusCode::BAD_REQUEST,
                 "CommonName of client sending a request against gateway will be ignored and not used as expected",

@@ -144,29 +144,6 @@ async fn cve_2018_1099_grpc_calls_need_their_content_type() {
     member.stop().await;
 }
 
-#[tokio::test]
-async fn member_that_refuses_clients_refuses_the_http_apis_at_once() {
-    let _watchdog = testenv::watchdog();
-    let data_dir = tempfile::tempdir().unwrap();
-    let mut config = unconnected::config(data_dir.path());
-    config.v2 = crate::config::V2Api::Served;
-    let (member, routes) = unconnected::start_without_leader(config);
-    let refuses = &unconnected::server(&member).refuses_clients;
-    // `tasks::space` resets this when it begins, and then waits for a shortage.
-    refuses.send_replace(true);
-    refuses.subscribe().wait_for(|is_refusing| !*is_refusing).await.unwrap();
-    refuses.send_replace(true);
-    for path in ["/v3/kv/put", "/v3beta/watch", "/v2/keys/k"] {
-        let (head, body) = answered(&routes, http::Request::post(path), "{}").await;
-        assert_eq!(head.status, StatusCode::SERVICE_UNAVAILABLE, "{path}");
-        assert_eq!(head.headers[header::CONNECTION], "close");
-        assert!(body.contains("out of disk space"), "{body}");
-    }
-    let (head, _) = answered(&routes, http::Request::get("/metrics"), "").await;
-    assert_eq!(head.status, StatusCode::OK);
-    member.stop().await;
-}
-
 /// Sends a request without a connection, and returns the response.
 async fn answered(
     routes: &CallRouter,

@@ -10,12 +10,14 @@
 //! TLS handshakes run concurrently, so a slow one delays no other connection. A [`Gate`] refuses the connections for which no
 //! file descriptor is left.
 //!
-//! A member whose volume is full closes its client connections, and then serves only HTTP/1. An error for each call would not do: gRPC
-//! clients keep using a server as long as they are connected to it. TLS then prefers HTTP/1.1, so that scrapes and probes go on.
+//! A member whose volume is full closes its client connections and sockets, as if it had stopped. An error for each request would not do:
+//! gRPC clients keep using a server as long as they are connected to it, and TCP load balancers as long as it accepts connections.
 //!
 //! While a member emulates etcd 3.5, its peer ports pass gRPC clients on to [`serve_on_peer_port`].
 //!
 //! Upstream: server/embed/serve.go, client/pkg/transport/unix_listener.go (3.5.30).
+
+mod port;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -35,6 +37,7 @@ use tokio::task::JoinSet;
 
 use crate::config::{Config, Url};
 use crate::http::call_router::{CallRouter, ConnectionRouter};
+pub(crate) use port::Port;
 
 /// First byte of a TLS handshake.
 const TLS_RECORD: u8 = 22;
@@ -46,6 +49,7 @@ pub(crate) struct Listener {
     url: Url,
     /// Whether connections use TLS.
     security: Security,
+    options: ListenOptions,
     socket: BoundSocket,
 }
 
@@ -117,7 +121,7 @@ pub(crate) struct GrpcOptions {
     memory: Budget,
     /// For all listeners but those for metrics.
     pub(crate) admission: Admission,
-    /// Whether gRPC clients are refused now.
+    /// Whether the client ports must be closed now.
     pub(crate) refusing: watch::Receiver<bool>,
 }
 
@@ -176,7 +180,7 @@ pub(crate) async fn bind(urls: &[Url], reuse_port: bool) -> Result<Vec<Listener>
             url: url.to_string(),
             source: io::Error::new(error.kind(), bind_error(&error)),
         })?;
-        listeners.push(Listener { url: url.clone(), security, socket });
+        listeners.push(Listener { url: url.clone(), security, options, socket });
     }
     Ok(listeners)
 }
@@ -211,7 +215,7 @@ pub(crate) async fn turn_away(listeners: &[Listener]) -> Infallible {
 
 /// Serves clients until `stopping` is true.
 pub(crate) async fn serve(
-    listener: Listener,
+    port: Port,
     traffic: Traffic,
     tls: Option<&Acceptor>,
     call_router: CallRouter,
@@ -221,8 +225,8 @@ pub(crate) async fn serve(
     if traffic == Traffic::Metrics {
         options.refusing = watch::channel(false).1;
     }
-    let address = listener.address();
-    match (traffic, listener.security) {
+    let address = port.address.as_str();
+    match (traffic, port.security) {
         (Traffic::Metrics, _) => tracing::info!(address, "serving metrics"),
         (_, Security::Secured | Security::Mixed) => {
             tracing::info!(traffic = traffic.name(), address, "serving client traffic securely");
@@ -233,16 +237,13 @@ pub(crate) async fn serve(
             "serving client traffic insecurely; this is strongly discouraged!"
         ),
     }
-    let is_mixed = listener.security == Security::Mixed;
-    let (socket, tls) = listener.into_parts(tls);
-    let gate = match traffic {
-        Traffic::Metrics => Gate::new(socket, "metrics", Admission::for_metrics()),
-        Traffic::All | Traffic::Grpc | Traffic::Http => {
-            Gate::new(socket, "client", options.admission.clone())
-        }
+    let tls = tls.filter(|_| port.security != Security::Plain).cloned();
+    let (side, admission) = match traffic {
+        Traffic::Metrics => ("metrics", Admission::for_metrics()),
+        Traffic::All | Traffic::Grpc | Traffic::Http => ("client", options.admission.clone()),
     };
-    let refusing = options.refusing.clone();
-    let incoming = Incoming::Listener { gate, tls, is_mixed, refusing, handshakes: JoinSet::new() };
+    let incoming =
+        Incoming::Listener { port, gate: None, side, admission, tls, handshakes: JoinSet::new() };
     let of_connection = |stream: &tls::Stream| {
         // In etcd, another server handles TLS connections that may carry both gRPC and HTTP, and it does not limit pings.
         let limits_pings = traffic == Traffic::Grpc || !stream.is_secure();
@@ -273,21 +274,20 @@ async fn serve_connections(
 ) {
     let (mut connections, mut refusing) = (JoinSet::new(), refusing.clone());
     loop {
+        let is_refusing = *refusing.borrow_and_update();
+        if is_refusing {
+            connections.abort_all();
+        }
         let (stream, ticket) = tokio::select! {
             // An error means that the member is gone, so it counts as a stop too.
             _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-            Ok(()) = refusing.changed() => {
-                if *refusing.borrow() {
-                    connections.abort_all();
-                }
-                continue;
-            }
-            Some(admitted) = incoming.next() => admitted,
+            Ok(()) = refusing.changed() => continue,
+            Some(admitted) = incoming.next(is_refusing) => admitted,
             else => break,
         };
         let (options, memory, stopping) = (options(&stream), memory.clone(), stopping.clone());
-        let router = ConnectionRouter::new(call_router, &stream, !*refusing.borrow());
+        let router = ConnectionRouter::new(call_router, &stream);
         connections.spawn(async move {
             let ended = tokio::select! {
                 biased;
@@ -310,12 +310,12 @@ async fn serve_connections(
 enum Incoming {
     /// Accepts connections, and completes their TLS handshakes.
     Listener {
-        gate: Gate,
+        port: Port,
+        /// It has the socket while that is open.
+        gate: Option<Gate>,
+        side: &'static str,
+        admission: Admission,
         tls: Option<Acceptor>,
-        /// Some connections come without TLS.
-        is_mixed: bool,
-        /// See [`GrpcOptions::refusing`].
-        refusing: watch::Receiver<bool>,
         /// Handshakes in progress. Failed ones return `None`.
         handshakes: JoinSet<Option<(tls::Stream, Ticket)>>,
     },
@@ -325,12 +325,24 @@ enum Incoming {
 
 impl Incoming {
     /// Returns the next connection; `None` if there will be no more. Dropping this future loses no connection.
-    async fn next(&mut self) -> Option<(tls::Stream, Ticket)> {
+    async fn next(&mut self, is_refusing: bool) -> Option<(tls::Stream, Ticket)> {
         match self {
-            Self::PeerPorts(clients) => {
-                Some((tls::Stream::Plain(clients.recv().await?), Ticket::default()))
+            Self::PeerPorts(clients) => loop {
+                let socket = clients.recv().await?;
+                if !is_refusing {
+                    return Some((tls::Stream::Plain(socket), Ticket::default()));
+                }
+            },
+            Self::Listener { port, gate, handshakes, .. } if is_refusing => {
+                port.close();
+                (*gate, *handshakes) = (None, JoinSet::new());
+                std::future::pending().await
             }
-            Self::Listener { gate, tls, is_mixed, refusing, handshakes } => loop {
+            Self::Listener { port, gate, side, admission, tls, handshakes } => loop {
+                let gate = match gate {
+                    Some(gate) => gate,
+                    None => gate.insert(Gate::new(port.open().await, side, admission.clone())),
+                };
                 let (socket, ticket) = tokio::select! {
                     admitted = gate.accept() => admitted,
                     Some(ended) = handshakes.join_next() => match ended {
@@ -341,12 +353,7 @@ impl Incoming {
                 let Some(acceptor) = tls.as_ref() else {
                     return Some((tls::Stream::Plain(socket), ticket));
                 };
-                let acceptor = if *refusing.borrow() {
-                    acceptor.preferring("http/1.1")
-                } else {
-                    acceptor.clone()
-                };
-                let is_mixed = *is_mixed;
+                let (acceptor, is_mixed) = (acceptor.clone(), port.security == Security::Mixed);
                 handshakes.spawn(async move {
                     let stream = tokio::select! {
                         stream = secure(acceptor, socket, is_mixed) => stream,

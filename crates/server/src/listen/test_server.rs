@@ -77,14 +77,17 @@ impl TestServer {
         let socket = TcpListener::bind(self.address).await.unwrap();
         self.address = socket.local_addr().unwrap();
         let url = Url::parse(&format!("http://{}", self.address)).unwrap();
-        self.listen(Listener { url, security, socket: socket.into() }, tls);
+        self.listen(
+            Listener { url, security, options: ListenOptions::default(), socket: socket.into() },
+            tls,
+        );
     }
 
     pub(super) fn listen(&mut self, listener: Listener, tls: Option<&Acceptor>) {
         let (tls, routes, options) = (tls.cloned(), self.routes.clone(), self.options.clone());
         let stopping = self.stopping.subscribe();
         self.listeners.push(tokio::spawn(async move {
-            serve(listener, Traffic::All, tls.as_ref(), routes, options, stopping).await;
+            serve(listener.into(), Traffic::All, tls.as_ref(), routes, options, stopping).await;
         }));
     }
 
@@ -92,7 +95,7 @@ impl TestServer {
         TcpStream::connect(self.address).await.unwrap()
     }
 
-    /// Returns the sender that makes the listeners refuse gRPC clients.
+    /// Returns the sender that makes the listeners close.
     pub(super) fn refuses_clients(&mut self) -> watch::Sender<bool> {
         let (sender, receiver) = watch::channel(false);
         self.options.refusing = receiver;

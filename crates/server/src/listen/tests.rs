@@ -355,38 +355,25 @@ async fn call_oddly(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_that_refuses_clients_closes_grpc_connections_and_serves_http1() {
+async fn member_that_refuses_clients_closes_its_connections_and_its_socket() {
     let _watchdog = testenv::watchdog();
     let mut server = TestServer::without_listener(|_| {}).await;
-    let refuses = server.refuses_clients();
-    server.listen_tcp(Security::Plain, None).await;
+    let (refuses, path) = (server.refuses_clients(), server.folder().join("socket"));
+    let url = Url::parse(&format!("unix://{}", path.display())).unwrap();
+    server.listen(bind(&[url], false).await.unwrap().remove(0), None);
     let read = "/etcdserverpb.KV/Range";
-    let mut old = server.connect().await;
+    let connect = || UnixStream::connect(&path);
+    let mut old = connect().await.unwrap();
     assert!(call_oddly(&mut old, read, None, None).await);
     refuses.send_replace(true);
     // Ends with the connection, whether that is closed or reset.
     let _ = old.read_to_end(&mut Vec::new()).await;
-    assert!(!call_oddly(server.connect().await, read, None, None).await);
-    let version = answer(&mut server.connect().await, "GET /version").await;
-    assert!(version.starts_with("HTTP/1.1 200 OK"), "{version}");
+    testenv::wait_until("the socket is closed", || !path.exists());
     refuses.send_replace(false);
-    assert!(call_oddly(server.connect().await, read, None, None).await);
-    server.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn member_that_refuses_clients_negotiates_http1() {
-    let _watchdog = testenv::watchdog();
-    let mut server = TestServer::without_listener(|_| {}).await;
-    let (refuses, certificates) = (server.refuses_clients(), Certificates::new(server.folder()));
-    server.listen_tcp(Security::Secured, Some(&certificates.acceptor())).await;
-    let connector = Connector::new(&certificates.settings("client"), &["h2", "http/1.1"]).unwrap();
-    for (is_refusing, expected) in [(false, "h2"), (true, "http/1.1"), (false, "h2")] {
-        refuses.send_replace(is_refusing);
-        let stream = connector.connect(server.connect().await, "127.0.0.1").await.unwrap();
-        let tls::Stream::Dialled(stream) = stream else { panic!("no TLS") };
-        assert_eq!(stream.get_ref().1.alpn_protocol(), Some(expected.as_bytes()));
-    }
+    testenv::wait_until("the socket is open", || {
+        std::os::unix::net::UnixStream::connect(&path).is_ok()
+    });
+    assert!(call_oddly(connect().await.unwrap(), read, None, None).await);
     server.stop().await;
 }
 

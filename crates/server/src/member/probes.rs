@@ -49,8 +49,15 @@ impl Probes {
             let (options, stopping) =
                 (GrpcOptions::of(config, memory), probes.stopping.subscribe());
             probes.listeners.spawn(async move {
-                listen::serve(listener, Traffic::Metrics, tls.as_ref(), router, options, stopping)
-                    .await;
+                listen::serve(
+                    listener.into(),
+                    Traffic::Metrics,
+                    tls.as_ref(),
+                    router,
+                    options,
+                    stopping,
+                )
+                .await;
             });
         }
         probes

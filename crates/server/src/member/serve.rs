@@ -1,5 +1,6 @@
 //! Starts to serve a member's listeners: those for peers and metrics at once, those for clients when the member is ready.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use serving::descriptors::Reserve;
@@ -12,7 +13,7 @@ use super::{Member, publish};
 use crate::driver::watching::Watching;
 use crate::http::call_router::CallRouter;
 use crate::http::{self, peer_port};
-use crate::listen::{self, Listener, Traffic};
+use crate::listen::{self, Listener, Port, Traffic};
 use crate::observe::log_format;
 use crate::ops;
 use crate::tasks::cluster_version;
@@ -38,8 +39,8 @@ pub(super) struct Listeners {
 /// The listeners for clients, and everything that is needed to serve them. Until then, connections wait in the kernel's queue.
 #[derive(Debug)]
 pub(super) struct ClientListeners {
-    client: Vec<Listener>,
-    http: Vec<Listener>,
+    client: Vec<Port>,
+    http: Vec<Port>,
     /// gRPC clients that connected to a peer port.
     from_peer_ports: mpsc::Receiver<Socket>,
     tls: Option<Acceptor>,
@@ -70,6 +71,7 @@ impl Member {
             "now serving peer/client/metrics"
         );
         let from_peer_ports = self.serve_peers(peer, tls.peers.as_ref());
+        let [client, http] = [client, http].map(|all| all.into_iter().map(Port::from).collect());
         self.client_listeners =
             Some(ClientListeners { client, http, from_peer_ports, tls: tls.clients, watching });
     }
@@ -79,17 +81,27 @@ impl Member {
     /// Returns false if the member fails or is removed first. [`Member::stopped`] then returns at once.
     pub async fn ready(&mut self) -> bool {
         let server = Arc::clone(&self.server);
-        let published = async {
+        let mut published = pin!(async {
             publish::publish(&server).await;
             cluster_version::settled(&server).await;
-        };
-        tokio::select! {
-            biased;
-            stopped = self.stopped() => {
-                self.failure = stopped.err();
-                return false;
+        });
+        let mut refusing = server.refuses_clients.subscribe();
+        loop {
+            // A member without disk space cannot publish, and must not let connections wait for that.
+            if *refusing.borrow_and_update()
+                && let Some(ClientListeners { client, http, .. }) = &mut self.client_listeners
+            {
+                client.iter_mut().chain(http).for_each(Port::close);
             }
-            () = published => {}
+            tokio::select! {
+                biased;
+                stopped = self.stopped() => {
+                    self.failure = stopped.err();
+                    return false;
+                }
+                () = &mut published => break,
+                Ok(()) = refusing.changed() => {}
+            }
         }
         if let Some(listeners) = self.client_listeners.take() {
             tracing::info!("ready to serve client requests");
@@ -164,7 +176,7 @@ impl Member {
     /// Serves these routes on these client listeners until the member stops.
     pub(super) fn listen(
         &mut self,
-        listeners: Vec<Listener>,
+        listeners: Vec<Port>,
         traffic: Traffic,
         tls: Option<&Acceptor>,
         call_router: &CallRouter,

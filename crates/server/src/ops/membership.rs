@@ -17,7 +17,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use automation::PeerStatus;
 use machine::{ConfChangeContext, RequestError, ids};
 use proto::etcdserverpb::Member;
 use raft::ConfChangeKind;
@@ -25,7 +24,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::forward::{self, ForwardError};
-use super::{ApplyTimeout, peer_status, wait_for_apply};
+use super::{ApplyTimeout, wait_for_apply};
 use crate::config::Url;
 use crate::state::{Refusal, Server};
 use checks::{HEALTHY_AFTER, ReconfigView, check_caught_up};
@@ -56,7 +55,7 @@ pub(crate) enum MembershipError {
     NotFound,
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
-    /// Too few voters are connected and have disk space.
+    /// Too few voters are connected.
     #[error("etcdserver: unhealthy cluster")]
     Unhealthy,
     #[error("etcdserver: not leader")]
@@ -115,9 +114,8 @@ pub(crate) async fn add(
     let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
     let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
     let context = ConfChangeContext { member, is_promote: false };
-    let full = voters_out_of_space(server, id).await;
     let prepare = || {
-        check_reconfig(server, &full, |view| view.check_add(is_learner))?;
+        check_reconfig(server, |view| view.check_add(is_learner))?;
         Ok(context.encode())
     };
     let members = propose(server, kind, id, prepare).await?;
@@ -126,9 +124,7 @@ pub(crate) async fn add(
 
 /// Removes a member.
 pub(crate) async fn remove(server: &Arc<Server>, id: u64) -> Result<Vec<Member>, MembershipError> {
-    let full = voters_out_of_space(server, id).await;
-    let prepare =
-        || check_reconfig(server, &full, |view| view.check_remove(id)).map(|()| Vec::new());
+    let prepare = || check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new());
     propose(server, ConfChangeKind::RemoveNode, id, prepare).await
 }
 
@@ -180,8 +176,7 @@ pub(crate) async fn promote_as_leader(
         |error: &MembershipError| server.metrics.promotions.refused(&error.to_string());
     wait_for_learner(server, id).await.inspect_err(count_refusal)?;
     let promoted = propose(server, ConfChangeKind::AddNode, id, || {
-        check_reconfig(server, &BTreeSet::new(), |view| view.check_promote())
-            .inspect_err(count_refusal)?;
+        check_reconfig(server, |view| view.check_promote()).inspect_err(count_refusal)?;
         let member = machine::Member { id, ..machine::Member::default() };
         Ok(ConfChangeContext { member, is_promote: true }.encode())
     });
@@ -286,29 +281,9 @@ fn is_learner(server: &Server, id: u64) -> bool {
     server.cluster.get().membership.member(id).is_some_and(|member| member.is_learner)
 }
 
-/// Returns the voters that report a full volume. The member that is `changed` is not asked: if it hangs, its removal must not wait.
-async fn voters_out_of_space(server: &Arc<Server>, changed: u64) -> BTreeSet<u64> {
-    if !server.config.strict_reconfig_check {
-        return BTreeSet::new();
-    }
-    let is_asked = |member: &machine::Member| {
-        member.id != changed && !member.is_learner && connected_since(server, member.id).is_some()
-    };
-    let others = peer_status::fetch_some(server, is_asked).await;
-    let own = (server.local.member_id, PeerStatus::Known(server.status()));
-    let is_full = |status: &PeerStatus| status.known().is_some_and(|known| known.is_out_of_space);
-    let all = others.into_iter().chain([own]);
-    all.filter(|(_, status)| is_full(status)).map(|(id, _)| id).collect()
-}
-
-fn connected_since(server: &Server, id: u64) -> Option<Instant> {
-    server.peers.transport()?.active_since(id)
-}
-
 /// Runs `check` on the cluster as this member sees it now, unless `--strict-reconfig-check` is off.
 fn check_reconfig(
     server: &Server,
-    out_of_space: &BTreeSet<u64>,
     check: impl FnOnce(&ReconfigView<'_>) -> Result<(), MembershipError>,
 ) -> Result<(), MembershipError> {
     if !server.config.strict_reconfig_check {
@@ -318,7 +293,8 @@ fn check_reconfig(
     let mut connected = BTreeSet::new();
     let mut healthy = BTreeSet::new();
     for member in known.membership.members() {
-        let Some(since) = connected_since(server, member.id) else { continue };
+        let since = server.peers.transport().and_then(|all| all.active_since(member.id));
+        let Some(since) = since else { continue };
         connected.insert(member.id);
         if since.elapsed() >= HEALTHY_AFTER {
             healthy.insert(member.id);
@@ -329,7 +305,6 @@ fn check_reconfig(
         own: server.local.member_id,
         connected: &connected,
         healthy: &healthy,
-        out_of_space,
     })
 }
 

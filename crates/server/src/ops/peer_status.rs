@@ -18,17 +18,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks all other members at once, and returns their responses in the order of their IDs.
 pub(crate) async fn fetch(server: &Arc<Server>) -> Vec<(u64, PeerStatus)> {
-    fetch_some(server, |_| true).await
-}
-
-/// Like [`fetch`], for the members that `is_asked` selects.
-pub(super) async fn fetch_some(
-    server: &Arc<Server>,
-    is_asked: impl Fn(&Member) -> bool,
-) -> Vec<(u64, PeerStatus)> {
     let mut requests = JoinSet::new();
     for member in server.cluster.get().membership.members() {
-        if member.id != server.local.member_id && is_asked(member) {
+        if member.id != server.local.member_id {
             let (server, member) = (Arc::clone(server), member.clone());
             requests.spawn(async move { (member.id, fetch_one(&server, &member).await) });
         }

@@ -97,7 +97,7 @@ pub(crate) struct Server {
     pub(crate) backup_requests: backup_requests::BackupRequests,
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) quarantine: quarantine::Quarantine,
-    /// Whether the client ports refuse gRPC connections and the HTTP APIs, because the volume is full. `tasks::space` decides that.
+    /// Whether the client ports are closed, because the volume is full. `tasks::space` decides that.
     pub(crate) refuses_clients: watch::Sender<bool>,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }

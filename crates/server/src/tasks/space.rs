@@ -27,13 +27,13 @@ pub(crate) async fn run(server: Arc<Server>) {
     loop {
         let own = changes.borrow_and_update().clone();
         if !own.is_short && own.alarms.is_empty() {
-            refuse_clients(&server, false);
+            withdraw(&server, false, false);
             // Fails only if the sender is dropped, but `server` owns it.
             let _ = changes.changed().await;
             continue;
         }
         let facts = collect_facts(&server).await;
-        refuse_clients(&server, facts.must_refuse_clients());
+        withdraw(&server, facts.must_refuse_clients(), facts.must_disconnect());
         clearing.try_join_next();
         if facts.must_raise_alarm() {
             tracing::warn!(
@@ -73,6 +73,7 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     }
     loop {
         facts.own = server.status();
+        facts.write_waits = server.raft.status.space().borrow().write_waits();
         facts.has_alarm = server.cluster.get().alarms.stands(AlarmType::Nospace);
         if facts.must_raise_alarm() {
             return facts;
@@ -114,12 +115,16 @@ async fn clear_alarms(server: Arc<Server>, members: Vec<u64>) {
     }
 }
 
-fn refuse_clients(server: &Server, refuses: bool) {
+/// Closes or opens the client ports, and the raft connections.
+fn withdraw(server: &Server, refuses: bool, is_disconnected: bool) {
+    if let Some(transport) = server.peers.transport() {
+        transport.set_disconnected(is_disconnected);
+    }
     if !server.refuses_clients.send_if_modified(|was| std::mem::replace(was, refuses) != refuses) {
         return;
     }
     if refuses {
-        tracing::warn!("the volume is full; refusing clients, so that they use other members");
+        tracing::warn!("the volume is full; closing the client ports");
     } else {
         tracing::info!("serving clients again");
     }

@@ -151,11 +151,6 @@ pub trait RequestHandler: Send + Unpin + 'static {
         false
     }
 
-    /// Whether HTTP/2 is served. If not, such a connection is closed before its handshake, so that gRPC clients choose another server.
-    fn accepts_http2(&self) -> bool {
-        true
-    }
-
     /// The client's address, for the log.
     fn remote(&self) -> Option<SocketAddr> {
         None
@@ -194,9 +189,6 @@ where
         if !begin.starts_with(HTTP2_BEGIN) {
             return http1::serve(socket, begin, handler, budget, stopping).await;
         }
-    }
-    if !handler.accepts_http2() {
-        return Ok(());
     }
     Lending::new(|lender| Http2Task::new(socket, begin, handler, options, budget, stopping, lender))
         .await

@@ -50,6 +50,7 @@ marks! {
     SpaceAlarmRaised: "a member raised the NOSPACE alarm because no majority had disk space",
     SpaceAlarmCleared: "a member cleared the NOSPACE alarm because a majority had disk space again",
     ShortLeaderYielded: "a leader gave up leadership because it was short of disk space",
+    FullMemberDisconnected: "a member closed its raft connections because its volume was full",
     VolumesFilled: "progress was checked while another process filled volumes",
     EntriesFromWal: "a follower was sent entries from the WAL",
     EntriesPurged: "a follower needed entries that were purged from the WAL",

@@ -122,6 +122,8 @@ pub(super) struct Live {
     pub(super) detector: StallDetector,
     pub(super) stalled: Option<Stage>,
     pub(super) handover: automation::space::Handover,
+    /// Whether it has closed its raft connections, because its volume is full.
+    pub(super) is_disconnected: bool,
     /// On a slow disk: the length of `log_in` when the current write began. Later work waits for the next write.
     pub(super) log_batch: Option<usize>,
     /// On a slow disk: when the first of the current commit's two syncs ends.
@@ -296,6 +298,7 @@ impl Node {
             detector: StallDetector::new(env.swarm.election_ticks),
             stalled: None,
             handover: automation::space::Handover::default(),
+            is_disconnected: false,
             log_batch: None,
             first_sync_us: None,
             alarms_us: [0; Actor::COUNT],

@@ -150,7 +150,7 @@ impl World {
         let paused_until = paused_until(from).max(paused_until(to));
         let is_broken = !self.is_alive(from)
             || !self.is_alive(to)
-            || self.env.net.is_blocked(from.node, to.node)
+            || self.is_cut(from.node, to.node)
             || (!self.env.is_calm && self.env.workload.percent(1));
         if !is_broken && paused_until > now {
             self.transfers.insert(number, transfer);

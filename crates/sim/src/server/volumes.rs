@@ -221,6 +221,7 @@ impl World {
         let others = voters().map(|member| member.id).filter(|id| *id != machine.member_id());
         Facts {
             own: self.space_status(live),
+            write_waits: live.seen.space.write_waits(),
             is_voter: voters().any(|member| member.id == machine.member_id()),
             is_leader: live.status.role == Role::Leader,
             voters: others.map(candidate).collect(),
@@ -231,15 +232,18 @@ impl World {
     /// Runs a round of the server's task on a member.
     fn react(&mut self, id: u64) -> Step {
         let is_concerned =
-            |live: &&Live| live.seen.space.is_short || !live.seen.space.alarms.is_empty();
-        let Some(facts) = self.running(id).filter(is_concerned).map(|live| self.space_facts(live))
-        else {
-            return Ok(());
-        };
+            |live: &Live| live.seen.space.is_short || !live.seen.space.alarms.is_empty();
+        let Some(live) = self.running(id) else { return Ok(()) };
+        let facts = is_concerned(live).then(|| self.space_facts(live));
         let env = &mut self.env;
         let Some(live) = self.nodes.get_mut(&id).and_then(|node| node.live.as_mut()) else {
             return Ok(());
         };
+        live.is_disconnected = facts.as_ref().is_some_and(Facts::must_disconnect);
+        if live.is_disconnected {
+            env.mark(Mark::FullMemberDisconnected);
+        }
+        let Some(facts) = facts else { return Ok(()) };
         let (election, now) = (HEARTBEAT * env.swarm.election_ticks, live.local(env));
         if facts.must_raise_alarm()
             || (env.plant == PlantedBug::ShortageStopsCluster && !facts.has_alarm)

@@ -310,9 +310,15 @@ impl World {
         Ok(())
     }
 
+    /// Returns whether no raft message gets from one member to the other.
+    pub(super) fn is_cut(&self, from: u64, to: u64) -> bool {
+        let mut ends = [from, to].into_iter().filter_map(|id| self.nodes.get(&id)?.live.as_ref());
+        self.env.net.is_blocked(from, to) || ends.any(|live| live.is_disconnected)
+    }
+
     fn deliver(&mut self, from: u64, message: Message) {
         let Some(&to) = self.env.routes.get(&message.to.0) else { return };
-        if self.env.net.is_blocked(from, to) {
+        if self.is_cut(from, to) {
             return;
         }
         let sender = self.nodes.get(&from).map_or(0, |node| node.raft_id);

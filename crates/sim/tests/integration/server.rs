@@ -153,7 +153,12 @@ fn full_volumes_cost_at_most_their_members_and_service_returns_with_the_space() 
         }
         all.add(&run.marks);
     }
-    for mark in [Mark::CommitWaitedForSpace, Mark::WalWaitedForSpace, Mark::SpaceAlarmCleared] {
+    for mark in [
+        Mark::CommitWaitedForSpace,
+        Mark::WalWaitedForSpace,
+        Mark::FullMemberDisconnected,
+        Mark::SpaceAlarmCleared,
+    ] {
         assert!(all.count(mark) > 0, "never happened: {}", mark.text());
     }
 }

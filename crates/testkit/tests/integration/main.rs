@@ -14,6 +14,7 @@ mod discovery;
 mod etcdctl;
 mod etcdutl;
 mod faulty;
+mod full_volume;
 mod hostile;
 mod http;
 mod kill;

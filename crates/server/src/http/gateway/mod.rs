@@ -150,11 +150,6 @@ impl Gateway {
             .unwrap_or_else(|status| errors::response(self.dialect, &status))
     }
 
-    /// Returns the response of a member that cannot serve now.
-    pub(crate) fn unavailable(&self, reason: &str) -> Response {
-        errors::response(self.dialect, &Status::unavailable(reason))
-    }
-
     async fn forward(&self, call: &Call, head: &Parts, body: Body) -> Result<Response, Status> {
         let headers = &head.headers;
         let deadline = headers::deadline(headers)?;

@@ -39,7 +39,6 @@ use serde::Serialize;
 use v2store::{Code, Error, Event};
 
 use super::audit::Audited;
-use super::errors::VOLUME_FULL;
 use super::{error, not_found};
 use crate::grpc;
 use crate::observe::audit::Class;
@@ -136,11 +135,7 @@ async fn route(api: Api<'_>, path: &str, request: Request) -> Response {
     let under = |prefix: &str| {
         path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    if *server.refuses_clients.borrow() {
-        Failure::Message(StatusCode::SERVICE_UNAVAILABLE, VOLUME_FULL.to_owned()).into_response()
-    } else if server.quarantine.is_active()
-        && under("/v2/keys").or_else(|| under("/v2/auth")).is_some()
-    {
+    if server.quarantine.is_active() && under("/v2/keys").or_else(|| under("/v2/auth")).is_some() {
         Failure::Message(StatusCode::SERVICE_UNAVAILABLE, quarantine::MESSAGE.to_owned())
             .into_response()
     } else if let Some(key) = under("/v2/keys") {

@@ -14,7 +14,7 @@ async fn stop_completes_a_put_in_progress() {
     let listeners =
         listen::bind(&[Url::parse("http://127.0.0.1:0").unwrap()], false).await.unwrap();
     let address = listeners[0].address();
-    member.listen(listeners, Traffic::All, None, &routes);
+    member.listen(listeners.into_iter().map(Into::into).collect(), Traffic::All, None, &routes);
 
     let body = r#"{"key":"YQ=="}"#;
     let head =

@@ -26,8 +26,6 @@ pub(super) struct ReconfigView<'a> {
     pub(super) connected: &'a BTreeSet<u64>,
     /// Members that have been connected for at least [`HEALTHY_AFTER`].
     pub(super) healthy: &'a BTreeSet<u64>,
-    /// Members that acknowledge no entries because their volumes are full. They stay connected, whereas etcd would have exited.
-    pub(super) out_of_space: &'a BTreeSet<u64>,
 }
 
 impl ReconfigView<'_> {
@@ -38,7 +36,6 @@ impl ReconfigView<'_> {
     fn healthy_voters(&self) -> usize {
         self.voters()
             .filter(|voter| voter.id == self.own || self.healthy.contains(&voter.id))
-            .filter(|voter| !self.out_of_space.contains(&voter.id))
             .count()
     }
 
@@ -68,7 +65,7 @@ impl ReconfigView<'_> {
         if started < quorum(rest) {
             return Err(MembershipError::NotEnoughStarted);
         }
-        if self.out_of_space.contains(&id) || (id != self.own && !self.connected.contains(&id)) {
+        if id != self.own && !self.connected.contains(&id) {
             // The member is down already, so removing it makes the cluster stronger.
             return Ok(());
         }

@@ -29,25 +29,7 @@ fn check(
     ask: impl Fn(&ReconfigView<'_>) -> Result<(), MembershipError>,
 ) -> Result<(), MembershipError> {
     let healthy: BTreeSet<u64> = healthy.iter().copied().collect();
-    let out_of_space = &BTreeSet::new();
-    ask(&ReconfigView { membership, own: 1, connected: &healthy, healthy: &healthy, out_of_space })
-}
-
-#[test]
-fn member_that_is_out_of_space_counts_as_down() {
-    let (three, others) = (membership(&[1, 2, 3], &[1, 2, 3], &[]), BTreeSet::from([2, 3]));
-    for full in [1, 3] {
-        let view = ReconfigView {
-            membership: &three,
-            own: 1,
-            connected: &others,
-            healthy: &others,
-            out_of_space: &BTreeSet::from([full]),
-        };
-        assert_eq!(view.check_add(false), Err(MembershipError::Unhealthy));
-        assert_eq!(view.check_remove(2), Err(MembershipError::Unhealthy));
-        assert_eq!(view.check_remove(full), Ok(()));
-    }
+    ask(&ReconfigView { membership, own: 1, connected: &healthy, healthy: &healthy })
 }
 
 #[test]
@@ -255,6 +237,20 @@ async fn membership_change_is_never_proposed_while_an_earlier_one_is_in_progress
     member.stop().await;
 }
 
+fn other_member(server: &Server) -> NodeId {
+    NodeId(list(server).iter().find(|member| member.id != server.local.member_id).unwrap().id)
+}
+
+/// Makes the member a follower of `leader`, which never responds.
+async fn follow(server: &Server, leader: NodeId) {
+    let to = NodeId(server.local.member_id);
+    let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
+    let heartbeat = raft::Message { to, from: leader, term: raft::Term(9), body };
+    server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
+    let status = &server.raft.status;
+    status.leadership().wait_for(|_| status.leader() == leader).await.unwrap();
+}
+
 #[tokio::test]
 async fn membership_change_times_out_without_a_leader_or_if_the_leader_discards_it() {
     let _watchdog = testenv::watchdog();
@@ -262,8 +258,7 @@ async fn membership_change_times_out_without_a_leader_or_if_the_leader_discards_
     let (member, _) = unconnected::start_without_leader(patient_config(&dir));
     let server = unconnected::server(&member);
     server.raft.status.wait_applied(LogIndex(2)).await;
-    let to = NodeId(server.local.member_id);
-    let from = list(server).iter().map(|member| NodeId(member.id)).find(|id| *id != to).unwrap();
+    let from = other_member(server);
     let moved = socket_url(&dir, "moved");
     let expect_timeout = async || {
         let expire = async {
@@ -277,13 +272,7 @@ async fn membership_change_times_out_without_a_leader_or_if_the_leader_discards_
     };
     expect_timeout().await;
 
-    let mut leadership = server.raft.status.leadership();
-    let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
-    let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
-    server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
-    while server.raft.status.leader() != from {
-        leadership.changed().await.unwrap();
-    }
+    follow(server, from).await;
     expect_timeout().await;
     member.stop().await;
 }
@@ -295,18 +284,8 @@ async fn cancelled_membership_change_keeps_its_turn_for_a_request_timeout() {
     let (member, _) = unconnected::start_without_leader(patient_config(&dir));
     let server = unconnected::server(&member);
     server.raft.status.wait_applied(LogIndex(2)).await;
-    let to = NodeId(server.local.member_id);
-    let from = list(server).iter().map(|member| NodeId(member.id)).find(|id| *id != to).unwrap();
-    let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
-    let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
-    server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
-    server
-        .raft
-        .status
-        .leadership()
-        .wait_for(|_| server.raft.status.leader() == from)
-        .await
-        .unwrap();
+    let from = other_member(server);
+    follow(server, from).await;
 
     let moved = socket_url(&dir, "moved");
     let brief = Duration::from_millis(10);

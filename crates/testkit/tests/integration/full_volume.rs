@@ -1,0 +1,78 @@
+//! A member whose volume is full, in a cluster of real processes.
+
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use proto::etcdserverpb as pb;
+use testkit::cluster::{Cluster, Config, Environment, Kind};
+use testkit::embed;
+
+use crate::cluster::NO_ELECTIONS;
+use crate::common;
+
+const LEADER: usize = 0;
+const FULL: usize = 2;
+const REFUSING: &str = "the volume is full; closing the client ports";
+
+/// Takes all free space of the member's volume and writes, until the member has logged [`REFUSING`] this often.
+async fn fill_until_refusing(cluster: &Cluster, count: usize) -> Result<()> {
+    let path = cluster.nodes()[FULL].data_dir().join("filler");
+    let mut filler = std::fs::OpenOptions::new().create(true).append(true).open(path)?;
+    let (deadline, zeros) = (Instant::now() + testenv::TIMEOUT, vec![0; 1 << 20]);
+    for number in 0.. {
+        while filler.write_all(&zeros).is_ok() {}
+        if cluster.logged(FULL, REFUSING)? == count {
+            break;
+        }
+        ensure!(Instant::now() < deadline, "the member does not refuse clients");
+        let (key, value) = (format!("{count}/{number}").into(), vec![1; 20_000].into());
+        let put = pb::PutRequest { key, value, ..Default::default() };
+        let written = cluster.nodes()[LEADER].api().put(put).await;
+        ensure!(written.is_ok(), "{written:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let address = cluster.nodes()[FULL].client_url.trim_start_matches("http://");
+    testenv::wait_until("the client port is closed", || TcpStream::connect(address).is_err());
+    Ok(())
+}
+
+/// The leader runs etcd, which knows nothing about disk space.
+#[test]
+fn full_member_looks_stopped_to_clients_and_peers_until_space_returns() {
+    if !embed::are_there_or_skip() || !testenv::root_or_skip("mount a tmpfs") {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let run = async {
+        let kinds = ["etcd-3.7", "ours-3.7", "ours-3.7"].map(|kind| Kind::parse(kind).unwrap());
+        let config = Config {
+            kinds: kinds.into(),
+            flags: vec![NO_ELECTIONS.to_owned()],
+            folder: folder.path().to_owned(),
+            is_proxied: false,
+            has_disks: false,
+        };
+        let environment = Environment { volume_bytes: Some(300 << 20), ..Environment::default() };
+        let mut cluster = Cluster::start_in(config, environment).await?;
+        cluster.move_leader(LEADER).await?;
+
+        fill_until_refusing(&cluster, 1).await?;
+        cluster.wait_logged(LEADER, "peer became inactive (message send to peer failed)").await?;
+        let url = format!("http://{}", testenv::reserve_address()?);
+        let added = cluster.nodes()[LEADER].api().member_add(&url, false).await;
+        ensure!(format!("{added:?}").contains("unhealthy cluster"), "{added:?}");
+
+        // It cannot publish itself now, so it never begins to serve clients.
+        cluster.stop_node(FULL).await?;
+        cluster.start_node(FULL)?;
+        fill_until_refusing(&cluster, 2).await?;
+
+        cluster.grow_volume(FULL).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        cluster.equal_hashes().await?;
+        cluster.stop().await
+    };
+    common::runtime().block_on(run).unwrap_or_else(|error| panic!("{error:#}"));
+}
