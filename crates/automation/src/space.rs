@@ -24,6 +24,8 @@ pub struct Facts {
     pub own: MemberStatus,
     /// Whether a write to its WAL or database waits for space.
     pub write_waits: bool,
+    /// Whether another process has taken all free space, and its writes still fit into the space that its files have.
+    pub fits_in_files: bool,
     /// Whether it is a voter.
     pub is_voter: bool,
     /// Whether it leads.
@@ -40,10 +42,12 @@ impl Facts {
     pub fn must_raise_alarm(&self) -> bool {
         let is_short = |status: &PeerStatus| status.known().is_some_and(|it| it.is_short_of_space);
         let others = self.voters.iter().filter(|voter| !is_short(&voter.status));
-        // A member that applies nothing would not see the alarm, and raise it again and again.
+        // A member that applies nothing would not see the alarm, and raise it again and again. Without any free space, there is no room
+        // for the alarm to keep.
         self.is_voter
             && self.own.is_short_of_space
             && !self.own.is_out_of_space
+            && !self.fits_in_files
             && !self.has_alarm
             && !self.is_majority(others.count())
     }
@@ -54,7 +58,7 @@ impl Facts {
         self.has_alarm && self.has_majority_without(|status| status.is_short_of_space)
     }
 
-    /// Returns whether this member must close its client ports. A leader hands over first.
+    /// Returns whether this member must close its client ports and raft connections. A leader hands over first.
     ///
     /// A majority must be better off. Otherwise the clients can at least read here, and a member that still applies entries gets the
     /// deletions and compactions that may let its commit fit.
@@ -69,13 +73,6 @@ impl Facts {
                 && self.has_majority_without(|status| status.is_short_of_space)
         };
         is_dispensable && !self.is_leader
-    }
-
-    /// Returns whether this member must close its raft connections too. One that waits only for a snapshot keeps them, because nothing
-    /// but the leader's next attempt shows whether that fits.
-    #[must_use]
-    pub fn must_disconnect(&self) -> bool {
-        self.write_waits && self.must_refuse_clients()
     }
 
     /// Returns whether a majority of the voters has responded, and does not have a problem.
@@ -153,6 +150,7 @@ mod tests {
             assert!(facts(members).must_raise_alarm(), "{members}");
             assert!(!Facts { has_alarm: true, ..facts(members) }.must_raise_alarm());
             assert!(!Facts { is_voter: false, ..facts(members) }.must_raise_alarm());
+            assert!(!Facts { fits_in_files: true, ..facts(members) }.must_raise_alarm());
         }
         for members in ["r", "srr", "see", "s??", "sr?", "rss", "ssrre", "oss"] {
             assert!(!facts(members).must_raise_alarm(), "{members}");
@@ -175,14 +173,6 @@ mod tests {
         assert!(Facts { is_voter: false, ..facts("or") }.must_refuse_clients());
         assert!(!Facts { is_leader: true, ..facts("orr") }.must_refuse_clients());
         assert!(!Facts { write_waits: true, ..facts("srr") }.must_refuse_clients());
-    }
-
-    #[test]
-    fn member_disconnects_only_if_it_will_notice_that_space_has_returned() {
-        assert!(facts("orr").must_disconnect() && facts("crr").must_disconnect());
-        assert!(!facts("or?").must_disconnect());
-        let downloading = Facts { write_waits: false, ..facts("orr") };
-        assert!(downloading.must_refuse_clients() && !downloading.must_disconnect());
     }
 
     #[test]

@@ -189,6 +189,7 @@ impl LogWriter {
             self.release_to(index);
         }
         let written = self.wal.commit()?;
+        self.purger.files.volumes.set_wal_unused(self.wal.unused_bytes());
         let write = LogWrite {
             bytes,
             encoding: encoded.saturating_sub(begin),

@@ -50,12 +50,14 @@ pub struct SpaceStatus {
     pub commit_waits: bool,
     /// Whether the database of the leader's snapshot waits for space.
     pub download_waits: bool,
+    /// See [`Space::fits_in_files`].
+    pub fits_in_files: bool,
     /// The members whose NOSPACE alarms are known to have no other cause than disk space.
     pub alarms: Vec<u64>,
 }
 
 impl SpaceStatus {
-    /// Returns whether a write to the WAL or a commit waits for space. The member repeats these by itself, unlike a download.
+    /// Returns whether a write to the WAL or a commit waits for space.
     #[must_use]
     pub fn write_waits(&self) -> bool {
         self.wal_waits || self.commit_waits
@@ -83,6 +85,7 @@ pub struct Volumes {
 struct Reported {
     snapshot_file_bytes: AtomicU64,
     old_segments: AtomicU64,
+    wal_unused_bytes: AtomicU64,
     wal_waits: AtomicBool,
     commit_waits: AtomicBool,
     download_waits: AtomicBool,
@@ -108,6 +111,10 @@ impl Volumes {
     /// Sets the number of segments that the WAL could purge, now or after a raft snapshot.
     pub(crate) fn set_old_segments(&self, count: usize) {
         self.reported.old_segments.store(count as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_wal_unused(&self, bytes: u64) {
+        self.reported.wal_unused_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn set_wal_waits(&self, waits: bool) {
@@ -161,6 +168,7 @@ impl Volumes {
             snapshot_file_bytes: self.reported.snapshot_file_bytes.load(Ordering::Relaxed),
             db_bytes,
             unused_bytes: db_bytes.saturating_sub(self.backend.live_bytes()),
+            wal_unused_bytes: self.reported.wal_unused_bytes.load(Ordering::Relaxed),
             wal_waits: self.reported.wal_waits.load(Ordering::Relaxed),
             commit_waits: self.reported.commit_waits.load(Ordering::Relaxed),
             download_waits: self.reported.download_waits.load(Ordering::Relaxed),
@@ -219,6 +227,8 @@ pub struct Space {
     pub db_bytes: u64,
     /// Its free pages, and those that only a later commit will free. Under a NOSPACE alarm, there may be no such commit.
     unused_bytes: u64,
+    /// See [`Wal::unused_bytes`].
+    wal_unused_bytes: u64,
     pub(crate) wal_waits: bool,
     pub(crate) commit_waits: bool,
     pub(crate) download_waits: bool,
@@ -287,6 +297,16 @@ impl Space {
             || self.wal_room_bytes() < needed(self.segment_bytes / 4)
             || self.db_room_bytes().saturating_add(unused_bytes)
                 < reserve_bytes + self.snapshot_file_bytes + uncommitted_bytes
+    }
+
+    /// Returns whether another process has taken even the floor, but the writes still fit into the database's free pages and the current
+    /// WAL segment. etcd would go on too. This ends early enough to write an alarm.
+    #[must_use]
+    pub fn fits_in_files(&self) -> bool {
+        self.db_room_bytes() < self.segment_bytes / 128
+            && !(self.wal_waits || self.commit_waits || self.download_waits)
+            && self.wal_room_bytes().saturating_add(self.wal_unused_bytes)
+                >= self.segment_bytes / 16
     }
 
     /// Returns the free space with which a shortage ends on the database's volume and on the WAL's.
@@ -378,6 +398,7 @@ mod tests {
             snapshot_file_bytes: 0,
             db_bytes: db_mb * MB,
             unused_bytes: unused_mb * MB,
+            wal_unused_bytes: 0,
             wal_waits: false,
             commit_waits: false,
             download_waits: false,
@@ -408,6 +429,15 @@ mod tests {
     fn shortage_ends_with_a_quarter_more_than_the_reserve() {
         assert!(!space(96, 2_000, 0).is_short(0, false));
         assert!(!space(119, 2_000, 0).has_room_again() && space(120, 2_000, 0).has_room_again());
+    }
+
+    #[test]
+    fn writes_go_on_in_the_files_only_if_there_is_no_free_space_to_keep() {
+        let filled = Space { wal_unused_bytes: 30 * MB, ..space(0, 50, 10) };
+        assert!(filled.is_short(0, false) && filled.fits_in_files());
+        assert!(!Space { wal_unused_bytes: 30 * MB, ..space(1, 50, 10) }.fits_in_files());
+        assert!(!Space { wal_unused_bytes: 3 * MB, ..filled }.fits_in_files());
+        assert!(!Space { commit_waits: true, ..filled }.fits_in_files());
     }
 
     #[test]

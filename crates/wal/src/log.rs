@@ -298,6 +298,12 @@ impl Wal {
             || (self.preallocator.release()? && self.grow(end)?))
     }
 
+    /// Returns the space that the current segment has reserved and not yet filled.
+    #[must_use]
+    pub fn unused_bytes(&self) -> u64 {
+        self.reserved_bytes.saturating_sub(self.offset)
+    }
+
     /// Reserves space up to a step beyond `end`, if the volume has it.
     fn grow(&mut self, end: u64) -> Result<bool, Error> {
         let Segment { file, path, .. } = &self.current;

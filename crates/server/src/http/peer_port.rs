@@ -14,6 +14,7 @@ use axum::body::to_bytes;
 use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use bytes::Bytes;
@@ -70,11 +71,24 @@ pub(crate) fn routes(server: &Arc<Server>) -> Router {
         .route("/leases/internal", any(time_to_live))
         .route(renewals::PATH, any(keep_alive_batch))
         .route("/downgrade/enabled", any(downgrade_enabled))
+        .route_layer(from_fn_with_state(Arc::clone(server), refuse_while_full))
         .route(automation::STATUS_PATH, any(job_status))
         .route(scrub::fingerprint::PATH, any(fingerprint))
         .route(facts::PATH, any(member_facts))
         .fallback(async || not_found())
         .with_state(Arc::clone(server))
+}
+
+/// A member that refuses clients falls behind. A new member that got its list of members would exit.
+async fn refuse_while_full(
+    State(server): State<Arc<Server>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if *server.refuses_clients.borrow() {
+        return error(StatusCode::SERVICE_UNAVAILABLE, "member is out of disk space");
+    }
+    next.run(request).await
 }
 
 async fn fingerprint(State(server): State<Arc<Server>>, method: Method) -> Response {

@@ -4,7 +4,7 @@
 //! voters that run short, the later one finds the shortage of the other at once.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use automation::PeerStatus;
 use automation::fitness::Candidate;
@@ -17,8 +17,18 @@ use tokio::task::JoinSet;
 use crate::ops::{alarms, peer_status};
 use crate::state::Server;
 
+/// Time for which a member with a full volume has no raft connections, before it reconnects briefly.
+const DISCONNECTED_TIME: Duration = Duration::from_secs(15);
+
+/// Length of that connection. It is too short to count as healthy for a membership change, which takes five seconds.
+const RECONNECTED_TIME: Duration = Duration::from_secs(2);
+
 /// Runs as long as the member.
 pub(crate) async fn run(server: Arc<Server>) {
+    tokio::join!(react(Arc::clone(&server)), disconnect_while_refusing(&server));
+}
+
+async fn react(server: Arc<Server>) {
     let mut changes = server.raft.status.space();
     let (mut handover, epoch, election) =
         (Handover::default(), Instant::now(), server.config.election);
@@ -27,13 +37,13 @@ pub(crate) async fn run(server: Arc<Server>) {
     loop {
         let own = changes.borrow_and_update().clone();
         if !own.is_short && own.alarms.is_empty() {
-            withdraw(&server, false, false);
+            refuse_clients(&server, false);
             // Fails only if the sender is dropped, but `server` owns it.
             let _ = changes.changed().await;
             continue;
         }
         let facts = collect_facts(&server).await;
-        withdraw(&server, facts.must_refuse_clients(), facts.must_disconnect());
+        refuse_clients(&server, facts.must_refuse_clients());
         clearing.try_join_next();
         if facts.must_raise_alarm() {
             tracing::warn!(
@@ -73,7 +83,8 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     }
     loop {
         facts.own = server.status();
-        facts.write_waits = server.raft.status.space().borrow().write_waits();
+        let space = server.raft.status.space().borrow().clone();
+        (facts.write_waits, facts.fits_in_files) = (space.write_waits(), space.fits_in_files);
         facts.has_alarm = server.cluster.get().alarms.stands(AlarmType::Nospace);
         if facts.must_raise_alarm() {
             return facts;
@@ -115,11 +126,29 @@ async fn clear_alarms(server: Arc<Server>, members: Vec<u64>) {
     }
 }
 
-/// Closes or opens the client ports, and the raft connections.
-fn withdraw(server: &Server, refuses: bool, is_disconnected: bool) {
-    if let Some(transport) = server.peers.transport() {
-        transport.set_disconnected(is_disconnected);
+/// Closes the raft connections while the member refuses clients. It reconnects briefly from time to time, because only the cluster can bring
+/// a snapshot that fits now, a compaction that lets its commit fit, or the news of its removal. A snapshot that has begun goes on afterwards.
+async fn disconnect_while_refusing(server: &Server) {
+    let set_disconnected = |is_disconnected| {
+        if let Some(transport) = server.peers.transport() {
+            transport.set_disconnected(is_disconnected);
+        }
+    };
+    let mut refusing = server.refuses_clients.subscribe();
+    let mut is_disconnected = false;
+    loop {
+        is_disconnected = *refusing.borrow_and_update() && !is_disconnected;
+        set_disconnected(is_disconnected);
+        let pause = if is_disconnected { DISCONNECTED_TIME } else { RECONNECTED_TIME };
+        let is_refusing = *refusing.borrow();
+        tokio::select! {
+            _ = refusing.changed() => is_disconnected = false,
+            () = tokio::time::sleep(pause), if is_refusing => {}
+        }
     }
+}
+
+fn refuse_clients(server: &Server, refuses: bool) {
     if !server.refuses_clients.send_if_modified(|was| std::mem::replace(was, refuses) != refuses) {
         return;
     }

@@ -122,7 +122,7 @@ pub(super) struct Live {
     pub(super) detector: StallDetector,
     pub(super) stalled: Option<Stage>,
     pub(super) handover: automation::space::Handover,
-    /// Whether it has closed its raft connections, because its volume is full.
+    /// Whether it has closed its raft connections, because its volume is full. Unlike the server, it does not reconnect meanwhile.
     pub(super) is_disconnected: bool,
     /// On a slow disk: the length of `log_in` when the current write began. Later work waits for the next write.
     pub(super) log_batch: Option<usize>,

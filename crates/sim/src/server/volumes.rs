@@ -222,6 +222,7 @@ impl World {
         Facts {
             own: self.space_status(live),
             write_waits: live.seen.space.write_waits(),
+            fits_in_files: live.seen.space.fits_in_files,
             is_voter: voters().any(|member| member.id == machine.member_id()),
             is_leader: live.status.role == Role::Leader,
             voters: others.map(candidate).collect(),
@@ -239,7 +240,7 @@ impl World {
         let Some(live) = self.nodes.get_mut(&id).and_then(|node| node.live.as_mut()) else {
             return Ok(());
         };
-        live.is_disconnected = facts.as_ref().is_some_and(Facts::must_disconnect);
+        live.is_disconnected = facts.as_ref().is_some_and(Facts::must_refuse_clients);
         if live.is_disconnected {
             env.mark(Mark::FullMemberDisconnected);
         }

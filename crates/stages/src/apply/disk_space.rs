@@ -95,6 +95,7 @@ impl DiskSpace {
             wal_waits,
             commit_waits,
             download_waits,
+            fits_in_files: self.space.fits_in_files(),
             alarms: self.alarms.members(),
         };
         if status != self.status {

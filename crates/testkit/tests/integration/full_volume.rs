@@ -10,7 +10,7 @@ use testkit::cluster::{Cluster, Config, Environment, Kind};
 use testkit::embed;
 
 use crate::cluster::NO_ELECTIONS;
-use crate::common;
+use crate::{common, http};
 
 const LEADER: usize = 0;
 const FULL: usize = 2;
@@ -63,6 +63,10 @@ fn full_member_looks_stopped_to_clients_and_peers_until_space_returns() {
         let url = format!("http://{}", testenv::reserve_address()?);
         let added = cluster.nodes()[LEADER].api().member_add(&url, false).await;
         ensure!(format!("{added:?}").contains("unhealthy cluster"), "{added:?}");
+
+        let peer_address = cluster.nodes()[FULL].peer_url().trim_start_matches("http://");
+        let (code, body) = http::send(peer_address, "GET /members", "", "");
+        ensure!(code == 503, "a new member would get an old list: {body}");
 
         // It cannot publish itself now, so it never begins to serve clients.
         cluster.stop_node(FULL).await?;

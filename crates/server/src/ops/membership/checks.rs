@@ -33,10 +33,8 @@ impl ReconfigView<'_> {
         self.membership.members().filter(|member| !member.is_learner)
     }
 
-    fn healthy_voters(&self) -> usize {
-        self.voters()
-            .filter(|voter| voter.id == self.own || self.healthy.contains(&voter.id))
-            .count()
+    fn healthy_voters(&self) -> impl Iterator<Item = &Member> {
+        self.voters().filter(|voter| voter.id == self.own || self.healthy.contains(&voter.id))
     }
 
     /// Checks whether a member may be added.
@@ -49,7 +47,7 @@ impl ReconfigView<'_> {
         if !is_learner && !is_second && started < quorum(voters + 1) {
             return Err(MembershipError::NotEnoughStarted);
         }
-        if voters > 1 && self.healthy_voters() < quorum(voters + 1) {
+        if voters > 1 && self.healthy_voters().count() < quorum(voters + 1) {
             return Err(MembershipError::Unhealthy);
         }
         Ok(())
@@ -69,8 +67,8 @@ impl ReconfigView<'_> {
             // The member is down already, so removing it makes the cluster stronger.
             return Ok(());
         }
-        let voters = self.voters().count();
-        if self.healthy_voters().saturating_sub(1) < 1 + voters.saturating_sub(1) / 2 {
+        // Differs from etcd, which counts the member as healthy, and so cannot remove one that keeps reconnecting.
+        if self.healthy_voters().filter(|voter| voter.id != id).count() < quorum(rest) {
             return Err(MembershipError::Unhealthy);
         }
         Ok(())

@@ -33,6 +33,14 @@ fn check(
 }
 
 #[test]
+fn member_that_has_just_reconnected_can_be_removed_but_stands_in_for_no_other() {
+    let membership = &membership(&[1, 2, 3], &[1, 2, 3], &[]);
+    let view = ReconfigView { membership, own: 1, connected: &[2, 3].into(), healthy: &[2].into() };
+    assert_eq!(view.check_remove(3), Ok(()));
+    assert_eq!(view.check_remove(2), Err(MembershipError::Unhealthy));
+}
+
+#[test]
 fn member_add_is_allowed_for_a_single_member() {
     let alone = membership(&[1], &[1], &[]);
     assert_eq!(check(&alone, &[], |view| view.check_add(false)), Ok(()));
