@@ -24,8 +24,6 @@ pub struct Facts {
     pub own: MemberStatus,
     /// Whether a write to its WAL or database waits for space.
     pub write_waits: bool,
-    /// Whether another process has taken all free space, and its writes still fit into the space that its files have.
-    pub fits_in_files: bool,
     /// Whether it is a voter.
     pub is_voter: bool,
     /// Whether it leads.
@@ -40,14 +38,12 @@ impl Facts {
     /// Returns whether this member must raise the alarm. Further responses cannot change that.
     #[must_use]
     pub fn must_raise_alarm(&self) -> bool {
-        let is_short = |status: &PeerStatus| status.known().is_some_and(|it| it.is_short_of_space);
-        let others = self.voters.iter().filter(|voter| !is_short(&voter.status));
-        // A member that applies nothing would not see the alarm, and raise it again and again. Without any free space, there is no room
-        // for the alarm to keep.
+        let others =
+            self.voters.iter().filter(|voter| !voter.status.known().is_some_and(needs_alarm));
+        // A member that applies nothing would not see the alarm, and raise it again and again.
         self.is_voter
-            && self.own.is_short_of_space
+            && needs_alarm(&self.own)
             && !self.own.is_out_of_space
-            && !self.fits_in_files
             && !self.has_alarm
             && !self.is_majority(others.count())
     }
@@ -55,7 +51,7 @@ impl Facts {
     /// Returns whether the alarms that were raised for disk space must be cleared.
     #[must_use]
     pub fn must_clear_alarms(&self) -> bool {
-        self.has_alarm && self.has_majority_without(|status| status.is_short_of_space)
+        self.has_alarm && self.has_majority_without(needs_alarm)
     }
 
     /// Returns whether this member must close its client ports and raft connections. A leader hands over first.
@@ -91,6 +87,11 @@ impl Facts {
     }
 }
 
+/// Returns whether a member is short of space, unless it has no free space that the alarm could keep, and its writes still fit.
+fn needs_alarm(status: &MemberStatus) -> bool {
+    status.is_short_of_space && !status.fits_in_files
+}
+
 /// Decides when a leader that is short of space transfers leadership. Each attempt has another target, and a longer pause after it.
 #[derive(Debug, Default)]
 pub struct Handover {
@@ -120,11 +121,13 @@ impl Handover {
 mod tests {
     use super::*;
 
-    /// Each letter is a voter: with `r`oom, `s`hort, stalled in a `c`ommit, `o`ut of space, `e`tcd, or silent (`?`). The first is this member.
+    /// Each letter is a voter: with `r`oom, `s`hort, writing into its `f`iles, stalled in a `c`ommit, `o`ut of space, `e`tcd, or silent
+    /// (`?`). The first is this member.
     fn facts(members: &str) -> Facts {
         let status = |letter| MemberStatus {
             is_short_of_space: letter != 'r',
             is_stalled: "co".contains(letter),
+            fits_in_files: letter == 'f',
             is_out_of_space: letter == 'o',
             ..MemberStatus::default()
         };
@@ -150,9 +153,8 @@ mod tests {
             assert!(facts(members).must_raise_alarm(), "{members}");
             assert!(!Facts { has_alarm: true, ..facts(members) }.must_raise_alarm());
             assert!(!Facts { is_voter: false, ..facts(members) }.must_raise_alarm());
-            assert!(!Facts { fits_in_files: true, ..facts(members) }.must_raise_alarm());
         }
-        for members in ["r", "srr", "see", "s??", "sr?", "rss", "ssrre", "oss"] {
+        for members in ["r", "srr", "see", "s??", "sr?", "rss", "ssrre", "oss", "f", "fss", "cff"] {
             assert!(!facts(members).must_raise_alarm(), "{members}");
         }
     }
@@ -160,7 +162,7 @@ mod tests {
     #[test]
     fn alarm_is_cleared_once_a_majority_responds_with_room() {
         let clears = |members| Facts { has_alarm: true, ..facts(members) }.must_clear_alarms();
-        assert!(["r", "rr?", "srr", "res", "rrrso"].into_iter().all(clears));
+        assert!(["r", "rr?", "srr", "res", "rrrso", "f", "cff"].into_iter().all(clears));
         assert!(!["s", "rs", "rs?", "r??", "rss", "rrss"].into_iter().any(clears));
         assert!(!Facts { has_alarm: true, is_voter: false, ..facts("rrs") }.must_clear_alarms());
     }

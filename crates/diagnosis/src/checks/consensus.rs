@@ -3,6 +3,7 @@
 use super::Severity::{Critical, Warning};
 use super::network::{is_down, views};
 use super::{Check, Cluster, Diagnosis, Member, labels, span};
+use crate::facts::Facts;
 
 /// This many elections within [`ELECTION_WINDOW_SECONDS`] are too many. A rolling restart of three members causes up to three.
 const ELECTIONS_MIN: u64 = 4;
@@ -129,9 +130,10 @@ fn lag(cluster: &Cluster, out: &mut Diagnosis) {
         .known()
         .map(|(_, facts)| facts.commit_index)
         .fold(cluster.committed_before, u64::max);
-    for (member, facts) in
-        cluster.known().filter(|(_, facts)| facts.applied_index < cluster.committed_before)
-    {
+    // A full volume has a finding of its own.
+    let lags =
+        |facts: &Facts| facts.applied_index < cluster.committed_before && !facts.refuses_clients;
+    for (member, facts) in cluster.known().filter(|(_, facts)| lags(facts)) {
         let behind = committed - facts.applied_index;
         out.found(
             (Check::LaggingMember, Warning),

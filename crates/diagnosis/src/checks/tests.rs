@@ -53,13 +53,15 @@ fn link_is_broken_if_one_side_cannot_dial_but_not_while_raft_reconnects() {
 }
 
 #[test]
-fn client_port_and_links_are_not_blamed_if_the_member_refuses_clients() {
+fn client_port_links_and_lag_are_not_blamed_if_the_member_refuses_clients() {
     let mut cluster = healthy();
     cluster.members[0].client_url_error = Some("connection reset".to_owned());
     assert_eq!(diagnose(&cluster).findings[0].check.name(), "client-port");
     cluster.members[0].facts.as_mut().unwrap().refuses_clients = true;
+    cluster.committed_before = 1;
     for member in &mut cluster.members {
         let is_full = member.info.id == "a";
+        member.facts.as_mut().unwrap().applied_index = u64::from(!is_full);
         for link in &mut member.facts.as_mut().unwrap().links {
             link.is_up = !is_full && link.to != "a";
         }

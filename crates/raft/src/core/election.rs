@@ -42,7 +42,8 @@ pub(super) enum Campaign {
 impl<S: Storage> Core<S> {
     /// Campaigns now, without waiting for the election timeout. Does nothing on a leader, and on a member that may not lead.
     pub fn campaign(&mut self) {
-        self.start_campaign(if self.config.pre_vote {
+        // A higher term would depose the leader, although a member with a stalled disk should not lead.
+        self.start_campaign(if self.config.pre_vote || self.slow_disk.is_stalled() {
             Campaign::PreElection
         } else {
             Campaign::Election

@@ -57,7 +57,8 @@ impl SlowDisk {
 }
 
 impl<S: Storage> Core<S> {
-    /// Tells the core whether this member's disk is stalled. If so, it campaigns late and does not accept a leadership transfer.
+    /// Tells the core whether this member's disk is stalled. If so, it campaigns late, always with a pre-vote, and does not accept a
+    /// leadership transfer.
     pub fn set_disk_stalled(&mut self, is_stalled: bool) {
         if std::mem::replace(&mut self.slow_disk.is_stalled, is_stalled) {
             self.slow_disk.probation_ticks =

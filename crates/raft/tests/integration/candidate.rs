@@ -13,6 +13,10 @@ use raft::{
 fn founder(id: u64, compat: CompatMode) -> Core<MemoryStorage> {
     let mut config = Config::new(NodeId(id), Box::new(SplitMix64::new(id)));
     config.compat = compat;
+    founder_with(config)
+}
+
+fn founder_with(config: Config) -> Core<MemoryStorage> {
     let mut core = Core::new(config, MemoryStorage::new()).unwrap();
     let peer = |id| Peer { id: NodeId(id), context: Bytes::new() };
     core.bootstrap(&[peer(1), peer(2), peer(3)]).unwrap();
@@ -151,6 +155,17 @@ fn leader_is_elected_although_syncs_take_longer_than_the_election_timeout() {
     for sync_ticks in [[0, 50], [50, 0]] {
         let term = elected_term(sync_ticks);
         assert!(term.is_some_and(|term| term <= Term(6)), "{sync_ticks:?}: {term:?}");
+    }
+}
+
+#[test]
+fn member_with_a_stalled_disk_asks_for_pre_votes_even_if_they_are_off() {
+    for (is_stalled, role) in [(false, Role::Candidate), (true, Role::PreCandidate)] {
+        let config = Config::new(NodeId(1), Box::new(SplitMix64::new(1)));
+        let mut core = founder_with(Config { pre_vote: false, ..config });
+        core.set_disk_stalled(is_stalled);
+        core.campaign();
+        assert_eq!(core.role(), role);
     }
 }
 

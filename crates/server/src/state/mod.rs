@@ -120,6 +120,7 @@ impl Server {
             db_bytes: self.storage.backend.size().total_bytes,
             is_stalled: self.raft.status.stalled().is_some(),
             is_short_of_space: space.is_short,
+            fits_in_files: space.fits_in_files,
             is_out_of_space: space.is_out_of_space(self.pipeline.backlog.is_full()),
             is_damaged: integrity.is_damaged,
             has_damaged_pages: self.metrics.scrubbing.database.is_damaged.get() > 0,

@@ -83,8 +83,7 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     }
     loop {
         facts.own = server.status();
-        let space = server.raft.status.space().borrow().clone();
-        (facts.write_waits, facts.fits_in_files) = (space.write_waits(), space.fits_in_files);
+        facts.write_waits = server.raft.status.space().borrow().write_waits();
         facts.has_alarm = server.cluster.get().alarms.stands(AlarmType::Nospace);
         if facts.must_raise_alarm() {
             return facts;
@@ -135,15 +134,22 @@ async fn disconnect_while_refusing(server: &Server) {
         }
     };
     let mut refusing = server.refuses_clients.subscribe();
-    let mut is_disconnected = false;
+    // The waits fail only if their sender is dropped, but `server` owns it.
     loop {
-        is_disconnected = *refusing.borrow_and_update() && !is_disconnected;
-        set_disconnected(is_disconnected);
-        let pause = if is_disconnected { DISCONNECTED_TIME } else { RECONNECTED_TIME };
-        let is_refusing = *refusing.borrow();
+        let _ = refusing.wait_for(|is_refusing| *is_refusing).await;
+        let alternate = async {
+            // From the stall on, raft asks for pre-votes, so the member does not return with a higher term.
+            let _ = server.raft.status.stalls().wait_for(Option::is_some).await;
+            loop {
+                set_disconnected(true);
+                tokio::time::sleep(DISCONNECTED_TIME).await;
+                set_disconnected(false);
+                tokio::time::sleep(RECONNECTED_TIME).await;
+            }
+        };
         tokio::select! {
-            _ = refusing.changed() => is_disconnected = false,
-            () = tokio::time::sleep(pause), if is_refusing => {}
+            _ = refusing.wait_for(|is_refusing| !*is_refusing) => set_disconnected(false),
+            () = alternate => {}
         }
     }
 }

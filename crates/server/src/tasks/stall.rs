@@ -26,9 +26,9 @@ pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
         interval.tick().await;
         let [wal, commit, apply] = sampler.sample();
         // A write that waits for space is a stall too: without commits, a leader can send no snapshot.
-        let SpaceStatus { wal_waits, commit_waits, .. } = *space.borrow();
+        let SpaceStatus { wal_waits, commit_waits, download_waits, .. } = *space.borrow();
         let wal = if wal_waits { Sample::Waiting } else { wal };
-        let commit = if commit_waits { Sample::Waiting } else { commit };
+        let commit = if commit_waits || download_waits { Sample::Waiting } else { commit };
         let stalled = detector.tick([wal, commit, apply]);
         if stalled == server.raft.status.stalled() {
             continue;

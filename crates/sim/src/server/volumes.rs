@@ -194,6 +194,7 @@ impl World {
         MemberStatus {
             is_stalled: live.stalled.is_some(),
             is_short_of_space: space.is_short,
+            fits_in_files: space.fits_in_files,
             is_out_of_space: space.is_out_of_space(is_backlogged),
             ..MemberStatus::default()
         }
@@ -222,7 +223,6 @@ impl World {
         Facts {
             own: self.space_status(live),
             write_waits: live.seen.space.write_waits(),
-            fits_in_files: live.seen.space.fits_in_files,
             is_voter: voters().any(|member| member.id == machine.member_id()),
             is_leader: live.status.role == Role::Leader,
             voters: others.map(candidate).collect(),
