@@ -300,11 +300,12 @@ impl Space {
     }
 
     /// Returns whether another process has taken even the floor, but the writes still fit into the database's free pages and the current
-    /// WAL segment. etcd would go on too. This ends early enough to write an alarm.
+    /// WAL segment. etcd would go on too. This ends while both still have room for an alarm and for deletions.
     #[must_use]
     pub fn fits_in_files(&self) -> bool {
         self.db_room_bytes() < self.segment_bytes / 128
             && !(self.wal_waits || self.commit_waits || self.download_waits)
+            && self.unused_bytes >= self.segment_bytes / 16
             && self.wal_room_bytes().saturating_add(self.wal_unused_bytes)
                 >= self.segment_bytes / 16
     }
@@ -437,6 +438,7 @@ mod tests {
         assert!(filled.is_short(0, false) && filled.fits_in_files());
         assert!(!Space { wal_unused_bytes: 30 * MB, ..space(1, 50, 10) }.fits_in_files());
         assert!(!Space { wal_unused_bytes: 3 * MB, ..filled }.fits_in_files());
+        assert!(!Space { unused_bytes: 3 * MB, ..filled }.fits_in_files());
         assert!(!Space { commit_waits: true, ..filled }.fits_in_files());
     }
 

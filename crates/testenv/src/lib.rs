@@ -6,7 +6,7 @@
 //! - [`lines`], [`connect`] and [`accept`] give blocking pipes and sockets a deadline, and [`watchdog`] a whole test.
 //! - [`wait_until`] waits for a condition.
 //! - [`reserve_address`] returns a loopback port that no other process gets.
-//! - [`count`] chooses between the short and the long form of a test.
+//! - [`count()`] chooses between the short and the long form of a test.
 //! - [`check_reference_page`] compares a generated page of the manual with the code.
 //!
 //! This crate is separate from `testkit` so that the tests of a small crate need not compile gRPC.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use stages::SpaceStatus;
 use stages::node::Input;
-use stages::stall::{Sample, StallDetector};
+use stages::stall::{Sample, Stage, StallDetector};
 use tokio::time::MissedTickBehavior;
 
 use crate::driver::activity::{Activities, Sampler};
@@ -26,10 +26,13 @@ pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
         interval.tick().await;
         let [wal, commit, apply] = sampler.sample();
         // A write that waits for space is a stall too: without commits, a leader can send no snapshot.
-        let SpaceStatus { wal_waits, commit_waits, download_waits, .. } = *space.borrow();
+        let SpaceStatus { wal_waits, commit_waits, .. } = *space.borrow();
         let wal = if wal_waits { Sample::Waiting } else { wal };
-        let commit = if commit_waits || download_waits { Sample::Waiting } else { commit };
-        let stalled = detector.tick([wal, commit, apply]);
+        let commit = if commit_waits { Sample::Waiting } else { commit };
+        // A member that refuses clients needs no timeout to know, and disconnects only once raft knows.
+        let full = if wal_waits { Stage::Wal } else { Stage::Commit };
+        let stalled =
+            detector.tick([wal, commit, apply]).or(server.refuses_clients.borrow().then_some(full));
         if stalled == server.raft.status.stalled() {
             continue;
         }

@@ -94,6 +94,22 @@ async fn commit_without_space_is_a_stall_and_fails_its_callers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_that_refuses_clients_is_stalled() {
+    let _watchdog = testenv::watchdog();
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(config(dir.path())).await;
+    let server = unconnected::server(&member);
+    // `tasks::space` resets the flag whenever the status of the volume changes.
+    while server.raft.status.stalled().is_none() {
+        server.refuses_clients.send_replace(true);
+        tokio::time::sleep(server.config.heartbeat).await;
+    }
+    server.refuses_clients.send_replace(false);
+    server.raft.status.stalls().wait_for(Option::is_none).await.unwrap();
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shutdown_skips_a_commit_without_space_and_the_wal_restores_it() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
     let (member, _) = unconnected::start_on_disk(config(dir.path()), &disk).await;
