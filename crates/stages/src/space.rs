@@ -291,16 +291,20 @@ impl Space {
         let needed = |bytes: u64| if was_short { bytes / 4 * 5 } else { bytes };
         let reserve_bytes = needed(self.reserve_bytes());
         let unused_bytes = self.unused_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
+        // On a shared volume, the database needs the WAL's reserve too, and cannot use the rest of a segment.
+        let segment_rest_bytes = if self.is_one_volume() { 0 } else { self.wal_unused_bytes };
         self.wal_waits
             || self.commit_waits
             || self.download_waits
-            || self.wal_room_bytes() < needed(self.segment_bytes / 4)
+            || self.wal_room_bytes().saturating_add(segment_rest_bytes)
+                < needed(self.segment_bytes / 4)
             || self.db_room_bytes().saturating_add(unused_bytes)
                 < reserve_bytes + self.snapshot_file_bytes + uncommitted_bytes
     }
 
     /// Returns whether another process has taken even the floor, but the writes still fit into the database's free pages and the current
-    /// WAL segment. etcd would go on too. This ends while both still have room for an alarm and for deletions.
+    /// WAL segment. etcd would go on too, until a write does not fit. This ends while both have some room left, but a large value may find no
+    /// contiguous pages before that, and its commit then waits.
     #[must_use]
     pub fn fits_in_files(&self) -> bool {
         self.db_room_bytes() < self.segment_bytes / 128
@@ -440,6 +444,14 @@ mod tests {
         assert!(!Space { wal_unused_bytes: 3 * MB, ..filled }.fits_in_files());
         assert!(!Space { unused_bytes: 3 * MB, ..filled }.fits_in_files());
         assert!(!Space { commit_waits: true, ..filled }.fits_in_files());
+    }
+
+    #[test]
+    fn rest_of_the_current_segment_is_room_only_on_a_separate_volume() {
+        let apart = Space { wal_free_bytes: 0, ..space(5_000, 50, 0) };
+        assert!(!Space { wal_unused_bytes: 16 * MB, ..apart }.is_short(0, false));
+        assert!(Space { wal_unused_bytes: 15 * MB, ..apart }.is_short(0, false));
+        assert!(Space { wal_unused_bytes: 60 * MB, ..space(10, 50, 30) }.is_short(0, false));
     }
 
     #[test]
