@@ -95,7 +95,9 @@ impl Volumes {
     /// `db_dir` is the directory of `backend`.
     #[must_use]
     pub fn new(db_dir: Arc<dyn Dir>, wal: &Wal, backend: backend::Reader) -> Self {
-        let (segments, reported) = (wal.needed_segments(), Arc::default());
+        let reported =
+            Reported { wal_unused_bytes: wal.unused_bytes().into(), ..Reported::default() };
+        let (segments, reported) = (wal.needed_segments(), Arc::new(reported));
         Self { db_dir, wal: wal.preallocator(), segments, backend, reported }
     }
 
@@ -271,9 +273,11 @@ impl Space {
         self.db_free_bytes.saturating_add(if self.is_one_volume() { self.spare_bytes() } else { 0 })
     }
 
-    /// Returns the same for the WAL's volume.
+    /// Returns the same for the WAL's volume. The rest of the current segment counts only on a separate volume: on a shared one, the database
+    /// needs the WAL's reserve too, and cannot use that space.
     fn wal_room_bytes(&self) -> u64 {
-        self.wal_free_bytes.saturating_add(self.spare_bytes())
+        let rest_bytes = if self.is_one_volume() { 0 } else { self.wal_unused_bytes };
+        self.wal_free_bytes.saturating_add(self.spare_bytes() + rest_bytes)
     }
 
     /// Returns the free space that the WAL must leave on its volume.
@@ -291,13 +295,10 @@ impl Space {
         let needed = |bytes: u64| if was_short { bytes / 4 * 5 } else { bytes };
         let reserve_bytes = needed(self.reserve_bytes());
         let unused_bytes = self.unused_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
-        // On a shared volume, the database needs the WAL's reserve too, and cannot use the rest of a segment.
-        let segment_rest_bytes = if self.is_one_volume() { 0 } else { self.wal_unused_bytes };
         self.wal_waits
             || self.commit_waits
             || self.download_waits
-            || self.wal_room_bytes().saturating_add(segment_rest_bytes)
-                < needed(self.segment_bytes / 4)
+            || self.wal_room_bytes() < needed(self.segment_bytes / 4)
             || self.db_room_bytes().saturating_add(unused_bytes)
                 < reserve_bytes + self.snapshot_file_bytes + uncommitted_bytes
     }
@@ -310,8 +311,7 @@ impl Space {
         self.db_room_bytes() < self.segment_bytes / 128
             && !(self.wal_waits || self.commit_waits || self.download_waits)
             && self.unused_bytes >= self.segment_bytes / 16
-            && self.wal_room_bytes().saturating_add(self.wal_unused_bytes)
-                >= self.segment_bytes / 16
+            && self.wal_room_bytes().max(self.wal_unused_bytes) >= self.segment_bytes / 16
     }
 
     /// Returns the free space with which a shortage ends on the database's volume and on the WAL's.
@@ -450,6 +450,7 @@ mod tests {
     fn rest_of_the_current_segment_is_room_only_on_a_separate_volume() {
         let apart = Space { wal_free_bytes: 0, ..space(5_000, 50, 0) };
         assert!(!Space { wal_unused_bytes: 16 * MB, ..apart }.is_short(0, false));
+        assert_eq!(Space { wal_unused_bytes: 32 * MB, ..apart }.proposed_bytes_max(), MB);
         assert!(Space { wal_unused_bytes: 15 * MB, ..apart }.is_short(0, false));
         assert!(Space { wal_unused_bytes: 60 * MB, ..space(10, 50, 30) }.is_short(0, false));
     }
