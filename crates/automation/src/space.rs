@@ -87,7 +87,7 @@ impl Facts {
     }
 }
 
-/// Returns whether a member is short of space, unless it has no free space that the alarm could keep, and its writes still fit.
+/// Returns whether a member counts towards the alarm. One that writes into its own files has no free space for the alarm to keep.
 fn needs_alarm(status: &MemberStatus) -> bool {
     status.is_short_of_space && !status.fits_in_files
 }

@@ -273,8 +273,8 @@ impl Space {
         self.db_free_bytes.saturating_add(if self.is_one_volume() { self.spare_bytes() } else { 0 })
     }
 
-    /// Returns the same for the WAL's volume. The rest of the current segment counts only on a separate volume: on a shared one, the database
-    /// needs the WAL's reserve too, and cannot use that space.
+    /// Returns the same for the WAL's volume. The rest of the current segment counts only on a separate volume. On a shared one, the WAL's
+    /// reserve is also the database's room to grow, and the database cannot grow into a segment.
     fn wal_room_bytes(&self) -> u64 {
         let rest_bytes = if self.is_one_volume() { 0 } else { self.wal_unused_bytes };
         self.wal_free_bytes.saturating_add(self.spare_bytes() + rest_bytes)

@@ -31,6 +31,7 @@ async fn fill_until_refusing(cluster: &Cluster, count: usize) -> Result<()> {
         let put = pb::PutRequest { key, value, ..Default::default() };
         let written = cluster.nodes()[LEADER].api().put(put).await;
         ensure!(written.is_ok(), "{written:?}");
+        // Paces the puts, so that they do not fill the volumes of the other members.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let address = cluster.nodes()[FULL].client_url.trim_start_matches("http://");
