@@ -112,8 +112,12 @@ scaleDown:
   # Keep it a minute below Helm's --timeout, which is 5m by default.
   timeoutSeconds: 240
 
-# A terminating member keeps serving this long, until all nodes have removed it from the Service. Needs Kubernetes 1.30.
+# A terminating member keeps serving this long, until all nodes have removed it from the Service.
 shutdownDelaySeconds: 5
+# Then it keeps running for at most this long while the quorum needs it, because another member is down.
+# null: a day, or 0 if image.tag does not show retcd 0.2 or later, because earlier images cannot wait.
+# 0: it does not wait, and the delay above needs Kubernetes 1.30.
+quorumWaitSeconds: null
 # Extra pause after each member in a rolling update.
 minReadySeconds: 0
 

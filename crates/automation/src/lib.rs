@@ -8,6 +8,7 @@
 //! | [`join`] | whether a member without data bootstraps, joins or waits | `server::member::auto_join` |
 //! | [`defrag`] | when a member defragments, and when it clears its NOSPACE alarm | `server::tasks::auto_defrag` |
 //! | [`space`] | what follows from a shortage of disk space: a leadership transfer, the NOSPACE alarm, refusing clients | `server::tasks::space` |
+//! | [`pre_stop`] | whether the member of a deleted pod may stop | `server::http::pre_stop`, and the hook in `entrypoint` |
 //! | [`reconfigure`] | the steps of `member replace` and `member shrink` | `etcdctl` |
 //!
 //! Members learn about each other from their [`MemberStatus`]. Nothing here is replicated, and a restart forgets all of it.
@@ -20,6 +21,7 @@ pub mod defrag;
 pub mod fitness;
 pub mod join;
 mod leader_priority;
+pub mod pre_stop;
 mod promotion;
 pub mod reconfigure;
 pub mod scrub;

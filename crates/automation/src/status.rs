@@ -85,6 +85,9 @@ pub struct MemberStatus {
     /// The member has begun a graceful stop.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_stopping: bool,
+    /// The member's pod was deleted. It stops as soon as [the quorum allows](crate::pre_stop).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_leaving: bool,
 }
 
 /// The response of another member to a status request.

@@ -9,9 +9,11 @@
 //!                           (decides)         (setup::snapshot)     (setup::authentication)
 //! ```
 //!
-//! The image also has this binary under the names of Bitnami's scripts ([`scripts`]).
+//! The image also has this binary under the names of Bitnami's scripts ([`scripts`]). It is also the hook of retcd's own chart
+//! ([`pre_stop`]).
 
 mod member;
+mod pre_stop;
 mod scripts;
 mod setup;
 
@@ -29,13 +31,17 @@ const FAILED: u8 = 1;
 fn main() -> ExitCode {
     let mut arguments = std::env::args();
     let path = arguments.next().unwrap_or_default();
+    let arguments: Vec<String> = arguments.collect();
+    let is_command = |name: &str| arguments.first().is_some_and(|first| first == name);
     let result = match path.rsplit('/').next().unwrap_or_default() {
         "healthcheck.sh" => scripts::health_check(),
         "prestop.sh" => scripts::pre_stop(),
         "preupgrade.sh" => scripts::pre_upgrade(),
         "snapshot.sh" => scripts::snapshot(),
+        _ if is_command(pre_stop::HOOK) => pre_stop::hook(&arguments[1..]),
+        _ if is_command(pre_stop::KILL) => pre_stop::kill_member(),
         // Also `entrypoint.sh` and `run.sh`.
-        _ => run(arguments.collect()).map(|never| match never {}),
+        _ => run(arguments).map(|never| match never {}),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

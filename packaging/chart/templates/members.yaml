@@ -1,4 +1,6 @@
 {{- include "retcd.validate" . }}
+{{- include "retcd.validate-update" . }}
+{{- $wait := int (include "retcd.quorum-wait" .) }}
 {{- $delay := int (dig "shutdownDelaySeconds" 5 .Values.AsMap) }}
 {{- $backups := .Values.backups | default dict }}
 {{- $restore := include "retcd.restore" . | fromJson }}
@@ -29,7 +31,11 @@ spec:
     spec:
       # Otherwise a Service named etcd injects ETCD_* variables, which look like flags.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ add $delay 30 }}
+      terminationGracePeriodSeconds: {{ add $delay $wait 30 }}
+      {{- if $wait }}
+      # Lets the preStop hook kill a hung member, which would otherwise use the whole grace period.
+      shareProcessNamespace: true
+      {{- end }}
       {{- with .Values.serviceAccountName }}
       serviceAccountName: {{ quote . }}
       {{- end }}
@@ -62,8 +68,13 @@ spec:
             - configMapRef: { name: {{ .Release.Name }}-members }
             - configMapRef: { name: {{ .Release.Name }}-next-members, optional: true }
           env: {{- include "retcd.environment" . | trim | nindent 12 }}
-          {{- if and $delay (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
           # The pod leaves the Service first. At SIGTERM the member completes its requests and transfers leadership.
+          {{- if $wait }}
+          # A rolling update deletes this pod even if another one is down. The hook then keeps the member running for the quorum.
+          lifecycle:
+            preStop:
+              exec: { command: [/usr/local/bin/entrypoint, pre-stop, "{{ $delay }}", "{{ $wait }}"] }
+          {{- else if and $delay (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
           lifecycle:
             preStop:
               sleep: { seconds: {{ $delay }} }
@@ -74,11 +85,17 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 1800
+            {{- if $wait }}
+            terminationGracePeriodSeconds: {{ add $delay 30 }}
+            {{- end }}
           livenessProbe:
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            {{- if $wait }}
+            terminationGracePeriodSeconds: {{ add $delay 30 }}
+            {{- end }}
           # A learner is not ready, so it gets no requests from the Service, and a rolling update waits until it votes.
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }

@@ -7,6 +7,7 @@ use serving::has_grpc_content_type;
 
 use super::call_router::CallRouter;
 use super::errors::{not_found, not_grpc};
+use super::pre_stop::{self, PreStop};
 use super::routing::{HttpHandler, health_or_metrics};
 use crate::driver::watching::Watching;
 use crate::grpc::Services;
@@ -63,13 +64,18 @@ pub(super) fn grpc_only(services: &Services) -> CallRouter {
     CallRouter::new(Some(services), async |request: Request| not_grpc(request.headers()))
 }
 
-/// For listeners that serve only health and metrics. Hosts and origins are not checked there.
+/// For listeners that serve only health, metrics and [`pre_stop`]. Hosts and origins are not checked there.
 pub(crate) fn metrics_router(server: &Arc<Server>, watching: &Arc<Watching>) -> CallRouter {
     let (server, watching) = (Arc::clone(server), Arc::clone(watching));
+    let hook = Arc::new(PreStop::default());
     CallRouter::new(None, move |request: Request| {
         let (server, watching) = (Arc::clone(&server), Arc::clone(&watching));
+        let hook = Arc::clone(&hook);
         async move {
             let (head, _) = request.into_parts();
+            if pre_stop::is_request(&head) {
+                return hook.respond(&server).await;
+            }
             let response = health_or_metrics(&server, &watching, &head, head.uri.path()).await;
             response.unwrap_or_else(not_found)
         }

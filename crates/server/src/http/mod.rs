@@ -25,6 +25,7 @@ mod hosts;
 mod metrics_page;
 mod paths;
 pub(crate) mod peer_port;
+mod pre_stop;
 mod routing;
 mod status_page;
 mod v2;

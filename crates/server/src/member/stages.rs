@@ -177,6 +177,7 @@ impl Member {
                 leader_priority: config.leader_priority,
                 ..MemberStatus::default()
             }),
+            leaving: Default::default(),
             quarantine: Default::default(),
             refuses_clients: watch::Sender::new(false),
             websocket_tasks: Arc::default(),

@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod forwarded_promotions;
 pub(crate) mod inspection;
 pub(crate) mod leases;
+pub(crate) mod leaving;
 pub(crate) mod proposal_timeout;
 pub(crate) mod quarantine;
 mod raft_node;
@@ -19,6 +20,7 @@ pub(crate) mod v2;
 pub(crate) mod websocket_tasks;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use automation::MemberStatus;
 use machine::Version;
@@ -94,6 +96,7 @@ pub(crate) struct Server {
     pub(crate) forwarded_promotions: forwarded_promotions::ForwardedPromotions,
     /// The fields of [`Server::status`] that tasks set. Change a field with `send_modify`.
     pub(crate) jobs: watch::Sender<MemberStatus>,
+    pub(crate) leaving: leaving::Leaving,
     pub(crate) backup_requests: backup_requests::BackupRequests,
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) quarantine: quarantine::Quarantine,
@@ -126,6 +129,7 @@ impl Server {
             has_damaged_pages: self.metrics.scrubbing.database.is_damaged.get() > 0,
             provenance: integrity.provenance,
             connected_members: members.filter(is_connected).collect(),
+            is_leaving: self.leaving.is_active(Instant::now()),
             ..self.jobs.borrow().clone()
         }
     }

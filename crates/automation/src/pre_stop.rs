@@ -1,0 +1,222 @@
+//! Whether a member that Kubernetes has deleted may stop, or must run on because the quorum needs it.
+//!
+//! A StatefulSet replaces its last pod even if another one is down. So the pod's `preStop` hook asks its member until it may stop.
+//! Meanwhile the member is *leaving* ([`MemberStatus::is_leaving`]).
+//!
+//! - A member may stop if a quorum remains without it. Only responses count.
+//! - A damaged member votes but serves no client, so it can stand in only for another damaged member.
+//! - Leaving members stop in the order of their health and their IDs. A member counts on those that come after it, so no two wait for each
+//!   other, and the replacement of an unhealthy member never waits for a healthy one.
+//! - A leaving member has left the Service, so it waits only for the sake of another member that stays and serves clients. If there is
+//!   none, as when the cluster is shut down, a restart is the shorter outage.
+//! - A member waits only for a quorum that exists. Otherwise an update could not repair a cluster that has lost it.
+
+use crate::fitness::{LAG_MAX, first};
+use crate::{MemberStatus, PeerStatus};
+
+/// The cluster as a leaving member sees it.
+#[derive(Debug, Clone)]
+pub struct Facts {
+    /// Its ID.
+    pub id: u64,
+    /// Whether it is a voter.
+    pub is_voter: bool,
+    /// Whether it knows a leader.
+    pub has_leader: bool,
+    /// Its applied index a moment before the requests. A member that keeps up has reached it.
+    pub applied_before: u64,
+    /// The other voters, and their responses.
+    pub voters: Vec<(u64, PeerStatus)>,
+    /// Its own status, a moment after the responses.
+    pub own: MemberStatus,
+}
+
+/// The response to the hook.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    /// The member may stop.
+    Stop,
+    /// The quorum needs the member. These are the voters that it cannot count on, with the reasons.
+    Wait(Vec<(u64, &'static str)>),
+    /// No other member serves clients with this one's vote, or it cannot tell. The hook lets it stop if that lasts.
+    Unknown,
+}
+
+/// How much a voter does for the cluster, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Down,
+    Damaged,
+    Healthy,
+}
+
+/// Returns the health of a member that should have applied `index`, and the reason if it is not healthy.
+fn health(status: &MemberStatus, index: u64) -> (Health, Option<&'static str>) {
+    let lags = status.applied.is_some_and(|(applied, _)| index.saturating_sub(applied) > LAG_MAX);
+    let down = first([
+        (status.is_stopping, "it is stopping"),
+        (status.is_out_of_space, "its volume is full"),
+        (status.is_stalled, "its disk is stalled"),
+        (lags, "it lacks entries"),
+    ]);
+    match down {
+        Some(_) => (Health::Down, down),
+        None if status.has_wrong_data() => (Health::Damaged, Some("its data is damaged")),
+        None => (Health::Healthy, None),
+    }
+}
+
+impl Facts {
+    /// Decides whether the member may stop now.
+    #[must_use]
+    pub fn verdict(&self) -> Verdict {
+        if !self.is_voter || self.voters.is_empty() {
+            return Verdict::Stop;
+        }
+        let count = self.voters.len() + 1;
+        let quorum = count / 2 + 1;
+        let applied = self.voters.iter().filter_map(|(_, status)| status.known()?.applied);
+        let (own, _) = health(&self.own, applied.map(|(index, _)| index).max().unwrap_or(0));
+
+        // A member that runs etcd has no status.
+        let plain = MemberStatus::default();
+        let (mut serving, mut leaving, mut missing) = (0, 1, Vec::new());
+        for (id, response) in &self.voters {
+            if *response == PeerStatus::Unreachable || !self.own.connected_members.contains(id) {
+                missing.push((*id, "it does not respond"));
+                continue;
+            }
+            let status = response.known().unwrap_or(&plain);
+            if status.is_leaving || status.is_stopping {
+                leaving += 1;
+            } else if !(status.has_wrong_data() || status.is_out_of_space || status.is_stalled) {
+                serving += 1;
+            }
+            let (other, reason) = health(status, self.applied_before);
+            let is_unfit = other == Health::Down || other < own;
+            let stops_first = status.is_leaving && (other, *id) < (own, self.id);
+            if is_unfit || stops_first {
+                missing.push((*id, reason.unwrap_or("it stops first")));
+            }
+        }
+
+        if self.voters.len() - missing.len() >= quorum || (serving == 0 && leaving >= quorum) {
+            Verdict::Stop
+        } else if serving == 0 || own == Health::Down || !self.has_leader {
+            Verdict::Unknown
+        } else {
+            Verdict::Wait(missing)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the verdict of one member. Each word describes a voter, whose ID is its position.
+    fn verdict(cluster: &str, id: u64) -> Verdict {
+        facts(cluster, id).verdict()
+    }
+
+    fn facts(cluster: &str, id: u64) -> Facts {
+        let words: Vec<(u64, &str)> = (0..).zip(cluster.split(' ')).collect();
+        let status = |word: &str| MemberStatus {
+            applied: Some((if word.contains("lagging") { 1 } else { 1000 }, 1)),
+            is_leaving: word.contains("leaving"),
+            is_stopping: word.contains("stopping"),
+            is_stalled: word.contains("stalled"),
+            is_out_of_space: word.contains("full"),
+            is_quarantined: word.contains("damaged"),
+            connected_members: words.iter().filter(|w| w.1 != "foreign").map(|w| w.0).collect(),
+            ..MemberStatus::default()
+        };
+        let response = |word: &str| match word {
+            "silent" => PeerStatus::Unreachable,
+            "etcd" | "foreign" => PeerStatus::Unsupported,
+            _ => PeerStatus::Known(status(word)),
+        };
+        let own = status(words.iter().find(|word| word.0 == id).unwrap().1);
+        Facts {
+            id,
+            is_voter: true,
+            has_leader: true,
+            applied_before: own.applied.unwrap().0,
+            voters: words.iter().filter(|w| w.0 != id).map(|w| (w.0, response(w.1))).collect(),
+            own,
+        }
+    }
+
+    fn waits_for(cluster: &str, id: u64) -> Vec<u64> {
+        let Verdict::Wait(missing) = verdict(cluster, id) else { panic!("{cluster}: no wait") };
+        missing.into_iter().map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn member_stops_if_a_quorum_remains() {
+        for cluster in ["leaving", "leaving ok ok", "leaving etcd ok", "leaving silent ok ok ok"] {
+            assert_eq!(verdict(cluster, 0), Verdict::Stop, "{cluster}");
+        }
+        let learner = Facts { is_voter: false, ..facts("leaving silent ok", 0) };
+        assert_eq!(learner.verdict(), Verdict::Stop);
+    }
+
+    #[test]
+    fn member_waits_while_the_quorum_needs_it() {
+        for fault in ["silent", "foreign", "stalled", "full", "lagging", "damaged", "stopping"] {
+            assert_eq!(waits_for(&format!("{fault} ok leaving"), 2), [0]);
+            assert_eq!(waits_for(&format!("{fault} ok silent ok leaving"), 4), [0, 2]);
+        }
+        // The third member is a learner.
+        assert_eq!(verdict("ok leaving", 1), Verdict::Wait(Vec::new()));
+        assert_eq!(waits_for("silent ok damaged,leaving", 2), [0]);
+    }
+
+    #[test]
+    fn unhealthy_member_stops_before_the_one_that_waits_for_it() {
+        for fault in ["stalled", "full", "lagging", "damaged"] {
+            let cluster = format!("leaving ok {fault},leaving");
+            assert_eq!(waits_for(&cluster, 0), [2]);
+            assert_eq!(verdict(&cluster, 2), Verdict::Stop, "{fault}");
+        }
+        assert_eq!(verdict("damaged ok damaged,leaving", 2), Verdict::Stop);
+    }
+
+    #[test]
+    fn leaving_members_take_turns() {
+        assert_eq!(verdict("leaving leaving ok", 0), Verdict::Stop);
+        assert_eq!(waits_for("leaving leaving ok", 1), [0]);
+        let cluster = "leaving leaving leaving ok ok";
+        assert_eq!([verdict(cluster, 0), verdict(cluster, 1)], [Verdict::Stop, Verdict::Stop]);
+        assert_eq!(waits_for(cluster, 2), [0, 1]);
+    }
+
+    #[test]
+    fn whole_cluster_stops() {
+        for first in ["leaving", "stopping", "silent"] {
+            for id in [1, 2] {
+                assert_eq!(verdict(&format!("{first} leaving leaving"), id), Verdict::Stop);
+            }
+        }
+    }
+
+    #[test]
+    fn member_does_not_wait_while_the_service_is_empty() {
+        for fault in ["stalled", "full", "damaged"] {
+            for id in [1, 2] {
+                assert_eq!(verdict(&format!("{fault} leaving leaving"), id), Verdict::Stop);
+            }
+            assert_eq!(verdict(&format!("silent {fault} leaving"), 2), Verdict::Unknown);
+        }
+        assert_eq!(waits_for("silent lagging leaving", 2), [0, 1]);
+    }
+
+    #[test]
+    fn member_does_not_wait_for_a_lost_quorum() {
+        // Also after `helm uninstall`, which deletes the members' DNS names while they are still connected.
+        assert_eq!(verdict("silent silent leaving", 2), Verdict::Unknown);
+        assert_eq!(verdict("silent ok stalled,leaving", 2), Verdict::Unknown);
+        let leaderless = Facts { has_leader: false, ..facts("silent ok leaving", 2) };
+        assert_eq!(leaderless.verdict(), Verdict::Unknown);
+    }
+}

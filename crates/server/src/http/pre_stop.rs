@@ -1,0 +1,113 @@
+//! `POST /retcd/pre-stop` on the metrics listeners: the chart's `preStop` hook asks whether this member may stop.
+//!
+//! [`automation::pre_stop`] decides. The response is 200 (stop), 409 (wait) or 503 (unknown). A request marks the member as
+//! [leaving](crate::state::leaving), and needs no credentials, so the path exists only for clients at 127.0.0.1. Istio's sidecar forwards
+//! remote clients from another loopback address.
+
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use automation::pre_stop::{Facts, Verdict};
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use raft::NodeId;
+
+use super::error;
+use crate::access::ConnectionInfo;
+use crate::ops::peer_status;
+use crate::state::Server;
+
+const PATH: &str = "/retcd/pre-stop";
+
+/// Time between two applied indexes that are compared. Under load, a healthy follower is always a few milliseconds behind.
+const APPLY_ALLOWANCE: Duration = Duration::from_millis(250);
+
+/// Returns whether this is a request of the hook.
+pub(super) fn is_request(head: &Parts) -> bool {
+    let remote = head.extensions.get::<ConnectionInfo>().and_then(|info| info.remote);
+    head.method == Method::POST
+        && head.uri.path() == PATH
+        && remote.is_some_and(|remote| remote.ip().to_canonical() == Ipv4Addr::LOCALHOST)
+}
+
+/// Responds to the hook.
+#[derive(Debug, Default)]
+pub(super) struct PreStop {
+    /// The last reason in the log. The hook may ask for hours.
+    logged: Mutex<String>,
+}
+
+impl PreStop {
+    pub(super) async fn respond(&self, server: &Arc<Server>) -> Response {
+        server.leaving.renew(Instant::now());
+        match collect_facts(server).await.verdict() {
+            Verdict::Stop => error(StatusCode::OK, "ok"),
+            Verdict::Unknown => error(StatusCode::SERVICE_UNAVAILABLE, "no quorum"),
+            Verdict::Wait(missing) => {
+                let reason = describe(server, &missing);
+                let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+                if *logged != reason {
+                    tracing::warn!(
+                        reason,
+                        "delaying the stop, because the quorum needs this member; repair the other member, or delete its pod to update it first"
+                    );
+                    logged.clone_from(&reason);
+                }
+                error(StatusCode::CONFLICT, &reason)
+            }
+        }
+    }
+}
+
+async fn collect_facts(server: &Arc<Server>) -> Facts {
+    let (id, status) = (server.local.member_id, &server.raft.status);
+    let applied_before = status.applied().0;
+    tokio::time::sleep(APPLY_ALLOWANCE).await;
+    let mut voters = peer_status::fetch(server).await;
+    tokio::time::sleep(APPLY_ALLOWANCE).await;
+    let known = server.cluster.get();
+    let votes = |id: u64| known.membership.members().any(|m| m.id == id && !m.is_learner);
+    voters.retain(|(id, _)| votes(*id));
+    Facts {
+        id,
+        is_voter: votes(id),
+        has_leader: status.leader() != NodeId::NONE,
+        applied_before,
+        voters,
+        own: server.status(),
+    }
+}
+
+/// Names the learners, and the voters that this member cannot count on.
+fn describe(server: &Server, missing: &[(u64, &'static str)]) -> String {
+    let known = server.cluster.get();
+    let reasons = known.membership.members().filter_map(|member| {
+        let reason = missing.iter().find(|(id, _)| *id == member.id).map(|(_, reason)| *reason);
+        let reason = reason.or(member.is_learner.then_some("it is a learner"))?;
+        let name = if member.name.is_empty() { member.peer_urls.first()? } else { &member.name };
+        Some(format!("{name}: {reason}"))
+    });
+    let text = reasons.collect::<Vec<_>>().join("; ");
+    if text.is_empty() { "the cluster has only two voters".to_owned() } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pre_stop_is_only_for_local_clients() {
+        let is_accepted = |method: Method, remote: &str| {
+            let info = ConnectionInfo { remote: remote.parse().ok(), ..ConnectionInfo::default() };
+            let request = http::Request::builder().method(method).uri(PATH).extension(info);
+            is_request(&request.body(()).unwrap().into_parts().0)
+        };
+        assert!(is_accepted(Method::POST, "127.0.0.1:1"));
+        assert!(is_accepted(Method::POST, "[::ffff:127.0.0.1]:1"));
+        assert!(!is_accepted(Method::POST, "192.0.2.1:1"));
+        assert!(!is_accepted(Method::POST, "127.0.0.6:1"));
+        assert!(!is_accepted(Method::GET, "127.0.0.1:1"));
+    }
+}
