@@ -120,6 +120,8 @@ base_files() {
         grep -q "pkg:cargo/$name@" "$packages"/*.cdx.json || fail "the SBOM lacks $name"
         grep -q "$name [0-9]" "$files/usr/share/doc/retcd/LICENSES-third-party.txt" || fail "the image lacks the licence of $name"
     done
+    grep -q 'pkg:generic/glibc@[0-9]' "$packages"/*.cdx.json || fail "the SBOM lacks glibc"
+    grep -q '^glibc [0-9]' "$files/usr/share/doc/retcd/LICENSES-third-party.txt" || fail "the image lacks the licence of glibc"
 }
 
 # The programs find the time zones, the trust store and the temporary directory.

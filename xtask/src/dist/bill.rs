@@ -1,17 +1,70 @@
-//! The bill of materials: all crates in the programs and the data beside them, as CycloneDX 1.5 in JSON, and their licence texts.
+//! The bill of materials, as CycloneDX 1.5 in JSON, and the licence texts: all crates in the programs, their C library, and the data
+//! beside them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::release::Release;
+use super::tools;
 use crate::metadata::{Edges, Metadata, Package};
 
 /// Beginnings of the names of files with a licence, in capital letters.
 const LICENCE_FILES: &[&str] = &["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
+
+const GLIBC_DESCRIPTION: &str = "the GNU C Library, which release builds link statically";
+const GLIBC_SOURCE: &str = "https://sourceware.org/glibc/";
+
+/// glibc has no crate that would supply the text of its licence.
+const GLIBC_LICENCE: &str = include_str!("../../../packaging/LGPL-2.1.txt");
+
+/// The C library of the programs.
+pub(super) struct Glibc {
+    /// `None` in a cross build, which does not link this machine's library.
+    version: Option<String>,
+}
+
+impl Glibc {
+    /// Returns `None` if the target has another C library.
+    pub(super) fn find(target: &str) -> Result<Option<Self>> {
+        if !target.ends_with("-gnu") {
+            return Ok(None);
+        }
+        if !target.starts_with(std::env::consts::ARCH) {
+            return Ok(Some(Self { version: None }));
+        }
+        let name = tools::text_of(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
+        let version = name.strip_prefix("glibc ").context("getconf names no version of glibc")?;
+        Ok(Some(Self { version: Some(version.to_owned()) }))
+    }
+
+    fn component(&self) -> Value {
+        let mut component = json!({
+            "type": "library",
+            "bom-ref": "glibc",
+            "name": "glibc",
+            "description": GLIBC_DESCRIPTION,
+            "licenses": [{ "expression": "LGPL-2.1-or-later" }],
+            "externalReferences": [{ "type": "website", "url": GLIBC_SOURCE }],
+        });
+        if let Some(version) = &self.version {
+            component["version"] = version.as_str().into();
+            component["purl"] = format!("pkg:generic/glibc@{version}").into();
+        }
+        component
+    }
+
+    fn name(&self) -> String {
+        match &self.version {
+            Some(version) => format!("glibc {version}"),
+            None => "glibc".to_owned(),
+        }
+    }
+}
 
 /// Files of another project that are packaged beside the programs.
 pub(super) struct Data {
@@ -33,10 +86,12 @@ pub(super) fn write(
     metadata: &Metadata,
     release: &Release,
     programs: &[&str],
+    glibc: Option<&Glibc>,
     data: &[Data],
 ) -> Result<String> {
     let packages = metadata.built_into(programs);
     let mut components: Vec<Value> = packages.iter().map(|package| component(package)).collect();
+    components.extend(glibc.map(Glibc::component));
     for data in data {
         let mut component = component(data.find(metadata)?);
         component["type"] = "data".into();
@@ -95,11 +150,12 @@ fn reference(package: &Package) -> String {
     }
 }
 
-/// Returns the licence texts of all crates in the programs and of the data, each text once, with the names of its crates.
+/// Returns the licence texts of all crates in the programs, of glibc and of the data, each text once, with the names of its crates.
 pub(super) fn licences(
     root: &Path,
     metadata: &Metadata,
     programs: &[&str],
+    glibc: Option<&Glibc>,
     data: &[Data],
 ) -> Result<String> {
     let mut packages = metadata.built_into(programs);
@@ -110,6 +166,13 @@ pub(super) fn licences(
         all += &format!("The crate {} supplies {}.\n", data.package, data.description);
     }
     let mut texts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    if let Some(glibc) = glibc {
+        all += &format!(
+            "The programs also contain {GLIBC_DESCRIPTION}. The Free Software Foundation and others hold its copyright,\n\
+             and its source is at {GLIBC_SOURCE}. To use a modified glibc, build the programs from retcd's source.\n"
+        );
+        texts.entry(GLIBC_LICENCE.trim_end().to_owned()).or_default().insert(glibc.name());
+    }
     for package in packages {
         let folder = Path::new(&package.manifest_path).parent().unwrap_or(root);
         for entry in fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))? {
@@ -142,7 +205,8 @@ mod tests {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let metadata = Metadata::read(root).unwrap();
         let release = Release::read(root, "x86_64-unknown-linux-gnu").unwrap();
-        let bill = write(&metadata, &release, PROGRAMS, &[]).unwrap();
+        let glibc = Glibc { version: Some("2.36".to_owned()) };
+        let bill = write(&metadata, &release, PROGRAMS, Some(&glibc), &[]).unwrap();
         let bill: Value = serde_json::from_str(&bill).unwrap();
         let names: Vec<&str> = bill["components"]
             .as_array()
@@ -151,9 +215,11 @@ mod tests {
             .map(|component| component["name"].as_str().unwrap())
             .collect();
         assert!(names.contains(&"tokio") && names.contains(&"raft"), "{names:?}");
+        assert!(names.contains(&"glibc"), "{names:?}");
         // A dependency of tests, and one of our tools.
         assert!(!names.contains(&"proptest") && !names.contains(&"protox"), "{names:?}");
-        let licences = licences(root, &metadata, PROGRAMS, &[]).unwrap();
+        let licences = licences(root, &metadata, PROGRAMS, Some(&glibc), &[]).unwrap();
         assert!(licences.contains("Copyright (c) Tokio Contributors"));
+        assert!(licences.contains("glibc 2.36") && licences.contains("GNU LESSER GENERAL PUBLIC"));
     }
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::bill::Glibc;
 use super::release::Release;
 use super::{base, bill, tools};
 use crate::metadata::Metadata;
@@ -25,7 +26,7 @@ pub(super) struct Content {
     help: BTreeMap<&'static str, String>,
     /// The bill of materials, in JSON.
     pub(super) bill: String,
-    /// The licences of all crates in the programs. Most of them require that their text comes with the program.
+    /// The licences of all crates in the programs, and of glibc. Most of them require that their text comes with the program.
     pub(super) licences: String,
     /// The bill of materials of the image, which also has the entrypoint and the data of [`base`].
     pub(super) image_bill: String,
@@ -39,6 +40,7 @@ impl Content {
         root: &Path,
         release: &Release,
         metadata: &Metadata,
+        glibc: Option<&Glibc>,
         built: &Path,
         scratch: &Path,
     ) -> Result<Self> {
@@ -70,10 +72,10 @@ impl Content {
         Ok(Self {
             programs,
             help,
-            bill: bill::write(metadata, release, PROGRAMS, &[])?,
-            licences: bill::licences(root, metadata, PROGRAMS, &[])?,
-            image_bill: bill::write(metadata, release, &in_image, &data)?,
-            image_licences: bill::licences(root, metadata, &in_image, &data)?,
+            bill: bill::write(metadata, release, PROGRAMS, glibc, &[])?,
+            licences: bill::licences(root, metadata, PROGRAMS, glibc, &[])?,
+            image_bill: bill::write(metadata, release, &in_image, glibc, &data)?,
+            image_licences: bill::licences(root, metadata, &in_image, glibc, &data)?,
         })
     }
 

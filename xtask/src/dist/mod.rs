@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
+use self::bill::Glibc;
 use self::build::Build;
 use self::content::Content;
 pub(crate) use self::pgo::run as pgo;
@@ -80,6 +81,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<PathBuf> {
     }
     // Before the build, which takes long.
     tools::check()?;
+    let glibc = Glibc::find(&options.target)?;
     let programs = match &options.programs {
         Some(folder) => folder.clone(),
         None => {
@@ -89,8 +91,9 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<PathBuf> {
         }
     };
     let scratch = tempfile::tempdir().context("create a temporary folder")?;
+    let metadata = Metadata::read(root)?;
     let content =
-        Content::gather(root, &release, &Metadata::read(root)?, &programs, scratch.path())?;
+        Content::gather(root, &release, &metadata, glibc.as_ref(), &programs, scratch.path())?;
 
     let output = root.join("target/packages").join(release.platform());
     if output.exists() {
