@@ -207,20 +207,35 @@ impl LogWriter {
     /// Reserves space for the first `count` writes, and saves the files of their snapshots. Returns false if the volume is full.
     fn make_room(&mut self, count: usize, env: &mut impl Environment) -> Result<bool, wal::Error> {
         let writes = &self.writes[..count];
-        let snapshots = || writes.iter().filter_map(|append| append.snapshot.as_ref());
         let entries = writes.iter().flat_map(|append| &append.entries);
         let bytes = entries.map(|entry| entry.data.len() + RECORD_BYTES).sum::<usize>()
             + count * RECORD_BYTES;
-        let records = 2 + snapshots().count() as u64;
-        if !self.wal.reserve(bytes as u64 + records * SNAPSHOT_RECORD_BYTES)? {
+        let records = 2 + writes.iter().filter(|append| append.snapshot.is_some()).count() as u64;
+        if !self.reserve(bytes as u64 + records * SNAPSHOT_RECORD_BYTES)? {
             return Ok(false);
         }
-        for snapshot in snapshots().map(raft::codec::snapshot_to_proto) {
+        let snapshots = self.writes[..count].iter().filter_map(|append| append.snapshot.as_ref());
+        for snapshot in snapshots.map(raft::codec::snapshot_to_proto) {
             if !snapshot_file::save(&self.purger.files.snap_dir, &snapshot, env)? {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// Reserves space in the WAL, if need be that of its next segment. On a shared volume the database needs a part of that space, so it is
+    /// freed. On a separate one the segment begins instead, because another process could take what is freed.
+    fn reserve(&mut self, bytes: u64) -> Result<bool, wal::Error> {
+        if self.wal.reserve(bytes)? {
+            return Ok(true);
+        }
+        if !self.purger.files.volumes.space().is_one_volume() && self.wal.cut_early()? {
+            self.purger.files.volumes.set_wal_unused(self.wal.unused_bytes());
+            self.purger.segment_began();
+        } else if !self.wal.preallocator().release()? {
+            return Ok(false);
+        }
+        self.wal.reserve(bytes)
     }
 
     /// Returns when the next turn is due, if no work comes before: to repeat writes, or to look at the free space.
@@ -238,7 +253,7 @@ impl LogWriter {
         // The record counts only with a commit index that covers it, which may be among the writes that wait.
         let (has_writes, commit) = (!self.writes.is_empty(), self.wal.hard_state().commit);
         if self.snapshot.as_ref().is_some_and(|snapshot| !has_writes || snapshot.index <= commit)
-            && self.wal.reserve(SNAPSHOT_RECORD_BYTES)?
+            && self.reserve(SNAPSHOT_RECORD_BYTES)?
             && let Some(snapshot) = self.snapshot.take()
         {
             // The record first: without it, the removal of older files could take the last snapshot that has one.
@@ -272,7 +287,7 @@ impl LogWriter {
     /// # Errors
     /// As [`LogWriter::write`].
     pub fn write_staged(&mut self) -> Result<(), wal::Error> {
-        if self.wal.reserve(0)? { self.wal.write_staged() } else { Ok(()) }
+        if self.reserve(0)? { self.wal.write_staged() } else { Ok(()) }
     }
 
     /// Returns a handle with which another thread makes the next segment ready.

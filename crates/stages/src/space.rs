@@ -259,7 +259,7 @@ impl Space {
     }
 
     /// Returns whether the WAL and the database seem to share a volume.
-    fn is_one_volume(&self) -> bool {
+    pub(crate) fn is_one_volume(&self) -> bool {
         self.wal_free_bytes.abs_diff(self.db_free_bytes) < self.segment_bytes / 16
     }
 
@@ -273,16 +273,24 @@ impl Space {
         self.db_free_bytes.saturating_add(if self.is_one_volume() { self.spare_bytes() } else { 0 })
     }
 
-    /// Returns the same for the WAL's volume. The rest of the current segment counts only on a separate volume. On a shared one, the WAL's
+    /// Returns how much the WAL can still write.
+    fn wal_capacity_bytes(&self) -> u64 {
+        self.wal_free_bytes.saturating_add(self.spare_bytes() + self.wal_unused_bytes)
+    }
+
+    /// Returns the part of that which counts against a shortage. On a shared volume, the rest of the current segment does not: the WAL's
     /// reserve is also the database's room to grow, and the database cannot grow into a segment.
     fn wal_room_bytes(&self) -> u64 {
-        let rest_bytes = if self.is_one_volume() { 0 } else { self.wal_unused_bytes };
-        self.wal_free_bytes.saturating_add(self.spare_bytes() + rest_bytes)
+        self.wal_capacity_bytes() - if self.is_one_volume() { self.wal_unused_bytes } else { 0 }
     }
 
     /// Returns the free space that the WAL must leave on its volume.
     fn wal_reserve_bytes(&self) -> u64 {
-        self.reserve_bytes() + if self.is_one_volume() { self.snapshot_file_bytes } else { 0 }
+        if self.is_one_volume() {
+            self.reserve_bytes() + self.snapshot_file_bytes
+        } else {
+            self.segment_bytes / 4
+        }
     }
 
     /// Returns whether the member is short of space, with `uncommitted_bytes` still on their way to the database. If it `was_short`, it
@@ -311,7 +319,7 @@ impl Space {
         self.db_room_bytes() < self.segment_bytes / 128
             && !(self.wal_waits || self.commit_waits || self.download_waits)
             && self.unused_bytes >= self.segment_bytes / 16
-            && self.wal_room_bytes().max(self.wal_unused_bytes) >= self.segment_bytes / 16
+            && self.wal_capacity_bytes() >= self.segment_bytes / 16
     }
 
     /// Returns the free space with which a shortage ends on the database's volume and on the WAL's.
@@ -330,7 +338,7 @@ impl Space {
     /// need space twice: in the WAL and in the database.
     #[must_use]
     pub fn proposed_bytes_max(&self) -> u64 {
-        self.wal_room_bytes().min(self.db_room_bytes().saturating_add(self.unused_bytes)) / 32
+        self.wal_capacity_bytes().min(self.db_room_bytes().saturating_add(self.unused_bytes)) / 32
     }
 
     /// Returns whether a deletion with tombstones of this size may be proposed. They may fill their pages only in part.
@@ -444,6 +452,7 @@ mod tests {
         assert!(!Space { wal_unused_bytes: 3 * MB, ..filled }.fits_in_files());
         assert!(!Space { unused_bytes: 3 * MB, ..filled }.fits_in_files());
         assert!(!Space { commit_waits: true, ..filled }.fits_in_files());
+        assert_eq!(filled.proposed_bytes_max(), 10 * MB / 32);
     }
 
     #[test]
@@ -453,6 +462,13 @@ mod tests {
         assert_eq!(Space { wal_unused_bytes: 32 * MB, ..apart }.proposed_bytes_max(), MB);
         assert!(Space { wal_unused_bytes: 15 * MB, ..apart }.is_short(0, false));
         assert!(Space { wal_unused_bytes: 60 * MB, ..space(10, 50, 30) }.is_short(0, false));
+    }
+
+    #[test]
+    fn separate_wal_volume_keeps_no_reserve_for_the_database() {
+        let apart = |free_mb| Space { wal_free_bytes: free_mb * MB, ..space(5_000, 2_000, 0) };
+        assert!(apart(80).fits_segment() && !apart(79).fits_segment());
+        assert_eq!((apart(208).wal_excess(), apart(207).wal_excess()), (0, 1));
     }
 
     #[test]

@@ -289,13 +289,25 @@ impl Wal {
         Ok((Unrepaired { wal, torn: torn.map(|torn| torn.what) }, recovered))
     }
 
-    /// Makes sure that the staged records and `bytes` more have space in the current segment. Returns false if the volume is full, even
-    /// without the next segment. Nothing is lost then, and the caller may try again. An append that finds no space is fatal.
+    /// Makes sure that the staged records and `bytes` more have space in the current segment. Returns false if the volume is full.
+    /// Nothing is lost then, and the caller may try again, after [`Wal::cut_early`] or [`Preallocator::release`]. An append that finds no
+    /// space is fatal.
     pub fn reserve(&mut self, bytes: u64) -> Result<bool, Error> {
         let end = self.offset + self.staged.buffer.len() as u64 + bytes;
-        Ok(end <= self.reserved_bytes
-            || self.grow(end)?
-            || (self.preallocator.release()? && self.grow(end)?))
+        Ok(end <= self.reserved_bytes || self.grow(end)?)
+    }
+
+    /// Begins the next segment although the current one is not full. Returns false if the next one is not reserved, or the staged records
+    /// have no space in the current one.
+    pub fn cut_early(&mut self) -> Result<bool, Error> {
+        if self.staged.buffer.len() as u64 > self.unused_bytes() {
+            return Ok(false);
+        }
+        self.flush()?;
+        let Some(next) = self.preallocator.take_ready() else { return Ok(false) };
+        let cut = self.cut(next);
+        self.has_failed = cut.is_err();
+        cut.map(|()| true)
     }
 
     /// Returns the space that the current segment has reserved and not yet filled.

@@ -118,6 +118,11 @@ impl Preallocator {
         }
     }
 
+    /// Returns the reserved file, if there is one.
+    pub(crate) fn take_ready(&self) -> Option<Reserved> {
+        self.lock().ready.take().inspect(|_| self.has_next.store(false, Ordering::Relaxed))
+    }
+
     /// Removes the reserved files of a killed process. The caller holds the lock of the last segment, so no running
     /// process uses them.
     pub(crate) fn remove_leftovers(&self) -> Result<(), Error> {

@@ -343,7 +343,9 @@ fn wal_reserves_space_until_the_volume_is_full_and_goes_on_when_space_returns() 
     let mut last = 0;
     for (capacity, count_min) in [(disk.used_bytes(), 100), (disk.used_bytes() + 200_000, 280)] {
         disk.set_capacity(Some(capacity));
-        while log.reserve(1_100).unwrap() {
+        while log.reserve(1_100).unwrap()
+            || (log.preallocator().release().unwrap() && log.reserve(1_100).unwrap())
+        {
             last += 1;
             log.append(&Batch { entries: &[entry(1, last, 1_000)], hard_state: None }).unwrap();
         }
@@ -354,6 +356,29 @@ fn wal_reserves_space_until_the_volume_is_full_and_goes_on_when_space_returns() 
     let (_, recovered) =
         Wal::open(&disk.dir(), "wal", &walpb::Snapshot::default(), &options).unwrap();
     assert_eq!(recovered.entries.len() as u64, last);
+}
+
+#[test]
+fn wal_on_a_volume_that_stays_full_goes_on_in_its_next_segment() {
+    let disk = SimDisk::new();
+    let options = Options { segment_bytes: 1 << 16 };
+    let mut log = Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap();
+    log.preallocator().run().unwrap();
+    let mut last = 0;
+    loop {
+        disk.set_capacity(Some(disk.used_bytes()));
+        if !log.reserve(10_100).unwrap() && !log.cut_early().unwrap() {
+            break;
+        }
+        last += 1;
+        log.append(&Batch { entries: &[entry(1, last, 10_000)], hard_state: None }).unwrap();
+    }
+    assert_eq!((last, segments(&disk.dir()).len()), (12, 2));
+    drop(log);
+    disk.crash(&mut LoseAll);
+    let (_, recovered) =
+        Wal::open(&disk.dir(), "wal", &walpb::Snapshot::default(), &options).unwrap();
+    assert_eq!(recovered.entries.len(), 12);
 }
 
 #[test]
