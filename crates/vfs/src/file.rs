@@ -65,7 +65,7 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len_bytes: u64) -> io::Result<()>;
 
-    /// Reserves space up to `len_bytes`, and extends a shorter file to that length (`fallocate`, mode 0). If the
+    /// Extends a shorter file to `len_bytes`, and reserves the space that this adds (`fallocate`, mode 0). If the
     /// file system cannot reserve space, the file is only extended.
     fn allocate(&self, len_bytes: u64) -> io::Result<()>;
 

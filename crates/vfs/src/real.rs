@@ -391,18 +391,17 @@ impl File for RealFile {
     }
 
     fn allocate(&self, len_bytes: u64) -> io::Result<()> {
-        if len_bytes == 0 {
+        // XFS needs free space for the whole range, even for the part that is allocated already.
+        let end = self.len_bytes()?;
+        if len_bytes <= end {
             return Ok(());
         }
         loop {
-            match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len_bytes) {
+            match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), end, len_bytes - end) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
                 // The file system cannot reserve space (some network and overlay ones), so only extend the file.
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    let grown = self.len_bytes()?.max(len_bytes);
-                    return self.set_len(grown);
-                }
+                Err(Errno::OPNOTSUPP | Errno::NOSYS) => return self.set_len(len_bytes),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -567,6 +566,17 @@ mod tests {
         root.remove_subdir("gone").unwrap();
         assert_eq!(root.subdir("kept").unwrap().list().unwrap().len(), 1);
         assert_eq!(root.list().unwrap().len(), 1);
+    }
+
+    #[test]
+    fn allocation_asks_only_for_the_added_range() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDir::open(dir.path()).unwrap().open("a", OpenMode::Create).unwrap();
+        file.set_len(60 << 20).unwrap();
+        file.allocate(61 << 20).unwrap();
+        let metadata = fs::metadata(dir.path().join("a")).unwrap();
+        assert_eq!(metadata.len(), 61 << 20);
+        assert!(metadata.blocks() * 512 < 30 << 20, "{} blocks", metadata.blocks());
     }
 
     /// `/proc/locks` must show an OFDLCK: only that kind of lock prevents a Go etcd process from using the segment.
