@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// After a pause (a stopped process, a suspended machine) at most this many ticks are made up for at once: enough to notice
-/// that leadership is in doubt, too few to count a pause as many timeouts.
-const TICKS_AT_ONCE_MAX: u32 = 10;
+/// After a pause (a stopped process, a suspended machine) at most this many ticks are made up for at once. The others may have been paused
+/// too, so their silence meanwhile is no reason for an election. An election timeout has at least five ticks.
+const TICKS_AT_ONCE_MAX: u32 = 2;
 
 /// Says when the next tick is due.
 #[derive(Debug)]
@@ -64,15 +64,15 @@ mod tests {
         let mut ticker = Ticker::new(ms(100), ms(0));
         assert_eq!(ticker.take(ms(99)), None);
         assert_eq!(ticker.take(ms(100)), Some(Ticks { count: 1, late: ms(0) }));
-        assert_eq!(ticker.take(ms(450)), Some(Ticks { count: 3, late: ms(250) }));
-        assert_eq!(ticker.next(), ms(500));
+        assert_eq!(ticker.take(ms(350)), Some(Ticks { count: 2, late: ms(150) }));
+        assert_eq!(ticker.next(), ms(400));
     }
 
     #[test]
     fn ticks_of_a_long_pause_are_forgotten() {
         let mut ticker = Ticker::new(ms(100), ms(0));
         let ticks = ticker.take(ms(60_000)).unwrap();
-        assert_eq!(ticks.count, TICKS_AT_ONCE_MAX);
+        assert!(ticks.count < 5, "a pause alone must not use up an election timeout");
         assert!(ticker.is_too_late(ticks.late));
         assert_eq!(ticker.next(), ms(60_100));
     }

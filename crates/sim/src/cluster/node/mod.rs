@@ -43,7 +43,7 @@ impl Machine {
 }
 
 /// Maximum number of missed ticks that a node makes up for after a pause, like the server's driver.
-const TICKS_AT_ONCE_MAX: u32 = 10;
+const TICKS_AT_ONCE_MAX: u32 = 2;
 
 /// Maximum number of unanswered reads on a node. If there are more, the oldest is given up.
 const READS_WAITING_MAX: usize = 200;
