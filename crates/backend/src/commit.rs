@@ -104,6 +104,9 @@ impl CommitJob {
         if has_deleted_rows {
             state.row_history = Arc::default();
         }
+        if has_deleted_rows || self.watermark.rows > 0 {
+            state.opened_digest = None;
+        }
         let old = std::mem::replace(&mut state.tree, tree);
         if let Some(digest) = &mut state.digest {
             digest.sum = digest.sum.plus(digest_change);

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 use vfs::File;
 
-use crate::schema::{Bucket, RowKey};
+use crate::row_pass::{Passed, RowPass};
 use crate::shared::Shared;
 use crate::{Error, Reader, Snapshot, View, Writer};
 pub(crate) use record::RecordFile;
@@ -40,40 +40,6 @@ pub struct Digest(u64);
 impl Digest {
     pub(crate) fn of_row(key: &[u8], value: &[u8]) -> Self {
         Self(XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(value), key))
-    }
-
-    /// Reads all committed rows of a view.
-    pub fn compute(view: &View) -> Result<Self, Error> {
-        let mut cursor = view.tree_bucket(Bucket::Key)?.cursor();
-        let (mut sum, mut row) = (Self::default(), cursor.first()?);
-        while let Some((key, value)) = row {
-            sum = sum.plus(Self::of_row(key, value));
-            row = cursor.next()?;
-        }
-        view.release_memory();
-        Ok(sum)
-    }
-
-    /// Like [`Digest::compute`], and in the same pass checks each page and calls `check_row`.
-    pub(crate) fn compute_checked<E: From<Error>>(
-        view: &View,
-        mut check_row: impl FnMut(RowKey, &[u8]) -> Result<(), E>,
-    ) -> Result<Self, E> {
-        let (mut sum, mut rows) = (Self::default(), Ok(()));
-        let problems = view.check_visiting_rows(&mut |key, value| {
-            sum = sum.plus(Self::of_row(key, value));
-            if rows.is_ok() {
-                let decoded = RowKey::decode(key)
-                    .map_err(|bad| view.corrupt(Bucket::Key, key, bad.to_string()).into());
-                rows = decoded.and_then(|key| check_row(key, value));
-            }
-        });
-        view.release_memory();
-        if let Some(problem) = problems.into_iter().next() {
-            return Err(view.damaged(problem).into());
-        }
-        view.tree_bucket(Bucket::Key)?;
-        rows.map(|()| sum)
     }
 
     pub(crate) fn plus(self, other: Self) -> Self {
@@ -138,15 +104,14 @@ impl RunningDigest {
     }
 
     /// Returns the digest of a received database that replaces this one.
-    pub(crate) fn successor(self, received: &View) -> Result<Self, Error> {
+    pub(crate) fn successor(self, received: &Shared) -> Result<Self, Error> {
         let generation = self.integrity.generation + 1;
-        Ok(Self::new(Digest::compute(received)?, Integrity { generation, ..Integrity::default() }))
+        Ok(Self::new(received.digest_of_file()?, Integrity { generation, ..Integrity::default() }))
     }
 }
 
 impl Writer {
-    /// Maintains the digest from now on, and records it in `file`. Reads all rows unless the file describes this database. Call it
-    /// once, while no job runs.
+    /// Maintains the digest from now on, and records it in `file`. Call it once, while no job runs.
     pub fn keep_digest(&mut self, file: Option<Arc<dyn File>>) -> Result<(), Error> {
         let shared = self.reader().shared;
         let (view, file) = (shared.view().committed(), file.map(RecordFile::new));
@@ -157,7 +122,7 @@ impl Writer {
                 let provenance = if is_new { Provenance::Log } else { Provenance::Unverified };
                 let is_damaged = !is_new && file.as_ref().is_some_and(RecordFile::has_finding);
                 // The right sum is unknown, so an earlier finding lasts through a sum that is off by one.
-                let sum = Digest::compute(&view)?.plus(Digest(is_damaged.into()));
+                let sum = shared.digest_of_file()?.plus(Digest(is_damaged.into()));
                 if is_damaged {
                     tracing::warn!(
                         "an earlier run found the database damaged, and it has changed since, so that finding stays; if you have replaced the file with a good copy, delete member/digest and restart"
@@ -219,6 +184,16 @@ impl Shared {
         (View::new(state.tree.clone(), None, Arc::default()), state.digest)
     }
 
+    /// Returns the digest of the rows as they are in the file.
+    fn digest_of_file(&self) -> Result<Digest, Error> {
+        if let Some(sum) = self.lock().opened_digest {
+            return Ok(sum);
+        }
+        let (view, _) = self.committed();
+        let passed = RowPass::new(&view).finish(&view, &mut |_, _| {});
+        passed.broken_tree.map_or(Ok(passed.sum), Err)
+    }
+
     fn update_digest(&self, change: impl FnOnce(&mut RunningDigest)) {
         let has_changed = self.lock().digest.as_mut().is_some_and(|running| {
             let before = running.integrity;
@@ -255,7 +230,7 @@ impl DigestCheck {
         &self.view
     }
 
-    /// Streams the commit as a database file that can be [verified](Snapshot::verify).
+    /// Streams the commit as a database file, and checks it meanwhile.
     #[must_use]
     pub fn into_snapshot(self) -> Snapshot {
         self.view.snapshot().with_check(self)
@@ -265,12 +240,26 @@ impl DigestCheck {
         self.expected.map(|running| running.sum)
     }
 
+    /// Fails if the last check has failed.
+    pub(crate) fn refuse_known_damage(&self) -> Result<(), Error> {
+        let is_damaged = self.expected.is_some_and(|expected| expected.integrity.is_damaged);
+        if is_damaged { Err(Error::DigestMismatch) } else { Ok(()) }
+    }
+
     /// Reads all rows, and updates [`Reader::integrity`]. Passes if the backend keeps no digest.
     pub fn run(&self) -> Result<(), Error> {
+        if self.expected.is_none() {
+            return Ok(());
+        }
+        self.judge(&mut RowPass::new(&self.view).finish(&self.view, &mut |_, _| {}))
+    }
+
+    /// Compares the result of a pass with the digest, and updates [`Reader::integrity`].
+    pub(crate) fn judge(&self, passed: &mut Passed) -> Result<(), Error> {
         let Some(expected) = self.expected else { return Ok(()) };
-        let found = Digest::compute(&self.view);
-        let is_damaged = found.as_ref().ok() != Some(&expected.sum);
-        let excess = found.as_ref().ok().filter(|_| is_damaged).map(|sum| sum.minus(expected.sum));
+        let is_damaged = passed.sum != expected.sum;
+        let excess =
+            (is_damaged && passed.problem.is_none()).then(|| passed.sum.minus(expected.sum));
         self.shared.update_digest(|running| {
             // Otherwise the database was replaced or the digest corrected meanwhile, or another check was faster.
             if (running.integrity.generation, running.integrity.is_damaged)
@@ -279,30 +268,10 @@ impl DigestCheck {
                 (running.integrity.is_damaged, running.excess) = (is_damaged, excess);
             }
         });
-        found?;
-        if is_damaged { Err(Error::DigestMismatch) } else { Ok(()) }
-    }
-
-    /// Like [`DigestCheck::run_unless_damaged`], and also checks each page. An intact database is read only once.
-    pub(crate) fn run_with_pages(&self) -> Result<(), Error> {
-        if self.expected.is_some_and(|expected| expected.integrity.is_damaged) {
-            return Err(Error::DigestMismatch);
-        }
-        let found = Digest::compute_checked(&self.view, |_, _| Ok::<(), Error>(()));
-        if found.as_ref().is_ok_and(|&found| self.expected().is_none_or(|sum| sum == found)) {
-            return Ok(());
-        }
-        // Only the digest's own pass can tell whether rows are affected, and records that.
-        self.run_unless_damaged().and(found.map(drop))
-    }
-
-    /// Like [`DigestCheck::run`], but logs a new finding, and fails at once if the last check has failed.
-    pub fn run_unless_damaged(&self) -> Result<(), Error> {
-        match self.expected {
-            Some(expected) if expected.integrity.is_damaged => Err(Error::DigestMismatch),
-            Some(_) | None => self.run().inspect_err(|error| {
-                tracing::error!(%error, "found damaged keys or values; this member sends no snapshots and takes no backups");
-            }),
+        if is_damaged {
+            Err(passed.broken_tree.take().unwrap_or(Error::DigestMismatch))
+        } else {
+            Ok(())
         }
     }
 }

@@ -86,6 +86,12 @@ pub enum Error {
     /// The database cannot be replaced while a commit or a defragmentation runs.
     #[error("a commit or a defragmentation is running")]
     Busy,
+    /// A [`Snapshot`](crate::Snapshot) was read again after it had failed its check.
+    #[error("{cause}")]
+    CheckFailed {
+        /// The first failure.
+        cause: String,
+    },
     /// A commit failed, or the last step of a defragmentation. Applied entries are missing on disk and will not be written.
     #[error("the database accepts no further commits: {cause}")]
     Poisoned {
@@ -99,6 +105,12 @@ impl Error {
     #[must_use]
     pub fn is_locked(&self) -> bool {
         matches!(self, Self::Bolt(bolt::Error::Locked { .. }))
+    }
+
+    /// Whether a [view that does not wait](crate::View::set_cached_only) needs a page from the disk. That is no failure.
+    #[must_use]
+    pub fn is_uncached(&self) -> bool {
+        matches!(self, Self::Bolt(bolt::Error::Uncached))
     }
 }
 

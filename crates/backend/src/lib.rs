@@ -55,6 +55,7 @@ mod hash;
 mod open;
 mod pending;
 mod row_log;
+mod row_pass;
 mod scan;
 pub mod schema;
 mod shared;
@@ -75,6 +76,7 @@ pub use open::{
     DB_FILE, Options, check_received, exists, open, open_keeping_leftovers, open_view,
     remove_leftovers, snapshot_db_name,
 };
+pub use row_pass::RowSink;
 pub use scan::{Rows, Scan};
 pub use shared::{Reader, Size};
 pub use snapshot::Snapshot;

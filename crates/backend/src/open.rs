@@ -6,6 +6,7 @@ use std::sync::Arc;
 use vfs::{Dir, OpenMode};
 
 use crate::error::io_error;
+use crate::row_pass::{RowPass, RowSink, SeenRows};
 use crate::schema::{Bucket, RowKey, meta};
 use crate::shared::{Reader, Shared};
 use crate::{Digest, Error, View, Writer};
@@ -65,18 +66,18 @@ impl Options {
 ///
 /// A caller for whom a missing database is an error checks [`exists`] first.
 pub fn open(snap_dir: &Arc<dyn Dir>, options: &Options) -> Result<(Writer, Reader), Error> {
-    let opened = open_keeping_leftovers(snap_dir, options)?;
+    let opened = open_keeping_leftovers(snap_dir, options, &mut ())?;
     remove_leftovers(snap_dir)?;
     Ok(opened)
 }
 
-/// Like [`open`], for a caller that may still refuse to start. It calls [`remove_leftovers`] later.
+/// Like [`open`], for a caller that may still refuse to start. It calls [`remove_leftovers`] later. `rows` gets all rows.
 pub fn open_keeping_leftovers(
     snap_dir: &Arc<dyn Dir>,
     options: &Options,
+    rows: &mut dyn RowSink,
 ) -> Result<(Writer, Reader), Error> {
-    let db = open_db(snap_dir, DB_FILE, options)?;
-    let shared = Arc::new(Shared::new(Arc::clone(snap_dir), options.clone(), db));
+    let shared = open_db(snap_dir, DB_FILE, options, rows)?;
     let writer = Writer::new(Arc::clone(&shared))?;
     Ok((writer, Reader { shared }))
 }
@@ -101,7 +102,16 @@ pub fn check_received<E: From<Error>>(
     check_row: impl Fn(&View, RowKey, &[u8]) -> Result<(), E>,
 ) -> Result<View, E> {
     let view = open_view(dir, name)?;
-    let found = Digest::compute_checked(&view, |key, value| check_row(&view, key, value))?;
+    let mut rows = Ok(());
+    let passed = RowPass::new(&view).finish(&view, &mut |key, value| {
+        if rows.is_ok() {
+            rows = check_row(&view, key, value);
+        }
+    });
+    if let Some(problem) = passed.problem {
+        return Err(problem.into());
+    }
+    let found = rows.map(|()| passed.sum)?;
     if let Some(expected) = digest.filter(|&expected| expected != found) {
         return Err(Error::CopyDamaged { expected, found }.into());
     }
@@ -128,14 +138,28 @@ pub fn snapshot_db_name(index: u64) -> String {
     format!("{index:016x}.snap.db")
 }
 
-/// Opens the database of this name, and creates missing buckets.
+/// Opens the database of this name, and creates missing buckets. One pass finds the free pages, computes the digest and feeds `rows`.
 pub(crate) fn open_db(
     snap_dir: &Arc<dyn Dir>,
     name: &str,
     options: &Options,
-) -> Result<bolt::Db, Error> {
-    let db = bolt::Db::open(snap_dir, name, &options.bolt())?;
+    rows: &mut dyn RowSink,
+) -> Result<Arc<Shared>, Error> {
+    let mut seen = SeenRows::default();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        if let Some(key) = seen.add(key, value) {
+            rows.add(key, value);
+        }
+    };
+    let bucket = Bucket::Key.name().as_bytes();
+    let (db, problems) =
+        bolt::Db::open_visiting(snap_dir, name, &options.bolt(), bucket, &mut visit)?;
+    let digest = (problems.is_empty() && !seen.has_malformed_key()).then_some(seen.sum);
+    if digest.is_none() {
+        rows.discard();
+    }
     let present = db.read();
+    present.release_memory();
     let names = present.buckets()?;
     let is_missing = |bucket: &Bucket| !names.contains(&bucket.name().as_bytes());
     let missing: Vec<Bucket> = Bucket::ALL.into_iter().filter(is_missing).collect();
@@ -149,7 +173,7 @@ pub(crate) fn open_db(
     // Make the file's name durable. An existing file needs this too: the process that created or renamed it may have
     // been killed before this step.
     snap_dir.sync().map_err(io_error("sync directory of", snap_dir.path(), name))?;
-    Ok(db)
+    Ok(Arc::new(Shared::new(Arc::clone(snap_dir), options.clone(), db, digest)))
 }
 
 /// Removes the files of an interrupted defragmentation. The database must be open: until it is locked, another process may be

@@ -6,7 +6,7 @@ use vfs::Dir;
 
 use crate::digest::{RecordFile, RunningDigest};
 use crate::pending::PendingWrites;
-use crate::{Error, Options, View};
+use crate::{Digest, Error, Options, View};
 
 /// Shared by the writer and all readers of one backend.
 #[derive(Debug)]
@@ -27,6 +27,8 @@ pub(crate) struct State {
     pub(crate) tree: bolt::ReadTx,
     /// The digest of that tree, if it is kept.
     pub(crate) digest: Option<RunningDigest>,
+    /// The digest that opening has computed, until a commit changes the rows. `None` too if the file has problems.
+    pub(crate) opened_digest: Option<Digest>,
     /// The buffer that a running commit writes. It no longer changes.
     pub(crate) committing: Option<Arc<PendingWrites>>,
     /// The buffer that receives new writes.
@@ -47,13 +49,19 @@ impl State {
 }
 
 impl Shared {
-    pub(crate) fn new(dir: Arc<dyn Dir>, options: Options, db: bolt::Db) -> Self {
+    pub(crate) fn new(
+        dir: Arc<dyn Dir>,
+        options: Options,
+        db: bolt::Db,
+        opened_digest: Option<Digest>,
+    ) -> Self {
         let tree = db.read();
         let current = Arc::new(PendingWrites::default());
         let state = State {
             db,
             tree,
             digest: None,
+            opened_digest,
             committing: None,
             current,
             is_busy: false,

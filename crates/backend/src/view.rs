@@ -23,6 +23,7 @@ pub struct View {
     tree: bolt::ReadTx,
     committing: Option<Layer>,
     current: Layer,
+    is_cached_only: bool,
 }
 
 /// Location of a row, for error messages: the database file, and the page unless the pages above it are damaged.
@@ -177,7 +178,17 @@ impl View {
         committing: Option<Arc<PendingWrites>>,
         current: Arc<PendingWrites>,
     ) -> Self {
-        Self { tree, committing: committing.map(Layer::of), current: Layer::of(current) }
+        Self {
+            tree,
+            committing: committing.map(Layer::of),
+            current: Layer::of(current),
+            is_cached_only: false,
+        }
+    }
+
+    /// Makes reads [fail](Error::is_uncached) if they would wait for the disk. See [`bolt::Bucket::cached_only`].
+    pub fn set_cached_only(&mut self) {
+        self.is_cached_only = true;
     }
 
     /// Also shows unpublished writes up to `watermark`. For [`Writer::view`](crate::Writer::view).
@@ -304,12 +315,8 @@ impl View {
         self.tree.check()
     }
 
-    /// Like [`View::check`], and passes each row of the `key` bucket to `visit`.
-    pub(crate) fn check_visiting_rows(
-        &self,
-        visit: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Vec<bolt::Problem> {
-        self.tree.check_visiting(Bucket::Key.name().as_bytes(), visit)
+    pub(crate) fn row_scanner(&self) -> bolt::Scanner {
+        self.tree.scanner(Bucket::Key.name().as_bytes())
     }
 
     /// Checks about `bytes` more bytes of the committed tree against the disk. See [`bolt::Scrub::step`].
@@ -329,6 +336,7 @@ impl View {
     pub(crate) fn tree_bucket(&self, bucket: Bucket) -> Result<bolt::Bucket<'_>, Error> {
         self.tree
             .bucket(bucket.name().as_bytes())?
+            .map(|found| if self.is_cached_only { found.cached_only() } else { found })
             .ok_or_else(|| Error::BucketMissing { file: self.tree.path(), bucket })
     }
 

@@ -2,14 +2,23 @@
 //!
 //! Every bucket is its own B+tree: branch pages refer to child pages, and elements of leaf pages hold a value or another bucket.
 //! The key of a branch element is at most the smallest key of its child, and greater than all keys of the previous child.
+//!
+//! A cursor that keeps moving forward prefetches its next leaves when it meets an uncached one. They may be anywhere in the file, so the
+//! kernel's read-ahead cannot do that.
 
 use crate::Error;
 use crate::page::{BucketHeader, Damage, Page, PageId};
-use crate::snapshot::Snapshot;
+use crate::snapshot::{OnMiss, Snapshot};
 
 /// Most levels of a tree. Real trees have three or four; with two keys per branch page, 64 levels would hold every
 /// page that a file can number. A deeper tree has a cycle.
 pub(crate) const DEPTH_MAX: usize = 64;
+
+/// Most bytes that a cursor prefetches at once.
+const READ_AHEAD_BYTES: u64 = 4 << 20;
+
+/// Two leaves are requested together if at most this many pages lie between them. Those may be overflow pages that are not known yet.
+const GAP_PAGES_MAX: u64 = 3;
 
 /// The root page of a bucket's tree.
 #[derive(Debug, Clone, Copy)]
@@ -25,9 +34,17 @@ pub struct Bucket<'tx> {
     pub(crate) snapshot: &'tx Snapshot,
     pub(crate) root: Root<'tx>,
     pub(crate) sequence: u64,
+    pub(crate) on_miss: OnMiss,
 }
 
 impl<'tx> Bucket<'tx> {
+    /// Returns this bucket for a thread that must not wait for the disk. Its reads fail with [`Error::Uncached`] instead, as long as
+    /// the map is [cold](vfs::Map::is_cold).
+    #[must_use]
+    pub fn cached_only(self) -> Self {
+        Self { on_miss: OnMiss::Fail, ..self }
+    }
+
     /// Returns the value of `key` as a slice of the memory map. Returns `None` also if the key names a nested bucket.
     pub fn get(&self, key: &[u8]) -> Result<Option<&'tx [u8]>, Error> {
         Ok(match self.find(key)? {
@@ -52,14 +69,14 @@ impl<'tx> Bucket<'tx> {
             Some(id) => Root::Page(id),
             None => Root::Inline(Page::parse_inline(home, image)?),
         };
-        Ok(Bucket { snapshot: self.snapshot, root, sequence: header.sequence })
+        Ok(Bucket { root, sequence: header.sequence, ..*self })
     }
 
     /// Returns the number of the page where `key` is or would be, for error messages. `None` if a page on the way
     /// there is damaged.
     #[must_use]
     pub fn page_of(&self, key: &[u8]) -> Option<u64> {
-        Some(leaf_for(self.snapshot, self.root_page().ok()?, key).ok()?.id.0)
+        Some(leaf_for(self.snapshot, self.root_page().ok()?, key, self.on_miss).ok()?.id.0)
     }
 
     /// A number that applications of bbolt may keep with a bucket; 0 in etcd.
@@ -71,19 +88,25 @@ impl<'tx> Bucket<'tx> {
     /// Returns a cursor that is not positioned yet.
     #[must_use]
     pub fn cursor(&self) -> Cursor<'tx> {
-        Cursor { bucket: *self, path: Vec::new(), position: Position::Start, is_bucket: false }
+        Cursor {
+            bucket: *self,
+            path: Vec::new(),
+            position: Position::Start,
+            is_bucket: false,
+            leaves_passed: 0,
+        }
     }
 
     pub(crate) fn root_page(&self) -> Result<Page<'tx>, Error> {
         match self.root {
-            Root::Page(id) => self.snapshot.page(id),
+            Root::Page(id) => self.snapshot.node(id, None, self.on_miss),
             Root::Inline(page) => Ok(page),
         }
     }
 
     /// Returns the element of `key` and its page.
     fn find(&self, key: &[u8]) -> Result<Option<(PageId, crate::page::LeafElement<'tx>)>, Error> {
-        find(self.snapshot, self.root_page()?, key)
+        find(self.snapshot, self.root_page()?, key, self.on_miss)
     }
 }
 
@@ -92,9 +115,10 @@ pub(crate) fn find<'tx>(
     snapshot: &'tx Snapshot,
     page: Page<'tx>,
     key: &[u8],
+    on_miss: OnMiss,
 ) -> Result<Option<(PageId, crate::page::LeafElement<'tx>)>, Error> {
     let named = |damage| snapshot.corrupt(damage);
-    let leaf = leaf_for(snapshot, page, key)?;
+    let leaf = leaf_for(snapshot, page, key, on_miss)?;
     match leaf.search(key).map_err(named)? {
         Ok(index) => Ok(Some((leaf.id, leaf.leaf(index).map_err(named)?))),
         Err(_) => Ok(None),
@@ -106,12 +130,13 @@ fn leaf_for<'tx>(
     snapshot: &'tx Snapshot,
     mut page: Page<'tx>,
     key: &[u8],
+    on_miss: OnMiss,
 ) -> Result<Page<'tx>, Error> {
     for _ in 0..DEPTH_MAX {
         match page.kind {
             crate::page::Kind::Branch => {
                 let index = page.child_for(key).map_err(|damage| snapshot.corrupt(damage))?;
-                page = snapshot.child(&page, index)?;
+                page = snapshot.child(&page, index, on_miss)?;
             }
             crate::page::Kind::Leaf => return Ok(page),
         }
@@ -155,12 +180,49 @@ pub struct Cursor<'tx> {
     path: Vec<Level<'tx>>,
     position: Position,
     is_bucket: bool,
+    /// Leaves that it has left forward since its last descent from the root. It prefetches more the further it has come.
+    leaves_passed: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Level<'tx> {
     page: Page<'tx>,
     index: usize,
+    /// The children before this element were prefetched.
+    prefetched: usize,
+}
+
+impl<'tx> Level<'tx> {
+    fn new(page: Page<'tx>, index: usize) -> Self {
+        Self { page, index, prefetched: 0 }
+    }
+
+    /// Prefetches `count` children from the current one on, if that one is not cached and less than half of them were prefetched before.
+    fn read_ahead(&mut self, snapshot: &Snapshot, count: usize) {
+        let extent = |at| self.page.child(at).ok().map(|id| snapshot.view.extent(id));
+        let end = self.index.saturating_add(count).min(self.page.count);
+        if self.prefetched >= end.min(self.index + count / 2)
+            || extent(self.index).is_none_or(|pages| snapshot.is_cached(pages))
+        {
+            return;
+        }
+        let mut pages_left = READ_AHEAD_BYTES / snapshot.page_size() as u64;
+        let (mut at, mut request) = (self.prefetched.max(self.index), 0..0);
+        while at < end
+            && pages_left > 0
+            && let Some(pages) = extent(at)
+        {
+            pages_left = pages_left.saturating_sub(pages.end - pages.start);
+            if pages.start.checked_sub(request.end).is_some_and(|gap| gap <= GAP_PAGES_MAX) {
+                request.end = pages.end;
+            } else {
+                snapshot.prefetch(std::mem::replace(&mut request, pages));
+            }
+            at += 1;
+        }
+        snapshot.prefetch(request);
+        self.prefetched = at;
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,6 +261,7 @@ impl<'tx> Cursor<'tx> {
             return self.entry();
         }
         self.path.clear();
+        self.leaves_passed = 0;
         let mut page = self.bucket.root_page()?;
         while page.kind == crate::page::Kind::Branch {
             let index = page.child_for(key).map_err(|d| self.corrupt(d))?;
@@ -207,7 +270,7 @@ impl<'tx> Cursor<'tx> {
         let index = match page.search(key).map_err(|d| self.corrupt(d))? {
             Ok(index) | Err(index) => index,
         };
-        self.path.push(Level { page, index });
+        self.path.push(Level::new(page, index));
         if index < page.count { self.entry() } else { self.leave_leaf(Direction::Forward) }
     }
 
@@ -270,6 +333,7 @@ impl<'tx> Cursor<'tx> {
 
     fn edge(&mut self, direction: Direction) -> Result<Option<Entry<'tx>>, Error> {
         self.path.clear();
+        self.leaves_passed = 0;
         let root = self.bucket.root_page()?;
         self.descend(root, direction)?;
         match self.path.last() {
@@ -283,8 +347,8 @@ impl<'tx> Cursor<'tx> {
         if self.path.len() >= DEPTH_MAX {
             return Err(cycle_error(self.bucket.snapshot, page.id));
         }
-        self.path.push(Level { page, index });
-        self.bucket.snapshot.child(&page, index)
+        self.path.push(Level::new(page, index));
+        self.bucket.snapshot.child(&page, index, self.bucket.on_miss)
     }
 
     /// Extends the path from `page` down to its first or last leaf.
@@ -296,7 +360,7 @@ impl<'tx> Cursor<'tx> {
         while page.kind == crate::page::Kind::Branch {
             page = self.push(page, edge(&page))?;
         }
-        self.path.push(Level { page, index: edge(&page) });
+        self.path.push(Level::new(page, edge(&page)));
         Ok(())
     }
 
@@ -324,10 +388,16 @@ impl<'tx> Cursor<'tx> {
                 Direction::Backward if parent.index > 0 => parent.index -= 1,
                 Direction::Forward | Direction::Backward => continue,
             }
-            let (page, index) = (parent.page, parent.index);
-            let child = self.bucket.snapshot.child(&page, index)?;
+            let Bucket { snapshot, on_miss, .. } = self.bucket;
+            if direction == Direction::Forward && on_miss == OnMiss::Wait {
+                if snapshot.view.map.is_cold() {
+                    parent.read_ahead(snapshot, 2 * self.leaves_passed);
+                }
+                self.leaves_passed += 1;
+            }
+            let child = snapshot.child(&parent.page, parent.index, on_miss)?;
             self.descend(child, direction)?;
-            let Some(&Level { page: leaf, index }) = self.path.last() else { continue };
+            let Some(&Level { page: leaf, index, .. }) = self.path.last() else { continue };
             if leaf.count == 0 {
                 continue;
             }

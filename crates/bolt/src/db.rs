@@ -11,12 +11,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 
 use vfs::{Dir, Lock, OpenMode};
 
-use crate::free::PageAllocator;
-use crate::freelist;
+use crate::free::{PageAllocator, Run};
 use crate::meta::{Meta, PAGE_SIZE_MAX, PAGE_SIZE_MIN, is_page_size};
 use crate::page::{
     Damage, FLAG_FREELIST, FLAG_LEAF, Header, PAGE_HEADER_BYTES, PageId, TxId, index,
 };
+use crate::scan::{Problem, Scanner, Visit};
 use crate::snapshot::{NamedFile, Snapshot, View};
 use crate::{CommitStats, Error, ReadTx, WriteTx};
 
@@ -128,16 +128,28 @@ pub(crate) struct Writer {
 /// The new state that a commit publishes.
 pub(crate) struct NewState {
     pub(crate) meta: Meta,
-    /// First pages of all written tree nodes, in ascending order; they are marked as validated.
-    pub(crate) written: Vec<PageId>,
+    /// All written tree nodes, in ascending order; they are marked as validated.
+    pub(crate) written: Vec<Run>,
 }
 
 impl Db {
     /// Opens or creates the database `name` in `dir`, and locks the file.
     ///
     /// Returns [`Error::Locked`] if another process holds the lock; the caller may try again. Opening for writing
-    /// walks all trees to find the free pages, and refuses a file with damaged trees.
+    /// scans all trees to find the free pages, and refuses a file with damaged trees.
     pub fn open(dir: &Arc<dyn Dir>, name: &str, options: &Options) -> Result<Self, Error> {
+        Self::open_visiting(dir, name, options, &[], &mut |_, _| {}).map(|(db, _)| db)
+    }
+
+    /// Like [`Db::open`], and passes the keys of a top-level bucket to `visit` in the same scan. Also returns the problems that do not
+    /// prevent opening; if there are any, `visit` may have missed keys. A database that is opened for reading only is not scanned.
+    pub fn open_visiting(
+        dir: &Arc<dyn Dir>,
+        name: &str,
+        options: &Options,
+        bucket: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(Self, Vec<Problem>), Error> {
         let path = dir.path().join(name).display().to_string();
         let mode = if options.read_only { OpenMode::Read } else { OpenMode::Create };
         let file = dir.open(name, mode).map_err(|source| Error::Io {
@@ -182,9 +194,11 @@ impl Db {
         };
         let mut snapshot =
             Snapshot { file: Arc::clone(&file), view, meta, used_bytes: index(used_bytes), stats };
-        let mut writer = None;
+        let (mut writer, mut problems) = (None, Vec::new());
         if !options.read_only {
-            let used = freelist::pages_in_use(&snapshot).map_err(|d| snapshot.corrupt(d))?;
+            let mut findings = Scanner::new(&Arc::new(snapshot.clone()), bucket).finish(visit);
+            problems = std::mem::take(&mut findings.problems);
+            let used = findings.into_used().map_err(|d| snapshot.corrupt(d))?;
             let allocator = PageAllocator::new(&used, meta.high_water, meta.tx);
             snapshot.stats.free_pages = allocator.free_pages();
             if options.sync {
@@ -209,7 +223,7 @@ impl Db {
             syncs: AtomicBool::new(options.sync),
             poisoned: AtomicBool::new(false),
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok((Self { shared: Arc::new(shared) }, problems))
     }
 
     /// Begins a read transaction on the last committed state. Never waits for a commit.
@@ -356,7 +370,7 @@ impl Db {
         let is_live = view.map.is_live();
         if is_live && needed > reserved {
             let map = file.io("map", file.file.map(map_len_bytes(needed)))?;
-            view = Arc::new(View::new(map, index(page_size)));
+            view = Arc::new(view.with_map(map, index(page_size)));
         }
         if needed > writer.file_bytes {
             let map_bytes =
@@ -414,8 +428,9 @@ impl Db {
 
         let used_bytes = meta.high_water.0 * u64::from(meta.page_size);
         if view.map.is_live() {
-            for &page in &state.written {
-                view.validated.insert(page);
+            for run in &state.written {
+                view.validated.insert(run.start);
+                view.set_extent(run.start, run.pages);
             }
         } else {
             let map = self.poison_on_error(file.io("map", file.file.map(used_bytes)))?;

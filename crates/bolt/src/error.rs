@@ -1,6 +1,6 @@
 //! Errors, grouped by the reaction that they need.
 //!
-//! After [`Error::Locked`] the caller may try again. `Io`, `Corrupt` and `Poisoned` mean that the file can no longer
+//! After [`Error::Locked`] and [`Error::Uncached`] the caller may try again. `Io`, `Corrupt` and `Poisoned` mean that the file can no longer
 //! be trusted, and the member should stop. The exception is a commit that found no space, and left the database
 //! [writable](crate::Db::is_poisoned). The others are mistakes of the caller, and leave the transaction unchanged.
 
@@ -49,6 +49,9 @@ pub enum Error {
         /// Path of the file.
         file: String,
     },
+    /// A [bucket that does not wait](crate::Bucket::cached_only) needs a page from the disk. Repeat the read where it may wait.
+    #[error("a page is not in the page cache")]
+    Uncached,
     /// There is no bucket with this name.
     #[error("bucket not found")]
     BucketNotFound,

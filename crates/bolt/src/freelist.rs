@@ -1,11 +1,10 @@
-//! The free list as stored in the file, and the search for free pages without it.
+//! The free list as stored in the file.
 //!
 //! etcd tells bbolt not to store the list (`meta.freelist` is all ones). Then all pages that are in no tree are free. The
-//! trees are walked at open in any case, since a list that wrongly contains a page in use would make us overwrite it.
+//! trees are scanned at open in any case, since a list that wrongly contains a page in use would make us overwrite it.
 
-use crate::bucket::Root;
-use crate::free::{PageBits, Run};
-use crate::page::{Damage, FLAG_FREELIST, Header, Kind, PAGE_HEADER_BYTES, PageId, index, u64_at};
+use crate::free::Run;
+use crate::page::{Damage, FLAG_FREELIST, Header, PAGE_HEADER_BYTES, PageId, index, u64_at};
 use crate::snapshot::Snapshot;
 
 /// With this many entries or more, the count in the header is `0xFFFF`, and the first entry is the real count.
@@ -76,50 +75,4 @@ pub(crate) fn encode(pages: &[u64], run: Run, page_size: usize) -> Vec<u8> {
     }
     bytes.resize(index(run.pages) * page_size, 0);
     bytes
-}
-
-/// Walks all trees and returns the pages in use, including those of the stored free list.
-///
-/// Fails if a page has two references, or is both in use and listed as free.
-pub(crate) fn pages_in_use(snapshot: &Snapshot) -> Result<PageBits, Damage> {
-    let mut used = PageBits::default();
-    used.grow(snapshot.meta.high_water.0);
-    let mut todo = vec![snapshot.meta.root];
-    while let Some(id) = todo.pop() {
-        let page = snapshot.page_unvalidated(id)?;
-        mark_reached(&mut used, page.id, page.pages())?;
-        match page.kind {
-            Kind::Branch => {
-                // The first child is visited first: the kernel reads ahead only in that direction.
-                for index in (0..page.count).rev() {
-                    todo.push(page.child(index)?);
-                }
-            }
-            Kind::Leaf => {
-                for index in (0..page.count).filter(|&index| page.leaf_is_bucket(index)) {
-                    let bucket = snapshot.root_bucket().open(page.id, page.leaf(index)?.value)?;
-                    if let Root::Page(root) = bucket.root {
-                        todo.push(root);
-                    }
-                }
-            }
-        }
-    }
-    if let Some(at) = snapshot.meta.freelist {
-        let list = read(snapshot, at)?;
-        mark_reached(&mut used, list.run.start, list.run.pages)?;
-        if let Some(&page) = list.pages.iter().find(|&&page| used.contains(page)) {
-            return Err(Damage::new(PageId(page), "page is in the free list and in use"));
-        }
-    }
-    Ok(used)
-}
-
-fn mark_reached(used: &mut PageBits, start: PageId, pages: u64) -> Result<(), Damage> {
-    for page in start.0..start.0 + pages {
-        if !used.insert(page) {
-            return Err(Damage::new(PageId(page), "page has two references"));
-        }
-    }
-    Ok(())
 }

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Where to read on: [`Db`] opens the file and publishes new states, `snapshot` and `bucket` read them, `write`
-//! changes them, `free` decides when a page may be used again, and [`ReadTx::check`] verifies a state. [`raw`] reads damaged files.
+//! changes them, `free` decides when a page may be used again, and a [`Scanner`] reads and verifies a whole state. [`raw`] reads damaged files.
 //!
 //! Invariants
 //! - the last committed state is complete on disk at every moment, whatever is being written;
@@ -24,7 +24,6 @@
 //! Deliberately absent: etcd's bucket names, clocks, threads, and batching of transactions.
 
 mod bucket;
-mod check;
 mod copy;
 mod db;
 mod error;
@@ -36,17 +35,18 @@ mod meta;
 mod page;
 pub mod raw;
 mod retired;
+mod scan;
 mod scrub;
 mod snapshot;
 mod usage;
 mod write;
 
 pub use bucket::{Bucket, Cursor, Entry};
-pub use check::{PROBLEMS_MAX, Problem};
 pub use copy::CopyStream;
 pub use db::{Db, OpenReport, Options, Stats};
 pub use error::Error;
 pub use retired::RetiredFile;
+pub use scan::{Findings, PROBLEMS_MAX, Problem, Scanner, Visit};
 pub use scrub::Scrub;
 pub use snapshot::ReadTx;
 pub use usage::{BucketUsage, PageInfo};

@@ -185,6 +185,8 @@ impl<'a> Walk<'a> {
         let size = u64::from(self.snapshot.meta.page_size);
         let bytes = (pages.end - pages.start) * size;
         let mut buffer = vec![0; index(bytes)];
+        // Otherwise the comparison would fill the page cache with the device's read-ahead.
+        self.snapshot.prefetch(pages.clone());
         let read = self.snapshot.file.file.read_from_disk(&mut buffer, pages.start * size);
         let count = read.map_err(|error| {
             Damage::new(PageId(pages.start), format!("cannot read {bytes} bytes: {error}"))

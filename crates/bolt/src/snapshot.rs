@@ -21,18 +21,22 @@
 //! So the first commit detects a file system whose memory maps do not follow its writes. An old version of a page
 //! in place of the current one is usually detected by the first reader. Damage within keys and values is not
 //! detected here; etcd's hashes are for that.
+//!
+//! While the map is [cold](vfs::Map::is_cold), each uncached node is prefetched before it is accessed. The kernel then reads only that
+//! node, in one request.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use vfs::{File, Map};
 
 use crate::bucket::{Bucket, Root};
-use crate::check::{self, Problem};
 use crate::copy::{self, CopyStream};
 use crate::meta::Meta;
 use crate::page::{Damage, Page, PageId, index};
+use crate::scan::{self, Problem, Scanner};
 use crate::{Db, Error, Stats};
 
 /// The open file with its name for messages.
@@ -76,12 +80,40 @@ impl NamedFile {
 pub(crate) struct View {
     pub(crate) map: Map,
     pub(crate) validated: PageSet,
+    /// The overflow pages of the nodes that a scan has visited or a commit has written. They give a node's size before it is read.
+    overflow: PageSet,
 }
 
 impl View {
     pub(crate) fn new(map: Map, page_size: usize) -> Self {
-        let validated = PageSet::new(map.bytes().len() / page_size);
-        Self { map, validated }
+        let pages = map.bytes().len() / page_size;
+        Self { map, validated: PageSet::new(pages), overflow: PageSet::new(pages) }
+    }
+
+    /// Returns the view for a larger map of the same file.
+    pub(crate) fn with_map(&self, map: Map, page_size: usize) -> Self {
+        let larger = Self::new(map, page_size);
+        for (to, from) in larger.overflow.words.iter().zip(&self.overflow.words) {
+            to.store(from.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+        larger
+    }
+
+    /// Records the size of a node.
+    pub(crate) fn set_extent(&self, id: PageId, pages: u64) {
+        self.overflow.remove(id);
+        (id.0 + 1..id.0 + pages).for_each(|page| self.overflow.insert(PageId(page)));
+        // It may be left over from a larger node that was here before.
+        self.overflow.remove(PageId(id.0 + pages));
+    }
+
+    /// Returns the pages of a node, as far as they are known.
+    pub(crate) fn extent(&self, id: PageId) -> Range<u64> {
+        let mut end = id.0.saturating_add(1);
+        while self.overflow.contains(PageId(end)) {
+            end += 1;
+        }
+        id.0..end
     }
 
     /// Checks that the map shows the bytes just written to page `at` and the pages after it.
@@ -119,7 +151,7 @@ impl PageSet {
         Self { words: (0..pages.div_ceil(64)).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    // Relaxed: a bit guards no memory. It records a successful check of bytes that all threads can see; a thread
+    // Relaxed: a bit guards no memory. It is a hint, or records a successful check of bytes that all threads can see; a thread
     // that does not see the bit yet repeats the check.
     fn contains(&self, id: PageId) -> bool {
         self.words
@@ -132,6 +164,14 @@ impl PageSet {
             word.fetch_or(1 << (id.0 % 64), Ordering::Relaxed);
         }
     }
+
+    fn remove(&self, id: PageId) {
+        if self.contains(id)
+            && let Some(word) = self.words.get(index(id.0 / 64))
+        {
+            word.fetch_and(!(1 << (id.0 % 64)), Ordering::Relaxed);
+        }
+    }
 }
 
 impl fmt::Debug for PageSet {
@@ -140,8 +180,16 @@ impl fmt::Debug for PageSet {
     }
 }
 
+/// What a reader does if a node is not in the page cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnMiss {
+    Wait,
+    /// Returns [`Error::Uncached`].
+    Fail,
+}
+
 /// A committed state of the database.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Snapshot {
     pub(crate) file: Arc<NamedFile>,
     pub(crate) view: Arc<View>,
@@ -167,33 +215,78 @@ impl Snapshot {
 
     /// A branch or leaf page of a tree.
     pub(crate) fn page(&self, id: PageId) -> Result<Page<'_>, Error> {
-        self.page_or_damage(id).map_err(|damage| self.corrupt(damage))
-    }
-
-    fn page_or_damage(&self, id: PageId) -> Result<Page<'_>, Damage> {
-        let page = self.page_unvalidated(id)?;
-        if !self.view.validated.contains(id) {
-            page.validate()?;
-            self.view.validated.insert(id);
-        }
-        Ok(page)
+        self.node(id, None, OnMiss::Wait)
     }
 
     /// Returns the child page of element `index` of a branch page.
-    pub(crate) fn child(&self, parent: &Page<'_>, index: usize) -> Result<Page<'_>, Error> {
-        self.child_or_damage(parent, index).map_err(|damage| self.corrupt(damage))
+    pub(crate) fn child(
+        &self,
+        parent: &Page<'_>,
+        index: usize,
+        on_miss: OnMiss,
+    ) -> Result<Page<'_>, Error> {
+        let id = parent.child(index).map_err(|damage| self.corrupt(damage))?;
+        self.node(id, Some((parent, index)), on_miss)
     }
 
-    fn child_or_damage(&self, parent: &Page<'_>, index: usize) -> Result<Page<'_>, Damage> {
-        let id = parent.child(index)?;
-        if !self.view.validated.contains(id) {
-            let page = self.page_unvalidated(id)?;
-            page.validate()?;
-            check_place(parent, index, &page)?;
-            self.view.validated.insert(id);
-            return Ok(page);
+    /// Returns a validated page. `place` is its parent and its element there, if the caller knows them.
+    #[inline]
+    pub(crate) fn node(
+        &self,
+        id: PageId,
+        place: Option<(&Page<'_>, usize)>,
+        on_miss: OnMiss,
+    ) -> Result<Page<'_>, Error> {
+        if self.view.map.is_cold() {
+            self.fetch(id, on_miss)?;
         }
-        self.page_unvalidated(id)
+        let validated = || {
+            let page = self.page_unvalidated(id)?;
+            if !self.view.validated.contains(id) {
+                page.validate()?;
+                place.map_or(Ok(()), |(parent, index)| check_place(parent, index, &page))?;
+                self.view.validated.insert(id);
+            }
+            Ok(page)
+        };
+        validated().map_err(|damage| self.corrupt(damage))
+    }
+
+    /// Prefetches a node unless it is cached.
+    #[cold]
+    fn fetch(&self, id: PageId, on_miss: OnMiss) -> Result<(), Error> {
+        let known = self.view.extent(id);
+        if self.is_cached(known.clone()) {
+            return Ok(());
+        }
+        if on_miss == OnMiss::Fail {
+            return Err(Error::Uncached);
+        }
+        self.prefetch(known.clone());
+        // No scan has visited a database that is open for reading only.
+        if let Ok(page) = self.page_unvalidated(id)
+            && id.0 + page.pages() > known.end
+        {
+            self.prefetch(known.end..id.0 + page.pages());
+            self.view.set_extent(id, page.pages());
+        }
+        Ok(())
+    }
+
+    /// See [`Map::is_cached`].
+    pub(crate) fn is_cached(&self, pages: Range<u64>) -> bool {
+        self.view.map.is_cached(self.byte_range(pages))
+    }
+
+    /// See [`Map::prefetch`].
+    pub(crate) fn prefetch(&self, pages: Range<u64>) {
+        self.view.map.prefetch(self.byte_range(pages));
+    }
+
+    /// Leaves out what is beyond the high water mark.
+    fn byte_range(&self, pages: Range<u64>) -> Range<usize> {
+        let offset = |page: u64| index(page.min(self.meta.high_water.0)) * self.page_size();
+        offset(pages.start)..offset(pages.end)
     }
 
     /// Like [`Self::page`], but only checks the header.
@@ -207,7 +300,12 @@ impl Snapshot {
     }
 
     pub(crate) fn root_bucket(&self) -> Bucket<'_> {
-        Bucket { snapshot: self, root: Root::Page(self.meta.root), sequence: self.meta.sequence }
+        Bucket {
+            snapshot: self,
+            root: Root::Page(self.meta.root),
+            sequence: self.meta.sequence,
+            on_miss: OnMiss::Wait,
+        }
     }
 }
 
@@ -295,27 +393,22 @@ impl ReadTx {
 
     /// Makes the checks of `bbolt check`, and also reads inline buckets. Returns no problems if the state is valid.
     ///
-    /// Reads every page. Returns at most [`check::PROBLEMS_MAX`] problems.
+    /// Reads every page. Returns at most [`scan::PROBLEMS_MAX`] problems.
     #[must_use]
     pub fn check(&self) -> Vec<Problem> {
-        check::check(&self.snapshot, None, None)
+        self.scanner(&[]).finish(&mut |_, _| {}).problems
     }
 
-    /// Like [`Self::check`], and passes each key and value of a top-level bucket to `visit`, so that a large file is read only once. If
-    /// there are problems, `visit` may have missed entries.
+    /// Begins a scan that makes the checks of [`Self::check`], and visits the keys of a top-level bucket.
     #[must_use]
-    pub fn check_visiting(
-        &self,
-        bucket: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Vec<Problem> {
-        check::check(&self.snapshot, None, Some((bucket, visit)))
+    pub fn scanner(&self, bucket: &[u8]) -> Scanner {
+        Scanner::new(&self.snapshot, bucket)
     }
 
     /// Like [`Self::check`], but only for the tree below this page and the buckets in it.
     #[must_use]
     pub fn check_from(&self, page: u64) -> Vec<Problem> {
-        check::check(&self.snapshot, Some(PageId(page)), None)
+        scan::check_from(&self.snapshot, PageId(page))
     }
 
     /// Returns a stream of the database file (bbolt's `Tx.WriteTo`), as etcd sends it for snapshots. It keeps this state in use.

@@ -6,7 +6,6 @@
 
 use crate::bucket::{Bucket, Root};
 use crate::free::PageBits;
-use crate::freelist;
 use crate::page::{Damage, Header, Kind, Page, PageId, index};
 use crate::raw::PageType;
 use crate::{Error, ReadTx};
@@ -29,7 +28,7 @@ impl ReadTx {
     pub fn pages(&self) -> Result<Vec<PageInfo>, Error> {
         let snapshot = &self.snapshot;
         let corrupt = |damage| snapshot.corrupt(damage);
-        let used = freelist::pages_in_use(snapshot).map_err(corrupt)?;
+        let used = crate::scan::pages_in_use(snapshot).map_err(corrupt)?;
         let mut pages = Vec::new();
         let mut id = 0;
         while id < snapshot.meta.high_water.0 {

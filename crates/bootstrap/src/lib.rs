@@ -216,7 +216,7 @@ pub fn open(dirs: Dirs, options: &Options) -> Result<Member, Error> {
 /// [`Error`]: the member must not start.
 pub fn prepare(dirs: Dirs, options: &Options) -> Result<Prepared, Error> {
     let database = match backend::exists(&dirs.snap)? {
-        true => Some(backend::open_keeping_leftovers(&dirs.snap, &options.backend)?),
+        true => Some(open_database(&dirs, options)?),
         false => None,
     };
     if wal::exists(&dirs.wal_parent, &dirs.wal_name)? {
@@ -226,8 +226,14 @@ pub fn prepare(dirs: Dirs, options: &Options) -> Result<Prepared, Error> {
     }
 }
 
-/// The handles of an open database.
-type Database = (backend::Writer, backend::Reader);
+/// An open database, with its rows for the key index.
+type Database = (backend::Writer, mvcc::Loader);
+
+fn open_database(dirs: &Dirs, options: &Options) -> Result<Database, Error> {
+    let mut rows = mvcc::Loader::default();
+    let (writer, _) = backend::open_keeping_leftovers(&dirs.snap, &options.backend, &mut rows)?;
+    Ok((writer, rows))
+}
 
 /// The ids of a new member, and its bootstrap entries. A member that joins a cluster has no bootstrap entries.
 struct NewMember {
@@ -262,9 +268,9 @@ impl NewMember {
 /// Creates a member that bootstraps or joins a cluster.
 fn create(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<Prepared, Error> {
     let NewMember { metadata, bootstrap } = NewMember::new(options)?;
-    let (writer, backend) = match database {
+    let (writer, rows) = match database {
         Some(database) => database,
-        None => backend::open_keeping_leftovers(&dirs.snap, &options.backend)?,
+        None => open_database(&dirs, options)?,
     };
     let applied = writer.consistent().index;
     if applied > 0 && needs_log(options, metadata.node_id, &writer.view())? {
@@ -277,7 +283,7 @@ fn create(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<P
     let changes = Changes::Create(options.wal.clone());
     let setup = Setup { bootstrap, ..setup(options, metadata.node_id) };
     let start = Start { snapshot: raftpb::Snapshot::default(), replayed: Vec::new(), setup };
-    assemble(dirs, options, metadata, (writer, backend), changes, start, Origin::New)
+    assemble(dirs, options, metadata, (writer, rows), changes, start, Origin::New)
 }
 
 /// Whether a database with applied entries is useless without its log. Only a member that joins a cluster may begin with a copy of
@@ -334,7 +340,10 @@ fn restart(
         };
     let install = match &mut database {
         _ if lacks_database => None,
-        Some((writer, _)) => writer.resume_install(index)?,
+        Some((writer, rows)) => {
+            let mut received = mvcc::Loader::default();
+            writer.resume_install(index, &mut received)?.inspect(|_| *rows = received)
+        }
         None if index > 0 => return Err(database_missing()),
         None => None,
     };
@@ -367,7 +376,7 @@ fn restart(
     }
     let mut database = match database {
         Some(database) => database,
-        None => backend::open_keeping_leftovers(&dirs.snap, &options.backend)?,
+        None => open_database(&dirs, options)?,
     };
     let writer = &mut database.0;
     let mut commits_database =
@@ -521,17 +530,17 @@ fn assemble(
     dirs: Dirs,
     options: &Options,
     metadata: Metadata,
-    (writer, backend): (backend::Writer, backend::Reader),
+    (writer, rows): Database,
     changes: Changes,
     Start { snapshot, replayed, mut setup }: Start,
     origin: Origin,
 ) -> Result<Prepared, Error> {
-    let member_id = metadata.node_id;
+    let (member_id, backend) = (metadata.node_id, writer.reader());
     let stored = version::read_versions(&writer, &snapshot, &setup.entries)?;
     let version = version::choose(stored, options.asked_version, options.machine.version)?;
     let machine_options = machine::Options { member_id, version, ..options.machine.clone() };
     check_learners(machine::membership::learners(&writer.view())?, &machine_options)?;
-    let (mut machine, compaction) = Machine::open(machine_options, writer, &snapshot)?;
+    let (mut machine, compaction) = Machine::open_with(machine_options, writer, &snapshot, rows)?;
     for entry in replayed {
         // Nobody waits for an outcome, and the server starts from the members that result.
         machine.apply_metered(&Committed::from_entry(entry)?, Duration::ZERO, &|_, _| false)?;

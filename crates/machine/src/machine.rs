@@ -116,12 +116,25 @@ impl Machine {
     /// [`OpenError`] if a member cannot start from this data.
     pub fn open(
         options: Options,
+        writer: Writer,
+        snapshot: &raftpb::Snapshot,
+    ) -> Result<(Self, Option<mvcc::Compaction>), OpenError> {
+        Self::open_with(options, writer, snapshot, mvcc::Loader::default())
+    }
+
+    /// Like [`Machine::open`], with the loader that got the rows when the backend was opened.
+    ///
+    /// # Errors
+    /// [`OpenError`] if a member cannot start from this data.
+    pub fn open_with(
+        options: Options,
         mut writer: Writer,
         snapshot: &raftpb::Snapshot,
+        rows: mvcc::Loader,
     ) -> Result<(Self, Option<mvcc::Compaction>), OpenError> {
         let backend = writer.reader();
         let content = Content::load(&options, &mut writer, snapshot)?;
-        let restored = Store::open(backend.clone(), options.version.mvcc_rules())?;
+        let restored = Store::open_with(backend.clone(), options.version.mvcc_rules(), rows)?;
         let mut lessor = Lessor::open(options.lease.clone(), &writer.view())?;
         attach(&mut lessor, &restored.attachments);
         let Content { auth, alarms, mut membership, membership_index, v2 } = content;
@@ -153,7 +166,8 @@ impl Machine {
     /// # Errors
     /// The problem found in the received state. This machine is unchanged.
     pub fn receive(&self, snapshot: &raftpb::Snapshot) -> Result<Received, OpenError> {
-        let mut database = self.writer.open_received(snapshot.metadata.index)?;
+        let mut rows = mvcc::Loader::default();
+        let mut database = self.writer.open_received(snapshot.metadata.index, &mut rows)?;
         let writer = database.writer();
         let mut content = Content::load(&self.options, writer, snapshot)?;
         // The other member's file may have rows of members that are missing in the document.
@@ -167,7 +181,7 @@ impl Machine {
             content.membership_index = snapshot.metadata.index;
         }
         let view = writer.view();
-        let keys = mvcc::Loaded::read(&view)?;
+        let keys = rows.finish(&view)?;
         let mut lessor = Lessor::open(self.options.lease.clone(), &view)?;
         attach(&mut lessor, keys.attachments());
         let metadata = snapshot.metadata.clone();

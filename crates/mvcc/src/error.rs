@@ -18,6 +18,14 @@ pub enum Error {
     Storage(#[from] StorageError),
 }
 
+impl Error {
+    /// Whether a [reader that does not wait](crate::Reader::cached_only) needs a page from the disk. That is no failure.
+    #[must_use]
+    pub fn is_uncached(&self) -> bool {
+        matches!(self, Self::Storage(StorageError::Backend(error)) if error.is_uncached())
+    }
+}
+
 /// Reasons for refusing a request. Nothing was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {

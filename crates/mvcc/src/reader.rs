@@ -19,11 +19,25 @@ use crate::{
 #[derive(Debug, Clone)]
 pub struct Reader {
     shared: Arc<Shared>,
+    is_cached_only: bool,
 }
 
 impl Reader {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Reader { shared }
+        Reader { shared, is_cached_only: false }
+    }
+
+    /// Returns a reader for threads that must not wait for the disk. Its [`Reader::range_if_quick`] and [`Reader::txn_if_quick`]
+    /// [fail](Error::is_uncached) instead.
+    #[must_use]
+    pub fn cached_only(&self) -> Self {
+        Self { is_cached_only: true, ..self.clone() }
+    }
+
+    fn restrict(&self, view: &mut backend::View) {
+        if self.is_cached_only {
+            view.set_cached_only();
+        }
     }
 
     pub(crate) fn shared(&self) -> &Shared {
@@ -77,7 +91,8 @@ impl Reader {
             return Ok(Allowance::small().fits(single.kvs.encoded().len()).then_some(single));
         }
         within(Allowance::small, |allowance| {
-            let source = self.shared.source(request.revision)?.within(allowance);
+            let mut source = self.shared.source(request.revision)?.within(allowance);
+            self.restrict(&mut source.view);
             plan.answer(&source, range, source.at)
         })
     }
@@ -195,7 +210,8 @@ impl Reader {
     }
 
     fn single(&self, plan: RangePlan, key: &[u8], revision: i64) -> Result<EncodedRange, Error> {
-        let single = self.shared.find_single(key, revision)?;
+        let mut single = self.shared.find_single(key, revision)?;
+        single.found.iter_mut().for_each(|(_, view)| self.restrict(view));
         let found = single.found.as_ref().map(|(found, view)| (*found, view));
         plan.answer_single(single.current, key, found)
     }
@@ -214,7 +230,9 @@ impl Reader {
     /// Those of [`Reader::txn`].
     pub fn txn_if_quick(&self, request: &TxnRequest) -> Result<Option<TxnResponse>, Error> {
         within(Allowance::small, |allowance| {
-            txn::read(&self.shared.source_with_history().within(allowance), request)
+            let mut source = self.shared.source_with_history().within(allowance);
+            self.restrict(&mut source.view);
+            txn::read(&source, request)
         })
     }
 

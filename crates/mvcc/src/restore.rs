@@ -1,22 +1,21 @@
 //! Builds the index from the key bucket: at start, and for a received raft snapshot while the old store still serves requests.
 //!
-//! Rows are ordered by revision, but the index is built fastest in the order of keys. So rows are gathered in batches. Each
-//! [`Batch`] is sorted, and then merged into the index. Batches follow one another in order, so the rows of a key stay in the
-//! order of their revisions.
+//! A [`Loader`] takes the rows from the pass that opens the database, in the order of the file. The index is built fastest in the order of
+//! keys, so rows are gathered in batches. Each [`Batch`] is sorted, and then merged into the index.
 
 mod batch;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt, ops::Bound};
 
 use backend::{
-    View,
+    RowSink, View,
     schema::{Revision, RowKey, meta},
 };
 use bytes::Bytes;
 
-use self::batch::{BATCH_BYTES, BATCH_BYTES_MAX, BATCH_BYTES_PER_KEY, Batch};
+use self::batch::{BATCH_BYTES, BATCH_BYTES_MAX, BATCH_BYTES_PER_KEY, BATCH_BYTES_PER_ROW, Batch};
 use crate::{
     Compaction, FIRST_REVISION, StorageError, Store,
     index::{KeyIndex, RestoredChange, RestoredRow},
@@ -68,9 +67,7 @@ impl Loaded {
     /// # Errors
     /// If etcd could not have written a row.
     pub fn read(view: &View) -> Result<Self, StorageError> {
-        let loaded = restore(view, BATCH_BYTES).map_err(|error| error.within(view));
-        view.release_memory();
-        loaded
+        Loader::default().finish(view)
     }
 
     /// Lease and key of each existing key with a lease, in the order of keys.
@@ -101,69 +98,126 @@ pub fn check_row(view: &View, key: RowKey, value: &[u8]) -> Result<(), StorageEr
     RowView::parse(value).map(drop).map_err(|error| malformed(error.0))
 }
 
-/// `batch_bytes` is the memory for the first batch.
-fn restore(view: &View, batch_bytes: usize) -> Result<Loaded, StorageError> {
-    let finished = meta::finished_compaction(view)?.unwrap_or(NEVER_COMPACTED);
-    let scheduled = meta::scheduled_compaction(view)?.unwrap_or(NEVER_COMPACTED);
-    // An unfinished compaction may have removed rows already.
-    let compacted = finished.max(scheduled);
-    let mut builder = IndexBuilder::default();
-    let mut current = FIRST_REVISION;
-    for row in view.rows(..)? {
-        let (key, value) = row?;
-        let pair = RowView::parse(&value)
+/// Builds the index while a database is opened: pass it to the backend, and then [finish](Loader::finish) it with a view of that database.
+pub struct Loader {
+    index: KeyIndex,
+    /// For each key, the newest row with a lease, unless a later one is known.
+    leases: BTreeMap<Box<[u8]>, (Revision, i64)>,
+    batch: Batch,
+    /// Memory for the first batch.
+    batch_bytes: usize,
+    rows: usize,
+    newest: Option<Revision>,
+    /// The pass has met a problem, so [`Loader::finish`] reads all rows again, and names the first one that is wrong.
+    is_discarded: bool,
+}
+
+impl Default for Loader {
+    fn default() -> Self {
+        Self {
+            index: KeyIndex::default(),
+            leases: BTreeMap::new(),
+            batch: Batch::default(),
+            batch_bytes: BATCH_BYTES,
+            rows: 0,
+            newest: None,
+            is_discarded: false,
+        }
+    }
+}
+
+impl fmt::Debug for Loader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Loader").field("rows", &self.rows).finish_non_exhaustive()
+    }
+}
+
+impl RowSink for Loader {
+    fn add(&mut self, key: RowKey, value: &[u8]) {
+        if !self.is_discarded && self.push(key, value).is_err() {
+            self.discard();
+        }
+    }
+
+    fn discard(&mut self) {
+        *self = Self { is_discarded: true, ..Self::default() };
+    }
+}
+
+impl Loader {
+    /// Reads the rows of the view that are newer than those it has, and completes the index. No row may have been deleted meanwhile.
+    ///
+    /// # Errors
+    /// If etcd could not have written a row.
+    pub fn finish(self, view: &View) -> Result<Loaded, StorageError> {
+        let loaded = self.complete(view).map_err(|error| error.within(view));
+        view.release_memory();
+        loaded
+    }
+
+    fn complete(mut self, view: &View) -> Result<Loaded, StorageError> {
+        let finished = meta::finished_compaction(view)?.unwrap_or(NEVER_COMPACTED);
+        let scheduled = meta::scheduled_compaction(view)?.unwrap_or(NEVER_COMPACTED);
+        // An unfinished compaction may have removed rows already.
+        let compacted = finished.max(scheduled);
+        let start = self.newest.map_or(Bound::Unbounded, Bound::Excluded);
+        for row in view.rows((start, Bound::Unbounded))? {
+            let (key, value) = row?;
+            self.push(key, &value)?;
+        }
+        self.merge_batch();
+        let Self { mut index, leases, newest, .. } = self;
+        index.finish_restore();
+        // A restored backup may have a compact revision after its last row (etcdutl's --bump-revision).
+        let current = newest.map_or(0, |newest| newest.main).max(FIRST_REVISION).max(compacted);
+        if current > REVISION_MAX {
+            let what = "the revision is beyond any that could have been reached";
+            return Err(StorageError::row(Revision::first_of(current), what));
+        }
+        let attachments = leases
+            .into_iter()
+            .filter(|(key, (revision, _))| {
+                index.find(key, current).is_some_and(|found| found.modified == *revision)
+            })
+            .map(|(key, (_, lease))| (lease, Bytes::from(key.into_vec())))
+            .collect();
+        let is_compaction_unfinished = scheduled > finished;
+        Ok(Loaded { index, attachments, current, compacted, is_compaction_unfinished })
+    }
+
+    fn push(&mut self, key: RowKey, value: &[u8]) -> Result<(), StorageError> {
+        let pair = RowView::parse(value)
             .map_err(|malformed| StorageError::row(key.revision, malformed.0))?;
         if pair.key.len() > KEY_BYTES_MAX {
             return Err(StorageError::row(key.revision, "the key is longer than any message"));
         }
-        current = key.revision.main.max(current);
+        (self.newest, self.rows) = (self.newest.max(Some(key.revision)), self.rows + 1);
         let (change, lease) = if key.is_tombstone {
             (RestoredChange::Tombstone, 0)
         } else {
             let RowView { create_revision, version, lease, .. } = pair;
             (RestoredChange::Put { create_revision, version }, lease)
         };
-        builder.batch.push(pair.key, RestoredRow { revision: key.revision, change }, lease);
+        self.batch.push(pair.key, RestoredRow { revision: key.revision, change }, lease);
         // Each merge copies the index. Batches grow with it, or the time would be quadratic.
-        if builder.batch.is_full(
-            batch_bytes.max(builder.index.live() * BATCH_BYTES_PER_KEY).min(BATCH_BYTES_MAX),
-        ) {
-            builder.merge_batch();
+        let grown = (self.index.live() * BATCH_BYTES_PER_KEY).max(self.rows * BATCH_BYTES_PER_ROW);
+        if self.batch.is_full(self.batch_bytes.max(grown).min(BATCH_BYTES_MAX)) {
+            self.merge_batch();
         }
+        Ok(())
     }
-    builder.merge_batch();
-    // A restored backup may have a compact revision after its last row (etcdutl's --bump-revision).
-    current = current.max(compacted);
-    if current > REVISION_MAX {
-        let what = "the revision is beyond any that could have been reached";
-        return Err(StorageError::row(Revision::first_of(current), what));
-    }
-    let attachments = builder
-        .leases
-        .into_iter()
-        .map(|(key, lease)| (lease, Bytes::from(key.into_vec())))
-        .collect();
-    let is_compaction_unfinished = scheduled > finished;
-    Ok(Loaded { index: builder.index, attachments, current, compacted, is_compaction_unfinished })
-}
 
-#[derive(Default)]
-struct IndexBuilder {
-    index: KeyIndex,
-    leases: BTreeMap<Box<[u8]>, i64>,
-    batch: Batch,
-}
-
-impl IndexBuilder {
     fn merge_batch(&mut self) {
         self.batch.sort();
         self.index.restore(self.batch.sorted().map(|(key, row, _)| (key, row)));
         if self.batch.has_leases() || !self.leases.is_empty() {
-            for (key, _, lease) in self.batch.sorted() {
-                if lease != 0 {
-                    self.leases.insert(key.into(), lease);
-                } else {
-                    self.leases.remove(key);
+            for (key, RestoredRow { revision, .. }, lease) in self.batch.sorted() {
+                match self.leases.get_mut(key) {
+                    Some((known, _)) if *known >= revision => {}
+                    Some(known) if lease != 0 => *known = (revision, lease),
+                    Some(_) => _ = self.leases.remove(key),
+                    None if lease != 0 => _ = self.leases.insert(key.into(), (revision, lease)),
+                    None => {}
                 }
             }
         }

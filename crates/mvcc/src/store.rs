@@ -8,8 +8,8 @@ use proto::etcdserverpb::{
 };
 
 use crate::{
-    Changes, Compaction, Error, Loaded, Meter, Reader, Replaced, RequestError, Restored, Rules,
-    StorageError, WriteTxn, allowance::Allowance, shared::Shared, txn,
+    Changes, Compaction, Error, Loaded, Loader, Meter, Reader, Replaced, RequestError, Restored,
+    Rules, StorageError, WriteTxn, allowance::Allowance, shared::Shared, txn,
 };
 
 /// The only writer of the store.
@@ -31,8 +31,20 @@ impl Store {
     /// # Errors
     /// If etcd could not have written a row.
     pub fn open(backend: backend::Reader, rules: Rules) -> Result<Restored, StorageError> {
+        Self::open_with(backend, rules, Loader::default())
+    }
+
+    /// Like [`Store::open`], with the loader that got the rows when the backend was opened.
+    ///
+    /// # Errors
+    /// If etcd could not have written a row.
+    pub fn open_with(
+        backend: backend::Reader,
+        rules: Rules,
+        rows: Loader,
+    ) -> Result<Restored, StorageError> {
         let Loaded { index, attachments, current, compacted, is_compaction_unfinished } =
-            Loaded::read(&backend.view())?;
+            rows.finish(&backend.view())?;
         let shared = Arc::new(Shared::new(backend, rules, index, current, compacted));
         let compaction = is_compaction_unfinished.then(|| resume(&shared));
         Ok(Restored { store: Store { shared }, attachments, compaction })

@@ -1,10 +1,10 @@
 //! Sends snapshots: the message and then the database, as a single POST body.
 //!
-//! A blocking thread reads the database, a few blocks ahead of the socket. Its digest and pages are checked first, because a
-//! receiver that runs etcd cannot check it.
+//! A blocking thread reads the database, a few blocks ahead of the socket. Its digest and pages are checked meanwhile, because a
+//! receiver that runs etcd cannot check it. After a failure, the body breaks off before its last block.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -92,19 +92,28 @@ impl Sending {
         let figures = &status.figures().snapshots_sent;
         let _under_way = figures.under_way.enter();
         let start = Instant::now();
-        let verified = match self.shared.host.snapshot_obstacle() {
+        let prepared = match self.shared.host.snapshot_obstacle() {
             Some(obstacle) => Err(obstacle.to_owned()),
-            None => verify(db).await,
+            None => prepare(db).await,
         };
-        let (db, digest) = match verified {
-            Ok(verified) => verified,
+        let sent = match prepared {
+            Ok((db, digest)) => {
+                let unreadable = Arc::new(OnceLock::new());
+                let posted = self.post(&url, &message, db, digest, Arc::clone(&unreadable)).await;
+                // The peer is not to blame for that.
+                unreadable.get().cloned().map_or(Ok(posted), Err)
+            }
+            Err(error) => Err(error),
+        };
+        let posted = match sent {
+            Ok(posted) => posted,
             Err(error) => {
                 figures.failed.count();
                 tracing::error!(remote_peer_id = %to, error, "refused to send database snapshot");
                 return tokio::time::sleep(DAMAGED_PAUSE).await;
             }
         };
-        match self.post(&url, &message, db, digest).await {
+        match posted {
             Ok(()) => {
                 self.status.contact();
                 figures.succeeded.count();
@@ -148,6 +157,7 @@ impl Sending {
         message: &Message,
         db: backend::Snapshot,
         digest: Option<backend::Digest>,
+        unreadable: Arc<OnceLock<String>>,
     ) -> Result<(), PostError> {
         let mut headers = self.shared.request_headers.clone();
         let octets = HeaderValue::from_static("application/octet-stream");
@@ -158,7 +168,7 @@ impl Sending {
         let (progress, progressed) =
             watch::channel(Progress { at: Instant::now(), is_read: false });
         let answer_limit = ANSWER_LIMIT + super::time_to_read(db.len_bytes());
-        let body = Blocks { head: head.freeze(), blocks: read_ahead(db), progress };
+        let body = Blocks { head: head.freeze(), blocks: read_ahead(db, unreadable), progress };
         let request =
             client::request(Method::POST, url, "/raft/snapshot", headers, Body::new(body))
                 .map_err(CallError::from)?;
@@ -173,12 +183,11 @@ impl Sending {
     }
 }
 
-async fn verify(
-    db: backend::Snapshot,
+async fn prepare(
+    mut db: backend::Snapshot,
 ) -> Result<(backend::Snapshot, Option<backend::Digest>), String> {
-    let verifying =
-        tokio::task::spawn_blocking(move || db.verify_with_pages().map(|digest| (db, digest)));
-    verifying.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    let preparing = tokio::task::spawn_blocking(move || db.prepare().map(|digest| (db, digest)));
+    preparing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// Progress of the body.
@@ -209,7 +218,11 @@ async fn stalled(
     }
 }
 
-fn read_ahead(mut db: backend::Snapshot) -> mpsc::Receiver<Result<Bytes, backend::Error>> {
+/// Reads the database on another thread. If that fails, `unreadable` gets the reason.
+fn read_ahead(
+    mut db: backend::Snapshot,
+    unreadable: Arc<OnceLock<String>>,
+) -> mpsc::Receiver<Result<Bytes, backend::Error>> {
     let (sender, blocks) = mpsc::channel(BLOCKS_AHEAD);
     let transfer = Transfer::begin(db.len_bytes());
     tokio::task::spawn_blocking(move || {
@@ -222,7 +235,10 @@ fn read_ahead(mut db: backend::Snapshot) -> mpsc::Receiver<Result<Bytes, backend
                     block.truncate(count);
                     Ok(Bytes::from(block))
                 }
-                Err(error) => Err(error),
+                Err(error) => {
+                    unreadable.get_or_init(|| error.to_string());
+                    Err(error)
+                }
             };
             let is_last = block.is_err();
             // The receiver is gone if the connection broke.

@@ -5,7 +5,12 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use memmap2::UncheckedAdvice;
+use memmap2::{Advice, UncheckedAdvice};
+
+use crate::page_cache::PageCache;
+
+/// Largest part of a map that one call prefetches. Linux cuts a call short at a limit of the device, which is usually at least this.
+const PREFETCH_BYTES: usize = 128 << 10;
 
 /// Kinds of advisory locks. On Linux, record locks and `flock` locks are independent of each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +93,8 @@ pub trait File: Send + Sync + fmt::Debug {
 
 /// A read-only memory map of a file, or a copy of its content.
 pub struct Map {
-    pub(crate) inner: MapInner,
+    inner: MapInner,
+    cache: PageCache,
 }
 
 pub(crate) enum MapInner {
@@ -101,6 +107,10 @@ pub(crate) enum MapInner {
 }
 
 impl Map {
+    pub(crate) fn new(inner: MapInner) -> Self {
+        Self { inner, cache: PageCache::new() }
+    }
+
     /// Returns the bytes. In a live map they change when the file is written to, so the caller must not hold a
     /// reference to a region while it is being written.
     #[must_use]
@@ -123,6 +133,30 @@ impl Map {
         }
     }
 
+    /// Returns whether reads of this map have recently waited for the disk. If not, [`Map::is_cached`] is not worth its system call.
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        !matches!(self.inner, MapInner::Frozen(_)) && self.cache.is_cold()
+    }
+
+    /// Returns whether these bytes can be read without waiting for the disk.
+    #[must_use]
+    pub fn is_cached(&self, range: Range<usize>) -> bool {
+        let (MapInner::Live(map) | MapInner::Unchanging(map)) = &self.inner else { return true };
+        map.get(range).is_none_or(|bytes| self.cache.contains(bytes))
+    }
+
+    /// Starts to read these bytes into the page cache, and no others. Does not wait for them.
+    ///
+    /// Errors are ignored: an access then reads the bytes itself.
+    pub fn prefetch(&self, range: Range<usize>) {
+        let (MapInner::Live(map) | MapInner::Unchanging(map)) = &self.inner else { return };
+        let end = range.end.min(map.len());
+        for start in (range.start..end).step_by(PREFETCH_BYTES) {
+            let _ = map.advise_range(Advice::WillNeed, start, PREFETCH_BYTES.min(end - start));
+        }
+    }
+
     /// Returns whether the map shows later writes to the file. If not, call [`File::map`] again after writing.
     #[must_use]
     pub fn is_live(&self) -> bool {
@@ -135,7 +169,7 @@ impl Map {
             MapInner::Live(map) | MapInner::Unchanging(map) => MapInner::Unchanging(map),
             MapInner::Frozen(bytes) => MapInner::Frozen(bytes),
         };
-        Map { inner }
+        Map::new(inner)
     }
 }
 

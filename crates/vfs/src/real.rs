@@ -499,13 +499,13 @@ fn is_only_open_description(file: &fs::File) -> io::Result<bool> {
 fn map_file(file: &fs::File, len: usize) -> io::Result<Map> {
     // The kernel refuses an empty mapping.
     if len == 0 {
-        return Ok(Map { inner: MapInner::Frozen(Arc::from(&[][..])) });
+        return Ok(Map::new(MapInner::Frozen(Arc::from(&[][..]))));
     }
     // SAFETY: the mapping is read-only and shared. A `&[u8]` into it is sound if the bytes under a live reference do not change
     // and stay inside the file. `bolt` guarantees both: it holds the exclusive file lock, never writes to a page that an open
     // transaction can reach, and truncates no such page. The documentation of `Map::bytes` demands the same of every caller.
     let map = unsafe { memmap2::MmapOptions::new().len(len).map(file)? };
-    Ok(Map { inner: MapInner::Live(map) })
+    Ok(Map::new(MapInner::Live(map)))
 }
 
 #[cfg(test)]

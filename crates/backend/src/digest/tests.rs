@@ -27,6 +27,16 @@ fn commit(writer: &mut Writer) {
     writer.take_commit().unwrap().run().unwrap();
 }
 
+/// Reads a snapshot to its end, and returns its digest.
+fn stream(writer: &Writer) -> Result<Option<Digest>, Error> {
+    let mut snapshot = writer.reader().digest_check().into_snapshot();
+    let digest = snapshot.prepare()?;
+    while snapshot.remaining_bytes() > 0 {
+        snapshot.read(&mut [0; 3000])?;
+    }
+    Ok(digest)
+}
+
 #[test]
 fn hash_of_a_row_never_changes() {
     assert_eq!(Digest::of_row(b"key", b"value").to_string(), "6f25c498cca2ebde");
@@ -40,8 +50,7 @@ fn damaged_branch_page_fails_a_snapshot_and_a_stepwise_defragmentation() {
     let mut writer = open(&dir, true);
     (2..500).for_each(|revision| writer.put_row(row(revision), Bytes::from_static(VALUE)));
     commit(&mut writer);
-    let snapshot = writer.reader().digest_check().into_snapshot();
-    snapshot.verify_with_pages().unwrap();
+    stream(&writer).unwrap();
 
     // A page has its flags at offset 8, and elements of 16 bytes from offset 16. Each begins with the distance to its key.
     let (content, page_bytes) = (std::fs::read(&path).unwrap(), 4096);
@@ -50,8 +59,8 @@ fn damaged_branch_page_fails_a_snapshot_and_a_stepwise_defragmentation() {
     let key = element + u32::from_le_bytes(content[element..][..4].try_into().unwrap()) as usize;
     let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all_at(&[1], key as u64).unwrap();
-    snapshot.verify().unwrap();
-    assert!(snapshot.verify_with_pages().is_err());
+    writer.reader().digest_check().run().unwrap();
+    assert!(stream(&writer).is_err() && !writer.reader().integrity().is_damaged);
 
     let mut rewrite = crate::Rewrite::default();
     let end = (0..1000)
@@ -67,7 +76,7 @@ fn flipped_byte_is_found_through_restarts_defragmentations_and_copies() {
     let mut writer = open(&dir, true);
     writer.put_row(row(2), Bytes::from_static(VALUE));
     commit(&mut writer);
-    let digest = writer.reader().digest_check().into_snapshot().verify().unwrap().unwrap();
+    let digest = stream(&writer).unwrap().unwrap();
     drop(writer);
     let mut content = std::fs::read(&path).unwrap();
     let at = content.windows(VALUE.len()).position(|found| found == VALUE).unwrap();
@@ -75,7 +84,7 @@ fn flipped_byte_is_found_through_restarts_defragmentations_and_copies() {
     std::fs::write(&path, content).unwrap();
 
     open(&dir, true).take_defrag().unwrap().run().unwrap();
-    let verified = open(&dir, true).reader().digest_check().into_snapshot().verify();
+    let verified = stream(&open(&dir, true));
     assert!(matches!(verified, Err(Error::DigestMismatch)));
     let mut other = open(&dir, false);
     other.put_row(row(3), Bytes::new());
@@ -122,6 +131,7 @@ proptest! {
                 }
             }
             writer.reader().digest_check().run().unwrap();
+            stream(&writer).unwrap();
         }
     }
 }

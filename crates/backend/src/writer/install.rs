@@ -22,7 +22,7 @@ use super::Writer;
 use crate::error::io_error;
 use crate::open::{open_db, snapshot_db_name};
 use crate::shared::Shared;
-use crate::{DB_FILE, Error};
+use crate::{DB_FILE, Error, RowSink};
 
 /// The database of a raft snapshot, opened while the old one still serves requests.
 #[derive(Debug)]
@@ -83,11 +83,15 @@ fn rename_to_db(received: &Shared, name: &str, backend: &Shared) -> Result<(), E
 }
 
 impl Writer {
-    /// Opens the database received with the raft snapshot at `snapshot_index` (`INDEX.snap.db`).
+    /// Opens the database received with the raft snapshot at `snapshot_index` (`INDEX.snap.db`). `rows` gets all its rows.
     ///
     /// # Errors
     /// If the file is missing, damaged, or older than the snapshot. The current content stays in use.
-    pub fn open_received(&self, snapshot_index: u64) -> Result<Received, Error> {
+    pub fn open_received(
+        &self,
+        snapshot_index: u64,
+        rows: &mut dyn RowSink,
+    ) -> Result<Received, Error> {
         let Shared { dir, options, .. } = &*self.shared;
         let name = snapshot_db_name(snapshot_index);
         match dir.open(&name, OpenMode::Read) {
@@ -102,15 +106,14 @@ impl Writer {
             }
             Err(error) => return Err(io_error("open", dir.path(), &name)(error)),
         }
-        let db = open_db(dir, &name, options)?;
-        let writer = Self::new(Arc::new(Shared::new(Arc::clone(dir), options.clone(), db)))?;
+        let writer = Self::new(open_db(dir, &name, options, rows)?)?;
         let consistent_index = writer.consistent.index;
         if consistent_index < snapshot_index {
             let file = dir.path().join(&name).display().to_string();
             return Err(Error::SnapshotMismatch { file, consistent_index, snapshot_index });
         }
         let digest = self.shared.lock().digest;
-        let digest = digest.map(|replaced| replaced.successor(&writer.view())).transpose()?;
+        let digest = digest.map(|replaced| replaced.successor(&writer.shared)).transpose()?;
         writer.shared.lock().digest = digest;
         Ok(Received { writer, name })
     }
@@ -120,7 +123,7 @@ impl Writer {
     /// If the database is behind the snapshot, the member stopped after receiving the snapshot and before installing its
     /// database: `INDEX.snap.db` is then installed now. If that file is missing, the member cannot start.
     pub fn complete_install(&mut self, snapshot_index: u64) -> Result<(), Error> {
-        self.resume_install(snapshot_index)?.map_or(Ok(()), UnfinishedInstall::finish)
+        self.resume_install(snapshot_index, &mut ())?.map_or(Ok(()), UnfinishedInstall::finish)
     }
 
     /// The first half of [`Writer::complete_install`]: switches to the content of `INDEX.snap.db`, but renames no file. Returns
@@ -128,11 +131,12 @@ impl Writer {
     pub fn resume_install(
         &mut self,
         snapshot_index: u64,
+        rows: &mut dyn RowSink,
     ) -> Result<Option<UnfinishedInstall>, Error> {
         if self.consistent.index >= snapshot_index {
             return Ok(None);
         }
-        let Received { writer: received, name } = self.open_received(snapshot_index)?;
+        let Received { writer: received, name } = self.open_received(snapshot_index, rows)?;
         let replaced = Replacement { writer: self, received }.swap();
         Ok(Some(UnfinishedInstall { shared: Arc::clone(&self.shared), name, _replaced: replaced }))
     }

@@ -244,11 +244,11 @@ fn snapshot_install_replaces_all_content() {
 
     let job = writer.take_commit().unwrap();
     put_file(&disk.dir(), &backend::snapshot_db_name(80), &bytes);
-    let received = writer.open_received(80).unwrap();
+    let received = writer.open_received(80, &mut ()).unwrap();
     assert!(matches!(writer.adopt(received), Err(backend::Error::Busy)));
     job.run().unwrap();
 
-    let received = writer.open_received(80).unwrap();
+    let received = writer.open_received(80, &mut ()).unwrap();
     drop(writer.adopt(received).unwrap().swap());
     assert_eq!(writer.consistent().index, 90);
     assert_eq!(writer.pending_ops(), 0);
@@ -276,7 +276,7 @@ fn snapshot_that_arrives_again_during_its_install_does_not_replace_the_open_file
     };
     let (mut writer, reader) = backend::open(&disk.dir(), &options()).unwrap();
     download(1);
-    let received = writer.open_received(80).unwrap();
+    let received = writer.open_received(80, &mut ()).unwrap();
     download(2);
     download(3).withdraw();
     drop(writer.adopt(received).unwrap().swap());
@@ -311,7 +311,7 @@ fn snapshot_install_of_damaged_or_old_database_changes_nothing() {
     ] {
         put_file(&dir, &backend::snapshot_db_name(index), bytes);
         let (mut writer, reader) = backend::open(&dir, &options()).unwrap();
-        let refused = writer.open_received(index).unwrap_err().to_string();
+        let refused = writer.open_received(index, &mut ()).unwrap_err().to_string();
         assert!(refused.starts_with(message), "{refused}");
         // The member continues with its old database, and can be restarted.
         assert_eq!(without_index(content(&reader.view())), model);
@@ -377,7 +377,7 @@ fn snapshot_install_is_refused_until_a_defragmentation_has_ended() {
     let (mut writer, reader) = backend::open(&disk.dir(), &options()).unwrap();
     put_file(&disk.dir(), &backend::snapshot_db_name(80), &bytes);
     let job = writer.take_defrag().unwrap();
-    let received = writer.open_received(80).unwrap();
+    let received = writer.open_received(80, &mut ()).unwrap();
     assert!(matches!(writer.adopt(received), Err(backend::Error::Busy)));
     job.run().unwrap();
     writer.complete_install(80).unwrap();

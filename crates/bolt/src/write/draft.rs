@@ -14,6 +14,7 @@ use crate::page::{
     BUCKET_HEADER_BYTES, BucketHeader, Damage, ELEMENT_BYTES, Kind, PAGE_HEADER_BYTES, Page,
     PageId, index,
 };
+use crate::snapshot::OnMiss;
 use crate::{Error, KEY_BYTES_MAX, ReadTx, VALUE_BYTES_MAX};
 
 /// New keys and values are collected in chunks of this size, which never move.
@@ -243,7 +244,8 @@ impl Draft {
         loop {
             let node = match child {
                 Child::Page(id) => {
-                    let found = crate::bucket::find(snapshot, snapshot.page(id)?, key)?;
+                    let found =
+                        crate::bucket::find(snapshot, snapshot.page(id)?, key, OnMiss::Wait)?;
                     return Ok(found.map(|(_, element)| (element.is_bucket, element.value)));
                 }
                 Child::Node(node) => self.node(node),

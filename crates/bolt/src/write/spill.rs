@@ -68,10 +68,10 @@ impl Spilled {
         self.images.iter().map(|image| image.run)
     }
 
-    /// Returns the first pages of all tree nodes that are written.
-    pub(super) fn written(&self) -> Vec<PageId> {
+    /// Returns the runs of all tree nodes that are written.
+    pub(super) fn written(&self) -> Vec<Run> {
         let in_tree = |image: &&Image| matches!(image.content, ImageContent::Items { .. });
-        self.images.iter().filter(in_tree).map(|image| image.run.start).collect()
+        self.images.iter().filter(in_tree).map(|image| image.run).collect()
     }
 }
 

@@ -87,14 +87,15 @@ pub(crate) fn read_model(tx: &ReadTx) -> Result<Model, Error> {
 
 /// The integrity check must visit the same entries as a cursor: a digest is computed both ways.
 fn check_visit(tx: &ReadTx, name: &[u8], content: &Model) {
-    let (mut expected, mut is_equal) = (content.rows.iter(), true);
-    let problems = tx.check_visiting(name, &mut |key, value| {
-        is_equal &= expected.next().is_some_and(|(found, row)| match row {
-            Row::Value(stored) => found == key && stored == value,
-            Row::Bucket(_) => found == key && value.is_empty(),
-        });
+    let mut visited = Vec::new();
+    let findings =
+        tx.scanner(name).finish(&mut |key, value| visited.push((key.to_vec(), value.to_vec())));
+    visited.sort();
+    let expected = content.rows.iter().map(|(key, row)| match row {
+        Row::Value(value) => (key.clone(), value.clone()),
+        Row::Bucket(_) => (key.clone(), Vec::new()),
     });
-    assert!(!problems.is_empty() || (is_equal && expected.next().is_none()), "bucket {name:?}");
+    assert!(!findings.problems.is_empty() || visited.into_iter().eq(expected), "bucket {name:?}");
 }
 
 fn read_bucket(bucket: &Bucket<'_>) -> Result<Model, Error> {

@@ -7,5 +7,6 @@ mod crash;
 mod golden;
 mod hostile;
 mod model;
+mod page_cache;
 mod readers;
 mod scrub;

@@ -13,8 +13,11 @@
 //! Upstream: server/mvcc/key_index.go (3.5.30). Differs: the most common history, a single put, needs no heap memory,
 //! and etcd's empty last generation is `open == None`; see also [`Entry::kept_at`].
 
+mod restore;
+
 use backend::schema::Revision;
 
+pub(super) use self::restore::KeyRows;
 use crate::packed::{Tallied, Tally};
 
 /// Result of looking up a key at a revision.

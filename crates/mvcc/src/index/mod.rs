@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 
 use backend::schema::Revision;
 
-use self::history::Entry;
+use self::history::{Entry, KeyRows};
 use crate::{
     KeyRange,
     packed::{PackedMap, PartialCount},
@@ -152,34 +152,28 @@ impl KeyIndex {
         self.keys.update(key, |entry| entry.tombstone(revision)).unwrap_or(false)
     }
 
-    /// Adds rows that were read from disk, in ascending order of their keys. The rows of a key must come in the order of their
-    /// revisions, also from one call to the next.
-    ///
-    /// Ignores rows that cannot be right: a tombstone directly after a tombstone, and a row that is not newer than the
-    /// previous one. Compactions of older versions may leave the tombstone of a missing key. etcd logs it and continues.
+    /// Adds rows that were read from disk, in ascending order of their keys. The rows of a key may come in any order, and in several
+    /// calls. Call [`KeyIndex::finish_restore`] after the last one.
     pub(crate) fn restore<'k>(&mut self, rows: impl Iterator<Item = (&'k [u8], RestoredRow)>) {
-        self.keys.merge(
-            rows,
-            |entry, RestoredRow { revision, change }| {
-                if entry.last().is_some_and(|last| last >= revision) {
-                    return;
-                }
-                match change {
-                    RestoredChange::Put { .. } => {
-                        entry.put(revision);
-                    }
-                    RestoredChange::Tombstone => {
-                        entry.tombstone(revision);
-                    }
-                }
-            },
-            |RestoredRow { revision, change }| match change {
-                RestoredChange::Put { create_revision, version } => {
-                    Entry::restored(revision, create_revision, version)
-                }
-                RestoredChange::Tombstone => Entry::restored_tombstone(revision),
-            },
-        );
+        let mut rows = rows.peekable();
+        let keys = std::iter::from_fn(|| {
+            let (key, first) = rows.next()?;
+            let others = std::iter::from_fn(|| rows.next_if(|(next, _)| *next == key));
+            Some((key, KeyRows::new(first, others.map(|(_, row)| row).collect())))
+        });
+        self.keys.merge(keys, Entry::add_rows, Entry::of_rows);
+    }
+
+    /// See [`Entry::finish_restore`].
+    pub(crate) fn finish_restore(&mut self) {
+        let finish = |entry: &mut Entry| {
+            entry.finish_restore();
+            true
+        };
+        let mut cursor: Option<Box<[u8]>> = Some(Box::default());
+        while let Some(key) = cursor {
+            cursor = self.keys.retain_in_leaf(&key, finish);
+        }
     }
 
     /// Announces a compaction at `at`: from now on, answers below it are incomplete.

@@ -267,6 +267,7 @@ fn key_index_restore_ignores_impossible_rows() {
         (b"t", tombstone(first(6))),
     ];
     index.restore(rows.iter().map(|(key, row)| (key.as_slice(), *row)));
+    index.finish_restore();
     let mut expected = KeyIndex::default();
     expected.put(b"k", first(2));
     expected.tombstone(b"k", first(3));

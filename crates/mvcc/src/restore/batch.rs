@@ -14,10 +14,13 @@ pub(super) const BATCH_BYTES: usize = 36 << 20;
 /// Memory for a batch, for each key in the index: about a quarter of what a key of Kubernetes takes there.
 pub(super) const BATCH_BYTES_PER_KEY: usize = 24;
 
+/// The same for each row: a quarter of what a revision takes in the index.
+pub(super) const BATCH_BYTES_PER_ROW: usize = 4;
+
 /// Limit of that growth. A batch counts its bytes with 32 bits.
 pub(super) const BATCH_BYTES_MAX: usize = 512 << 20;
 
-/// Rows in the order of their revisions. Keys are copied, because reading them in the database in their own order takes longer.
+/// Rows in the order of their arrival. Keys are copied, because reading them in the database in their own order takes longer.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     /// All keys, without separators.
@@ -35,8 +38,8 @@ pub(super) struct Batch {
 struct BatchRow {
     /// End of its key in `keys`. It starts where the previous one ends.
     key_end: u32,
-    /// Main revision after `first_main`.
-    main: u32,
+    /// Main revision, relative to `first_main`.
+    main: i32,
     sub: u32,
     /// Place in `details`, from 1 on; 0 if there are none.
     details: u32,
@@ -68,7 +71,7 @@ impl Batch {
             u32::try_from(self.keys.len()).expect("a batch and the longest key are shorter");
         let Revision { main, sub } = row.revision;
         let is_first_put = row.change == RestoredChange::Put { create_revision: main, version: 1 };
-        let short = (u32::try_from(main - self.first_main), u32::try_from(sub));
+        let short = (i32::try_from(main - self.first_main), u32::try_from(sub));
         self.rows.push(match short {
             (Ok(main), Ok(sub)) if is_first_put && lease == 0 => {
                 BatchRow { key_end, main, sub, details: 0 }
@@ -101,7 +104,7 @@ impl Batch {
         self.details.clear();
     }
 
-    /// Sorts the rows by key. Those with equal keys stay in the order of their revisions.
+    /// Sorts the rows by key. Those with equal keys stay in the order of their arrival.
     pub(super) fn sort(&mut self) {
         let mut order = std::mem::take(&mut self.order);
         order.clear();

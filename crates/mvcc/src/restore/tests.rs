@@ -93,16 +93,25 @@ fn pairs_of_index(loaded: &Loaded, revision: i64) -> Vec<(Bytes, i64, i64, i64)>
     pairs
 }
 
+/// Gives the loader the first rows in an order that depends on `seed`, and lets it read the others.
+fn restore(view: &View, batch_bytes: usize, first_rows: usize, seed: u64) -> Loaded {
+    let mut rows: Vec<_> = view.rows(..).unwrap().take(first_rows).map(Result::unwrap).collect();
+    rows.sort_by_key(|(key, _)| key.revision.main.unsigned_abs().wrapping_mul(seed | 1));
+    let mut loader = Loader { batch_bytes, ..Loader::default() };
+    rows.iter().for_each(|(key, value)| loader.add(*key, value));
+    loader.finish(view).unwrap()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: crate::cases(48), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn key_index_read_from_database_is_that_of_the_store(steps in steps(), batch_bytes in 100usize..5000) {
+    fn key_index_read_from_database_is_that_of_the_store(steps in steps(), batch_bytes in 100usize..5000, seed: u64) {
         let (store, writer) = build(&steps);
         let view = writer.view();
-        let one_by_one = restore(&view, 1).unwrap();
+        let one_by_one = restore(&view, 1, 0, 0);
         let current = store.current_revision();
-        for loaded in [&one_by_one, &restore(&view, batch_bytes).unwrap(), &restore(&view, BATCH_BYTES).unwrap()] {
+        for loaded in [&one_by_one, &restore(&view, 1, 200, seed), &restore(&view, batch_bytes, 80, seed), &restore(&view, BATCH_BYTES, 200, seed)] {
             prop_assert_eq!(loaded.index.histories(), one_by_one.index.histories());
             prop_assert_eq!(loaded.index.live(), one_by_one.index.live());
             prop_assert_eq!((loaded.current, loaded.compacted), (current, store.compact_revision()));

@@ -115,7 +115,8 @@ impl Fixture {
 
     /// Installs the database of the snapshot at `index`. `meanwhile` runs while the content changes.
     pub(crate) fn install(&mut self, index: u64, meanwhile: impl FnOnce()) -> Replaced {
-        let mut received = self.writer.open_received(index).expect("the snapshot is sound");
+        let mut received =
+            self.writer.open_received(index, &mut ()).expect("the snapshot is sound");
         let keys = Loaded::read(&received.writer().view()).expect("rows are sound");
         self.attachments = keys.attachments().to_vec();
         let replacement = self.writer.adopt(received).expect("the disk is sound");

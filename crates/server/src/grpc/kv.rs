@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::call::Call;
 use super::messages::{RangeResult, TxnResult};
+use super::quick_reads::QuickRead;
 use super::{large_deletions, status, txn_ranges};
 use crate::observe::slow::RangeStats;
 use crate::state::{Proposal, Refusal, Server};
@@ -141,17 +142,20 @@ async fn propose(call: &Call, proposal: Proposal<'_>) -> Result<Answer, Status> 
 
 /// Reads the store: directly if the read is short, otherwise as a large read, which reserves memory. `quick` returns `None` for
 /// a read that would take longer.
-pub(super) async fn read_store<R: Clone + Send + Sync + 'static, Q: Into<T>, T: Send + 'static>(
+pub(super) async fn read_store<
+    R: Clone + Send + Sync + 'static,
+    Q: Into<T> + Send + 'static,
+    T: Send + 'static,
+>(
     call: &Call,
     request: &R,
-    quick: fn(&mvcc::Reader, &R) -> Result<Option<Q>, mvcc::Error>,
+    quick: QuickRead<R, Q>,
     large: fn(&mvcc::Reader, &R, mvcc::Meter<'_>) -> Result<Option<T>, mvcc::Error>,
 ) -> Result<(T, Option<Reservation>), Status> {
-    let store = &call.server().storage.store;
-    if let Some(read) = quick(store, request).map_err(|error| status::of_read(&error))? {
+    if let Some(read) = call.services().quick_reads().run(request, quick).await? {
         return Ok((read.into(), None));
     }
-    let (store, request) = (store.clone(), request.clone());
+    let (store, request) = (call.server().storage.store.clone(), request.clone());
     let large_reads = call.services().large_reads();
     // Boxed, so that short reads do not pay for the size of this future.
     let reading = Box::pin(large_reads.run(move |meter| large(&store, &request, meter)));

@@ -28,6 +28,7 @@ mod messages;
 mod methods;
 mod operations;
 mod pipelined;
+mod quick_reads;
 mod range_stream;
 mod receive;
 mod response;

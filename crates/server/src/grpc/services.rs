@@ -15,6 +15,7 @@ use super::deadline::Deadline;
 use super::grpc_go_errors;
 use super::large_reads::LargeReads;
 use super::methods::{METHODS, Method};
+use super::quick_reads::QuickReads;
 use crate::driver::watching::Watching;
 use crate::observe::metrics::calls::{self, CallRecord};
 use crate::state::Server;
@@ -32,6 +33,7 @@ struct Shared {
     watching: Arc<Watching>,
     /// The methods of the emulated etcd version, with their metrics.
     routes: Vec<(&'static Method, Option<Arc<calls::Method>>)>,
+    quick_reads: QuickReads,
     large_reads: LargeReads,
     /// Separate lanes, so that a lock does not wait behind the large reads of clients.
     internal_large_reads: LargeReads,
@@ -58,6 +60,7 @@ impl Services {
             server: Arc::clone(server),
             watching: Arc::clone(watching),
             routes: methods.map(|row| (row, server.metrics.calls.method(row.path))).collect(),
+            quick_reads: QuickReads::new(&server.storage.store),
             large_reads: LargeReads::new(&server.memory),
             internal_large_reads: LargeReads::new(&server.memory),
         };
@@ -126,6 +129,10 @@ impl Services {
 
     pub(super) fn watching(&self) -> &Arc<Watching> {
         &self.shared.watching
+    }
+
+    pub(super) fn quick_reads(&self) -> &QuickReads {
+        &self.shared.quick_reads
     }
 
     pub(super) fn large_reads(&self) -> &LargeReads {

@@ -97,8 +97,8 @@ impl Capture {
         })
     }
 
-    /// Writes the database and its SHA-256 to a file in the database's directory, and checks the structure and the digest of that
-    /// copy. Blocks.
+    /// Writes the database and its SHA-256 to a file in the database's directory, and checks its structure and its digest
+    /// meanwhile. Blocks.
     ///
     /// # Errors
     /// [`SpoolError`]. The file is removed.
@@ -109,15 +109,11 @@ impl Capture {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<(Manifest, Spool), SpoolError> {
         let Self { chain, point, empty_at, history_ids, origin, term, database } = self;
-        let digest = database.verify()?;
         // Both retcd and etcd remove files with this prefix when they start.
         let name = format!("db.tmp.backup-{chain}");
         let len_bytes = database.len_bytes();
         let file = dir.open(&name, OpenMode::Truncate)?;
         let copied = copy(database, &*file, &**dir, is_cancelled).and_then(|sha256| {
-            backend::check_received(dir, &name, (point.index, digest), |_, _, _| {
-                Ok::<(), SpoolError>(())
-            })?;
             file.write_at(&sha256, len_bytes)?;
             Ok(sha256)
         });

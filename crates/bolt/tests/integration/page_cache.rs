@@ -1,0 +1,71 @@
+//! The order and the amount of disk reads, in a file whose leaves are out of order.
+
+use bolt::{Db, Error, Options, ReadTx};
+
+use crate::common::Random;
+
+const KEYS: u64 = 3000;
+
+/// Each leaf has overflow pages.
+const VALUE_BYTES: usize = 3000;
+
+/// Returns a database on the build's disk, because `/tmp` may be in memory.
+fn aged_database() -> (tempfile::TempDir, Db) {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = vfs::real::RealDir::open(folder.path()).unwrap();
+    let options = Options { sync: false, initial_map_bytes: 1 << 30, ..Options::default() };
+    let (db, mut random) = (Db::open(&dir, "db", &options).unwrap(), Random(1));
+    for round in 0..10 {
+        let mut tx = db.write().unwrap();
+        let mut bucket = tx.create_bucket_if_missing(b"key").unwrap();
+        for key in (0..KEYS).filter(|_| round == 0 || random.below(10) == 0) {
+            bucket.put(&key.to_be_bytes(), &[round; VALUE_BYTES]).unwrap();
+        }
+        tx.commit().unwrap();
+    }
+    db.sync().unwrap();
+    (folder, db)
+}
+
+fn is_cached(tx: &ReadTx, key: u64) -> bool {
+    match tx.bucket(b"key").unwrap().unwrap().cached_only().get(&key.to_be_bytes()) {
+        Ok(value) => value.is_some(),
+        Err(Error::Uncached) => false,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn scanner_visits_the_leaves_in_the_order_of_the_file() {
+    let (_folder, db) = aged_database();
+    let mut visits = Vec::new();
+    let findings = db.read().scanner(b"key").finish(&mut |key, _| {
+        visits.push((key.as_ptr().addr(), key.to_vec()));
+    });
+    assert_eq!((findings.problems, visits.len() as u64), (Vec::new(), KEYS));
+    assert!(visits.is_sorted() && !visits.is_sorted_by_key(|(_, key)| key));
+}
+
+#[test]
+fn uncached_reads_fetch_only_their_own_leaves_and_those_that_a_cursor_needs_next() {
+    let (folder, db) = aged_database();
+    let tx = db.read();
+    tx.release_memory();
+    let file = std::fs::File::open(folder.path().join("db")).unwrap();
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    if is_cached(&tx, 0) {
+        return testenv::skip("disk", "this file system keeps its files in memory");
+    }
+    let bucket = tx.bucket(b"key").unwrap().unwrap();
+    for key in (0..KEYS).step_by(100) {
+        assert_eq!(bucket.get(&key.to_be_bytes()).unwrap().unwrap().len(), VALUE_BYTES);
+        assert!(is_cached(&tx, key));
+    }
+    let cached = (0..KEYS).filter(|&key| is_cached(&tx, key)).count();
+    assert!(cached < 200, "30 gets have read {cached} keys");
+
+    let mut cursor = bucket.cursor();
+    (0..500).for_each(|_| assert_eq!(cursor.next().unwrap().unwrap().1.len(), VALUE_BYTES));
+    let cached = (1000..KEYS).filter(|&key| is_cached(&tx, key)).count();
+    assert!(cached < 300, "a cursor has read {cached} keys that it will not need soon");
+}
