@@ -34,6 +34,8 @@ const LAYERS: &[Layer] = &[
     Layer { name: "gotext", uses: &[], kind: Kind::Pure },
     // Parses and compares URLs. Names are looked up by the caller.
     Layer { name: "address", uses: &["gotext"], kind: Kind::Pure },
+    // A hash function.
+    Layer { name: "sha256", uses: &[], kind: Kind::Pure },
     // Accesses files, but uses no network and no async runtime.
     Layer { name: "vfs", uses: &[], kind: Kind::Pure },
     // Separate from `proto`, since feature unification would otherwise make every user of the messages depend on tonic.
@@ -63,8 +65,8 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "stages",
         uses: &[
-            "archive", "replica", "machine", "mvcc", "lease", "auth", "raft", "wal", "backend",
-            "vfs", "proto",
+            "sha256", "archive", "replica", "machine", "mvcc", "lease", "auth", "raft", "wal",
+            "backend", "vfs", "proto",
         ],
         kind: Kind::Pure,
     },
@@ -72,8 +74,8 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "bootstrap",
         uses: &[
-            "archive", "replica", "machine", "mvcc", "raft", "wal", "backend", "v2store", "vfs",
-            "proto",
+            "sha256", "archive", "replica", "machine", "mvcc", "raft", "wal", "backend", "v2store",
+            "vfs", "proto",
         ],
         kind: Kind::Pure,
     },
@@ -86,11 +88,11 @@ const LAYERS: &[Layer] = &[
     // The HTTP/1.1 client. It does not know gRPC or the server, so that every binary can use it.
     Layer { name: "httpclient", uses: &["dial", "tls", "gotext"], kind: Kind::Shell },
     // The format of the backup archive, and the decisions about its content.
-    Layer { name: "archive", uses: &["raft", "gotext"], kind: Kind::Pure },
+    Layer { name: "archive", uses: &["sha256", "raft", "gotext"], kind: Kind::Pure },
     // Keeps an archive in a folder or in S3.
     Layer {
         name: "archive-store",
-        uses: &["archive", "httpclient", "dial", "tls", "vfs", "gotext"],
+        uses: &["sha256", "archive", "httpclient", "dial", "tls", "vfs", "gotext"],
         kind: Kind::Shell,
     },
     // The documents and checks for operators, which the server and etcdctl share. It uses `machine` for the table of versions.
@@ -130,6 +132,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "server",
         uses: &[
+            "sha256",
             "automation",
             "diagnosis",
             "archive",
@@ -236,6 +239,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcdutl",
         uses: &[
+            "sha256",
             "buildinfo",
             "pki",
             "archive",

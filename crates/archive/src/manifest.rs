@@ -1,7 +1,7 @@
 //! The manifest, which describes a verified full backup, and the check of a snapshot against it.
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 use crate::{
     Branch, ChainId, Encoding, FORMAT, FORMAT_ENCODED, FormatError, HistoryIds, Name, Origin,
@@ -288,7 +288,7 @@ impl SnapshotCheck {
         if self.seen_bytes != self.size_bytes {
             return Err(FormatError::Size { expected: self.size_bytes, found: self.seen_bytes });
         }
-        let hash: [u8; 32] = self.hasher.finalize().into();
+        let hash: [u8; 32] = self.hasher.finalize();
         if hash != self.sha256 || self.trailer != self.sha256 {
             return Err(FormatError::Checksum);
         }

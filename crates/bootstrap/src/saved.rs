@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use backend::schema::Bucket;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 use vfs::{Dir, File, OpenMode};
 
 use crate::RestoreError;
@@ -145,7 +145,7 @@ fn read_database(
         return Ok(());
     }
     let expected = expected.ok_or(RestoreError::HashMissing)?;
-    let found: [u8; HASH_BYTES] = sha.finalize().into();
+    let found: [u8; HASH_BYTES] = sha.finalize();
     if found == expected { Ok(()) } else { Err(RestoreError::HashMismatch { expected, found }) }
 }
 

@@ -26,7 +26,7 @@ use proto::etcdserverpb::RangeRequest;
 use proto::leasepb::Lease;
 use proto::raftpb::{self, ConfChangeType};
 use proto::walpb;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 use v2store::{AUTH, Expiry, KEYS, Store};
 use vfs::{Dir, OpenMode, overlay};
 

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use archive::{Encoding, FormatError, MANIFEST_BYTES_MAX, Manifest, Name, Stored};
 use bytes::{Bytes, BytesMut};
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 use super::Store;
 use crate::backend::Upload;

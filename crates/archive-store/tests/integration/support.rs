@@ -7,12 +7,12 @@ use archive::{ChainId, Manifest, Name, Point, Retention, SegmentBuilder, Target,
 use archive_store::{BlockingStore, Error, Identities, Location, Options, Store};
 use bytes::Bytes;
 use raft::{Entry, LogIndex};
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 /// Returns the manifest and the snapshot of the cluster's backup with this number.
 pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
     let mut snapshot = b"0123456".repeat(len / 7);
-    let sha256: [u8; 32] = Sha256::digest(&snapshot).into();
+    let sha256 = Sha256::digest(&snapshot);
     snapshot.extend(sha256);
     let time = Time(1_698_254_000_000 + number * 3_600_000);
     let manifest = Manifest {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft::{Entry, EntryKind, LogIndex, Term};
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 use crate::*;
 
@@ -32,7 +32,7 @@ fn entry(index: u64, data: &[u8]) -> Entry {
 
 /// Returns a manifest and its snapshot.
 fn backup(cluster_id: u64, point: Point) -> (Manifest, Vec<u8>) {
-    let sha256: [u8; 32] = Sha256::digest(b"database").into();
+    let sha256 = Sha256::digest(b"database");
     let snapshot = [b"database".as_slice(), &sha256].concat();
     let manifest = Manifest {
         chain: ChainId::new(point.time, point.index.wrapping_mul(31) ^ (cluster_id << 32)),

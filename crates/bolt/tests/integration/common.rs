@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bolt::{Bucket, BucketMut, Cursor, Error, ReadTx, WriteTx};
-use sha2::{Digest, Sha256};
+use sha256::Sha256;
 
 /// SplitMix64: the same numbers on every machine.
 #[derive(Debug, Clone)]

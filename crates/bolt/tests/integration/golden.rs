@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bolt::{Db, Options, ReadTx};
-use sha2::{Digest, Sha256};
+use sha256::Sha256;
 use vfs::sim::SimDisk;
 use vfs::{Dir, OpenMode};
 

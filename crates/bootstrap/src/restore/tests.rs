@@ -1,5 +1,5 @@
 use backend::schema::{alarm, auth, lease};
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 use vfs::OpenMode;
 use vfs::sim::{Fault, FaultKind, KeepAll, LoseAll, Replayer, Seeded, SimDisk};
 

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use pflag::{Failure, Flag};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 use vfs::real::RealDir;
 
 use super::list::point_json;

@@ -4,7 +4,7 @@
 
 use gotext::strconv;
 use pflag::Failure;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 /// A format of keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use backend::Writer;
 use backend::schema::{Bucket, Revision, RowKey, cluster, members, meta};
 use bootstrap::{Beginning, Dirs, FoundingOptions, Options};
 use machine::{Quota, Version};
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 use tempfile::TempDir;
 use testenv::CommandExt as _;
 use vfs::real::RealDir;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bootstrap::{Beginning, Dirs, FoundingOptions, Member, Options};
 use machine::Version;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 use tempfile::TempDir;
 use testenv::CommandExt as _;
 use vfs::Dir;

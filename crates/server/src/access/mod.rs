@@ -308,7 +308,7 @@ fn revision_in_force(rights: &Snapshot) -> u64 {
 /// Returns a short text that identifies a token in the log without revealing it: as in etcd, the first twelve digits of its
 /// SHA-256.
 pub(crate) fn fingerprint(token: &str) -> String {
-    use sha2::{Digest as _, Sha256};
+    use sha256::Sha256;
     Sha256::digest(token).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 

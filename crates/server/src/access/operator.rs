@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::{HeaderMap, header};
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 use super::{Access, Credentials};
 
@@ -36,12 +36,11 @@ impl Access {
         };
         let login = self.rights().login(&user)?;
         // Pages and `etcdctl top` poll, and bcrypt is slow. The hash is part of the digest, so a new password ends it.
-        let digest: [u8; 32] = Sha256::new()
-            .chain_update(&login.hash)
-            .chain_update([0])
-            .chain_update(&password)
-            .finalize()
-            .into();
+        let mut hash = Sha256::new();
+        hash.update(&login.hash);
+        hash.update([0]);
+        hash.update(&password);
+        let digest = hash.finalize();
         let last = || self.last_operator.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let is_known = *last() == Some(digest);
         if !is_known && !self.passwords.verify(password, &login).await {

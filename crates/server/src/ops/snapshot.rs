@@ -2,7 +2,7 @@
 
 use backend::schema::meta;
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 use super::maintenance::MaintenanceError;
 use crate::state::Server;

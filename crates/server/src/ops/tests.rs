@@ -1,7 +1,7 @@
 //! Operations as a background task calls them: without a client, and with authentication on.
 
 use proto::etcdserverpb::AlarmType;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 use super::membership::{MembershipError, PeerUrls};
 use super::snapshot::{Chunk, Snapshot};

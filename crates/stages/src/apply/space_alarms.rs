@@ -22,7 +22,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use proto::nested::Nested as _;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 use vfs::{Dir, OpenMode};
 
 /// The user name in a request that raises an alarm for disk space. A real user's request also has an auth revision.

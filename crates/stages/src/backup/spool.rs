@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use archive::{ChainId, HistoryIds, Manifest, Origin, Point, Time};
 use backend::schema::meta;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 use vfs::{Dir, File, OpenMode};
 
 use super::Settings;
@@ -160,7 +160,7 @@ fn copy(
         file.write_at(&chunk[..len], offset)?;
         file.sync_data()?;
     }
-    Ok(hash.finalize().into())
+    Ok(hash.finalize())
 }
 
 /// A copy in the format of `etcdctl snapshot save`. Dropping its last clone frees its disk space at once.

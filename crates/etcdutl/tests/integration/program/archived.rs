@@ -39,7 +39,7 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
     let mut snapshot = machine.writer().view().snapshot();
     let mut backup = vec![0; usize::try_from(snapshot.len_bytes()).unwrap()];
     assert_eq!(snapshot.read(&mut backup).unwrap(), backup.len());
-    let sha256: [u8; 32] = Sha256::digest(&backup).into();
+    let sha256 = Sha256::digest(&backup);
     backup.extend(sha256);
 
     let chain = ChainId::new(point(start).time, cluster_id);

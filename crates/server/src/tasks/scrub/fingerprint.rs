@@ -7,7 +7,7 @@ use http::StatusCode;
 use machine::Member;
 use peer::Question;
 use prost::Message as _;
-use sha2::{Digest as _, Sha256};
+use sha256::Sha256;
 
 use crate::state::Server;
 
@@ -38,7 +38,7 @@ fn hash(revision: i64, view: &backend::View) -> Result<Fingerprint, backend::Err
     for lease in lease::all(view)? {
         leases.update(lease?.id.to_be_bytes());
     }
-    Ok(Fingerprint { revision, auth: rules.finalize().into(), leases: leases.finalize().into() })
+    Ok(Fingerprint { revision, auth: rules.finalize(), leases: leases.finalize() })
 }
 
 /// Checks that this member's database may be sent to a damaged member.
