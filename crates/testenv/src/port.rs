@@ -76,8 +76,10 @@ mod tests {
         for _ in 0..2 {
             let error = TcpStream::connect(address).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
-            let _listener = TcpListener::bind(address).unwrap();
+            let listener = TcpListener::bind(address).unwrap();
             TcpStream::connect(address).unwrap();
+            // Closing it is not enough: a process that another test is starting has a copy until its `exec`.
+            net::shutdown(&listener, net::Shutdown::Both).unwrap();
         }
     }
 
