@@ -198,7 +198,7 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
         PlantedBug::SnapshotDataStale => &["received databases pass their check", "no stage fails"],
         // Members refuse to start or to go on if their database does not fit their log.
         PlantedBug::SnapshotBeforeCommit | PlantedBug::ReceivedGoesEarly => &["no stage fails"],
-        PlantedBug::LeasesKeptAtInstall => &["equal leases"],
+        PlantedBug::LeasesKeptAtInstall => &["equal leases", "all answer what the model answers"],
         PlantedBug::DivergentApply => {
             &["events are the model's", "all answer what the model answers", "equal hashes"]
         }
