@@ -190,8 +190,7 @@ impl Shared {
             return Ok(sum);
         }
         let (view, _) = self.committed();
-        let passed = RowPass::new(&view).finish(&view, &mut |_, _| {});
-        passed.broken_tree.map_or(Ok(passed.sum), Err)
+        RowPass::new(&view).finish(&view, &mut |_, _| {}).sum_of_readable_rows(&view)
     }
 
     fn update_digest(&self, change: impl FnOnce(&mut RunningDigest)) {
@@ -251,15 +250,15 @@ impl DigestCheck {
         if self.expected.is_none() {
             return Ok(());
         }
-        self.judge(&mut RowPass::new(&self.view).finish(&self.view, &mut |_, _| {}))
+        self.judge(&RowPass::new(&self.view).finish(&self.view, &mut |_, _| {}))
     }
 
     /// Compares the result of a pass with the digest, and updates [`Reader::integrity`].
-    pub(crate) fn judge(&self, passed: &mut Passed) -> Result<(), Error> {
+    pub(crate) fn judge(&self, passed: &Passed) -> Result<(), Error> {
         let Some(expected) = self.expected else { return Ok(()) };
-        let is_damaged = passed.sum != expected.sum;
-        let excess =
-            (is_damaged && passed.problem.is_none()).then(|| passed.sum.minus(expected.sum));
+        let found = passed.sum_of_readable_rows(&self.view);
+        let is_damaged = found.as_ref().ok() != Some(&expected.sum);
+        let excess = found.as_ref().ok().filter(|_| is_damaged).map(|sum| sum.minus(expected.sum));
         self.shared.update_digest(|running| {
             // Otherwise the database was replaced or the digest corrected meanwhile, or another check was faster.
             if (running.integrity.generation, running.integrity.is_damaged)
@@ -268,11 +267,8 @@ impl DigestCheck {
                 (running.integrity.is_damaged, running.excess) = (is_damaged, excess);
             }
         });
-        if is_damaged {
-            Err(passed.broken_tree.take().unwrap_or(Error::DigestMismatch))
-        } else {
-            Ok(())
-        }
+        found?;
+        if is_damaged { Err(Error::DigestMismatch) } else { Ok(()) }
     }
 }
 

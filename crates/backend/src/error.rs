@@ -86,12 +86,6 @@ pub enum Error {
     /// The database cannot be replaced while a commit or a defragmentation runs.
     #[error("a commit or a defragmentation is running")]
     Busy,
-    /// A [`Snapshot`](crate::Snapshot) was read again after it had failed its check.
-    #[error("{cause}")]
-    CheckFailed {
-        /// The first failure.
-        cause: String,
-    },
     /// A commit failed, or the last step of a defragmentation. Applied entries are missing on disk and will not be written.
     #[error("the database accepts no further commits: {cause}")]
     Poisoned {

@@ -53,10 +53,26 @@ pub(crate) struct RowPass {
 #[derive(Debug)]
 pub(crate) struct Passed {
     pub(crate) sum: Digest,
-    /// Why a part of the file could not be reached.
-    pub(crate) broken_tree: Option<Error>,
+    /// Whether a part of the file could not be reached.
+    is_incomplete: bool,
     /// The first problem of any kind.
     pub(crate) problem: Option<Error>,
+}
+
+impl Passed {
+    /// Returns the digest of all rows that a client can read. The scan skips a page with two references, for example, but a cursor may still
+    /// reach every row, and a defragmentation then repairs the file.
+    pub(crate) fn sum_of_readable_rows(&self, view: &View) -> Result<Digest, Error> {
+        if !self.is_incomplete {
+            return Ok(self.sum);
+        }
+        let (mut cursor, mut rows) = (view.tree_bucket(Bucket::Key)?.cursor(), SeenRows::default());
+        while let Some((key, value)) = cursor.next()? {
+            rows.add(key, value);
+        }
+        view.release_memory();
+        Ok(rows.sum)
+    }
 }
 
 impl RowPass {
@@ -64,10 +80,10 @@ impl RowPass {
         Self { scanner: view.row_scanner(), rows: SeenRows::default() }
     }
 
-    /// See [`bolt::Scanner::follow`]. Returns whether there is no problem so far.
-    pub(crate) fn follow(&mut self, offset: u64, block: &[u8]) -> bool {
+    /// See [`bolt::Scanner::follow`]. Fails if there is a damaged page so far.
+    pub(crate) fn follow(&mut self, view: &View, offset: u64, block: &[u8]) -> Result<(), Error> {
         self.scanner.follow(offset, block, &mut |key, value| _ = self.rows.add(key, value));
-        !self.scanner.has_problems() && !self.rows.has_malformed_key()
+        self.scanner.first_problem().map_or(Ok(()), |problem| Err(view.damaged(problem.clone())))
     }
 
     /// Reads the remaining rows of the view that the pass began with, and passes them to `visit`.
@@ -83,7 +99,6 @@ impl RowPass {
         let problem = in_pages
             .or_else(|| view.tree_bucket(Bucket::Key).err())
             .or_else(|| rows.malformed.map(|(key, why)| view.corrupt(Bucket::Key, &key, why)));
-        let broken_tree = findings.broken_tree.map(|problem| view.damaged(problem));
-        Passed { sum: rows.sum, broken_tree, problem }
+        Passed { sum: rows.sum, is_incomplete: findings.broken_tree.is_some(), problem }
     }
 }

@@ -39,7 +39,7 @@ pub struct Bucket<'tx> {
 
 impl<'tx> Bucket<'tx> {
     /// Returns this bucket for a thread that must not wait for the disk. Its reads fail with [`Error::Uncached`] instead, as long as
-    /// the map is [cold](vfs::Map::is_cold).
+    /// the file is [cold](vfs::File::is_cold).
     #[must_use]
     pub fn cached_only(self) -> Self {
         Self { on_miss: OnMiss::Fail, ..self }
@@ -390,7 +390,7 @@ impl<'tx> Cursor<'tx> {
             }
             let Bucket { snapshot, on_miss, .. } = self.bucket;
             if direction == Direction::Forward && on_miss == OnMiss::Wait {
-                if snapshot.view.map.is_cold() {
+                if snapshot.file.file.is_cold() {
                     parent.read_ahead(snapshot, 2 * self.leaves_passed);
                 }
                 self.leaves_passed += 1;

@@ -15,7 +15,9 @@
 //!
 //! In addition, inline buckets are read. The scanner does not recurse and visits each page once, so it ends on any input.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
 use crate::bucket::{DEPTH_MAX, Root};
@@ -32,6 +34,9 @@ const REQUEST_BYTES: u64 = 128 << 10;
 
 /// Requests that are in progress ahead of the scanner.
 const REQUESTS_AHEAD: usize = 16;
+
+/// A copy takes its pages out of resident memory in steps of this size, because it may be cancelled.
+const RELEASE_BYTES: u64 = 8 << 20;
 
 /// A violation found by the check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,6 +148,8 @@ pub struct Scanner {
     inner: Vec<Node>,
     leaves: Vec<Node>,
     round: Round,
+    /// While it follows a copy: the size and the hash of each node that was checked before the leaves, and may be read again for the copy.
+    checked_early: Option<BTreeMap<u64, (usize, u64)>>,
     findings: Findings,
 }
 
@@ -195,30 +202,40 @@ impl Scanner {
             inner: vec![Node::root(snapshot.meta.root, Tree::Root)],
             leaves: Vec::new(),
             round: Round::default(),
+            checked_early: None,
             findings,
         }
     }
 
-    /// Returns whether the scan has found a problem so far.
+    /// Returns the first problem so far.
     #[must_use]
-    pub fn has_problems(&self) -> bool {
-        !self.findings.problems.is_empty()
+    pub fn first_problem(&self) -> Option<&Problem> {
+        self.findings.problems.first()
     }
 
     /// Keeps up with a [copy](crate::CopyStream) of the same state, which has just read `block` at `offset`. Visits all branch pages and
     /// the leaves that begin before the block's end, while they are cached. The block must have the bytes that were checked.
     pub fn follow(&mut self, offset: u64, block: &[u8], visit: Visit<'_>) {
         let (page_size, end) = (self.snapshot.page_size() as u64, offset + block.len() as u64);
+        self.checked_early.get_or_insert_default();
         self.advance(Some(end.div_ceil(page_size)), visit);
+        let file = self.snapshot.bytes();
         for page in offset / page_size..end.div_ceil(page_size) {
             let part = (page * page_size).max(offset)..((page + 1) * page_size).min(end);
             let copied = block.get(index(part.start - offset)..index(part.end - offset));
+            let checked = self.checked_early.as_ref().and_then(|checked| checked.get(&page));
+            let start = index(page * page_size);
             if self.findings.reached.contains(page)
-                && copied != self.snapshot.bytes().get(index(part.start)..index(part.end))
+                && (copied != file.get(index(part.start)..index(part.end))
+                    || checked.is_some_and(|&(len, sum)| {
+                        file.get(start..start + len).map(hash) != Some(sum)
+                    }))
             {
                 self.findings.report(Damage::new(PageId(page), "two reads gave different bytes"));
             }
         }
+        let [from, until] = [offset, end].map(|at| index(at - at % RELEASE_BYTES));
+        self.snapshot.view.map.release(from, until - from);
     }
 
     /// Visits all remaining pages.
@@ -264,6 +281,9 @@ impl Scanner {
         self.findings.mark_reached(page.id, page.pages())?;
         self.round.prefetch_overflow(snapshot, &page);
         snapshot.view.set_extent(page.id, page.pages());
+        if let Some(checked) = self.checked_early.as_mut().filter(|_| !self.round.has_leaves) {
+            checked.insert(page.id.0, (page.bytes.len(), hash(page.bytes)));
+        }
         let (parent, element) = (self.parents[node.parent as usize], usize::from(node.element));
         let from = parent.page.map(|id| (id, element));
         let has_next = |&(id, next): &(PageId, usize)| {
@@ -285,7 +305,17 @@ impl Scanner {
                     Parent { page: Some(page.id), until, branch_levels, ..parent },
                 )
             }
-            Kind::Leaf => self.visit_leaf(snapshot, &page, parent.tree, visit),
+            Kind::Leaf => {
+                if parent.tree == Tree::Visited {
+                    visit_values(&page, visit);
+                }
+                for at in (0..page.count).filter(|&at| page.leaf_is_bucket(at)) {
+                    if let Err(damage) = self.add_bucket(snapshot, &page, at, parent.tree, visit) {
+                        self.findings.report_broken(damage);
+                    }
+                }
+                Ok(())
+            }
         }
     }
 
@@ -301,27 +331,24 @@ impl Scanner {
         Ok(())
     }
 
-    fn visit_leaf(
+    /// Adds the bucket in element `at` of a leaf.
+    fn add_bucket(
         &mut self,
         snapshot: &Snapshot,
-        page: &Page<'_>,
+        leaf: &Page<'_>,
+        at: usize,
         tree: Tree,
         visit: Visit<'_>,
     ) -> Result<(), Damage> {
-        if tree == Tree::Visited {
-            visit_values(page, visit);
-        }
-        for at in (0..page.count).filter(|&at| page.leaf_is_bucket(at)) {
-            let element = page.leaf(at)?;
-            let is_visited = tree == Tree::Root && element.key == self.bucket;
-            match snapshot.root_bucket().open(page.id, element.value)?.root {
-                Root::Page(root) => {
-                    let tree = if is_visited { Tree::Visited } else { Tree::Other };
-                    self.inner.push(Node::root(root, tree));
-                }
-                Root::Inline(leaf) if is_visited => visit_values(&leaf, visit),
-                Root::Inline(_) => {}
+        let element = leaf.leaf(at)?;
+        let is_visited = tree == Tree::Root && element.key == self.bucket;
+        match snapshot.root_bucket().open(leaf.id, element.value)?.root {
+            Root::Page(root) => {
+                let tree = if is_visited { Tree::Visited } else { Tree::Other };
+                self.inner.push(Node::root(root, tree));
             }
+            Root::Inline(inline) if is_visited => visit_values(&inline, visit),
+            Root::Inline(_) => {}
         }
         Ok(())
     }
@@ -412,6 +439,12 @@ fn check_keys(
         return Err(Damage::new(page.id, "last key is not below the next key in the parent"));
     }
     Ok(())
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(bytes);
+    hasher.finish()
 }
 
 /// Leaves out the elements that cannot be read. [`check_keys`] has reported them.

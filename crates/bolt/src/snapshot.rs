@@ -22,7 +22,7 @@
 //! in place of the current one is usually detected by the first reader. Damage within keys and values is not
 //! detected here; etcd's hashes are for that.
 //!
-//! While the map is [cold](vfs::Map::is_cold), each uncached node is prefetched before it is accessed. The kernel then reads only that
+//! While the file is [cold](File::is_cold), each uncached node is prefetched before it is accessed. The kernel then reads only that
 //! node, in one request.
 
 use std::fmt;
@@ -237,7 +237,7 @@ impl Snapshot {
         place: Option<(&Page<'_>, usize)>,
         on_miss: OnMiss,
     ) -> Result<Page<'_>, Error> {
-        if self.view.map.is_cold() {
+        if self.file.file.is_cold() {
             self.fetch(id, on_miss)?;
         }
         let validated = || {
@@ -273,9 +273,10 @@ impl Snapshot {
         Ok(())
     }
 
-    /// See [`Map::is_cached`].
+    /// See [`File::is_cached`].
     pub(crate) fn is_cached(&self, pages: Range<u64>) -> bool {
-        self.view.map.is_cached(self.byte_range(pages))
+        let bytes = self.byte_range(pages);
+        self.file.file.is_cached(bytes.start as u64..bytes.end as u64)
     }
 
     /// See [`Map::prefetch`].

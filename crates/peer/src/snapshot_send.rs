@@ -3,8 +3,9 @@
 //! A blocking thread reads the database, a few blocks ahead of the socket. Its digest and pages are checked meanwhile, because a
 //! receiver that runs etcd cannot check it. After a failure, the body breaks off before its last block.
 
+use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Method, header};
 use hyper::body::Frame;
 use raft::{Message, NodeId};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::{self, CallError};
@@ -96,23 +98,18 @@ impl Sending {
             Some(obstacle) => Err(obstacle.to_owned()),
             None => prepare(db).await,
         };
-        let sent = match prepared {
-            Ok((db, digest)) => {
-                let unreadable = Arc::new(OnceLock::new());
-                let posted = self.post(&url, &message, db, digest, Arc::clone(&unreadable)).await;
-                // The peer is not to blame for that.
-                unreadable.get().cloned().map_or(Ok(posted), Err)
-            }
-            Err(error) => Err(error),
+        let (db, digest) = match prepared {
+            Ok(prepared) => prepared,
+            Err(error) => return self.refuse(to, &error).await,
         };
-        let posted = match sent {
-            Ok(posted) => posted,
-            Err(error) => {
-                figures.failed.count();
-                tracing::error!(remote_peer_id = %to, error, "refused to send database snapshot");
-                return tokio::time::sleep(DAMAGED_PAUSE).await;
-            }
-        };
+        let (failure, mut failed) = oneshot::channel();
+        let (blocks, reading) = read_ahead(db, failure);
+        let posted = self.post(&url, &message, blocks, db_bytes, digest).await;
+        if let Ok(error) = failed.try_recv() {
+            // The peer is not to blame. The next attempt waits until this one has read the rest of the database.
+            let _ = tokio::join!(self.refuse(to, &error), reading);
+            return;
+        }
         match posted {
             Ok(()) => {
                 self.status.contact();
@@ -151,13 +148,19 @@ impl Sending {
         }
     }
 
+    async fn refuse(&self, to: NodeId, error: &str) {
+        self.status.figures().snapshots_sent.failed.count();
+        tracing::error!(remote_peer_id = %to, error, "refused to send database snapshot");
+        tokio::time::sleep(DAMAGED_PAUSE).await;
+    }
+
     async fn post(
         &self,
         url: &Url,
         message: &Message,
-        db: backend::Snapshot,
+        blocks: BlockReceiver,
+        db_bytes: u64,
         digest: Option<backend::Digest>,
-        unreadable: Arc<OnceLock<String>>,
     ) -> Result<(), PostError> {
         let mut headers = self.shared.request_headers.clone();
         let octets = HeaderValue::from_static("application/octet-stream");
@@ -167,8 +170,8 @@ impl Sending {
         encode_sized(message, &mut head);
         let (progress, progressed) =
             watch::channel(Progress { at: Instant::now(), is_read: false });
-        let answer_limit = ANSWER_LIMIT + super::time_to_read(db.len_bytes());
-        let body = Blocks { head: head.freeze(), blocks: read_ahead(db, unreadable), progress };
+        let answer_limit = ANSWER_LIMIT + super::time_to_read(db_bytes);
+        let body = Blocks { head: head.freeze(), blocks, progress };
         let request =
             client::request(Method::POST, url, "/raft/snapshot", headers, Body::new(body))
                 .map_err(CallError::from)?;
@@ -186,7 +189,10 @@ impl Sending {
 async fn prepare(
     mut db: backend::Snapshot,
 ) -> Result<(backend::Snapshot, Option<backend::Digest>), String> {
-    let preparing = tokio::task::spawn_blocking(move || db.prepare().map(|digest| (db, digest)));
+    let preparing = tokio::task::spawn_blocking(move || match db.prepare() {
+        Ok(digest) => Ok((db, digest)),
+        Err(error) => Err(db.diagnose(error)),
+    });
     preparing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
@@ -218,36 +224,36 @@ async fn stalled(
     }
 }
 
-/// Reads the database on another thread. If that fails, `unreadable` gets the reason.
+/// The blocks of a database. An error is the last one.
+type BlockReceiver = mpsc::Receiver<io::Result<Bytes>>;
+
+/// Reads the database on another thread. If that fails, `failure` gets the reason before the blocks end.
 fn read_ahead(
     mut db: backend::Snapshot,
-    unreadable: Arc<OnceLock<String>>,
-) -> mpsc::Receiver<Result<Bytes, backend::Error>> {
+    failure: oneshot::Sender<String>,
+) -> (BlockReceiver, JoinHandle<()>) {
     let (sender, blocks) = mpsc::channel(BLOCKS_AHEAD);
     let transfer = Transfer::begin(db.len_bytes());
-    tokio::task::spawn_blocking(move || {
+    let reading = tokio::task::spawn_blocking(move || {
         let _under_way = transfer;
-        loop {
+        let error = loop {
             let mut block = vec![0; BLOCK_BYTES];
-            let block = match db.read(&mut block) {
+            match db.read(&mut block) {
                 Ok(0) => return,
-                Ok(count) => {
-                    block.truncate(count);
-                    Ok(Bytes::from(block))
-                }
-                Err(error) => {
-                    unreadable.get_or_init(|| error.to_string());
-                    Err(error)
-                }
-            };
-            let is_last = block.is_err();
+                Ok(count) => block.truncate(count),
+                Err(error) => break error,
+            }
             // The receiver is gone if the connection broke.
-            if sender.blocking_send(block).is_err() || is_last {
+            if sender.blocking_send(Ok(Bytes::from(block))).is_err() {
                 return;
             }
-        }
+        };
+        let _ = failure.send(error.to_string());
+        let _ = sender.blocking_send(Err(io::Error::other(error.to_string())));
+        // It logs and records what it finds.
+        let _ = db.diagnose(error);
     });
-    blocks
+    (blocks, reading)
 }
 
 /// The request body: the message, then the blocks of the database. A failed read breaks the connection, so that the peer does
@@ -256,18 +262,18 @@ fn read_ahead(
 struct Blocks {
     /// The rest of the message. It may contain a large v2 store, so it goes in blocks too: each block counts as progress.
     head: Bytes,
-    blocks: mpsc::Receiver<Result<Bytes, backend::Error>>,
+    blocks: BlockReceiver,
     progress: watch::Sender<Progress>,
 }
 
 impl hyper::body::Body for Blocks {
     type Data = Bytes;
-    type Error = backend::Error;
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, backend::Error>>> {
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let next = match self.head.len() {
             0 => self.blocks.poll_recv(context),
             1..=BLOCK_BYTES => Poll::Ready(Some(Ok(std::mem::take(&mut self.head)))),

@@ -7,8 +7,6 @@ use std::sync::Arc;
 
 use memmap2::{Advice, UncheckedAdvice};
 
-use crate::page_cache::PageCache;
-
 /// Largest part of a map that one call prefetches. Linux cuts a call short at a limit of the device, which is usually at least this.
 const PREFETCH_BYTES: usize = 128 << 10;
 
@@ -31,6 +29,16 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Like [`File::read_at`], but bypasses the page cache if the file system can. Slow: for finding damage on the disk.
     fn read_from_disk(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         self.read_at(buf, offset)
+    }
+
+    /// Returns whether reads have recently waited for the disk. If not, [`File::is_cached`] is not worth its system call.
+    fn is_cold(&self) -> bool {
+        false
+    }
+
+    /// Returns whether these bytes can be read without waiting for the disk. Returns true if that is unknown.
+    fn is_cached(&self, _range: Range<u64>) -> bool {
+        true
     }
 
     /// Writes all of `data` at `offset`, and extends the file if necessary.
@@ -93,8 +101,7 @@ pub trait File: Send + Sync + fmt::Debug {
 
 /// A read-only memory map of a file, or a copy of its content.
 pub struct Map {
-    inner: MapInner,
-    cache: PageCache,
+    pub(crate) inner: MapInner,
 }
 
 pub(crate) enum MapInner {
@@ -107,10 +114,6 @@ pub(crate) enum MapInner {
 }
 
 impl Map {
-    pub(crate) fn new(inner: MapInner) -> Self {
-        Self { inner, cache: PageCache::new() }
-    }
-
     /// Returns the bytes. In a live map they change when the file is written to, so the caller must not hold a
     /// reference to a region while it is being written.
     #[must_use]
@@ -131,19 +134,6 @@ impl Map {
             // SAFETY: the map is shared and read-only, so it has no content of its own that could be lost.
             let _ = unsafe { map.unchecked_advise_range(UncheckedAdvice::DontNeed, offset, len) };
         }
-    }
-
-    /// Returns whether reads of this map have recently waited for the disk. If not, [`Map::is_cached`] is not worth its system call.
-    #[must_use]
-    pub fn is_cold(&self) -> bool {
-        !matches!(self.inner, MapInner::Frozen(_)) && self.cache.is_cold()
-    }
-
-    /// Returns whether these bytes can be read without waiting for the disk.
-    #[must_use]
-    pub fn is_cached(&self, range: Range<usize>) -> bool {
-        let (MapInner::Live(map) | MapInner::Unchanging(map)) = &self.inner else { return true };
-        map.get(range).is_none_or(|bytes| self.cache.contains(bytes))
     }
 
     /// Starts to read these bytes into the page cache, and no others. Does not wait for them.
@@ -169,7 +159,7 @@ impl Map {
             MapInner::Live(map) | MapInner::Unchanging(map) => MapInner::Unchanging(map),
             MapInner::Frozen(bytes) => MapInner::Frozen(bytes),
         };
-        Map::new(inner)
+        Map { inner }
     }
 }
 

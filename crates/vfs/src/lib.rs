@@ -14,7 +14,6 @@ compile_error!("retcd builds only for Linux.");
 mod dir;
 mod file;
 pub mod overlay;
-mod page_cache;
 pub mod real;
 #[cfg(any(test, feature = "simulation"))]
 pub mod sim;

@@ -451,7 +451,7 @@ impl File for OverlayFile {
         }
         let mut bytes = vec![0; usize::try_from(wanted).map_err(|_| Errno::NOMEM)?];
         self.node.read(&state, &mut bytes, 0)?;
-        Ok(Map::new(MapInner::Frozen(bytes.into())))
+        Ok(Map { inner: MapInner::Frozen(bytes.into()) })
     }
 }
 

@@ -9,6 +9,7 @@
 mod direct;
 mod free_space;
 mod owner;
+mod page_cache;
 mod single;
 
 use std::ffi::OsStr;
@@ -29,6 +30,7 @@ use crate::file::MapInner;
 use crate::{Dir, Entry, File, Lock, Map, OpenMode, check_name};
 
 pub use owner::Owner;
+use page_cache::PageCache;
 pub use single::single_file;
 
 /// Mode of new files: etcd's `PrivateFileMode`.
@@ -206,7 +208,12 @@ impl Dir for RealDir {
         if file.metadata()?.is_dir() {
             return Err(Errno::ISDIR.into());
         }
-        Ok(Arc::new(RealFile { path: self.path.join(name), file, syncs: self.syncs }))
+        Ok(Arc::new(RealFile {
+            path: self.path.join(name),
+            file,
+            syncs: self.syncs,
+            cache: PageCache::new(),
+        }))
     }
 
     fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
@@ -325,6 +332,7 @@ struct RealFile {
     path: PathBuf,
     file: fs::File,
     syncs: Syncs,
+    cache: PageCache,
 }
 
 impl fmt::Debug for RealFile {
@@ -355,6 +363,14 @@ impl File for RealFile {
             Some(read) => read,
             None => self.read_at(buf, offset),
         }
+    }
+
+    fn is_cold(&self) -> bool {
+        self.cache.is_cold()
+    }
+
+    fn is_cached(&self, range: Range<u64>) -> bool {
+        self.cache.contains(&self.file, range)
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
@@ -499,13 +515,13 @@ fn is_only_open_description(file: &fs::File) -> io::Result<bool> {
 fn map_file(file: &fs::File, len: usize) -> io::Result<Map> {
     // The kernel refuses an empty mapping.
     if len == 0 {
-        return Ok(Map::new(MapInner::Frozen(Arc::from(&[][..]))));
+        return Ok(Map { inner: MapInner::Frozen(Arc::from(&[][..])) });
     }
     // SAFETY: the mapping is read-only and shared. A `&[u8]` into it is sound if the bytes under a live reference do not change
     // and stay inside the file. `bolt` guarantees both: it holds the exclusive file lock, never writes to a page that an open
     // transaction can reach, and truncates no such page. The documentation of `Map::bytes` demands the same of every caller.
     let map = unsafe { memmap2::MmapOptions::new().len(len).map(file)? };
-    Ok(Map::new(MapInner::Live(map)))
+    Ok(Map { inner: MapInner::Live(map) })
 }
 
 #[cfg(test)]

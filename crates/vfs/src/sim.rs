@@ -684,13 +684,13 @@ impl File for SimFile {
         if let Some(frozen) = inner.frozen.get(&self.handle.node)
             && frozen.len() == wanted
         {
-            return Ok(Map::new(MapInner::Frozen(frozen.clone())));
+            return Ok(Map { inner: MapInner::Frozen(frozen.clone()) });
         }
         let mut bytes = vec![0; wanted];
         content.read(&mut bytes, 0);
         let frozen: Arc<[u8]> = bytes.into();
         inner.frozen.insert(self.handle.node, frozen.clone());
-        Ok(Map::new(MapInner::Frozen(frozen)))
+        Ok(Map { inner: MapInner::Frozen(frozen) })
     }
 }
 

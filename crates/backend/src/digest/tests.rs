@@ -30,11 +30,36 @@ fn commit(writer: &mut Writer) {
 /// Reads a snapshot to its end, and returns its digest.
 fn stream(writer: &Writer) -> Result<Option<Digest>, Error> {
     let mut snapshot = writer.reader().digest_check().into_snapshot();
-    let digest = snapshot.prepare()?;
+    let digest = snapshot.prepare().map_err(|error| snapshot.diagnose(error))?;
+    drain(snapshot).map(|()| digest)
+}
+
+fn drain(mut snapshot: Snapshot) -> Result<(), Error> {
     while snapshot.remaining_bytes() > 0 {
-        snapshot.read(&mut [0; 3000])?;
+        snapshot.read(&mut [0; 3000]).map_err(|error| snapshot.diagnose(error))?;
     }
-    Ok(digest)
+    Ok(())
+}
+
+#[test]
+fn page_with_two_references_fails_a_snapshot_until_a_defragmentation() {
+    use std::os::unix::fs::FileExt as _;
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, path) = (RealDir::open(folder.path()).unwrap(), folder.path().join(DB_FILE));
+    let mut writer = open(&dir, true);
+    (2..500).for_each(|revision| writer.put_row(row(revision), Bytes::from_static(VALUE)));
+    commit(&mut writer);
+    // A leaf claims the next one as its overflow page. That count is at offset 12.
+    let content = std::fs::read(&path).unwrap();
+    let has_rows = |page: &[u8]| page.windows(VALUE.len()).any(|found| found == VALUE);
+    let pages: Vec<bool> = content.chunks(4096).map(has_rows).collect();
+    let leaf = pages.windows(2).position(|pair| pair == [true, true]).unwrap();
+    let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
+    file.write_all_at(&[1], leaf as u64 * 4096 + 12).unwrap();
+    assert!(stream(&writer).unwrap_err().to_string().contains("two references"));
+    assert!(!writer.reader().integrity().is_damaged);
+    writer.take_defrag().unwrap().run().unwrap();
+    stream(&writer).unwrap();
 }
 
 #[test]
@@ -51,6 +76,8 @@ fn damaged_branch_page_fails_a_snapshot_and_a_stepwise_defragmentation() {
     (2..500).for_each(|revision| writer.put_row(row(revision), Bytes::from_static(VALUE)));
     commit(&mut writer);
     stream(&writer).unwrap();
+    let mut begun = writer.reader().digest_check().into_snapshot();
+    begun.prepare().unwrap();
 
     // A page has its flags at offset 8, and elements of 16 bytes from offset 16. Each begins with the distance to its key.
     let (content, page_bytes) = (std::fs::read(&path).unwrap(), 4096);
@@ -58,6 +85,10 @@ fn damaged_branch_page_fails_a_snapshot_and_a_stepwise_defragmentation() {
     let element = branch * page_bytes + 32;
     let key = element + u32::from_le_bytes(content[element..][..4].try_into().unwrap()) as usize;
     let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
+    // The scan has read the page's child pointers already, but the copy has not.
+    file.write_all_at(&[1], element as u64 + 15).unwrap();
+    assert!(drain(begun).unwrap_err().to_string().contains("different bytes"));
+    file.write_all_at(&[0], element as u64 + 15).unwrap();
     file.write_all_at(&[1], key as u64).unwrap();
     writer.reader().digest_check().run().unwrap();
     assert!(stream(&writer).is_err() && !writer.reader().integrity().is_damaged);

@@ -54,18 +54,23 @@ fn uncached_reads_fetch_only_their_own_leaves_and_those_that_a_cursor_needs_next
     let file = std::fs::File::open(folder.path().join("db")).unwrap();
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
     if is_cached(&tx, 0) {
-        return testenv::skip("disk", "this file system keeps its files in memory");
+        return testenv::skip("disk", "this file system does not evict or report cached pages");
     }
-    let bucket = tx.bucket(b"key").unwrap().unwrap();
+    let (bucket, before) = (tx.bucket(b"key").unwrap().unwrap(), bytes_read());
     for key in (0..KEYS).step_by(100) {
         assert_eq!(bucket.get(&key.to_be_bytes()).unwrap().unwrap().len(), VALUE_BYTES);
-        assert!(is_cached(&tx, key));
     }
-    let cached = (0..KEYS).filter(|&key| is_cached(&tx, key)).count();
-    assert!(cached < 200, "30 gets have read {cached} keys");
+    let per_get = (bytes_read() - before) / 30;
+    assert!(per_get <= 32 << 10, "a get has read {per_get} bytes");
 
-    let mut cursor = bucket.cursor();
+    let (mut cursor, before) = (bucket.cursor(), bytes_read());
     (0..500).for_each(|_| assert_eq!(cursor.next().unwrap().unwrap().1.len(), VALUE_BYTES));
-    let cached = (1000..KEYS).filter(|&key| is_cached(&tx, key)).count();
-    assert!(cached < 300, "a cursor has read {cached} keys that it will not need soon");
+    let per_key = (bytes_read() - before) / 500;
+    assert!(per_key <= 4 * VALUE_BYTES, "a cursor has read {per_key} bytes for each key");
+}
+
+/// Returns how much this thread has read from disks.
+fn bytes_read() -> usize {
+    let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    counts.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
 }

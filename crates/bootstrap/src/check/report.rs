@@ -335,7 +335,6 @@ fn kind_of_backend(error: &backend::Error) -> Kind {
         | backend::Error::CopyDamaged { .. }
         | backend::Error::BucketMissing { .. }
         | backend::Error::Busy
-        | backend::Error::CheckFailed { .. }
         | backend::Error::Poisoned { .. } => Kind::Database,
     }
 }

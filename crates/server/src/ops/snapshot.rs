@@ -69,7 +69,7 @@ impl Iterator for Snapshot {
                 Ok(Chunk::Data { bytes: buffer.into(), remaining_bytes })
             }
             // Damaged data gets no checksum, so that the client keeps its previous backup.
-            Err(error) => Err(error.into()),
+            Err(error) => Err(self.database.diagnose(error).into()),
         })
     }
 }

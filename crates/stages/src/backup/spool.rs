@@ -155,7 +155,7 @@ fn copy(
         }
         check_space(dir, database.remaining_bytes(), database.len_bytes())?;
         let offset = database.len_bytes() - database.remaining_bytes();
-        let len = database.read(&mut chunk)?;
+        let len = database.read(&mut chunk).map_err(|error| database.diagnose(error))?;
         hash.update(&chunk[..len]);
         file.write_at(&chunk[..len], offset)?;
         file.sync_data()?;

@@ -40,7 +40,12 @@ impl Dir for SingleFile {
             return Err(Errno::NOENT.into());
         }
         let file = self.file.try_clone()?;
-        Ok(Arc::new(RealFile { path: self.path.join(name), file, syncs: Syncs::LeftOut }))
+        Ok(Arc::new(RealFile {
+            path: self.path.join(name),
+            file,
+            syncs: Syncs::LeftOut,
+            cache: super::PageCache::new(),
+        }))
     }
 
     fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
