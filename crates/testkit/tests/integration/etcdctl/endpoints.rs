@@ -87,6 +87,8 @@ fn check_datascale_reads_the_metrics_over_tls() {
         command
     };
     // The check writes only after it has read the member's memory usage.
-    let _check = Running::of(command(&["check", "datascale", "--load=medium"]));
-    until("keys", || !output(command(&["get", "", "--prefix", "--limit=1"])).is_empty());
+    let _check = Running::of(command(&["check", "datascale"]));
+    until("a write", || {
+        !output(command(&["get", "key", "--write-out=json"])).contains("\"revision\":1,")
+    });
 }
