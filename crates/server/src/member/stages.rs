@@ -179,6 +179,7 @@ impl Member {
             }),
             leaving: Default::default(),
             quarantine: Default::default(),
+            is_withdrawn: watch::Sender::new(false),
             refuses_clients: watch::Sender::new(false),
             websocket_tasks: Arc::default(),
             runtime: Arc::new(RuntimeConfig::new(&config)),

@@ -100,7 +100,9 @@ pub(crate) struct Server {
     pub(crate) backup_requests: backup_requests::BackupRequests,
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) quarantine: quarantine::Quarantine,
-    /// Whether the client ports are closed, because the volume is full. `tasks::space` decides that.
+    /// Whether the member has withdrawn from the cluster, because its volume is full. `tasks::space` decides that.
+    pub(crate) is_withdrawn: watch::Sender<bool>,
+    /// Whether the client ports are closed: while it is withdrawn, and then until it has caught up.
     pub(crate) refuses_clients: watch::Sender<bool>,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }

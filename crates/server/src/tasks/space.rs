@@ -25,7 +25,7 @@ const RECONNECTED_TIME: Duration = Duration::from_secs(2);
 
 /// Runs as long as the member.
 pub(crate) async fn run(server: Arc<Server>) {
-    tokio::join!(react(Arc::clone(&server)), disconnect_while_refusing(&server));
+    tokio::join!(react(Arc::clone(&server)), disconnect_while_withdrawn(&server));
 }
 
 async fn react(server: Arc<Server>) {
@@ -34,16 +34,28 @@ async fn react(server: Arc<Server>) {
         (Handover::default(), Instant::now(), server.config.election);
     // Clearing waits for a quorum, which must not delay the next round.
     let mut clearing = JoinSet::new();
+    // So does the read that shows that the member has caught up.
+    let mut catching_up = JoinSet::new();
     loop {
         let own = changes.borrow_and_update().clone();
-        if !own.is_short && own.alarms.is_empty() {
-            refuse_clients(&server, false);
+        if !own.is_short && own.alarms.is_empty() && !*server.refuses_clients.borrow() {
             // Fails only if the sender is dropped, but `server` owns it.
             let _ = changes.changed().await;
             continue;
         }
         let facts = collect_facts(&server).await;
-        refuse_clients(&server, facts.must_refuse_clients());
+        let is_withdrawn = facts.must_refuse_clients();
+        server
+            .is_withdrawn
+            .send_if_modified(|was| std::mem::replace(was, is_withdrawn) != is_withdrawn);
+        let is_behind = *server.refuses_clients.borrow() && facts.can_catch_up();
+        if !is_behind {
+            catching_up = JoinSet::new();
+            refuse_clients(&server, is_withdrawn);
+        } else if catching_up.is_empty() {
+            let server = Arc::clone(&server);
+            catching_up.spawn(async move { server.raft.linearizable().await.is_ok() });
+        }
         clearing.try_join_next();
         if facts.must_raise_alarm() {
             tracing::warn!(
@@ -56,7 +68,10 @@ async fn react(server: Arc<Server>) {
         } else if facts.must_clear_alarms() && clearing.is_empty() {
             clearing.spawn(clear_alarms(Arc::clone(&server), own.alarms));
         }
-        let _ = tokio::time::timeout(election / 2, changes.changed()).await;
+        tokio::select! {
+            _ = tokio::time::timeout(election / 2, changes.changed()) => {}
+            Some(Ok(true)) = catching_up.join_next() => refuse_clients(&server, false),
+        }
     }
 }
 
@@ -125,18 +140,18 @@ async fn clear_alarms(server: Arc<Server>, members: Vec<u64>) {
     }
 }
 
-/// Closes the raft connections while the member refuses clients. It reconnects briefly from time to time, because only the cluster can bring
+/// Closes the raft connections while the member is withdrawn. It reconnects briefly from time to time, because only the cluster can bring
 /// a snapshot that fits now, a compaction that lets its commit fit, or the news of its removal. A snapshot that has begun goes on afterwards.
-async fn disconnect_while_refusing(server: &Server) {
+async fn disconnect_while_withdrawn(server: &Server) {
     let set_disconnected = |is_disconnected| {
         if let Some(transport) = server.peers.transport() {
             transport.set_disconnected(is_disconnected);
         }
     };
-    let mut refusing = server.refuses_clients.subscribe();
+    let mut withdrawn = server.is_withdrawn.subscribe();
     // The waits fail only if their sender is dropped, but `server` owns it.
     loop {
-        let _ = refusing.wait_for(|is_refusing| *is_refusing).await;
+        let _ = withdrawn.wait_for(|is_withdrawn| *is_withdrawn).await;
         let alternate = async {
             // From the stall on, raft asks for pre-votes, so the member does not return with a higher term.
             let _ = server.raft.status.stalls().wait_for(Option::is_some).await;
@@ -148,7 +163,7 @@ async fn disconnect_while_refusing(server: &Server) {
             }
         };
         tokio::select! {
-            _ = refusing.wait_for(|is_refusing| !*is_refusing) => set_disconnected(false),
+            _ = withdrawn.wait_for(|is_withdrawn| !*is_withdrawn) => set_disconnected(false),
             () = alternate => {}
         }
     }

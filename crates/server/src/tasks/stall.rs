@@ -29,10 +29,10 @@ pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
         let SpaceStatus { wal_waits, commit_waits, .. } = *space.borrow();
         let wal = if wal_waits { Sample::Waiting } else { wal };
         let commit = if commit_waits { Sample::Waiting } else { commit };
-        // A member that refuses clients is stalled at once, because `tasks::space` closes the raft connections only after the stall.
+        // A member that has withdrawn is stalled at once, because `tasks::space` closes the raft connections only after the stall.
         let full = if wal_waits { Stage::Wal } else { Stage::Commit };
         let stalled =
-            detector.tick([wal, commit, apply]).or(server.refuses_clients.borrow().then_some(full));
+            detector.tick([wal, commit, apply]).or(server.is_withdrawn.borrow().then_some(full));
         if stalled == server.raft.status.stalled() {
             continue;
         }

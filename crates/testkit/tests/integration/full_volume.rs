@@ -39,6 +39,20 @@ async fn fill_until_refusing(cluster: &Cluster, count: usize) -> Result<()> {
     Ok(())
 }
 
+/// Returns the count in the first response that the member gives to a serializable read of this key.
+async fn first_count(cluster: &Cluster, key: &'static str) -> Result<i64> {
+    let deadline = Instant::now() + testenv::TIMEOUT;
+    loop {
+        let request =
+            pb::RangeRequest { key: key.into(), serializable: true, ..Default::default() };
+        match cluster.nodes()[FULL].api().range(request).await {
+            Ok(response) => return Ok(response.count),
+            Err(error) => ensure!(Instant::now() < deadline, "it does not serve again: {error:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 /// The leader runs etcd, which knows nothing about disk space.
 #[test]
 fn full_member_looks_stopped_to_clients_and_peers_until_space_returns() {
@@ -69,10 +83,16 @@ fn full_member_looks_stopped_to_clients_and_peers_until_space_returns() {
         let (code, body) = http::send(peer_address, "GET /members", "", "");
         ensure!(code == 503, "a new member would get an old list: {body}");
 
+        let missed = pb::PutRequest { key: "missed".into(), ..Default::default() };
+        ensure!(cluster.nodes()[LEADER].api().put(missed).await.is_ok());
+        std::fs::remove_file(cluster.nodes()[FULL].data_dir().join("filler"))?;
+        ensure!(first_count(&cluster, "missed").await? == 1, "it serves before it has caught up");
+        fill_until_refusing(&cluster, 2).await?;
+
         // It cannot publish itself now, so it never begins to serve clients.
         cluster.stop_node(FULL).await?;
         cluster.start_node(FULL)?;
-        fill_until_refusing(&cluster, 2).await?;
+        fill_until_refusing(&cluster, 3).await?;
 
         cluster.grow_volume(FULL).await?;
         cluster.wait_healthy(testenv::TIMEOUT).await?;

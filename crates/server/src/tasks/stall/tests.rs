@@ -94,17 +94,17 @@ async fn commit_without_space_is_a_stall_and_fails_its_callers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_that_refuses_clients_is_stalled() {
+async fn member_that_has_withdrawn_is_stalled() {
     let _watchdog = testenv::watchdog();
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(config(dir.path())).await;
     let server = unconnected::server(&member);
     // `tasks::space` resets the flag whenever the status of the volume changes.
     while server.raft.status.stalled().is_none() {
-        server.refuses_clients.send_replace(true);
+        server.is_withdrawn.send_replace(true);
         tokio::time::sleep(server.config.heartbeat).await;
     }
-    server.refuses_clients.send_replace(false);
+    server.is_withdrawn.send_replace(false);
     server.raft.status.stalls().wait_for(Option::is_none).await.unwrap();
     member.stop().await;
 }
