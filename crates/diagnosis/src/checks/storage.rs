@@ -209,6 +209,11 @@ fn alarms(cluster: &Cluster, out: &mut Diagnosis) {
         |id: &String| id == "0" || cluster.is_list_guessed || cluster.member(id).is_some();
     // `alarm disarm` clears all alarms.
     let has_corruption = active.iter().any(|(id, kind)| kind != "NOSPACE" && is_in_cluster(id));
+    let has_room = |facts: &Facts| {
+        !facts.is_short_of_space && quota_percent(facts).is_some_and(|percent| percent < 50)
+    };
+    let all_have_room =
+        cluster.members.iter().all(|member| member.facts.as_ref().is_some_and(has_room));
     for (id, kind) in active {
         let member = cluster.member(id);
         let name = member.map_or(id.as_str(), Member::label);
@@ -234,6 +239,13 @@ fn alarms(cluster: &Cluster, out: &mut Diagnosis) {
                     ),
                 )
             }
+            "NOSPACE" if all_have_room => (
+                "the cluster refuses puts",
+                (
+                    "No member is near its quota or reports a full volume. The alarm may have come with a restored backup. Clear it",
+                    disarm,
+                ),
+            ),
             "NOSPACE" => (
                 "the cluster refuses puts",
                 (

@@ -203,6 +203,18 @@ fn commands_name_an_endpoint_and_do_not_repeat_a_compaction() {
 }
 
 #[test]
+fn alarm_without_a_cause_only_needs_to_be_cleared() {
+    let mut cluster = healthy();
+    for facts in cluster.members.iter_mut().filter_map(|member| member.facts.as_mut()) {
+        facts.alarms = Some(vec![("b".into(), "NOSPACE".into())]);
+        facts.settings.insert(crate::facts::QUOTA_SETTING.into(), "100".into());
+        (facts.db_bytes, facts.db_in_use_bytes) = (Some(10), Some(10));
+    }
+    let findings = format!("{:?}", diagnose(&cluster).findings);
+    assert!(findings.contains("restored backup") && !findings.contains("Compact"), "{findings}");
+}
+
+#[test]
 fn each_member_applies_the_compaction_before_it_defragments() {
     let mut cluster = healthy();
     for (member, url) in cluster.members.iter_mut().zip(["A", "B"]) {
