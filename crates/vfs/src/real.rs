@@ -22,6 +22,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
@@ -208,12 +209,7 @@ impl Dir for RealDir {
         if file.metadata()?.is_dir() {
             return Err(Errno::ISDIR.into());
         }
-        Ok(Arc::new(RealFile {
-            path: self.path.join(name),
-            file,
-            syncs: self.syncs,
-            cache: PageCache::new(),
-        }))
+        Ok(Arc::new(RealFile::new(self.path.join(name), file, self.syncs)))
     }
 
     fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
@@ -333,6 +329,17 @@ struct RealFile {
     file: fs::File,
     syncs: Syncs,
     cache: PageCache,
+    was_locked: AtomicBool,
+}
+
+/// Closing the file is not enough to release its locks: a child process that another thread is starting shares them until its `exec`.
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        if *self.was_locked.get_mut() {
+            let _ = self.unlock(Lock::Record);
+            let _ = self.unlock(Lock::Exclusive);
+        }
+    }
 }
 
 impl fmt::Debug for RealFile {
@@ -438,6 +445,7 @@ impl File for RealFile {
     }
 
     fn try_lock(&self, lock: Lock) -> io::Result<bool> {
+        self.was_locked.store(true, Ordering::Relaxed);
         let operation = match lock {
             Lock::Record => return self.record_lock(nix::libc::F_WRLCK),
             Lock::Exclusive => FlockOperation::NonBlockingLockExclusive,
@@ -467,6 +475,10 @@ impl File for RealFile {
 }
 
 impl RealFile {
+    fn new(path: PathBuf, file: fs::File, syncs: Syncs) -> Self {
+        Self { path, file, syncs, cache: PageCache::new(), was_locked: AtomicBool::new(false) }
+    }
+
     /// Sets or clears an open-file-description lock on the whole file. Returns false if another description holds it.
     fn record_lock(&self, kind: i32) -> io::Result<bool> {
         use nix::fcntl::{FcntlArg, fcntl};
@@ -593,6 +605,19 @@ mod tests {
         let metadata = fs::metadata(dir.path().join("a")).unwrap();
         assert_eq!(metadata.len(), 61 << 20);
         assert!(metadata.blocks() * 512 < 30 << 20, "{} blocks", metadata.blocks());
+    }
+
+    #[test]
+    fn drop_releases_locks_although_the_descriptor_has_a_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        let original = fs::File::create(&path).unwrap();
+        let file = RealFile::new(path, original.try_clone().unwrap(), Syncs::Done);
+        let other = RealDir::open(dir.path()).unwrap().open("a", OpenMode::ReadWrite).unwrap();
+        let locks = [Lock::Record, Lock::Exclusive];
+        assert!(locks.iter().all(|&lock| file.try_lock(lock).unwrap()));
+        drop(file);
+        assert!(locks.iter().all(|&lock| other.try_lock(lock).unwrap()));
     }
 
     /// `/proc/locks` must show an OFDLCK: only that kind of lock prevents a Go etcd process from using the segment.

@@ -40,12 +40,7 @@ impl Dir for SingleFile {
             return Err(Errno::NOENT.into());
         }
         let file = self.file.try_clone()?;
-        Ok(Arc::new(RealFile {
-            path: self.path.join(name),
-            file,
-            syncs: Syncs::LeftOut,
-            cache: super::PageCache::new(),
-        }))
+        Ok(Arc::new(RealFile::new(self.path.join(name), file, Syncs::LeftOut)))
     }
 
     fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
