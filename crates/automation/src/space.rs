@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | the leader is short of space | it transfers leadership to a voter with room |
 //! | a follower's volume is full, and the others can serve | it closes its client ports and raft connections, so that clients, load balancers and members of any release treat it as stopped |
-//! | that member can write again | it reconnects, and opens its client ports when it has caught up, as after a restart |
+//! | that no longer holds | it reconnects, and opens its client ports when it has caught up, as after a restart |
 //! | the voters that report a shortage leave no majority with room | each of them raises the NOSPACE alarm, which keeps the room to delete and compact |
 //! | a majority responds, and has room | every member that knows the alarm's cause clears it |
 //!
@@ -70,13 +70,6 @@ impl Facts {
                 && self.has_majority_without(|status| status.is_short_of_space)
         };
         is_dispensable && !self.is_leader
-    }
-
-    /// Returns whether this member will catch up once it is connected. Otherwise its clients would wait in vain, and can at least read.
-    #[must_use]
-    pub fn can_catch_up(&self) -> bool {
-        !(self.write_waits || self.own.is_out_of_space)
-            && self.has_majority_without(|status| status.is_out_of_space)
     }
 
     /// Returns whether a majority of the voters has responded, and does not have a problem.
@@ -183,13 +176,6 @@ mod tests {
         assert!(Facts { is_voter: false, ..facts("or") }.must_refuse_clients());
         assert!(!Facts { is_leader: true, ..facts("orr") }.must_refuse_clients());
         assert!(!Facts { write_waits: true, ..facts("srr") }.must_refuse_clients());
-    }
-
-    #[test]
-    fn member_catches_up_only_with_room_and_a_quorum() {
-        let can = |members| facts(members).can_catch_up();
-        assert!(["rrr", "rr?", "sse", "reo"].into_iter().all(can));
-        assert!(!["orr", "crr", "r??", "roo"].into_iter().any(can));
     }
 
     #[test]

@@ -87,7 +87,7 @@ pub struct Facts {
     pub volumes: Vec<Volume>,
     /// Whether it reports that a volume is nearly full.
     pub is_short_of_space: bool,
-    /// Whether it refuses clients because a volume is full.
+    /// Whether it refuses clients because a volume is full, or until it has caught up after that.
     pub refuses_clients: bool,
     /// Its use of file descriptors.
     pub descriptors: Option<Descriptors>,
@@ -147,6 +147,11 @@ impl Facts {
     /// Returns whether a full volume explains that its disk is stalled.
     pub(crate) fn waits_for_space(&self) -> bool {
         self.is_short_of_space && self.stalled.is_some() && !self.volumes.is_empty()
+    }
+
+    /// Returns whether it may have closed its raft connections because a volume is full. That has a finding of its own.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.refuses_clients && self.is_short_of_space
     }
 
     /// Returns the quota; `None` if there is none, or it is unknown.

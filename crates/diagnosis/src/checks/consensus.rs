@@ -130,9 +130,8 @@ fn lag(cluster: &Cluster, out: &mut Diagnosis) {
         .known()
         .map(|(_, facts)| facts.commit_index)
         .fold(cluster.committed_before, u64::max);
-    // A full volume has a finding of its own.
     let lags =
-        |facts: &Facts| facts.applied_index < cluster.committed_before && !facts.refuses_clients;
+        |facts: &Facts| facts.applied_index < cluster.committed_before && !facts.is_withdrawn();
     for (member, facts) in cluster.known().filter(|(_, facts)| lags(facts)) {
         let behind = committed - facts.applied_index;
         out.found(

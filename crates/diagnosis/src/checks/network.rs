@@ -11,7 +11,7 @@ const CLOCK_DRIFT_SECONDS: f64 = 1.0;
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     links(cluster, out);
-    for member in listening(cluster) {
+    for member in running_except(cluster, |facts| facts.refuses_clients) {
         let Some(evidence) = member.client_url_error.clone() else { continue };
         out.found(
             (Check::ClientPort, Warning),
@@ -26,11 +26,14 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     }
 }
 
-/// Returns the members that are neither down, nor have closed their connections because a volume is full.
-fn listening(cluster: &Cluster) -> impl Iterator<Item = &Member> {
-    let is_full =
-        |member: &Member| member.facts.as_ref().is_some_and(|facts| facts.refuses_clients);
-    cluster.members.iter().filter(move |member| !is_down(cluster, member) && !is_full(member))
+/// Returns the members that are neither down, nor have closed the connections in question on purpose.
+fn running_except(
+    cluster: &Cluster,
+    has_closed: fn(&Facts) -> bool,
+) -> impl Iterator<Item = &Member> {
+    cluster.members.iter().filter(move |member| {
+        !is_down(cluster, member) && !member.facts.as_ref().is_some_and(has_closed)
+    })
 }
 
 /// Returns what `from` reports about its link to `to`.
@@ -61,7 +64,7 @@ fn links(cluster: &Cluster, out: &mut Diagnosis) {
     let heartbeat_ms =
         |(_, facts): (_, &Facts)| facts.settings.get("heartbeat-interval")?.parse::<f64>().ok();
     let limit = cluster.known().find_map(heartbeat_ms).map_or(HEARTBEAT_SECONDS, |ms| ms / 1e3);
-    let running: Vec<&Member> = listening(cluster).collect();
+    let running: Vec<&Member> = running_except(cluster, Facts::is_withdrawn).collect();
     let (mut broken, mut slow, mut drifting) = (Vec::new(), Vec::new(), Vec::new());
     for (at, a) in running.iter().enumerate() {
         for b in &running[at + 1..] {

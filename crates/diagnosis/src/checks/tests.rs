@@ -53,7 +53,7 @@ fn link_is_broken_if_one_side_cannot_dial_but_not_while_raft_reconnects() {
 }
 
 #[test]
-fn client_port_links_and_lag_are_not_blamed_if_the_member_refuses_clients() {
+fn client_port_links_and_lag_are_not_blamed_while_the_volume_is_full() {
     let mut cluster = healthy();
     cluster.members[0].client_url_error = Some("connection reset".to_owned());
     assert_eq!(diagnose(&cluster).findings[0].check.name(), "client-port");
@@ -66,7 +66,17 @@ fn client_port_links_and_lag_are_not_blamed_if_the_member_refuses_clients() {
             link.is_up = !is_full && link.to != "a";
         }
     }
-    assert_eq!(diagnose(&cluster).findings, []);
+    let names = |cluster: &Cluster| -> Vec<_> {
+        diagnose(cluster).findings.iter().map(|finding| finding.check.name()).collect()
+    };
+    // With room it should be catching up.
+    let found = names(&cluster);
+    assert!(found.contains(&"lagging-member") && !found.contains(&"client-port"), "{found:?}");
+    cluster.members[0].facts.as_mut().unwrap().is_short_of_space = true;
+    let found = names(&cluster);
+    assert!(
+        ["lagging-member", "client-port", "broken-link"].iter().all(|name| !found.contains(name))
+    );
 }
 
 #[test]

@@ -86,7 +86,10 @@ async fn refuse_while_full(
     next: Next,
 ) -> Response {
     if *server.refuses_clients.borrow() {
-        return error(StatusCode::SERVICE_UNAVAILABLE, "member is out of disk space");
+        return error(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "member is out of disk space, or is catching up after that",
+        );
     }
     next.run(request).await
 }

@@ -48,11 +48,10 @@ async fn react(server: Arc<Server>) {
         server
             .is_withdrawn
             .send_if_modified(|was| std::mem::replace(was, is_withdrawn) != is_withdrawn);
-        let is_behind = *server.refuses_clients.borrow() && facts.can_catch_up();
-        if !is_behind {
+        if is_withdrawn {
             catching_up = JoinSet::new();
-            refuse_clients(&server, is_withdrawn);
-        } else if catching_up.is_empty() {
+            refuse_clients(&server, true);
+        } else if *server.refuses_clients.borrow() && catching_up.is_empty() {
             let server = Arc::clone(&server);
             catching_up.spawn(async move { server.raft.linearizable().await.is_ok() });
         }
