@@ -67,7 +67,9 @@ pub(super) async fn links(server: &Server) -> Vec<Link> {
     let known = server.cluster.get();
     let others = known.membership.members().filter(|member| member.id != server.local.member_id);
     let links: Vec<_> = others.map(|member| link(server, member)).collect();
-    cached.insert((Instant::now(), join_all(links).await)).1.clone()
+    let links = join_all(links).await;
+    // The time is taken afterwards. A silent peer takes so long that every waiting request would otherwise probe again.
+    cached.insert((Instant::now(), links)).1.clone()
 }
 
 async fn link(server: &Server, member: &machine::Member) -> Link {
