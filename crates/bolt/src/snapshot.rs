@@ -180,7 +180,7 @@ impl fmt::Debug for PageSet {
     }
 }
 
-/// What a reader does if a node is not in the page cache.
+/// The reaction of a reader to a node that is not in the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnMiss {
     Wait,
