@@ -51,7 +51,7 @@ fn uncached_reads_fetch_only_their_own_leaves_and_those_that_a_cursor_needs_next
     let (folder, db) = aged_database();
     let tx = db.read();
     tx.release_memory();
-    let file = std::fs::File::open(folder.path().join("db")).unwrap();
+    let file = std::fs::OpenOptions::new().read(true).open(folder.path().join("db")).unwrap();
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
     if is_cached(&tx, 0) {
         return testenv::skip("disk", "this file system does not evict or report cached pages");
