@@ -30,13 +30,19 @@ class Certificates:
                 continue
         self._seen |= new.keys()
         errors = []
-        with tempfile.NamedTemporaryFile() as trusted:
-            # OpenSSL follows a chain to its root, even if the leaf is in this file too.
-            trusted.write(b"".join(self._seen))
-            trusted.flush()
-            command = ["openssl", "verify", "-x509_strict", "-trusted", trusted.name]
-            for pem, name in new.items():
-                result = subprocess.run(command, input=pem, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-                if result.returncode != 0:
-                    errors.append(f"{name} fails `openssl verify -x509_strict`:\n{result.stdout.decode()}")
+        for pem, name in new.items():
+            # A root CA is verified against itself alone. Of two roots with one subject and key, OpenSSL looks only at the first, and
+            # rejects the other. For all other certificates, it follows the chain to its root, even if the leaf is trusted too.
+            if verify(pem, trusted=pem) and (error := verify(pem, trusted=b"".join(sorted(self._seen)))):
+                errors.append(f"{name} fails `openssl verify -x509_strict`:\n{error}")
         return errors
+
+
+def verify(pem: bytes, trusted: bytes) -> str | None:
+    """Returns the output of OpenSSL if it rejects the certificate."""
+    with tempfile.NamedTemporaryFile() as file:
+        file.write(trusted)
+        file.flush()
+        command = ["openssl", "verify", "-x509_strict", "-trusted", file.name]
+        result = subprocess.run(command, input=pem, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    return None if result.returncode == 0 else f"exit status {result.returncode}: {result.stdout.decode()}"
