@@ -49,7 +49,7 @@ impl Backend {
             return bucket.put(name, bytes).await;
         }
         let mut upload = self.upload(name).await?;
-        let written = upload.append(bytes).await;
+        let written = upload.append(bytes, &|_| std::time::Duration::ZERO).await;
         upload.end(written).await
     }
 
@@ -78,9 +78,9 @@ enum Incomplete {
 }
 
 impl Upload {
-    pub(crate) async fn append(&mut self, piece: Bytes) -> io::Result<()> {
+    pub(crate) async fn append(&mut self, piece: Bytes, pace: &crate::Pace) -> io::Result<()> {
         match self.incomplete() {
-            Incomplete::File(file) => file.append(piece).await,
+            Incomplete::File(file) => file.append(piece, pace).await,
             Incomplete::Multipart(parts) => parts.append(piece).await,
         }
     }

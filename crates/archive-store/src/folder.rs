@@ -122,8 +122,9 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
-    pub(crate) async fn append(&mut self, mut piece: Bytes) -> io::Result<()> {
+    pub(crate) async fn append(&mut self, mut piece: Bytes, pace: &crate::Pace) -> io::Result<()> {
         loop {
+            let begun = std::time::Instant::now();
             let (file, offset, step) = (
                 Arc::clone(&self.file),
                 self.len_bytes,
@@ -133,6 +134,7 @@ impl NewFile {
             self.worker
                 .run(move || file.write_all_at(&step, offset).and_then(|()| file.sync_data()))
                 .await?;
+            crate::pause(pace, begun).await;
             if piece.is_empty() {
                 return Ok(());
             }

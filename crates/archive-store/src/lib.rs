@@ -26,7 +26,7 @@ mod worker;
 
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use archive::FormatError;
 
@@ -35,6 +35,17 @@ pub use codec::{Codec, Identities};
 pub use folder::{check_folder, explain_denial};
 pub use location::{Location, is_url};
 pub use store::Store;
+
+/// Returns the pause after a step of local work that took this long.
+pub type Pace = dyn Fn(Duration) -> Duration + Send + Sync;
+
+/// Pauses after a step that began at this time.
+async fn pause(pace: &Pace, begun: Instant) {
+    let pause = pace(begun.elapsed());
+    if !pause.is_zero() {
+        tokio::time::sleep(pause).await;
+    }
+}
 
 /// Size of the pieces in which objects are read and written. S3 needs parts of at least 5 MiB and allows 10,000 of them.
 const PIECE_BYTES: usize = 8 << 20;

@@ -14,7 +14,7 @@ use crate::backend::Backend;
 use crate::folder::Folder;
 use crate::location::Place;
 use crate::s3::Bucket;
-use crate::{Codec, Environment, Error, Location, Options};
+use crate::{Codec, Environment, Error, Location, Options, Pace};
 
 /// The first and the longest delay between two attempts during an outage.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
@@ -29,6 +29,7 @@ pub struct Store {
     codec: Codec,
     retry_timeout: Duration,
     on_retry: fn(&Error),
+    pace: Arc<Pace>,
 }
 
 impl Store {
@@ -65,6 +66,7 @@ impl Store {
             codec,
             retry_timeout: Duration::ZERO,
             on_retry: |_| (),
+            pace: Arc::new(|_| Duration::ZERO),
         })
     }
 
@@ -72,6 +74,12 @@ impl Store {
     #[must_use]
     pub fn with_codec(self, codec: Codec) -> Self {
         Self { codec, ..self }
+    }
+
+    /// Paces the steps in which a snapshot is encoded, written to a folder, and verified.
+    #[must_use]
+    pub fn with_pace(self, pace: Arc<Pace>) -> Self {
+        Self { pace, ..self }
     }
 
     /// Repeats each read and listing for this long during an [outage](Error::is_outage), and calls `on_retry` before each wait.
@@ -152,9 +160,11 @@ impl Store {
             let piece = self.retry(read).await?;
             let len = piece.bytes.len() as u64;
             offset += len;
+            let begun = Instant::now();
             if !take(piece.bytes, piece.size_bytes)? || offset >= piece.size_bytes {
                 return Ok(());
             }
+            crate::pause(&*self.pace, begun).await;
             if len == 0 {
                 return Err(failed(io::ErrorKind::UnexpectedEof.into()));
             }

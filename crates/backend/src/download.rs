@@ -19,7 +19,7 @@ use std::sync::Arc;
 use vfs::{Dir, File, OpenMode};
 
 use crate::schema::RowKey;
-use crate::{Digest, Error, View, check_received, snapshot_db_name};
+use crate::{Digest, Error, FileScan, View, check_received, snapshot_db_name};
 
 /// The file is synced each time it has grown by this much. A single sync of gigabytes would keep the disk busy for seconds, and
 /// every WAL sync on the same disk would wait for it.
@@ -86,8 +86,8 @@ impl Download {
     pub fn check<E: From<Error>>(
         &self,
         digest: Option<Digest>,
-        check_row: impl Fn(&View, RowKey, &[u8]) -> Result<(), E>,
-    ) -> Result<View, E> {
+        check_row: impl FnMut(&View, RowKey, &[u8]) -> Result<(), E>,
+    ) -> Result<(View, Option<FileScan>), E> {
         check_received(&self.dir, &self.name, (self.index, digest), check_row)
     }
 
@@ -124,6 +124,12 @@ impl Download {
 }
 
 impl Downloaded {
+    /// Returns false if the file was discarded, because an earlier copy has its name.
+    #[must_use]
+    pub fn is_first_copy(&self) -> bool {
+        self.created.is_some()
+    }
+
     /// Removes the file, because raft did not get the snapshot. An earlier copy stays. Errors are ignored: the cleanup after a
     /// later snapshot removes the file.
     pub fn withdraw(self) {

@@ -34,8 +34,9 @@ impl HashRule {
     }
 }
 
-pub(crate) fn hash(view: &View, rule: HashRule) -> Result<u32, Error> {
-    let mut crc = 0;
+/// Returns the hash, and the number of rows in it.
+pub(crate) fn hash_and_count(view: &View, rule: HashRule) -> Result<(u32, u64), Error> {
+    let (mut crc, mut rows) = (0, 0);
     for bucket in Bucket::ALL {
         crc = crc32c::crc32c_append(crc, bucket.name().as_bytes());
         for row in view.scan(bucket, &[], None)? {
@@ -43,8 +44,9 @@ pub(crate) fn hash(view: &View, rule: HashRule) -> Result<u32, Error> {
             if !rule.excludes(bucket, &key) {
                 crc = crc32c::crc32c_append(crc, &key);
                 crc = crc32c::crc32c_append(crc, &value);
+                rows += 1;
             }
         }
     }
-    Ok(crc)
+    Ok((crc, rows))
 }

@@ -58,14 +58,14 @@ mod row_log;
 mod row_pass;
 mod scan;
 pub mod schema;
+mod scrub;
 mod shared;
 mod snapshot;
 mod summary;
 mod view;
 mod writer;
 
-pub use bolt::RetiredFile;
-pub use bolt::Scrub;
+pub use bolt::{Problem, RetiredFile};
 pub use commit::{CommitJob, CommitStats};
 pub use defrag::{DISK_RESERVE_BYTES, DefragJob, DefragStats, Rewrite};
 pub use digest::{DIGEST_FILE, Digest, DigestCheck, Integrity, Provenance, records_damage};
@@ -76,8 +76,9 @@ pub use open::{
     DB_FILE, Options, check_received, exists, open, open_keeping_leftovers, open_view,
     remove_leftovers, snapshot_db_name,
 };
-pub use row_pass::RowSink;
+pub use row_pass::{FileScan, Passed, RowPass, RowSink};
 pub use scan::{Rows, Scan};
+pub use scrub::Scrub;
 pub use shared::{Reader, Size};
 pub use snapshot::Snapshot;
 pub use summary::Summary;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use vfs::{Dir, OpenMode};
 
 use crate::error::io_error;
-use crate::row_pass::{RowPass, RowSink, SeenRows};
+use crate::row_pass::{FileScan, RowPass, RowSink, SeenRows};
 use crate::schema::{Bucket, RowKey, meta};
 use crate::shared::{Reader, Shared};
 use crate::{Digest, Error, View, Writer};
@@ -91,7 +91,7 @@ pub fn open_view(dir: &Arc<dyn Dir>, name: &str) -> Result<View, Error> {
 }
 
 /// Opens a copy of a database under any name, and checks it in one pass: each page, each row of the `key` bucket with `check_row`, and
-/// the `digest` of its source.
+/// the `digest` of its source. Also returns the result of the pass, for [`RowSink::take_scan`].
 ///
 /// # Errors
 /// The first problem found, or [`Error::SnapshotMismatch`] if the database is older than `snapshot_index`.
@@ -99,16 +99,16 @@ pub fn check_received<E: From<Error>>(
     dir: &Arc<dyn Dir>,
     name: &str,
     (snapshot_index, digest): (u64, Option<Digest>),
-    check_row: impl Fn(&View, RowKey, &[u8]) -> Result<(), E>,
-) -> Result<View, E> {
+    mut check_row: impl FnMut(&View, RowKey, &[u8]) -> Result<(), E>,
+) -> Result<(View, Option<FileScan>), E> {
     let view = open_view(dir, name)?;
     let mut rows = Ok(());
-    let passed = RowPass::new(&view).finish(&view, &mut |key, value| {
+    let mut passed = RowPass::new(&view).finish(&view, &mut |key, value| {
         if rows.is_ok() {
             rows = check_row(&view, key, value);
         }
     });
-    if let Some(problem) = passed.problem {
+    if let Some(problem) = passed.problem.take() {
         return Err(problem.into());
     }
     let found = rows.map(|()| passed.sum)?;
@@ -120,7 +120,8 @@ pub fn check_received<E: From<Error>>(
         let file = dir.path().join(name).display().to_string();
         return Err(Error::SnapshotMismatch { file, consistent_index, snapshot_index }.into());
     }
-    Ok(view)
+    let scan = passed.into_scan(&view);
+    Ok((view, scan))
 }
 
 /// Whether the snapshot directory contains a database.
@@ -145,16 +146,15 @@ pub(crate) fn open_db(
     options: &Options,
     rows: &mut dyn RowSink,
 ) -> Result<Arc<Shared>, Error> {
+    let (scanned, known_sum) = rows.take_scan().map(|scan| (scan.pages, scan.sum)).unzip();
     let mut seen = SeenRows::default();
-    let mut visit = |key: &[u8], value: &[u8]| {
-        if let Some(key) = seen.add(key, value) {
-            rows.add(key, value);
-        }
-    };
+    let mut visit =
+        |key: &[u8], value: &[u8]| seen.pass(key, value, &mut |key, value| rows.add(key, value));
     let bucket = Bucket::Key.name().as_bytes();
     let (db, problems) =
-        bolt::Db::open_visiting(snap_dir, name, &options.bolt(), bucket, &mut visit)?;
-    let digest = (problems.is_empty() && !seen.has_malformed_key()).then_some(seen.sum);
+        bolt::Db::open_visiting(snap_dir, name, &options.bolt(), scanned, bucket, &mut visit)?;
+    let digest =
+        known_sum.or((problems.is_empty() && !seen.has_malformed_key()).then_some(seen.sum));
     if digest.is_none() {
         rows.discard();
     }

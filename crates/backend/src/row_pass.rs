@@ -10,6 +10,18 @@ pub trait RowSink {
 
     /// Forgets all rows: the file has problems, so some may be wrong or missing.
     fn discard(&mut self);
+
+    /// Returns the result of an earlier pass over the same file, if the sink has all rows from it. Opening then makes no pass.
+    fn take_scan(&mut self) -> Option<FileScan> {
+        None
+    }
+}
+
+/// The result of a pass that has found no problem in a file that no process writes.
+#[derive(Debug)]
+pub struct FileScan {
+    pub(crate) pages: bolt::Scanned,
+    pub(crate) sum: Digest,
 }
 
 impl RowSink for () {
@@ -37,6 +49,13 @@ impl SeenRows {
         decoded.ok()
     }
 
+    /// Adds a row, and passes it on unless its key is malformed.
+    pub(crate) fn pass(&mut self, key: &[u8], value: &[u8], visit: &mut dyn FnMut(RowKey, &[u8])) {
+        if let Some(key) = self.add(key, value) {
+            visit(key, value);
+        }
+    }
+
     pub(crate) fn has_malformed_key(&self) -> bool {
         self.malformed.is_some()
     }
@@ -44,26 +63,38 @@ impl SeenRows {
 
 /// A pass in progress.
 #[derive(Debug)]
-pub(crate) struct RowPass {
+pub struct RowPass {
     scanner: bolt::Scanner,
     rows: SeenRows,
 }
 
 /// The result of a pass.
 #[derive(Debug)]
-pub(crate) struct Passed {
+pub struct Passed {
     pub(crate) sum: Digest,
-    /// Whether a part of the file could not be reached.
-    is_incomplete: bool,
+    findings: bolt::Findings,
     /// The first problem of any kind.
     pub(crate) problem: Option<Error>,
 }
 
 impl Passed {
+    /// Returns the problems that `bbolt check` would report.
+    #[must_use]
+    pub fn page_problems(&self) -> &[bolt::Problem] {
+        &self.findings.problems
+    }
+
+    /// Keeps the result for opening the file of this view. Returns `None` if there was a problem.
+    #[must_use]
+    pub fn into_scan(self, view: &View) -> Option<FileScan> {
+        let pages = view.tree().scanned(self.findings).filter(|_| self.problem.is_none())?;
+        Some(FileScan { pages, sum: self.sum })
+    }
+
     /// Returns the digest of all rows that a client can read. The scan skips a page with two references, for example, but a cursor may still
     /// reach every row, and a defragmentation then repairs the file.
     pub(crate) fn sum_of_readable_rows(&self, view: &View) -> Result<Digest, Error> {
-        if !self.is_incomplete {
+        if self.findings.broken_tree.is_none() {
             return Ok(self.sum);
         }
         let (mut cursor, mut rows) = (view.tree_bucket(Bucket::Key)?.cursor(), SeenRows::default());
@@ -76,29 +107,32 @@ impl Passed {
 }
 
 impl RowPass {
-    pub(crate) fn new(view: &View) -> Self {
-        Self { scanner: view.row_scanner(), rows: SeenRows::default() }
+    /// Begins a pass over the committed tree of a view.
+    #[must_use]
+    pub fn new(view: &View) -> Self {
+        let scanner = view.tree().scanner(Bucket::Key.name().as_bytes());
+        Self { scanner, rows: SeenRows::default() }
     }
 
-    /// See [`bolt::Scanner::follow`]. Fails if there is a damaged page so far.
-    pub(crate) fn follow(&mut self, view: &View, offset: u64, block: &[u8]) -> Result<(), Error> {
-        self.scanner.follow(offset, block, &mut |key, value| _ = self.rows.add(key, value));
+    /// Keeps up with a caller that reads the file from its start, and passes the rows so far to `visit`. See [`bolt::Scanner::follow`].
+    pub fn follow(&mut self, offset: u64, block: &[u8], visit: &mut dyn FnMut(RowKey, &[u8])) {
+        self.scanner.follow(offset, block, &mut |key, value| self.rows.pass(key, value, visit));
+    }
+
+    /// Fails if there is a damaged page so far.
+    pub(crate) fn check_pages(&self, view: &View) -> Result<(), Error> {
         self.scanner.first_problem().map_or(Ok(()), |problem| Err(view.damaged(problem.clone())))
     }
 
     /// Reads the remaining rows of the view that the pass began with, and passes them to `visit`.
-    pub(crate) fn finish(self, view: &View, visit: &mut dyn FnMut(RowKey, &[u8])) -> Passed {
+    pub fn finish(self, view: &View, visit: &mut dyn FnMut(RowKey, &[u8])) -> Passed {
         let Self { scanner, mut rows } = self;
-        let findings = scanner.finish(&mut |key, value| {
-            if let Some(key) = rows.add(key, value) {
-                visit(key, value);
-            }
-        });
+        let findings = scanner.finish(&mut |key, value| rows.pass(key, value, visit));
         view.release_memory();
-        let in_pages = findings.problems.into_iter().next().map(|problem| view.damaged(problem));
+        let in_pages = findings.problems.first().map(|problem| view.damaged(problem.clone()));
         let problem = in_pages
             .or_else(|| view.tree_bucket(Bucket::Key).err())
             .or_else(|| rows.malformed.map(|(key, why)| view.corrupt(Bucket::Key, &key, why)));
-        Passed { sum: rows.sum, is_incomplete: findings.broken_tree.is_some(), problem }
+        Passed { sum: rows.sum, findings, problem }
     }
 }

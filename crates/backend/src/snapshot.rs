@@ -72,7 +72,8 @@ impl Snapshot {
     fn follow(&mut self, offset: u64, piece: &[u8]) -> Result<(), Error> {
         let Some((check, pass)) = self.check.as_deref_mut() else { return Ok(()) };
         check.refuse_known_damage()?;
-        pass.follow(check.view(), offset, piece)
+        pass.follow(offset, piece, &mut |_, _| {});
+        pass.check_pages(check.view())
     }
 
     fn conclude(&mut self) -> Result<(), Error> {

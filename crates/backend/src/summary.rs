@@ -1,7 +1,6 @@
 //! Summary of a database, as `etcdutl snapshot status` shows it.
 
-use crate::schema::Bucket;
-use crate::{Error, HashRule, View};
+use crate::{Error, HashRule, View, hash};
 
 /// Content of a database in figures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,15 +16,9 @@ pub struct Summary {
 }
 
 pub(crate) fn summary(view: &View) -> Result<Summary, Error> {
-    let mut rows = 0;
-    for bucket in Bucket::ALL {
-        for row in view.scan(bucket, &[], None)? {
-            row?;
-            rows += 1;
-        }
-    }
+    let (hash, rows) = hash::hash_and_count(view, HashRule::EveryRow)?;
     Ok(Summary {
-        hash: view.hash(HashRule::EveryRow)?,
+        hash,
         revision: view.last_tree_row()?.map_or(0, |row| row.revision.main),
         rows,
         size_bytes: view.size().total_bytes,

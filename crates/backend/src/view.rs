@@ -271,7 +271,7 @@ impl View {
 
     /// Hash over all buckets (`Maintenance.Hash`). Commit first, as etcd does, so that members compare their durable content.
     pub fn hash(&self, rule: HashRule) -> Result<u32, Error> {
-        hash::hash(self, rule)
+        hash::hash_and_count(self, rule).map(|(hash, _)| hash)
     }
 
     /// Hashes and counts all rows. Reads the whole file.
@@ -315,13 +315,14 @@ impl View {
         self.tree.check()
     }
 
-    pub(crate) fn row_scanner(&self) -> bolt::Scanner {
-        self.tree.scanner(Bucket::Key.name().as_bytes())
+    /// Returns whether pages of the file were missing from the page cache recently.
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        self.tree.is_cold()
     }
 
-    /// Checks about `bytes` more bytes of the committed tree against the disk. See [`bolt::Scrub::step`].
-    pub fn scrub(&self, scrub: &mut bolt::Scrub, bytes: u64) -> Result<Option<u64>, Error> {
-        Ok(scrub.step(&self.tree, bytes)?)
+    pub(crate) fn tree(&self) -> &bolt::ReadTx {
+        &self.tree
     }
 
     pub(crate) fn tx_id(&self) -> u64 {

@@ -16,7 +16,7 @@ use crate::meta::{Meta, PAGE_SIZE_MAX, PAGE_SIZE_MIN, is_page_size};
 use crate::page::{
     Damage, FLAG_FREELIST, FLAG_LEAF, Header, PAGE_HEADER_BYTES, PageId, TxId, index,
 };
-use crate::scan::{Problem, Scanner, Visit};
+use crate::scan::{Problem, Scanned, Scanner, Visit};
 use crate::snapshot::{NamedFile, Snapshot, View};
 use crate::{CommitStats, Error, ReadTx, WriteTx};
 
@@ -138,15 +138,18 @@ impl Db {
     /// Returns [`Error::Locked`] if another process holds the lock; the caller may try again. Opening for writing
     /// scans all trees to find the free pages, and refuses a file with damaged trees.
     pub fn open(dir: &Arc<dyn Dir>, name: &str, options: &Options) -> Result<Self, Error> {
-        Self::open_visiting(dir, name, options, &[], &mut |_, _| {}).map(|(db, _)| db)
+        Self::open_visiting(dir, name, options, None, &[], &mut |_, _| {}).map(|(db, _)| db)
     }
 
     /// Like [`Db::open`], and passes the keys of a top-level bucket to `visit` in the same scan. Also returns the problems that do not
     /// prevent opening; if there are any, `visit` may have missed keys. A database that is opened for reading only is not scanned.
+    ///
+    /// With the result of an earlier scan of this file, there is no scan, and `visit` gets nothing.
     pub fn open_visiting(
         dir: &Arc<dyn Dir>,
         name: &str,
         options: &Options,
+        scanned: Option<Scanned>,
         bucket: &[u8],
         visit: Visit<'_>,
     ) -> Result<(Self, Vec<Problem>), Error> {
@@ -196,7 +199,12 @@ impl Db {
             Snapshot { file: Arc::clone(&file), view, meta, used_bytes: index(used_bytes), stats };
         let (mut writer, mut problems) = (None, Vec::new());
         if !options.read_only {
-            let mut findings = Scanner::new(&Arc::new(snapshot.clone()), bucket).finish(visit);
+            let mut findings = match scanned {
+                Some(scanned) => {
+                    scanned.into_findings(&snapshot).map_err(|d| snapshot.corrupt(d))?
+                }
+                None => Scanner::new(&Arc::new(snapshot.clone()), bucket).finish(visit),
+            };
             problems = std::mem::take(&mut findings.problems);
             let used = findings.into_used().map_err(|d| snapshot.corrupt(d))?;
             let allocator = PageAllocator::new(&used, meta.high_water, meta.tx);

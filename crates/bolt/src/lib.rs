@@ -46,7 +46,7 @@ pub use copy::CopyStream;
 pub use db::{Db, OpenReport, Options, Stats};
 pub use error::Error;
 pub use retired::RetiredFile;
-pub use scan::{Findings, PROBLEMS_MAX, Problem, Scanner, Visit};
+pub use scan::{Findings, PROBLEMS_MAX, Problem, Scanned, Scanner, Visit};
 pub use scrub::Scrub;
 pub use snapshot::ReadTx;
 pub use usage::{BucketUsage, PageInfo};

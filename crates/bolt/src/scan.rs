@@ -23,8 +23,9 @@ use std::sync::Arc;
 use crate::bucket::{DEPTH_MAX, Root};
 use crate::free::PageBits;
 use crate::freelist;
+use crate::meta::Meta;
 use crate::page::{Damage, Kind, Page, PageId, index};
-use crate::snapshot::Snapshot;
+use crate::snapshot::{PageSet, Snapshot};
 
 /// Most problems that a check reports. Further ones add no information.
 pub const PROBLEMS_MAX: usize = 1000;
@@ -65,6 +66,34 @@ pub struct Findings {
     pub broken_tree: Option<Problem>,
     /// The pages that were reached, including those of the stored free list.
     reached: PageBits,
+}
+
+/// The part of a scan that opening a file for writing needs. With it, a file that was checked is not read again.
+#[derive(Debug)]
+pub struct Scanned {
+    meta: Meta,
+    used: PageBits,
+    overflow: PageSet,
+}
+
+impl Scanned {
+    /// `findings` must be those of a whole scan of this state. Returns `None` if they have a problem.
+    pub(crate) fn new(snapshot: &Snapshot, findings: Findings) -> Option<Self> {
+        findings.problems.is_empty().then(|| Self {
+            meta: snapshot.meta,
+            used: findings.reached,
+            overflow: snapshot.view.overflow_pages(),
+        })
+    }
+
+    /// Stands in for a scan of the same state in a newly opened file.
+    pub(crate) fn into_findings(self, snapshot: &Snapshot) -> Result<Findings, Damage> {
+        if self.meta != snapshot.meta {
+            return Err(Damage::new(PageId(0), "the file has changed since it was checked"));
+        }
+        snapshot.view.set_overflow_pages(&self.overflow);
+        Ok(Findings { reached: self.used, ..Findings::default() })
+    }
 }
 
 impl Findings {
@@ -112,8 +141,8 @@ enum Tree {
 
 /// A page that is still to be visited.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Node {
-    page: PageId,
+pub(crate) struct Node {
+    pub(crate) page: PageId,
     /// Its place in [`Scanner::parents`].
     parent: u32,
     /// Its element in the parent.
@@ -250,50 +279,79 @@ impl Scanner {
         self.findings
     }
 
-    /// Visits pages until the next one is a leaf at or after the page `end`.
+    /// Visits pages through the memory map, until the next one is a leaf at or after the page `end`.
     fn advance(&mut self, end: Option<u64>, visit: Visit<'_>) {
         let snapshot = Arc::clone(&self.snapshot);
-        loop {
-            let Some(&node) = self.round.nodes.get(self.round.visited) else {
-                let has_leaves = self.inner.is_empty();
-                let mut nodes =
-                    std::mem::take(if has_leaves { &mut self.leaves } else { &mut self.inner });
-                nodes.sort_unstable();
-                self.round = Round { nodes, has_leaves, ..Round::default() };
-                if self.round.nodes.is_empty() {
-                    return;
-                }
-                continue;
-            };
-            if self.round.has_leaves && end.is_some_and(|end| node.page.0 >= end) {
-                return;
-            }
+        while let Some(node) = self.next_node(end) {
             self.round.prefetch(&snapshot);
-            self.round.visited += 1;
-            if let Err(damage) = self.visit(&snapshot, node, visit) {
+            if let Err(damage) = self.visit_mapped(&snapshot, node, visit) {
                 self.findings.report_broken(damage);
             }
         }
     }
 
-    fn visit(&mut self, snapshot: &Snapshot, node: Node, visit: Visit<'_>) -> Result<(), Damage> {
+    /// Takes the next node, unless it is a leaf at or after the page `end`. The caller must visit it.
+    pub(crate) fn next_node(&mut self, end: Option<u64>) -> Option<Node> {
+        if self.round.visited == self.round.nodes.len() {
+            let has_leaves = self.inner.is_empty();
+            let mut nodes =
+                std::mem::take(if has_leaves { &mut self.leaves } else { &mut self.inner });
+            nodes.sort_unstable();
+            self.round = Round { nodes, has_leaves, ..Round::default() };
+        }
+        let node = *self.round.nodes.get(self.round.visited)?;
+        if self.round.has_leaves && end.is_some_and(|end| node.page.0 >= end) {
+            return None;
+        }
+        self.round.visited += 1;
+        Some(node)
+    }
+
+    /// Returns whether the scan has reached the leaves, which lie close together.
+    pub(crate) fn is_at_leaves(&self) -> bool {
+        self.round.has_leaves
+    }
+
+    /// Returns whether a node belongs to the bucket whose keys are visited.
+    pub(crate) fn is_in_bucket(&self, node: Node) -> bool {
+        self.parents[node.parent as usize].tree == Tree::Visited
+    }
+
+    fn visit_mapped(
+        &mut self,
+        snapshot: &Snapshot,
+        node: Node,
+        visit: Visit<'_>,
+    ) -> Result<(), Damage> {
         let page = snapshot.page_unvalidated(node.page)?;
-        self.findings.mark_reached(page.id, page.pages())?;
         self.round.prefetch_overflow(snapshot, &page);
+        if self.visit(snapshot, node, page, visit)? {
+            snapshot.view.validated.insert(page.id);
+        }
         snapshot.view.set_extent(page.id, page.pages());
         if let Some(checked) = self.checked_early.as_mut().filter(|_| !self.round.has_leaves) {
             checked.insert(page.id.0, (page.bytes.len(), hash(page.bytes)));
         }
+        Ok(())
+    }
+
+    /// Checks the page of a node, and notes the nodes that it refers to. Returns whether its keys are valid.
+    pub(crate) fn visit(
+        &mut self,
+        snapshot: &Snapshot,
+        node: Node,
+        page: Page<'_>,
+        visit: Visit<'_>,
+    ) -> Result<bool, Damage> {
+        self.findings.mark_reached(page.id, page.pages())?;
         let (parent, element) = (self.parents[node.parent as usize], usize::from(node.element));
         let from = parent.page.map(|id| (id, element));
         let has_next = |&(id, next): &(PageId, usize)| {
             snapshot.page_unvalidated(id).is_ok_and(|parent| next < parent.count)
         };
         let until = parent.page.map(|id| (id, element + 1)).filter(has_next).or(parent.until);
-        match check_keys(snapshot, &page, from, until) {
-            Ok(()) => snapshot.view.validated.insert(page.id),
-            Err(damage) => self.findings.report(damage),
-        }
+        let keys = check_keys(snapshot, &page, from, until);
+        let is_valid = keys.map_err(|damage| self.findings.report(damage)).is_ok();
         match page.kind {
             Kind::Branch => {
                 let branch_levels = match parent.page {
@@ -303,7 +361,7 @@ impl Scanner {
                 self.add_children(
                     &page,
                     Parent { page: Some(page.id), until, branch_levels, ..parent },
-                )
+                )?;
             }
             Kind::Leaf => {
                 if parent.tree == Tree::Visited {
@@ -314,9 +372,9 @@ impl Scanner {
                         self.findings.report_broken(damage);
                     }
                 }
-                Ok(())
             }
         }
+        Ok(is_valid)
     }
 
     fn add_children(&mut self, page: &Page<'_>, as_parent: Parent) -> Result<(), Damage> {
@@ -384,12 +442,13 @@ impl Round {
         if self.has_leaves { (REQUEST_BYTES / snapshot.page_size() as u64).max(1) } else { 1 }
     }
 
-    /// Requests the next node's page and those after it.
+    /// Requests the page of the node that was just taken, and those after it.
     fn prefetch(&mut self, snapshot: &Snapshot) {
         let pages = self.request_pages(snapshot);
-        let horizon = self.nodes[self.visited].page.0.saturating_add(REQUESTS_AHEAD as u64 * pages);
+        let current = self.visited - 1;
+        let horizon = self.nodes[current].page.0.saturating_add(REQUESTS_AHEAD as u64 * pages);
         while let Some(&Node { page: PageId(page), .. }) = self.nodes.get(self.prefetched)
-            && (page < horizon || self.prefetched < self.visited + REQUESTS_AHEAD)
+            && (page < horizon || self.prefetched < current + REQUESTS_AHEAD)
         {
             if let Some(gap) = page.checked_sub(self.prefetched_end) {
                 // A small gap may have the overflow pages of the node before.

@@ -36,7 +36,7 @@ use crate::bucket::{Bucket, Root};
 use crate::copy::{self, CopyStream};
 use crate::meta::Meta;
 use crate::page::{Damage, Page, PageId, index};
-use crate::scan::{self, Problem, Scanner};
+use crate::scan::{self, Findings, Problem, Scanned, Scanner};
 use crate::{Db, Error, Stats};
 
 /// The open file with its name for messages.
@@ -93,10 +93,21 @@ impl View {
     /// Returns the view for a larger map of the same file.
     pub(crate) fn with_map(&self, map: Map, page_size: usize) -> Self {
         let larger = Self::new(map, page_size);
-        for (to, from) in larger.overflow.words.iter().zip(&self.overflow.words) {
+        larger.set_overflow_pages(&self.overflow);
+        larger
+    }
+
+    /// Returns a copy of the known overflow pages.
+    pub(crate) fn overflow_pages(&self) -> PageSet {
+        let words = self.overflow.words.iter().map(|word| word.load(Ordering::Relaxed).into());
+        PageSet { words: words.collect() }
+    }
+
+    /// Takes over the overflow pages from another view of the same file.
+    pub(crate) fn set_overflow_pages(&self, known: &PageSet) {
+        for (to, from) in self.overflow.words.iter().zip(&known.words) {
             to.store(from.load(Ordering::Relaxed), Ordering::Relaxed);
         }
-        larger
     }
 
     /// Records the size of a node.
@@ -369,6 +380,18 @@ impl ReadTx {
         }
     }
 
+    /// Returns whether both states are in the same open file.
+    #[must_use]
+    pub fn has_same_file(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.snapshot.file, &other.snapshot.file)
+    }
+
+    /// See [`File::is_cold`].
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        self.snapshot.file.file.is_cold()
+    }
+
     /// Path of the file, for messages.
     #[must_use]
     pub fn path(&self) -> String {
@@ -404,6 +427,12 @@ impl ReadTx {
     #[must_use]
     pub fn scanner(&self, bucket: &[u8]) -> Scanner {
         Scanner::new(&self.snapshot, bucket)
+    }
+
+    /// Keeps the result of a whole scan of this state for [`Db::open_visiting`]. Returns `None` if the scan has found a problem.
+    #[must_use]
+    pub fn scanned(&self, findings: Findings) -> Option<Scanned> {
+        Scanned::new(&self.snapshot, findings)
     }
 
     /// Like [`Self::check`], but only for the tree below this page and the buckets in it.

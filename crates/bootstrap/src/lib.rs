@@ -81,7 +81,7 @@ pub use replay::{Replay, ReplayError};
 pub use restore::{
     RestoreError, RestoreOptions, Restored, restore, restore_in_place, restore_stream,
 };
-pub use saved::{FileReader, check_hash, has_bolt_magic, open_saved};
+pub use saved::{FileReader, check_hash, check_saved, has_bolt_magic, open_saved};
 pub use standalone::Forced;
 pub use target::{RestoreTarget, check_restore_finished, is_free, is_wal_free};
 pub use v2_content::{V2Content, find_v2_content};
@@ -215,8 +215,13 @@ pub fn open(dirs: Dirs, options: &Options) -> Result<Member, Error> {
 /// # Errors
 /// [`Error`]: the member must not start.
 pub fn prepare(dirs: Dirs, options: &Options) -> Result<Prepared, Error> {
+    prepare_with(dirs, options, mvcc::Loader::default())
+}
+
+/// Like [`prepare`], with the loader for the database, which may have its rows already.
+fn prepare_with(dirs: Dirs, options: &Options, rows: mvcc::Loader) -> Result<Prepared, Error> {
     let database = match backend::exists(&dirs.snap)? {
-        true => Some(open_database(&dirs, options)?),
+        true => Some(open_database(&dirs, options, rows)?),
         false => None,
     };
     if wal::exists(&dirs.wal_parent, &dirs.wal_name)? {
@@ -229,8 +234,11 @@ pub fn prepare(dirs: Dirs, options: &Options) -> Result<Prepared, Error> {
 /// An open database, with its rows for the key index.
 type Database = (backend::Writer, mvcc::Loader);
 
-fn open_database(dirs: &Dirs, options: &Options) -> Result<Database, Error> {
-    let mut rows = mvcc::Loader::default();
+fn open_database(
+    dirs: &Dirs,
+    options: &Options,
+    mut rows: mvcc::Loader,
+) -> Result<Database, Error> {
     let (writer, _) = backend::open_keeping_leftovers(&dirs.snap, &options.backend, &mut rows)?;
     Ok((writer, rows))
 }
@@ -270,7 +278,7 @@ fn create(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<P
     let NewMember { metadata, bootstrap } = NewMember::new(options)?;
     let (writer, rows) = match database {
         Some(database) => database,
-        None => open_database(&dirs, options)?,
+        None => open_database(&dirs, options, mvcc::Loader::default())?,
     };
     let applied = writer.consistent().index;
     if applied > 0 && needs_log(options, metadata.node_id, &writer.view())? {
@@ -376,7 +384,7 @@ fn restart(
     }
     let mut database = match database {
         Some(database) => database,
-        None => open_database(&dirs, options)?,
+        None => open_database(&dirs, options, mvcc::Loader::default())?,
     };
     let writer = &mut database.0;
     let mut commits_database =

@@ -271,7 +271,9 @@ fn rewrite_rows(
     revision_bump: i64,
 ) -> Result<Option<(i64, i64)>, RestoreError> {
     let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
-    let (mut writer, _) = backend::open(snap, &options)?;
+    let mut rows = mvcc::RowCheck::default();
+    let (mut writer, _) = backend::open_keeping_leftovers(snap, &options, &mut rows)?;
+    backend::remove_leftovers(snap)?;
     members::clear(&mut writer)?;
     for member in &founding.members {
         members::put(&mut writer, member);
@@ -279,7 +281,8 @@ fn rewrite_rows(
     meta::put_conf_state(&mut writer, &founding_log.conf_state.clone().into());
     let revisions =
         (revision_bump > 0).then(|| bump_revision(&mut writer, revision_bump)).transpose()?;
-    machine::check_rows(&writer.view())?;
+    machine::check_small_buckets(&writer.view())?;
+    rows.finish(&writer.view()).map_err(machine::OpenError::from)?;
     writer.restart_log(founding_log.last);
     writer.take_commit().expect("no other job was taken from this writer").run()?;
     Ok(revisions)

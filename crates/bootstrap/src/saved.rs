@@ -3,7 +3,8 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use backend::schema::Bucket;
+use backend::schema::{Bucket, RowKey};
+use backend::{Passed, RowPass, View};
 use sha256::Sha256;
 use vfs::{Dir, File, OpenMode};
 
@@ -55,10 +56,37 @@ pub fn has_bolt_magic(source: &mut dyn Read) -> io::Result<bool> {
 /// # Errors
 /// [`RestoreError::HashMismatch`], [`RestoreError::CutOff`], or [`RestoreError::Source`] if the file cannot be read.
 pub fn check_hash(file: &dyn File) -> Result<(), RestoreError> {
+    check_hash_of_pieces(file, |_, _| ())
+}
+
+/// Checks the hash and the pages of a saved database in one pass, and passes its rows to `visit`. Returns the result of [`check_hash`],
+/// and that of the pass.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn check_saved(
+    file: &dyn File,
+    view: &View,
+    visit: &mut dyn FnMut(RowKey, &[u8]),
+) -> io::Result<(Result<(), RestoreError>, Passed)> {
+    let mut pass = RowPass::new(view);
+    match check_hash_of_pieces(file, |piece, offset| pass.follow(offset, piece, visit)) {
+        Err(RestoreError::Source(error)) => Err(error),
+        hash => Ok((hash, pass.finish(view, visit))),
+    }
+}
+
+fn check_hash_of_pieces(
+    file: &dyn File,
+    mut take: impl FnMut(&[u8], u64),
+) -> Result<(), RestoreError> {
     match file.len_bytes().map_err(RestoreError::Source)? % PAGE_BYTES_MIN {
         0 => Ok(()),
         bytes if bytes == HASH_BYTES as u64 => {
-            read_database(&mut FileReader::new(file), true, |_, _| Ok(()))
+            read_database(&mut FileReader::new(file), true, |piece, offset| {
+                take(piece, offset);
+                Ok(())
+            })
         }
         bytes => Err(RestoreError::CutOff { bytes }),
     }

@@ -6,10 +6,10 @@
 //! Upstream: `Status` in `etcdutl/snapshot/v3_snapshot.go`, `etcdutl/etcdutl/printer*.go` (3.5.30, 3.6.17). Differs: warns if the
 //! SHA-256 at the end of the file is wrong.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use backend::schema::meta;
-use backend::{Summary, View};
+use backend::schema::{Revision, RowKey, meta};
+use backend::{Passed, Summary, View};
 use machine::Version;
 use pflag::Failure;
 use prost::Message as _;
@@ -30,8 +30,11 @@ pub fn status<A>(invocation: &Invocation<'_, A>) -> Outcome {
     let format = Format::of(invocation)?;
     let file = locate(path, "stat")?;
     let view = open_view(&file)?;
-    warn_if_hash_is_wrong(&file)?;
-    let problems: Vec<String> = view.check().iter().map(ToString::to_string).collect();
+    let mut keys = version::emulated().snapshot_status_counts_keys().then(LiveKeys::default);
+    let passed = check(&file, &view, &mut |row, value| {
+        keys.iter_mut().for_each(|keys| keys.add(row, value));
+    })?;
+    let problems: Vec<String> = passed.page_problems().iter().map(ToString::to_string).collect();
     if !problems.is_empty() {
         return Err(Failure::error(format!(
             "snapshot file integrity check failed. {} errors found.\n{}",
@@ -40,8 +43,8 @@ pub fn status<A>(invocation: &Invocation<'_, A>) -> Outcome {
         )));
     }
     let mut summary = view.summary().map_err(Failure::error)?;
-    if version::emulated().snapshot_status_counts_keys() {
-        summary.rows = count_live_keys(&view)?;
+    if let Some(keys) = keys {
+        summary.rows = keys.count()?;
     }
     let version = meta::storage_version(&view).map_err(Failure::error)?;
     format.print(&figures(&summary, version.as_deref().and_then(Version::parse)))
@@ -59,37 +62,52 @@ fn open_view(file: &Located) -> Result<View, Failure> {
     })
 }
 
-fn warn_if_hash_is_wrong(Located { dir, name, shown }: &Located) -> Outcome {
+/// Checks the pages, passes the rows to `visit`, and warns if the hash is wrong.
+fn check(
+    Located { dir, name, shown }: &Located,
+    view: &View,
+    visit: &mut dyn FnMut(RowKey, &[u8]),
+) -> Result<Passed, Failure> {
     let file = dir.open(name, OpenMode::Read).map_err(|error| failure("open", shown, &error))?;
-    match bootstrap::check_hash(&*file) {
-        Ok(()) => {}
-        Err(bootstrap::RestoreError::Source(error)) => return Err(failure("read", shown, &error)),
-        Err(error) => {
-            let message = "snapshot checksum is wrong: the file is damaged, and 'snapshot restore' will refuse it";
-            let fields = [("path", log::text(shown)), ("error", log::text(&error.to_string()))];
-            log::warn(CALLER, message, &fields);
-        }
+    let (hash, passed) = bootstrap::check_saved(&*file, view, visit)
+        .map_err(|error| failure("read", shown, &error))?;
+    if let Err(error) = hash {
+        let message = "snapshot checksum is wrong: the file is damaged, and 'snapshot restore' will refuse it";
+        let fields = [("path", log::text(shown)), ("error", log::text(&error.to_string()))];
+        log::warn(CALLER, message, &fields);
     }
-    Ok(())
+    Ok(passed)
 }
 
-/// Counts the keys that exist at the last revision.
-fn count_live_keys(view: &View) -> Result<u64, Failure> {
-    let mut keys = BTreeSet::new();
-    for row in view.rows(..).map_err(Failure::error)? {
-        let (row_key, value) = row.map_err(Failure::error)?;
-        let pair = KeyValue::decode(&*value).map_err(|error| {
-            Failure::error(format!("cannot unmarshal the row at {}: {error}", row_key.revision))
-        })?;
-        // `--bump-revision` adds a row without a key.
-        if row_key.is_tombstone || pair.key.is_empty() {
-            keys.remove(&pair.key[..]);
-        } else {
-            // A copy, which does not keep the value in memory.
-            keys.insert(pair.key.to_vec());
+/// Finds the keys that exist at the last revision, from rows in any order.
+#[derive(Default)]
+struct LiveKeys {
+    /// The revision of each key's newest row, and whether the key exists then.
+    newest: BTreeMap<Vec<u8>, (Revision, bool)>,
+    error: Option<String>,
+}
+
+impl LiveKeys {
+    fn add(&mut self, row: RowKey, value: &[u8]) {
+        match KeyValue::decode(value) {
+            Ok(pair) => {
+                // `--bump-revision` adds a row without a key.
+                let state = (row.revision, !row.is_tombstone && !pair.key.is_empty());
+                // A copy, which does not keep the value in memory.
+                let newest = self.newest.entry(pair.key.to_vec()).or_insert(state);
+                *newest = state.max(*newest);
+            }
+            Err(error) => {
+                let text = || format!("cannot unmarshal the row at {}: {error}", row.revision);
+                self.error.get_or_insert_with(text);
+            }
         }
     }
-    Ok(keys.len() as u64)
+
+    fn count(self) -> Result<u64, Failure> {
+        let count = self.newest.values().filter(|(_, exists)| *exists).count();
+        self.error.map_or(Ok(count as u64), |error| Err(Failure::error(error)))
+    }
 }
 
 fn figures(summary: &Summary, version: Option<Version>) -> Vec<Figure> {

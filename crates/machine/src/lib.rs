@@ -58,8 +58,12 @@ pub use apply::{PasswordHasher, ResponseMeter, StorageMigration, with_hash};
 pub use committed::{Committed, DecodedRequest, Payload, decode_request, is_key_change};
 pub use fatal::{Fatal, OpenError};
 pub use inspect::{EntrySubject, entry_subject, oldest_version, v2_request};
-pub use machine::{Machine, Options, Received, Replaced, SharedLessor, check_download, check_rows};
+pub use machine::{
+    Machine, Options, Received, Replaced, SharedLessor, check_download, check_small_buckets,
+};
 pub use membership::{ConfChangeContext, Downgrade, Member, Membership, PeerChange};
+/// The rows that [`check_download`] returns.
+pub use mvcc::Loader;
 pub use op_name::op_name;
 pub use outcome::{Answer, Applied, Effect, Outcome, RequestError, Response};
 pub use quota::Quota;

@@ -166,7 +166,18 @@ impl Machine {
     /// # Errors
     /// The problem found in the received state. This machine is unchanged.
     pub fn receive(&self, snapshot: &raftpb::Snapshot) -> Result<Received, OpenError> {
-        let mut rows = mvcc::Loader::default();
+        self.receive_with(snapshot, mvcc::Loader::default())
+    }
+
+    /// Like [`Machine::receive`], with the rows from [`check_download`] of the same file. The file is then not read again.
+    ///
+    /// # Errors
+    /// The problem found in the received state. This machine is unchanged.
+    pub fn receive_with(
+        &self,
+        snapshot: &raftpb::Snapshot,
+        mut rows: mvcc::Loader,
+    ) -> Result<Received, OpenError> {
         let mut database = self.writer.open_received(snapshot.metadata.index, &mut rows)?;
         let writer = database.writer();
         let mut content = Content::load(&self.options, writer, snapshot)?;
@@ -363,29 +374,30 @@ impl Received {
     }
 }
 
-/// Reads all rows that [`Machine::receive`] will read, and discards them.
-///
-/// # Errors
-/// The first row that etcd could not have written.
-pub fn check_rows(view: &View) -> Result<(), OpenError> {
-    check_small_buckets(view)?;
-    Ok(mvcc::check_rows(view)?)
-}
-
-/// Checks a database on arrival, while the transfer can still be refused: its pages, its rows, and the sender's digest.
+/// Checks a database on arrival, while the transfer can still be refused: its pages, its rows, and the sender's digest. Returns the rows
+/// for [`Machine::receive_with`].
 ///
 /// # Errors
 /// The first problem.
 pub fn check_download(
     download: &backend::Download,
     digest: Option<backend::Digest>,
-) -> Result<(), OpenError> {
-    let check_row =
-        |view: &View, key, value: &[u8]| Ok::<(), OpenError>(mvcc::check_row(view, key, value)?);
-    check_small_buckets(&download.check(digest, check_row)?)
+) -> Result<mvcc::Loader, OpenError> {
+    let mut rows = mvcc::Loader::default();
+    let (view, scan) = download.check(digest, |view: &View, key, value: &[u8]| {
+        mvcc::check_row(view, key, value)?;
+        backend::RowSink::add(&mut rows, key, value);
+        Ok::<(), OpenError>(())
+    })?;
+    check_small_buckets(&view)?;
+    Ok(rows.with_scan(scan))
 }
 
-fn check_small_buckets(view: &View) -> Result<(), OpenError> {
+/// Reads all rows outside the `key` bucket that [`Machine::receive`] will read, and discards them.
+///
+/// # Errors
+/// The first row that etcd could not have written.
+pub fn check_small_buckets(view: &View) -> Result<(), OpenError> {
     Membership::load(view)?;
     Alarms::load(view)?;
     rows::auth::users(view)?;

@@ -34,6 +34,12 @@ impl Reader {
         Self { is_cached_only: true, ..self.clone() }
     }
 
+    /// See [`backend::View::is_cold`].
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        self.shared.backend.view().is_cold()
+    }
+
     fn restrict(&self, view: &mut backend::View) {
         if self.is_cached_only {
             view.set_cached_only();

@@ -10,7 +10,7 @@ mod tests;
 use std::{collections::BTreeMap, fmt, ops::Bound};
 
 use backend::{
-    RowSink, View,
+    FileScan, RowSink, View,
     schema::{Revision, RowKey, meta},
 };
 use bytes::Bytes;
@@ -77,19 +77,39 @@ impl Loaded {
     }
 }
 
-/// Checks that every row of the key bucket can be read, and discards the rows.
-///
-/// # Errors
-/// Those of [`Loaded::read`].
-pub fn check_rows(view: &View) -> Result<(), StorageError> {
-    for row in view.rows(..)? {
-        let (key, value) = row?;
-        check_row(view, key, &value)?;
-    }
-    Ok(())
+/// Checks the rows while a database is opened, without keeping them.
+#[derive(Debug, Default)]
+pub struct RowCheck {
+    has_problem: bool,
 }
 
-/// Like [`check_rows`], for a row that the caller has read from `view`.
+impl RowSink for RowCheck {
+    fn add(&mut self, _: RowKey, value: &[u8]) {
+        self.has_problem |= RowView::parse(value).is_err();
+    }
+
+    fn discard(&mut self) {
+        self.has_problem = true;
+    }
+}
+
+impl RowCheck {
+    /// Returns the result for a view of that database. After a problem, it reads all rows again to name the first wrong one.
+    ///
+    /// # Errors
+    /// If etcd could not have written a row.
+    pub fn finish(self, view: &View) -> Result<(), StorageError> {
+        if self.has_problem {
+            for row in view.rows(..)? {
+                let (key, value) = row?;
+                check_row(view, key, &value)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks a row that the caller has read from `view`.
 ///
 /// # Errors
 /// If etcd could not have written the row.
@@ -110,6 +130,8 @@ pub struct Loader {
     newest: Option<Revision>,
     /// The pass has met a problem, so [`Loader::finish`] reads all rows again, and names the first one that is wrong.
     is_discarded: bool,
+    /// See [`Loader::with_scan`].
+    scan: Option<FileScan>,
 }
 
 impl Default for Loader {
@@ -122,6 +144,7 @@ impl Default for Loader {
             rows: 0,
             newest: None,
             is_discarded: false,
+            scan: None,
         }
     }
 }
@@ -142,9 +165,20 @@ impl RowSink for Loader {
     fn discard(&mut self) {
         *self = Self { is_discarded: true, ..Self::default() };
     }
+
+    fn take_scan(&mut self) -> Option<FileScan> {
+        self.scan.take()
+    }
 }
 
 impl Loader {
+    /// Adds the result of a check that has given this loader all rows, so that opening the file does not read it again. Without a result,
+    /// the loader starts empty.
+    #[must_use]
+    pub fn with_scan(self, scan: Option<FileScan>) -> Self {
+        if scan.is_some() { Self { scan, ..self } } else { Self::default() }
+    }
+
     /// Reads the rows of the view that are newer than those it has, and completes the index. No row may have been deleted meanwhile.
     ///
     /// # Errors

@@ -114,6 +114,12 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     fn snapshot_sent(&self, to: NodeId, ok: bool);
     /// Reports that the volume had no space for the database of the incoming snapshot with this index.
     fn no_space_for_snapshot(&self, _index: raft::LogIndex) {}
+    /// Passes on the rows of the received database with this index, before its snapshot is delivered.
+    fn downloaded(&self, _index: raft::LogIndex, _rows: machine::Loader) {}
+    /// Returns the pause after a step of an outgoing snapshot that took this long.
+    fn pause_after(&self, _took: std::time::Duration) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
     /// Returns why this member's database must not be copied now, if that is so.
     fn snapshot_obstacle(&self) -> Option<&'static str> {
         None

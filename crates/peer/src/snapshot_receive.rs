@@ -8,7 +8,8 @@
 //! file is durable under its final name. Any earlier failure removes the file.
 //!
 //! Once raft has accepted the snapshot, the member's log is gone and there is no way back. So every page and row of the
-//! database is checked first. An invalid database is refused with the reason, and this member keeps its own.
+//! database is checked first. An invalid database is refused with the reason, and this member keeps its own. The same pass builds
+//! the key index, so the installation does not read the file again.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -192,13 +193,19 @@ fn store(
     let number = shared.receiving.count.fetch_add(1, Ordering::Relaxed);
     let mut download = Download::create(&shared.options.snap_dir, index.0, number)
         .map_err(write_failed(shared, index))?;
-    if let Err(error) = write_and_check(shared, &mut download, index, digest, arriving) {
-        download.discard();
-        return Err(error);
-    }
+    let rows = match write_and_check(shared, &mut download, index, digest, arriving) {
+        Ok(rows) => rows,
+        Err(error) => {
+            download.discard();
+            return Err(error);
+        }
+    };
     let len_bytes = download.len_bytes();
     let _finishing = shared.receiving.finishing.lock().unwrap_or_else(PoisonError::into_inner);
     let downloaded = download.keep().map_err(write_failed(shared, index))?;
+    if downloaded.is_first_copy() {
+        shared.host.downloaded(index, rows);
+    }
     let refusal = match shared.accept_snapshot(message) {
         Ok(Delivery::Taken) => return Ok(len_bytes),
         Ok(Delivery::Full) => "the queue is full".to_owned(),
@@ -215,7 +222,7 @@ fn write_and_check(
     index: LogIndex,
     digest: Option<Digest>,
     mut arriving: mpsc::Receiver<Arrived>,
-) -> Result<(), ReceiveError> {
+) -> Result<machine::Loader, ReceiveError> {
     loop {
         match arriving.blocking_recv() {
             Some(Arrived::Piece(bytes)) => {

@@ -103,7 +103,7 @@ impl Sending {
             Err(error) => return self.refuse(to, &error).await,
         };
         let (failure, mut failed) = oneshot::channel();
-        let (blocks, reading) = read_ahead(db, failure);
+        let (blocks, reading) = read_ahead(db, Arc::clone(&self.shared.host), failure);
         let posted = self.post(&url, &message, blocks, db_bytes, digest).await;
         if let Ok(error) = failed.try_recv() {
             // The peer is not to blame. The next attempt waits until this one has read the rest of the database.
@@ -227,9 +227,10 @@ async fn stalled(
 /// The blocks of a database. An error is the last one.
 type BlockReceiver = mpsc::Receiver<io::Result<Bytes>>;
 
-/// Reads the database on another thread. If that fails, `failure` gets the reason before the blocks end.
+/// Reads the database on another thread, at the pace of the host. If that fails, `failure` gets the reason before the blocks end.
 fn read_ahead(
     mut db: backend::Snapshot,
+    host: Arc<dyn Host>,
     failure: oneshot::Sender<String>,
 ) -> (BlockReceiver, JoinHandle<()>) {
     let (sender, blocks) = mpsc::channel(BLOCKS_AHEAD);
@@ -237,16 +238,18 @@ fn read_ahead(
     let reading = tokio::task::spawn_blocking(move || {
         let _under_way = transfer;
         let error = loop {
-            let mut block = vec![0; BLOCK_BYTES];
+            let (begun, mut block) = (Instant::now(), vec![0; BLOCK_BYTES]);
             match db.read(&mut block) {
                 Ok(0) => return,
                 Ok(count) => block.truncate(count),
                 Err(error) => break error,
             }
+            let next_step = Instant::now() + host.pause_after(begun.elapsed());
             // The receiver is gone if the connection broke.
             if sender.blocking_send(Ok(Bytes::from(block))).is_err() {
                 return;
             }
+            std::thread::sleep(next_step - Instant::now());
         };
         let _ = failure.send(error.to_string());
         let _ = sender.blocking_send(Err(io::Error::other(error.to_string())));

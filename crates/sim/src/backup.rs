@@ -515,7 +515,7 @@ impl World {
         let member = &self.members[at];
         self.disk_steps.push(self.steps);
         self.copies.push(member.settings.member_id);
-        let spooled = capture.spool(&member.settings, &member.disk.dir(), &|| false);
+        let spooled = capture.spool(&member.settings, &member.disk.dir(), &mut || true);
         assert_eq!(member.disk.dir().list().unwrap(), [], "the copy has kept its name");
         let (manifest, mut spool) = spooled.map_err(|error| error.to_string())?;
         self.taken.insert(manifest.chain, self.now.time());

@@ -34,6 +34,7 @@ use vfs::Dir;
 
 use crate::commit::{AfterCommit, Job, Refused};
 use crate::defrag::{DefragPolicy, Scheduler, Stepped};
+use crate::pace::Pace;
 use crate::{Environment, Volumes, compaction};
 use disk_space::DiskSpace;
 use over_quota::OverQuota;
@@ -53,6 +54,8 @@ pub enum Request<W> {
     SnapshotRefused,
     /// The transport has found no space for the database of the leader's snapshot with this index.
     DownloadRefused(LogIndex),
+    /// The transport has checked and kept the database of the snapshot with this index, and passes on its rows. raft gets the snapshot next.
+    Downloaded(LogIndex, Box<mvcc::Loader>),
     /// Raise the NOSPACE alarm, if this member is still short of disk space.
     RaiseSpaceAlarm,
     /// Commit everything that is applied by now.
@@ -190,6 +193,9 @@ pub struct ApplyStage<W> {
     /// When the due work last looked for a job.
     jobs_checked: Duration,
     compactions: compaction::Scheduler,
+    pace: Pace,
+    /// The rows of the last received database, until it is installed.
+    download: Option<(LogIndex, Box<mvcc::Loader>)>,
     /// The index of the last raft snapshot that was taken.
     last_snapshot: u64,
     /// The same, of the last one that is complete on disk.
@@ -216,6 +222,8 @@ impl<W> ApplyStage<W> {
         let alarms = SpaceAlarms::load(member_dir, machine.writer().consistent().index);
         Self {
             backend: machine.writer().reader(),
+            pace: Pace::new(machine.applied()),
+            download: None,
             machine,
             disk_space: DiskSpace::new(volumes, alarms, wal_bytes),
             policy,
@@ -323,6 +331,9 @@ impl<W> ApplyStage<W> {
             }
             Request::CommitRefused(refused) => self.commit_refused(*refused, env),
             Request::SnapshotRefused => self.snapshot_refused(env),
+            Request::Downloaded(index, rows) => {
+                self.download = (index.0 >= self.machine.applied()).then_some((index, rows));
+            }
             Request::DownloadRefused(index) => {
                 // The transfer of a former leader may fail after this member has caught up.
                 if index.0 > self.machine.applied() {
@@ -334,7 +345,8 @@ impl<W> ApplyStage<W> {
             Request::Defragment(waiter) => self.defrag.request(waiter),
             Request::HurryDefrag => self.defrag.is_hurried = true,
             Request::DefragStepped(stepped) => {
-                self.defrag.step_ended(*stepped, self.machine.applied(), env.now());
+                let pause = self.pace.pause_after(stepped.took, self.machine.applied(), env.now());
+                self.defrag.step_ended(*stepped, pause, env.now());
             }
             Request::CompactionStepped(stepped) => self.compaction_stepped(*stepped, env)?,
             Request::SetQuota(quota) => self.machine.set_quota(quota),

@@ -4,9 +4,9 @@
 //! each [`Step`], and the apply stage only buffers the deletions that come back in [`Stepped`]. The apply stage owns the `Scheduler`.
 //! The compaction travels with its step, and no database is installed or defragmented meanwhile.
 //!
-//! A compaction visits `Policy::compaction_batch` rows in each `Policy::compaction_pause`. It divides them into short steps, because a
-//! thread that is woken for a put may have to wait for the step's core. A step that takes more than half of its interval is followed by a
-//! pause of its own length, up to a full interval. A step that had to wait for a commit is larger, so that a compaction keeps its pace
+//! A compaction visits at most `Policy::compaction_batch` rows in each `Policy::compaction_pause`. It divides them into short steps, because a
+//! thread that is woken for a put may have to wait for the step's core. The pause after a step is never shorter than
+//! that of [`crate::pace`]. A step that had to wait for a commit is larger, so that a compaction keeps its pace
 //! under load. A row that cannot be read stops the member.
 //!
 //! A deleted row makes the commit write its whole leaf again, with any large value in it. So the steps count the size of the rows that
@@ -29,7 +29,7 @@ const STEP_ROWS: usize = 200;
 const STEPS_PER_BATCH_MAX: u8 = 5;
 
 /// Returns the rows of a step, and the time from its start to that of the next.
-pub(crate) fn pace(batch: usize, pause: Duration) -> (usize, Duration) {
+pub(crate) fn step_size(batch: usize, pause: Duration) -> (usize, Duration) {
     let steps = u8::try_from(batch / STEP_ROWS).unwrap_or(u8::MAX).clamp(1, STEPS_PER_BATCH_MAX);
     (batch.div_ceil(steps.into()), pause / steps.into())
 }
@@ -138,10 +138,10 @@ impl Scheduler {
         &mut self,
         stepped: Stepped,
         writer: &mut backend::Writer,
-        interval: Duration,
+        pause: Duration,
         env: &mut impl Environment,
     ) -> Result<Option<CompactionDone>, StorageError> {
-        let Stepped { compaction, result, took } = stepped;
+        let Stepped { compaction, result, .. } = stepped;
         let (step, begin) = (result?, env.now());
         let mut rows = 0;
         if let CompactionStep::Delete { rows: deleted, kept_bytes, .. } = &step
@@ -150,10 +150,7 @@ impl Scheduler {
             rows = deleted.len();
             self.rewritten_bytes += kept_bytes;
         }
-        let pause = match step.wants_pause() {
-            true => interval.saturating_sub(took).max(took.min(interval)),
-            false => Duration::ZERO,
-        };
+        let pause = if step.wants_pause() { pause } else { Duration::ZERO };
         let has_finished = step.apply(writer).is_break();
         let end = env.now();
         env.compaction_stepped(rows, end.saturating_sub(begin));
@@ -188,9 +185,9 @@ mod tests {
     #[test]
     fn compaction_keeps_the_rate_of_its_flags_in_shorter_steps() {
         let ms = Duration::from_millis;
-        assert_eq!(pace(1000, ms(10)), PACE);
-        assert_eq!(pace(1, ms(1000)), (1, ms(1000)));
-        assert_eq!(pace(100_000, ms(10)), (20_000, ms(2)));
+        assert_eq!(step_size(1000, ms(10)), PACE);
+        assert_eq!(step_size(1, ms(1000)), (1, ms(1000)));
+        assert_eq!(step_size(100_000, ms(10)), (20_000, ms(2)));
     }
 
     #[test]

@@ -11,9 +11,8 @@
 //! [`Stepped`]. So nothing is shared, and a cancellation waits for one step at most.
 //!
 //! A step copies [`DefragPolicy::copy_bytes`] plus the bytes committed since the last one, so the copy catches up under any load.
-//! Each step syncs its own writes: the disk never has a large backlog in front of a WAL sync. While entries are being applied, a
-//! pause follows each step. An idle member copies at full speed. When a caller's timeout is running out, steps are larger and have
-//! no pauses.
+//! Each step syncs its own writes: the disk never has a large backlog in front of a WAL sync. [`crate::pace`] has the pauses
+//! between the steps. When a caller's timeout is running out, steps are larger and have no pauses.
 //!
 //! An error before the swap only fails the defragmentation. Shutdown cancels it. The installation of a snapshot cancels it too, and
 //! it starts again on the new database.
@@ -25,12 +24,6 @@ use backend::{DefragJob, RetiredFile, Rewrite};
 
 use crate::Environment;
 use crate::commit::Effect;
-
-/// Length of a pause, in durations of the step before it. The copy takes a quarter of the disk's time.
-pub const PAUSE_FACTOR: u32 = 3;
-
-/// Longest pause, so that a single slow sync does not delay the copy further.
-const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Size of a hurried step, in normal steps.
 const HURRY_FACTOR: u64 = 32;
@@ -93,7 +86,7 @@ pub struct Stepped<W> {
     run: Option<Run<W>>,
     /// A file that still has space to release.
     retired: Option<RetiredFile>,
-    took: Duration,
+    pub(crate) took: Duration,
 }
 
 impl<W> Step<W> {
@@ -177,8 +170,6 @@ pub(crate) struct Scheduler<W> {
     pub(crate) is_hurried: bool,
     /// End of the pause.
     next_step: Duration,
-    /// The applied index when the last step ended.
-    applied: u64,
     /// Bytes committed since the last step that copied.
     committed_bytes: u64,
 }
@@ -194,7 +185,6 @@ impl<W> Scheduler<W> {
             has_turn: false,
             is_hurried: false,
             next_step: Duration::ZERO,
-            applied: 0,
             committed_bytes: 0,
         }
     }
@@ -290,23 +280,14 @@ impl<W> Scheduler<W> {
         Some(Step { job, work, bytes })
     }
 
-    /// Takes the result of a step. `applied` is the applied index.
-    pub(crate) fn step_ended(&mut self, stepped: Stepped<W>, applied: u64, now: Duration) {
+    /// Takes the result of a step. `pause` is that of [`crate::pace`].
+    pub(crate) fn step_ended(&mut self, stepped: Stepped<W>, pause: Duration, now: Duration) {
         self.has_step = false;
         if matches!(self.phase, Phase::Stepping) {
             self.phase = stepped.run.map_or(Phase::Idle, Phase::Copying);
         }
         self.retired.extend(stepped.retired);
-        let is_serving = mem::replace(&mut self.applied, applied) != applied;
-        self.next_step = if is_serving { now + self.pause_after(stepped.took) } else { now };
-    }
-
-    /// Returns the pause after a step that took this long.
-    pub(crate) fn pause_after(&self, took: Duration) -> Duration {
-        if self.is_hurried {
-            return Duration::ZERO;
-        }
-        took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX)
+        self.next_step = if self.is_hurried { now } else { now + pause };
     }
 
     /// Returns when the next step may be due. `now` is the time of the last call of [`Scheduler::take_step`].

@@ -21,7 +21,8 @@
 //! them out when it learns of another member. [`schedule`] then decides which thread runs which stage.
 //!
 //! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
-//! when watchers get their events, [`compaction`] and [`defrag`] divide their work into steps, and [`stall`] decides when a disk counts as stalled.
+//! when watchers get their events, [`compaction`] and [`defrag`] divide their work into steps, [`pace`] has the pauses between the steps
+//! of all background work, and [`stall`] decides when a disk counts as stalled.
 //!
 //! [`WalReader`] reads old entries for followers, and [`space`] has the budget of disk space.
 //! [`authority`] decides when a leader may renew and expire leases. [`backup`] decides when a member takes full backups and archives its applied entries.
@@ -47,6 +48,7 @@ pub mod defrag;
 mod environment;
 pub mod log;
 pub mod node;
+pub mod pace;
 pub mod read_index;
 pub mod schedule;
 mod snapshot_file;

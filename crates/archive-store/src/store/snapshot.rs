@@ -1,6 +1,7 @@
 //! Uploads a full backup, and verifies it by reading it back.
 
 use std::io::{self, Read};
+use std::time::Instant;
 
 use archive::{Encoding, FormatError, MANIFEST_BYTES_MAX, Manifest, Name, Stored};
 use bytes::{Bytes, BytesMut};
@@ -15,7 +16,7 @@ use crate::{Error, PIECE_BYTES};
 const PARTS_MAX: u64 = 9_000;
 
 /// Bytes of the snapshot that are read and encoded in one step.
-const STEP_BYTES: usize = 1 << 20;
+const STEP_BYTES: usize = 256 << 10;
 
 impl Store {
     /// Encodes and uploads a snapshot with its trailer, reads it back and verifies it, and then writes its manifest, which it returns.
@@ -112,6 +113,7 @@ impl Store {
                 encoder.write_all(&piece)?;
                 Ok(Some((source, encoder, check)))
             };
+            let begun = Instant::now();
             input = worker.run(step).await.map_err(|error| {
                 io::Error::other(format!("read the snapshot: {}", gotext::system_error(&error)))
             })?;
@@ -120,9 +122,11 @@ impl Store {
                 size_bytes += piece.len() as u64;
                 pending.extend_from_slice(&piece);
             }
+            crate::pause(&*self.pace, begun).await;
             // Some servers need all parts but the last to have the same size.
             while pending.len() >= part_bytes || (input.is_none() && !pending.is_empty()) {
-                upload.append(pending.split_to(part_bytes.min(pending.len())).freeze()).await?;
+                let part = pending.split_to(part_bytes.min(pending.len()));
+                upload.append(part.freeze(), &*self.pace).await?;
             }
         }
         Ok(hash.map(|hash| Stored {

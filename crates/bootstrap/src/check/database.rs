@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use backend::RowSink as _;
 use proto::raftpb;
 use vfs::{Dir, OpenMode, overlay};
 
-use super::{CheckOptions, Kind, Report, check_pages, check_state, facts};
-use crate::saved::{HASH_BYTES, PAGE_BYTES_MIN, check_hash, check_is_etcd};
+use super::{CheckOptions, Kind, Report, check_state, facts, report_pages};
+use crate::saved::{HASH_BYTES, PAGE_BYTES_MIN, check_hash, check_is_etcd, check_saved};
 use crate::{Error, RestoreError, version};
 
 /// Tells whether a member will start on what is restored from this file. Problems with the file are part of the report.
@@ -43,7 +44,16 @@ fn examine(
     let file_bytes = file.len_bytes().map_err(failed("read length"))?;
     let after_pages = file_bytes % PAGE_BYTES_MIN;
     let has_hash = after_pages == HASH_BYTES as u64;
-    match check_hash(&*file) {
+    let mut rows = mvcc::Loader::default();
+    let (hash, passed) = match view {
+        Ok(view) => {
+            let checked = check_saved(&*file, &view, &mut |key, value| rows.add(key, value));
+            let (hash, passed) = checked.map_err(failed("read"))?;
+            (hash, Ok((view, passed)))
+        }
+        Err(error) => (check_hash(&*file), Err(error)),
+    };
+    match hash {
         Ok(()) => {}
         Err(RestoreError::Source(error)) => return Err(failed("read")(error)),
         Err(error) if has_hash => {
@@ -51,7 +61,10 @@ fn examine(
         }
         Err(error) => report.add(Kind::Database, true, error.to_string()),
     }
-    check_pages(&view?, report);
+    let (view, passed) = passed?;
+    report_pages(passed.page_problems(), report);
+    let mut rows = rows.with_scan(passed.into_scan(&view));
+    drop(view);
 
     // As after a restore: the database alone, under its usual name.
     let snap = overlay::over(Arc::clone(dir));
@@ -63,14 +76,14 @@ fn examine(
         copy.set_len(file_bytes - after_pages).map_err(failed("cut off the hash of"))?;
     }
     let start = options.start();
-    let (mut writer, _) = backend::open(&snap, &start.backend)?;
+    let (mut writer, _) = backend::open_keeping_leftovers(&snap, &start.backend, &mut rows)?;
     let snapshot = raftpb::Snapshot::default();
-    machine::check_rows(&writer.view())?;
+    machine::check_small_buckets(&writer.view())?;
     version::lower_restored(&mut writer, start.asked_version)?;
     let stored = version::read_versions(&writer, &snapshot, &[])?;
     let version = version::choose(stored, start.asked_version, start.machine.version)?;
     let machine_options = machine::Options { version, ..start.machine };
-    let (mut machine, _) = machine::Machine::open(machine_options, writer, &snapshot)?;
+    let (mut machine, _) = machine::Machine::open_with(machine_options, writer, &snapshot, rows)?;
     let facts = facts(&mut machine);
     check_state(&machine, &facts, options, report);
     report.facts = Some(facts);

@@ -105,11 +105,14 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
         );
         return Ok(());
     }
-    let mut stored = None;
+    let (mut stored, mut rows) = (None, mvcc::Loader::default());
     if has_database {
         match backend::open_view(&dirs.snap, backend::DB_FILE) {
             Ok(view) => {
-                check_pages(&view, report);
+                let add = &mut |key, value: &[u8]| backend::RowSink::add(&mut rows, key, value);
+                let passed = backend::RowPass::new(&view).finish(&view, add);
+                report_pages(passed.page_problems(), report);
+                rows = rows.with_scan(passed.into_scan(&view));
                 // Damaged rows stop the start, which reports them.
                 stored = StoredMembers::read(&view).ok();
             }
@@ -130,7 +133,8 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
         wal_parent: overlay::over(Arc::clone(&dirs.wal_parent)),
         wal_name: dirs.wal_name.clone(),
     };
-    let opened = crate::open(on_overlay, &options.start());
+    let opened =
+        crate::prepare_with(on_overlay, &options.start(), rows).and_then(crate::Prepared::finish);
     let mut is_member = false;
     let result = opened.and_then(|mut member| {
         let replayed = check_open_member(&mut member, has_log, stored.as_ref(), options, report);
@@ -154,9 +158,8 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
     result
 }
 
-/// Reports damaged pages. They may be pages that a start does not read.
-fn check_pages(view: &backend::View, report: &mut Report) {
-    let problems = view.check();
+/// Reports damaged pages. Not all of them prevent a start.
+fn report_pages(problems: &[backend::Problem], report: &mut Report) {
     if problems.is_empty() {
         return;
     }

@@ -97,14 +97,10 @@ impl Databases {
 
 impl Database {
     fn open(snap: &Arc<dyn Dir>, file: String) -> Result<Self, Box<dyn std::error::Error>> {
-        let view =
-            backend::check_received(
-                snap,
-                &file,
-                (0, None),
-                |_, _, _| Ok::<(), backend::Error>(()),
-            )?;
-        machine::check_rows(&view)?;
+        let (view, _) = backend::check_received(snap, &file, (0, None), |view, key, value| {
+            Ok::<(), machine::OpenError>(mvcc::check_row(view, key, value)?)
+        })?;
+        machine::check_small_buckets(&view)?;
         let index = meta::consistent_index(&view)?;
         if index > INDEX_MAX {
             return Err(format!("no cluster can have applied entry {index}").into());
@@ -116,10 +112,8 @@ impl Database {
         let term = if is_old { 0 } else { meta::term(&view)? };
         let compacted = meta::finished_compaction(&view)?.max(meta::scheduled_compaction(&view)?);
         let compacted = compacted.unwrap_or(0);
-        let mut revision = mvcc::FIRST_REVISION.max(compacted);
-        for row in view.rows(..)? {
-            revision = revision.max(row?.0.revision.main);
-        }
+        let last_row = view.last_tree_row()?.map_or(0, |row| row.revision.main);
+        let revision = mvcc::FIRST_REVISION.max(compacted).max(last_row);
         let current = members::all(&view)?.into_iter().map(|member| member.id);
         let ids = current.chain(members::removed(&view)?).collect();
         let version = version.max(parse(meta::storage_version(&view)?));

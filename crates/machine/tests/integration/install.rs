@@ -9,7 +9,9 @@ use std::time::Duration;
 use backend::schema::Bucket;
 use machine::{ConfChangeContext, Effect, Member, Payload};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
-use proto::etcdserverpb::{AuthRoleAddRequest, LeaseGrantRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::{
+    AuthRoleAddRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+};
 use proto::raftpb;
 use vfs::OpenMode;
 
@@ -48,6 +50,44 @@ fn send_database(from: &mut Fixture, to: &Fixture, index: u64) {
     let file = to.dir.open(&name, OpenMode::Create).unwrap();
     file.write_at(&content, 0).unwrap();
     file.sync_data().unwrap();
+}
+
+#[test]
+fn install_uses_the_pass_of_the_download_only_for_the_same_file() {
+    let (mut leader, mut follower) = (Fixture::new(), Fixture::new());
+    leader.apply(add(MEMBER, "http://a:1"));
+    leader.ok(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }));
+    leader.ok(put("k", 7));
+    leader.commit();
+    let (snapshot, view) = (leader.machine.snapshot(), leader.machine.writer().view());
+    let dir = Arc::clone(&follower.dir);
+    let download = || {
+        let (mut download, mut stream) =
+            (backend::Download::create(&dir, 3, 0).unwrap(), view.snapshot());
+        let mut content = vec![0; usize::try_from(stream.len_bytes()).unwrap()];
+        stream.read(&mut content).unwrap();
+        download.write(&content).unwrap();
+        let rows = machine::check_download(&download, None).unwrap();
+        download.keep().unwrap();
+        rows
+    };
+    let rows = download();
+    leader.ok(put("later", 0));
+    leader.commit();
+    send_database(&mut leader, &follower, 3);
+    let error = follower.machine.receive_with(&snapshot, rows).unwrap_err().to_string();
+    assert!(error.contains("has changed since it was checked"), "{error}");
+
+    dir.remove(&backend::snapshot_db_name(3)).unwrap();
+    let received = follower.machine.receive_with(&snapshot, download()).unwrap();
+    drop(follower.machine.take_over(received, |_| {}).unwrap());
+    follower.index = 3;
+    follower.ok(put("new", 0));
+    follower.commit();
+    assert_eq!(follower.machine.reader().range(&get("k")).unwrap().count, 1);
+    assert_eq!(follower.machine.writer().view().check(), []);
+    follower.ok(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
+    assert_eq!(follower.machine.reader().range(&get("k")).unwrap().count, 0);
 }
 
 fn get(key: &'static str) -> RangeRequest {

@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use stages::defrag::{DefragPolicy, PAUSE_FACTOR};
+use stages::defrag::DefragPolicy;
 use wal::{Preallocator, PurgedSegment};
 
 use crate::pipeline::mailbox::{Receiver, Wait};
+use crate::pipeline::pacer::Pacer;
 
 /// Work for the thread.
 #[derive(Debug)]
@@ -21,7 +22,7 @@ pub(crate) enum Job {
 }
 
 /// Runs until all senders are gone.
-pub(crate) fn run(preallocator: &Preallocator, inbox: &Receiver<Job>) {
+pub(crate) fn run(preallocator: &Preallocator, inbox: &Receiver<Job>, pacer: &Pacer) {
     let (mut jobs, mut purged, mut next_step) = (VecDeque::new(), Vec::new(), None);
     while inbox.take(&mut jobs, next_step) != Wait::Closed {
         for job in jobs.drain(..) {
@@ -32,7 +33,7 @@ pub(crate) fn run(preallocator: &Preallocator, inbox: &Receiver<Job>) {
         }
         let begin = Instant::now();
         purged.pop_if(|segment| shrink(segment));
-        next_step = (!purged.is_empty()).then(|| Instant::now() + begin.elapsed() * PAUSE_FACTOR);
+        next_step = (!purged.is_empty()).then(|| pacer.next_step(begin));
     }
 }
 

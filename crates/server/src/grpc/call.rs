@@ -502,7 +502,9 @@ impl HttpBody for ResponseBody {
 pub(crate) fn into_http(reply: Reply<Body>) -> http::Response<Body> {
     match reply {
         Reply::Http(response) => response,
-        Reply::Message(message) => response::in_chunks(message.len(), std::iter::once(Ok(message))),
+        Reply::Message(message) => {
+            response::in_chunks(message.len(), tokio_stream::once(Ok(message)))
+        }
     }
 }
 

@@ -45,7 +45,8 @@ pub(super) async fn range(call: &mut Call, request: RangeRequest) -> Result<Rang
     let (pairs, count, revision) = (range.pairs(), range.count(), range.revision());
     let encoded = range.encode(&server.header(revision));
     let stats = RangeStats { pairs, count, bytes: encoded.remaining() };
-    Ok(RangeResult { encoded, reservation, stats, revision })
+    let reads = encoded.retention().map(|_| call.services().quick_reads().clone());
+    Ok(RangeResult { encoded, reservation, reads, stats, revision })
 }
 
 pub(super) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {

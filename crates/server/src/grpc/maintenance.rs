@@ -1,6 +1,7 @@
 //! The Maintenance service: alarms, status, defragmentation, hashes, snapshots, leader transfer and downgrade.
 
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use machine::Version;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -22,6 +23,7 @@ use crate::observe::log_format::Transfer;
 use crate::ops::downgrade::{self, DowngradeError};
 use crate::ops::snapshot::{Chunk, Snapshot};
 use crate::ops::{alarms, maintenance};
+use crate::pipeline::pacer::Pacer;
 use crate::state::{Server, quarantine};
 
 /// Snapshot chunks that are read ahead of the client.
@@ -65,7 +67,10 @@ pub(super) async fn hash_kv(call: &Call, request: HashKvRequest) -> Result<HashK
 }
 
 pub(super) async fn snapshot(call: &Call, _: SnapshotRequest) -> Result<Body, Status> {
-    Ok(response::of_stream(stream_snapshot(Snapshot::take(call.server()).await?)))
+    let (snapshot, pacer) = (Snapshot::take(call.server()).await?, &call.server().pipeline.pacer);
+    let paced =
+        call.deadline().map_or(Duration::MAX, |at| stages::pace::paced_time(at.remaining()));
+    Ok(response::of_stream(stream_snapshot(snapshot, Arc::clone(pacer), paced)))
 }
 
 pub(super) async fn move_leader(
@@ -111,8 +116,12 @@ async fn execute_downgrade(
     downgrade::cluster_version(server)
 }
 
-/// Reads the snapshot on a blocking thread, as fast as the client takes it. The thread ends when the client leaves.
-fn stream_snapshot(snapshot: Snapshot) -> ReceiverStream<Result<SnapshotResponse, Status>> {
+/// Reads the snapshot on a blocking thread, with pauses during the time `paced`. The thread ends when the client leaves.
+fn stream_snapshot(
+    snapshot: Snapshot,
+    pacer: Arc<Pacer>,
+    paced: Duration,
+) -> ReceiverStream<Result<SnapshotResponse, Status>> {
     let (total_bytes, begun) = (snapshot.len_bytes(), Instant::now());
     let (size, version) =
         (gotext::format_bytes(total_bytes), snapshot.storage_version().map(str::to_owned));
@@ -122,13 +131,19 @@ fn stream_snapshot(snapshot: Snapshot) -> ReceiverStream<Result<SnapshotResponse
     let transfer = Transfer::begin(total_bytes);
     tokio::task::spawn_blocking(move || {
         let _in_progress = transfer;
+        let mut step_begun = Instant::now();
         for chunk in snapshot {
+            let next_step = pacer.next_step(step_begun);
             let response =
                 chunk.map(|chunk| snapshot_response(chunk, total_bytes, version.as_deref()));
             let has_failed = response.is_err();
             if sender.blocking_send(response.map_err(Status::from)).is_err() || has_failed {
                 return;
             }
+            if begun.elapsed() < paced {
+                std::thread::sleep(next_step.saturating_duration_since(Instant::now()));
+            }
+            step_begun = Instant::now();
         }
         // 3.5 has no storage version, and logs the time in words, such as `2 seconds ago`.
         let took = match version {

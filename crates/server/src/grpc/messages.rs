@@ -19,6 +19,7 @@ use tonic::body::Body;
 
 use super::keys::{self, KeyUse};
 use super::local_client::{key_of, prefix_of};
+use super::quick_reads::QuickReads;
 use super::{audit, auth, grpc_go_errors, kv, response, status};
 use crate::observe::audit::{Fields, Verdict};
 use crate::observe::slow::{KvMethod, Outcome, RangeStats};
@@ -416,6 +417,8 @@ pub(super) struct RangeResult {
     pub(super) encoded: mvcc::RangeChunks,
     /// The memory that `encoded` holds, unless the response is small.
     pub(super) reservation: Option<Reservation>,
+    /// Present if `encoded` still has rows to read.
+    pub(super) reads: Option<QuickReads>,
     pub(super) stats: RangeStats,
     pub(super) revision: i64,
 }
@@ -430,7 +433,7 @@ impl Response for RangeResult {
     }
 
     fn into_reply(self, _: &Budget) -> impl Future<Output = Result<Reply<Body>, Status>> + Send {
-        ready(response::of_range(self.encoded, self.reservation))
+        ready(response::of_range(self.encoded, self.reservation, self.reads))
     }
 }
 

@@ -18,7 +18,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use otlp::Span;
@@ -88,7 +88,8 @@ pub(super) async fn start(call: &Call, request: RangeRequest) -> Result<Body, St
     let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
     let mut pages = Pages::new(server, identity.as_ref(), request).map_err(status::of_auth)?;
     pages.list(call).await;
-    Ok(response::of_raw_stream(Pages { guard, _span: span, ..pages }))
+    let pages = Box::pin(call.services().quick_reads().clone().stream(pages));
+    Ok(response::of_raw_stream(Guarded { pages: Some(pages), guard, _span: span }))
 }
 
 /// The no-leader error as etcd sends it here: a whole gRPC status as text, because etcd does not recognise its own error at
@@ -97,7 +98,7 @@ fn no_leader_told() -> String {
     format!("rpc error: code = Unavailable desc = {}", Error::NoLeader.message())
 }
 
-/// The pages of one response. A page is read when the stream is polled, which takes about as long as any other request.
+/// The pages of one response. A page takes about as long as any other request.
 #[derive(Debug)]
 struct Pages {
     server: Arc<Server>,
@@ -118,6 +119,12 @@ struct Pages {
     listed: Option<Listed>,
     /// Stands for the last page, until the connection has sent it and asks for the next.
     reservation: Option<memory::Reservation>,
+}
+
+/// The stream of pages, which ends when the leader is lost.
+struct Guarded<S> {
+    /// `None` after that.
+    pages: Option<S>,
     /// Present if the client requires a leader.
     guard: Option<LeaderGuard>,
     /// Trace span, which ends when the response does.
@@ -161,8 +168,6 @@ impl Pages {
             is_over: false,
             listed: None,
             reservation: None,
-            guard: None,
-            _span: Span::NONE,
         })
     }
 
@@ -308,32 +313,40 @@ impl Pages {
     }
 }
 
-impl Stream for Pages {
+impl Iterator for Pages {
     type Item = Result<Reply<RangeStreamResponse>, Status>;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn next(&mut self) -> Option<Self::Item> {
         if self.is_over {
-            return Poll::Ready(None);
+            return None;
         }
+        let page = self.page().inspect_err(|_| self.is_over = true);
+        Some(page.map(|page| {
+            let mut head = Vec::new();
+            encode_key(RANGE_RESPONSE, prost::encoding::WireType::LengthDelimited, &mut head);
+            encode_varint(page.len() as u64, &mut head);
+            Reply::Encoded(vec![Bytes::from(head), page])
+        }))
+    }
+}
+
+impl<T, S: Stream<Item = Result<T, Status>> + Unpin> Stream for Guarded<S> {
+    type Item = S::Item;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some(pages) = &mut self.pages else { return Poll::Ready(None) };
+        let Some(page) = ready!(Pin::new(pages).poll_next(context)) else {
+            self.pages = None;
+            return Poll::Ready(None);
+        };
         if let Some(guard) = &mut self.guard
             && Pin::new(guard).poll(context).is_ready()
         {
-            self.is_over = true;
+            self.pages = None;
             let told = format!("rangeKeys: context cancelled: {}", no_leader_told());
             return Poll::Ready(Some(Err(Status::unknown(told))));
         }
-        Poll::Ready(Some(match self.page() {
-            Ok(page) => {
-                let mut head = Vec::new();
-                encode_key(RANGE_RESPONSE, prost::encoding::WireType::LengthDelimited, &mut head);
-                encode_varint(page.len() as u64, &mut head);
-                Ok(Reply::Encoded(vec![Bytes::from(head), page]))
-            }
-            Err(error) => {
-                self.is_over = true;
-                Err(error)
-            }
-        }))
+        Poll::Ready(Some(page))
     }
 }
 

@@ -4,7 +4,7 @@
 //! on a blocking thread, and keeps its reservation until it is sent.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{Codec as _, EncodeBody, SingleMessageCompressionOverride};
 
+use super::quick_reads::QuickReads;
 use super::status;
 
 /// Encoding this much takes about 0.1 ms.
@@ -53,10 +54,11 @@ pub(super) async fn of_message(
     encoding.await.map(Reply::Message).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Returns the reply with a range.
+/// Returns the reply with a range. `reads` runs the reads of its chunks.
 pub(super) fn of_range(
     chunks: mvcc::RangeChunks,
     reservation: Option<Reservation>,
+    reads: Option<QuickReads>,
 ) -> Result<Reply<Body>, Status> {
     let bytes = chunks.remaining();
     check_length(bytes)?;
@@ -65,7 +67,10 @@ pub(super) fn of_range(
         (Ok(whole), Some(reservation)) => return Ok(Reply::Message(reservation.attach(whole))),
         (Err(chunks), reservation) => RangeInProgress::new(chunks, reservation),
     };
-    Ok(Reply::Http(in_chunks(bytes, chunks)))
+    Ok(Reply::Http(match reads {
+        Some(reads) => in_chunks(bytes, Box::pin(reads.stream(chunks))),
+        None => in_chunks(bytes, tokio_stream::iter(chunks)),
+    }))
 }
 
 /// Returns the body for a stream of responses.
@@ -157,7 +162,7 @@ impl Drop for Aging {
 /// Returns the response of a successful unary call whose message has this length and consists of these chunks.
 pub(super) fn in_chunks(
     bytes: usize,
-    chunks: impl Iterator<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
+    chunks: impl Stream<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
 ) -> http::Response<Body> {
     let [a, b, c, d] = u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
     // The first byte says that the message is not compressed.
@@ -172,19 +177,19 @@ struct MessageBody<I> {
     chunks: Option<I>,
 }
 
-impl<I: Iterator<Item = Result<Bytes, Status>> + Unpin> hyper::body::Body for MessageBody<I> {
+impl<I: Stream<Item = Result<Bytes, Status>> + Unpin> hyper::body::Body for MessageBody<I> {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if !self.prefix.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.prefix)))));
         }
         let Some(chunks) = &mut self.chunks else { return Poll::Ready(None) };
-        let last = match chunks.next() {
+        let last = match ready!(Pin::new(chunks).poll_next(context)) {
             Some(Ok(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
             Some(Err(status)) => Err(status),
             None => {

@@ -35,6 +35,7 @@ use crate::observe::traffic::Traffic;
 use crate::ops::facts;
 use crate::pipeline::cluster_view::ClusterView;
 use crate::pipeline::mailbox::{mailbox, sized_mailbox};
+use crate::pipeline::pacer::Pacer;
 use crate::pipeline::peers::Peers;
 use crate::pipeline::proposals::{Backlog, RequestIds, Waiters};
 use crate::pipeline::raft_status::RaftStatus;
@@ -110,6 +111,7 @@ impl Member {
             if compaction.is_some() { -1 } else { machine.reader().compact_revision() };
         let epoch = Instant::now();
         let raft_status = Arc::new(RaftStatus::new(machine.applied()));
+        let pacer = Arc::new(Pacer::new(Arc::clone(&raft_status)));
         let cluster = Arc::new(ClusterView::of(&machine));
         let waiters = Arc::new(Waiters::default());
         let backlog = Arc::new(Backlog::new(&limits));
@@ -142,6 +144,7 @@ impl Member {
             status: Arc::clone(&raft_status),
             cluster: Arc::clone(&cluster),
             peers: Arc::clone(&peers),
+            pacer: Arc::clone(&pacer),
         };
         let compacted = watch::channel(finished_compaction).0;
         let server = Arc::new(Server {
@@ -263,7 +266,7 @@ impl Member {
                 poller: Arc::clone(&poller),
             },
             peer::SizeLimits::new(&server.memory.limits, server.config.max_request_bytes),
-            peers.transport_host(cluster),
+            peers.transport_host(cluster, Arc::clone(&pacer)),
             tokio::runtime::Handle::current(),
         );
         // A joining member has no membership yet: the log or a snapshot brings it. Until then, the members of `--initial-cluster`
@@ -341,7 +344,7 @@ impl Member {
                 .map_err(stage_error)?,
             failures
                 .spawn("wal-space", move || -> Result<(), Failure> {
-                    wal_space::run(&preallocator, &wal_space_inbox);
+                    wal_space::run(&preallocator, &wal_space_inbox, &pacer);
                     Ok(())
                 })
                 .map_err(stage_error)?,

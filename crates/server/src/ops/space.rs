@@ -1,7 +1,7 @@
 //! Measures the space of keys by prefix, with a paced scan of all rows at one revision.
 //!
-//! The index has no value sizes, so exact counters would cost every write a read. One scan runs at a time, for at most half of the time of one
-//! thread. Callers get the last result at once, and poll for the next.
+//! The index has no value sizes, so exact counters would cost every write a read. One scan runs at a time.
+//! Callers get the last result at once, and poll for the next.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -111,7 +111,10 @@ async fn scan(server: &Weak<Server>, grouping: &Grouping) -> Option<Result<Space
         let stepped;
         (stepped, state) = spawn_blocking(step).await.ok()?;
         match stepped {
-            Ok(false) => tokio::time::sleep(begun.elapsed()).await,
+            Ok(false) => {
+                let next_step = server.upgrade()?.pipeline.pacer.next_step(begun);
+                tokio::time::sleep_until(next_step.into()).await;
+            }
             Ok(true) => return Some(Ok(state.1.finish(state.0.revision()))),
             Err(error) => return Some(Err(error)),
         }

@@ -6,6 +6,7 @@
 pub(crate) mod address_wait;
 pub(crate) mod cluster_view;
 pub(crate) mod mailbox;
+pub(crate) mod pacer;
 pub(crate) mod peers;
 pub(crate) mod proposals;
 pub(crate) mod raft_status;
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 
 use cluster_view::ClusterView;
 use mailbox::Sender;
+use pacer::Pacer;
 use peers::Peers;
 use proposals::{Backlog, Outcome, RequestIds, Waiters};
 use raft_status::RaftStatus;
@@ -37,6 +39,7 @@ pub(crate) struct Pipeline {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) pacer: Arc<Pacer>,
 }
 
 /// A caller who waits for a commit or a defragmentation. Only a defragmentation can report an error.

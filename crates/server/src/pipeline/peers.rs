@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use machine::{Membership, PeerChange};
 use peer::{Delivery, Dialler, Host, MemberRow, PeerClient, Transport};
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::address_wait::AddressWait;
 use super::cluster_view::ClusterView;
+use super::pacer::Pacer;
 use crate::pipeline::Work;
 use crate::pipeline::mailbox::{SendError, Sender};
 
@@ -127,10 +128,15 @@ impl Peers {
 
     /// Returns the interface through which the transport calls this member. It has no reference to `self`, because `self`
     /// owns the transport.
-    pub(crate) fn transport_host(&self, cluster: Arc<ClusterView>) -> Arc<dyn Host> {
+    pub(crate) fn transport_host(
+        &self,
+        cluster: Arc<ClusterView>,
+        pacer: Arc<Pacer>,
+    ) -> Arc<dyn Host> {
         Arc::new(TransportHost {
             node: self.node.clone(),
             cluster,
+            pacer,
             removed: self.removed.clone(),
             is_suspect: Arc::clone(&self.is_suspect),
         })
@@ -147,6 +153,7 @@ impl Peers {
 struct TransportHost {
     node: Sender<Work>,
     cluster: Arc<ClusterView>,
+    pacer: Arc<Pacer>,
     removed: watch::Sender<bool>,
     is_suspect: Arc<AtomicBool>,
 }
@@ -170,6 +177,14 @@ impl Host for TransportHost {
 
     fn no_space_for_snapshot(&self, index: raft::LogIndex) {
         self.node.send_all([stages::apply::Request::DownloadRefused(index).into()]);
+    }
+
+    fn downloaded(&self, index: raft::LogIndex, rows: mvcc::Loader) {
+        self.node.send_all([stages::apply::Request::Downloaded(index, Box::new(rows)).into()]);
+    }
+
+    fn pause_after(&self, took: Duration) -> Duration {
+        self.pacer.pause_after(took)
     }
 
     fn snapshot_obstacle(&self) -> Option<&'static str> {

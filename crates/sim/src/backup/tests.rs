@@ -340,13 +340,13 @@ fn copy_that_would_use_the_disk_reserve_is_refused() {
     let disk = SimDisk::new();
     let (manifest, _) = Capture::new(world.commit(), Time(0), 1)
         .unwrap()
-        .spool(&settings, &disk.dir(), &|| false)
+        .spool(&settings, &disk.dir(), &mut || true)
         .unwrap();
     let disk = SimDisk::new();
     disk.set_capacity(Some(manifest.size_bytes * 3 / 2));
     let error = Capture::new(world.commit(), Time(0), 1)
         .unwrap()
-        .spool(&settings, &disk.dir(), &|| false)
+        .spool(&settings, &disk.dir(), &mut || true)
         .unwrap_err();
     assert!(matches!(error, backup::SpoolError::NoSpace { .. }), "{error}");
 }

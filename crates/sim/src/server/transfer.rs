@@ -168,25 +168,32 @@ impl World {
                 self.transfers.insert(number, transfer);
                 self.env.after(span, Event::Piece(number));
             }
-            Ok(false) if sync_and_check(&transfer)? => self.finish_transfer(number, transfer),
-            Ok(false) | Err(()) => self.cut_transfer(transfer),
+            Ok(false) => match sync_and_check(&transfer)? {
+                Some(rows) => self.finish_transfer(number, transfer, rows),
+                None => self.cut_transfer(transfer),
+            },
+            Err(()) => self.cut_transfer(transfer),
         }
         Ok(())
     }
 
-    fn finish_transfer(&mut self, number: u64, transfer: Transfer) {
+    fn finish_transfer(&mut self, number: u64, transfer: Transfer, rows: mvcc::Loader) {
         let Body::Snapshot(snapshot) = &transfer.message.body else { return };
         let index = snapshot.metadata.index.0;
         let Transfer { from, to, message, download, repeated, .. } = transfer;
         let len_bytes = download.len_bytes();
-        if download.keep().is_err() {
+        let Ok(downloaded) = download.keep() else {
             repeated.into_iter().for_each(Download::discard);
             return self.fail_transfer(from, &message);
-        }
+        };
         let env = &mut self.env;
         let receiver = self.nodes.get_mut(&to.node).and_then(|node| node.live.as_mut());
         let Some(receiver) = receiver else { return };
         env.trace(to.node, "received", [index, len_bytes, 0]);
+        if downloaded.is_first_copy() {
+            let rows = stages::apply::Request::Downloaded(raft::LogIndex(index), Box::new(rows));
+            receiver.push_input(stages::node::Input::Apply(rows), env);
+        }
         receiver.push_raft_input(Input::Received(message.clone()), env);
         if repeated.is_some() {
             let copy = SecondCopy { to, message: message.clone(), download: repeated };
@@ -258,19 +265,21 @@ impl World {
     }
 }
 
-/// Syncs and checks the complete files, as the server does before it keeps them. Returns false if the disk fails.
-fn sync_and_check(transfer: &Transfer) -> Result<bool, Violation> {
+/// Syncs and checks the complete files, as the server does before it keeps them. Returns `None` if the disk fails.
+fn sync_and_check(transfer: &Transfer) -> Result<Option<mvcc::Loader>, Violation> {
     let mut downloads = std::iter::once(&transfer.download).chain(&transfer.repeated);
     if downloads.any(|download| download.sync().is_err()) {
-        return Ok(false);
+        return Ok(None);
     }
     let checked = match machine::check_download(&transfer.download, None) {
         Err(error) if error.source().is_some_and(|source| source.is::<io::Error>()) => {
-            return Ok(false);
+            return Ok(None);
         }
         checked => checked.map_err(|error| error.to_string()),
     };
-    checked.or_else(|why| broken("received databases pass their check", why)).map(|()| true)
+    checked
+        .map(Some)
+        .or_else(|why| broken("received databases pass their check", why).map(|()| None))
 }
 
 impl Transfer {

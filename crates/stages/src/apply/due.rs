@@ -76,11 +76,13 @@ impl<W> ApplyStage<W> {
         stepped: compaction::Stepped,
         env: &mut impl Environment,
     ) -> Result<(), machine::Fatal> {
-        let (_, mut pause) = self.compaction_pace();
-        if self.defrag.waits_for_compaction() {
+        let paced = self.pace.pause_after(stepped.took, self.machine.applied(), env.now());
+        let pause = match self.defrag.waits_for_compaction() {
             // The caller of the defragmentation waits, often with a short timeout.
-            pause = pause.min(self.defrag.pause_after(stepped.took));
-        }
+            true if self.defrag.is_hurried => Duration::ZERO,
+            true => paced,
+            false => paced.max(self.compaction_step_size().1.saturating_sub(stepped.took)),
+        };
         if let Some(done) =
             self.compactions.step_ended(stepped, self.machine.writer(), pause, env)?
         {
@@ -92,8 +94,8 @@ impl<W> ApplyStage<W> {
         Ok(())
     }
 
-    fn compaction_pace(&self) -> (usize, Duration) {
-        compaction::pace(self.policy.compaction_batch, self.policy.compaction_pause)
+    fn compaction_step_size(&self) -> (usize, Duration) {
+        compaction::step_size(self.policy.compaction_batch, self.policy.compaction_pause)
     }
 
     /// Returns how many bytes the next step of a compaction may make the next commit write again; `None` if the step must wait.
@@ -115,7 +117,7 @@ impl<W> ApplyStage<W> {
         }
         let allowance = self.compaction_allowance()?;
         self.compactions
-            .take_step(self.compaction_pace(), allowance, is_commit_due, now)
+            .take_step(self.compaction_step_size(), allowance, is_commit_due, now)
             .map(|step| Job::Compact(Box::new(step)))
     }
 
@@ -160,6 +162,8 @@ impl<W> ApplyStage<W> {
 
     fn commit(&mut self, env: &mut impl Environment) -> Result<Option<Job<W>>, backend::Error> {
         self.check_space(env);
+        // raft has ignored that snapshot.
+        self.download.take_if(|(index, _)| index.0 < self.machine.applied());
         self.disk_space.alarms.record(self.machine.writer().consistent().index);
         let takes_snapshot = self.is_snapshot_wanted && self.disk_space.commit_retry_at.is_none();
         // Before the job is taken: it is the state of the commit.

@@ -19,7 +19,11 @@ impl<W> ApplyStage<W> {
         let index = snapshot.metadata.index;
         self.defrag.cancel(Cancellation::Snapshot, env);
         env.install_begins(index, &self.machine);
-        let received = self.machine.receive(&raft::codec::snapshot_to_proto(snapshot))?;
+        // Without them, because another snapshot has arrived meanwhile, the database is read again.
+        let rows = self.download.take_if(|(downloaded, _)| *downloaded == index);
+        let rows = rows.map(|(_, rows)| *rows).unwrap_or_default();
+        let received =
+            self.machine.receive_with(&raft::codec::snapshot_to_proto(snapshot), rows)?;
         env.install_prepared();
         env.permissions_received(received.auth());
         let mut replaced =

@@ -14,7 +14,7 @@ use vfs::{Dir, File, OpenMode};
 use super::Settings;
 
 /// Bytes between two syncs and checks of the free space. More unsynced data would delay the syncs of the WAL.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Why a copy failed. The member is not affected.
 #[derive(Debug, thiserror::Error)]
@@ -98,7 +98,7 @@ impl Capture {
     }
 
     /// Writes the database and its SHA-256 to a file in the database's directory, and checks its structure and its digest
-    /// meanwhile. Blocks.
+    /// meanwhile. Blocks. It calls `between_steps` before each chunk, which may pause, and cancels the copy by returning false.
     ///
     /// # Errors
     /// [`SpoolError`]. The file is removed.
@@ -106,14 +106,14 @@ impl Capture {
         self,
         settings: &Settings,
         dir: &Arc<dyn Dir>,
-        is_cancelled: &dyn Fn() -> bool,
+        between_steps: &mut dyn FnMut() -> bool,
     ) -> Result<(Manifest, Spool), SpoolError> {
         let Self { chain, point, empty_at, history_ids, origin, term, database } = self;
         // Both retcd and etcd remove files with this prefix when they start.
         let name = format!("db.tmp.backup-{chain}");
         let len_bytes = database.len_bytes();
         let file = dir.open(&name, OpenMode::Truncate)?;
-        let copied = copy(database, &*file, &**dir, is_cancelled).and_then(|sha256| {
+        let copied = copy(database, &*file, &**dir, between_steps).and_then(|sha256| {
             file.write_at(&sha256, len_bytes)?;
             Ok(sha256)
         });
@@ -144,13 +144,13 @@ fn copy(
     mut database: backend::Snapshot,
     file: &dyn File,
     dir: &dyn Dir,
-    is_cancelled: &dyn Fn() -> bool,
+    between_steps: &mut dyn FnMut() -> bool,
 ) -> Result<[u8; 32], SpoolError> {
     let mut hash = Sha256::new();
     let chunk_bytes = usize::try_from(database.len_bytes()).unwrap_or(usize::MAX).min(CHUNK_BYTES);
     let mut chunk = vec![0; chunk_bytes];
     while database.remaining_bytes() > 0 {
-        if is_cancelled() {
+        if !between_steps() {
             return Err(SpoolError::Cancelled);
         }
         check_space(dir, database.remaining_bytes(), database.len_bytes())?;

@@ -163,7 +163,7 @@ async fn status_reports_the_quota_in_force() {
 async fn learner_serves_snapshots_and_no_other_maintenance() {
     let dir = tempfile::tempdir().unwrap();
     // So long that the member holds no elections.
-    let election = std::time::Duration::from_secs(3600);
+    let election = Duration::from_secs(3600);
     let config = Config { election, ..unconnected::config(dir.path()) };
     let (member, routes) = unconnected::start_without_leader(config);
     let server = unconnected::server(&member);

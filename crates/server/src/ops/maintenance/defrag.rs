@@ -11,8 +11,7 @@ use tokio::sync::{oneshot, watch};
 use super::MaintenanceError;
 use crate::state::{Refusal, Server};
 
-/// Defragments the database for a client. After a tenth of the client's timeout, the copy runs at full speed: a paced copy takes
-/// several times as long, and `etcdctl defrag` waits only 5 s by default.
+/// Defragments the database for a client. The copy runs at full speed after [`stages::pace::paced_time`].
 ///
 /// With `StopGRPCServiceOnDefrag`, the health service reports `NOT_SERVING` until the defragmentation ends.
 pub(crate) async fn defragment(
@@ -33,7 +32,8 @@ pub(crate) async fn defragment(
         done.await
     });
     if let Some(timeout) = timeout {
-        if let Ok(result) = tokio::time::timeout(timeout / 10, &mut task).await {
+        if let Ok(result) = tokio::time::timeout(stages::pace::paced_time(timeout), &mut task).await
+        {
             return result?;
         }
         server.pipeline.node.send_all([apply::Request::HurryDefrag.into()]);

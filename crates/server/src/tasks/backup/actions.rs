@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use archive::{MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
 use archive_store::{Codec, Location, Options, Store};
@@ -19,9 +20,6 @@ use super::{HistoryFiles, is_damaged, time_of_day};
 use crate::ops::peer_status;
 use crate::pipeline::reads::ReadError;
 use crate::state::{Refusal, Server};
-
-/// Pause between two steps of freeing the copy of the database.
-const RELEASE_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// Errors end up as text for the operator.
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -105,7 +103,10 @@ impl Actions {
         if let Some(store) = self.store.get() {
             return Ok(store);
         }
-        let store = Store::open(&self.location, &self.options)?.with_codec(self.codec.clone());
+        let pacer = Arc::clone(&self.server.pipeline.pacer);
+        let store = Store::open(&self.location, &self.options)?
+            .with_codec(self.codec.clone())
+            .with_pace(Arc::new(move |took| pacer.pause_after(took)));
         Ok(self.store.get_or_init(|| store))
     }
 
@@ -172,8 +173,13 @@ impl Actions {
         let this = Arc::clone(self);
         let spooling = spawn_blocking(move || -> Result<_, Error> {
             this.files.save()?;
-            let is_cancelled = || this.is_stopped.load(Ordering::Relaxed);
-            Ok(capture.spool(&this.settings, &this.snap_dir, &is_cancelled)?)
+            let mut begun = Instant::now();
+            let mut between_steps = || {
+                this.pause(begun);
+                begun = Instant::now();
+                !this.is_stopped.load(Ordering::Relaxed)
+            };
+            Ok(capture.spool(&this.settings, &this.snap_dir, &mut between_steps)?)
         });
         let (mut manifest, spool) = spooling.await??;
         self.check_mounted(marker).await?;
@@ -199,11 +205,17 @@ impl Actions {
         Ok(manifest)
     }
 
+    /// Blocks for the pause after a step that began at this time.
+    fn pause(&self, begun: Instant) {
+        std::thread::sleep(self.server.pipeline.pacer.pause_after(begun.elapsed()));
+    }
+
     /// Frees the copy in steps, so that the WAL's syncs get their turns. Blocks.
     fn release(&self, spool: &Spool) {
         while !self.is_stopped.load(Ordering::Relaxed) {
+            let begun = Instant::now();
             match spool.shrink() {
-                Ok(false) => std::thread::sleep(RELEASE_PAUSE),
+                Ok(false) => self.pause(begun),
                 Ok(true) => return,
                 Err(error) => {
                     return tracing::warn!(%error, "failed to truncate the copy of the database; closing it");

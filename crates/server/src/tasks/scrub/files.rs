@@ -1,4 +1,4 @@
-//! Reads the database and the WAL from disk in paced steps. `bolt::Scrub` and [`wal::Scrub`] make the checks.
+//! Reads the database and the WAL from disk in paced steps. [`backend::Scrub`] and [`wal::Scrub`] make the checks.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,17 +9,8 @@ use tokio::time::{Instant, sleep};
 use crate::observe::metrics::scrub::Check;
 use crate::state::Server;
 
-/// Bytes of one step. The database cannot reuse freed pages during a step.
-const STEP_BYTES: u64 = 1 << 20;
-
-/// Highest read rate, in bytes per second: an eighth of a small cloud volume's throughput.
-const RATE_MAX: u64 = 16 << 20;
-
-/// A pause is at least this many times as long as its step, so that scrubbing slows down when the disk is slow or busy.
-const PAUSE_FACTOR: u32 = 9;
-
-/// Longest pause. A step that met a stalled disk says nothing about the next one.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Bytes of one step.
+const STEP_BYTES: u64 = 256 << 10;
 
 /// Why a pass ended early.
 #[derive(Debug)]
@@ -33,15 +24,8 @@ enum Failure {
 pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Duration) -> Infallible {
     let metrics = &server.metrics.scrubbing;
     let begin_database = || {
-        let (backend, mut scrub) = (server.storage.backend.clone(), backend::Scrub::default());
-        move || {
-            let view = backend.view();
-            let read = view.scrub(&mut scrub, STEP_BYTES);
-            if !matches!(read, Ok(Some(_))) {
-                view.release_memory();
-            }
-            read.map_err(|error| Failure::Damage(error.to_string()))
-        }
+        let mut scrub = backend::Scrub::new(&server.storage.backend);
+        move || scrub.step(STEP_BYTES).map_err(|error| Failure::Damage(error.to_string()))
     };
     let begin_wal = || {
         let mut scrub = wal.begin();
@@ -115,25 +99,6 @@ where
         let Some(bytes) = read? else { return Ok(total) };
         total += bytes;
         server.metrics.scrubbing.read_bytes.add(bytes);
-        sleep(pause(bytes, started.elapsed())).await;
-    }
-}
-
-/// Returns the pause after a step.
-fn pause(bytes: u64, took: Duration) -> Duration {
-    let for_rate = Duration::from_micros(bytes.saturating_mul(1_000_000) / RATE_MAX);
-    for_rate.max(took.saturating_mul(PAUSE_FACTOR)).min(PAUSE_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_limits_the_rate_on_a_fast_disk_and_the_share_of_a_slow_one() {
-        let ms = Duration::from_millis;
-        assert_eq!(pause(STEP_BYTES, ms(1)), Duration::from_micros(62_500));
-        assert_eq!(pause(STEP_BYTES, ms(100)), ms(900));
-        assert_eq!(pause(STEP_BYTES, ms(60_000)), PAUSE_MAX);
+        sleep(server.pipeline.pacer.pause_after(started.elapsed())).await;
     }
 }

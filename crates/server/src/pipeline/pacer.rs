@@ -1,0 +1,33 @@
+//! [`stages::pace`] for the background work that has a thread or a task of its own.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use stages::pace::Pace;
+
+use super::raft_status::RaftStatus;
+
+/// Tells the jobs of a member how long to pause. Any thread may ask.
+#[derive(Debug)]
+pub(crate) struct Pacer {
+    status: Arc<RaftStatus>,
+    epoch: Instant,
+    pace: Mutex<Pace>,
+}
+
+impl Pacer {
+    pub(crate) fn new(status: Arc<RaftStatus>) -> Self {
+        Self { pace: Mutex::new(Pace::new(status.applied().0)), status, epoch: Instant::now() }
+    }
+
+    /// Returns the pause after a step that has just ended.
+    pub(crate) fn pause_after(&self, took: Duration) -> Duration {
+        let mut pace = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
+        pace.pause_after(took, self.status.applied().0, self.epoch.elapsed())
+    }
+
+    /// Returns the start of the next step, after a step that began at this time and has just ended.
+    pub(crate) fn next_step(&self, begun: Instant) -> Instant {
+        Instant::now() + self.pause_after(begun.elapsed())
+    }
+}
