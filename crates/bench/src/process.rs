@@ -129,6 +129,12 @@ impl PeakMemory {
     }
 }
 
+/// The bytes that a process has read from disks, including read-ahead.
+pub(crate) fn read_bytes(pid: u32) -> Result<u64> {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).context("read /proc/PID/io")?;
+    field(&io, "read_bytes:").context("read_bytes is missing")
+}
+
 /// The number of open file descriptors of a process.
 pub(crate) fn descriptors(pid: u32) -> Result<usize> {
     Ok(std::fs::read_dir(format!("/proc/{pid}/fd")).context("list file descriptors")?.count())

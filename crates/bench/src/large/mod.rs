@@ -1,15 +1,18 @@
 //! `bench large`: a cluster with much data and many connections, during each kind of background work.
 //!
 //! ```text
-//! fill ─► requests ─► leases ─► backup ─► scrub ─► restart ─► compaction ─► new-member ─► defrag
+//! fill ─► requests ─► leases ─► backup ─► hash ─► scheduled-backup ─► scrub ─► restart ─► compaction ─► new-member ─► defrag
 //! ```
 //!
-//! The fill creates one of the [`objects`] for every 3,000 bytes of the requested size, and then updates a fiftieth of them until the
-//! database has that size. The compaction removes these old revisions. [`steps`] run beside puts of 10,000 objects from all over the key
-//! space, and beside idle watches. Times depend on the machine, so they are only printed; the command fails if a step does.
+//! The [`fill`] creates one of the [`objects`] for every 3,000 bytes of the requested size, and ages the file. [`steps`] run beside puts of
+//! 10,000 objects from all over the key space, and beside idle watches. Each reports its duration, the latency of the puts, and its reads
+//! from the [`disk`]. Times depend on the machine, so they are only printed; the command fails if a step does.
 
+mod disk;
+mod fill;
 pub(crate) mod leases;
 mod objects;
+mod page_cache;
 mod steps;
 
 use std::path::{Path, PathBuf};
@@ -18,11 +21,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::ValueEnum as _;
+use proto::etcdserverpb as pb;
 use testkit::cluster::Kind;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::steps::Run;
+use crate::grpc::{self, Connection};
 use crate::{load, process, report};
 
 const FLAGS: [&str; 2] = ["--quota-backend-bytes=137438953472", "--snapshot-count=10000"];
@@ -39,6 +44,12 @@ pub(crate) struct Arguments {
     /// Size of each member's database in megabytes. 30000 gives 10 million keys.
     #[arg(long, default_value_t = 8000, value_parser = clap::value_parser!(u16).range(1..))]
     data_mb: u16,
+    /// Rounds of updates and a compaction after the fill. They make the file about a third larger. 0 leaves it fresh.
+    #[arg(long, default_value_t = 20)]
+    ageing_rounds: u8,
+    /// Page cache of each member after the fill, in megabytes. Needs root. The default is no limit.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(50..))]
+    cache_mb: Option<u32>,
     /// Members of the cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     members: u8,
@@ -64,7 +75,8 @@ pub(crate) struct Arguments {
     /// Flags for all members, as `--flag=--election-timeout=5000`. An election can make a step fail.
     #[arg(long = "flag", allow_hyphen_values = true)]
     flags: Vec<String>,
-    /// Parent of the data directories. It needs space for one database per member, and for one more.
+    /// Parent of the data directories. It needs space for one database per member, and for one more; a scheduled backup
+    /// needs two more.
     #[arg(long, default_value = ".")]
     folder: PathBuf,
 }
@@ -84,12 +96,16 @@ impl Arguments {
 /// The steps, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Step {
-    /// Gets and puts without background work.
+    /// Gets and puts without background work, and gets of random keys.
     Requests,
     /// Leases expire together.
     Leases,
     /// The stream of `etcdctl snapshot save`.
     Backup,
+    /// `HashKV` of the newest revision.
+    Hash,
+    /// A restart with a backup folder, and `etcdctl snapshot create`. Only retcd has it.
+    ScheduledBackup,
     /// A restart with scrubbing, until the rows are checked. Only retcd has it.
     Scrub,
     /// Two restarts, with and without the database in the page cache.
@@ -157,4 +173,12 @@ async fn for_each(
         });
     }
     tasks.join_all().await.into_iter().collect()
+}
+
+async fn status(connection: &Connection) -> Result<pb::StatusResponse> {
+    connection.call(grpc::STATUS, &pb::StatusRequest {}).await
+}
+
+async fn revision(connection: &Connection) -> Result<i64> {
+    Ok(status(connection).await?.header.context("a status has no header")?.revision)
 }

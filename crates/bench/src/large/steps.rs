@@ -1,22 +1,22 @@
 //! The steps of `bench large`, on one cluster.
 
-use std::fs::File;
-use std::io::{Read as _, Write as _};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use proto::etcdserverpb::{self as pb, request_op::Request as Op};
-use rustix::fs::{Advice, fadvise};
+use proto::etcdserverpb as pb;
 use testkit::cluster::{Cluster, Config, Kind, Node};
+use testkit::random::Random;
 use tokio::time::{sleep, timeout};
 
+use super::disk::{self, Reads};
 use super::objects::Objects;
-use super::{Arguments, POLL_INTERVAL, STEP_TIMEOUT, Step, for_each, leases};
+use super::page_cache::CacheLimit;
+use super::{Arguments, POLL_INTERVAL, STEP_TIMEOUT, Step, fill, leases, revision, status};
 use crate::access::Access;
 use crate::background::Background;
 use crate::dataset::Dataset;
@@ -26,12 +26,7 @@ use crate::process::{self, PeakMemory, Processes};
 use crate::report::{Column, duration, time};
 use crate::steady_puts::{Put, call_until, longest_pause, p99};
 
-const FILE_BYTES_PER_KEY: usize = 3000;
-/// The fill updates one in this many objects.
-const UPDATED_ONE_IN: usize = 50;
-/// etcd keeps thousands of entries in memory, so they must be small.
-const KEYS_PER_TXN: usize = 16;
-const FILL_CALLERS: usize = 32;
+const RANDOM_GETS: usize = 2000;
 const WORKING_SET_KEYS: usize = 10_000;
 const JOIN_RATE_FACTOR: f64 = 5.0;
 const RESTART_WAIT_MIN: Duration = Duration::from_secs(60);
@@ -47,6 +42,9 @@ pub(super) struct Run<'a> {
     connection: Connection,
     watches: Vec<(Outgoing, Incoming)>,
     memory: PeakMemory,
+    /// By the index of the member.
+    cache_limits: BTreeMap<usize, CacheLimit>,
+    keys: usize,
     /// The requests for the working set.
     puts: Vec<Bytes>,
     gets: Vec<Bytes>,
@@ -62,7 +60,7 @@ impl<'a> Run<'a> {
     ) -> Result<Self> {
         let mut cluster = Cluster::start(Config {
             kinds: vec![kind.clone(); arguments.members.into()],
-            flags: arguments.member_flags(&[]),
+            flags: arguments.member_flags(&fill::FLAGS),
             folder: folder.to_owned(),
             is_proxied: false,
             has_disks: false,
@@ -72,6 +70,8 @@ impl<'a> Run<'a> {
         Ok(Self {
             connection: connect(&cluster.nodes()[leader]).await?,
             memory: PeakMemory::start(pids(&cluster)),
+            cache_limits: BTreeMap::new(),
+            keys: 0,
             watches: Vec::new(),
             puts: Vec::new(),
             gets: Vec::new(),
@@ -85,25 +85,27 @@ impl<'a> Run<'a> {
     }
 
     pub(super) async fn fill(&mut self) -> Result<()> {
-        let (begun, objects) = (Instant::now(), Rc::new(Objects::new()));
+        let (begun, objects) = (Instant::now(), Objects::new());
         let file_bytes = usize::from(self.arguments.data_mb) * 1_000_000;
-        let keys = (file_bytes / FILE_BYTES_PER_KEY).next_multiple_of(KEYS_PER_TXN);
-        store(&self.connection, &objects, keys, 1).await?;
-        let updated = (keys / UPDATED_ONE_IN / KEYS_PER_TXN).max(1) * KEYS_PER_TXN;
-        let mut revisions = keys;
-        while usize::try_from(status(&self.connection).await?.db_size)? < file_bytes {
-            store(&self.connection, &objects, updated, keys / updated).await?;
-            revisions += updated;
-        }
+        let keys =
+            fill::fill(&self.connection, file_bytes, self.arguments.ageing_rounds.into()).await?;
+        self.keys = keys;
         for number in (0..keys).step_by(keys.div_ceil(WORKING_SET_KEYS)) {
             let put = objects.put(number);
             self.gets.push(frame(&pb::RangeRequest { key: put.key.clone(), ..Default::default() }));
             self.puts.push(frame(&put));
         }
-        self.figures.add("keys / revisions", format!("{keys} / {revisions}"));
+        self.figures.add("keys", keys.to_string());
         self.figures.add("fill", duration(begun.elapsed()));
         self.record_size("database").await?;
-        self.open_watches().await
+        // The members get their usual flags, and the limit of their page cache.
+        for index in 0..self.cluster.nodes().len() {
+            if index != self.leader {
+                self.start_again(index, &[], false).await?;
+                self.cluster.wait_healthy(STEP_TIMEOUT).await?;
+            }
+        }
+        self.restart(&[], false).await.map(drop)
     }
 
     pub(super) async fn step(&mut self, step: Step) -> Result<()> {
@@ -114,7 +116,8 @@ impl<'a> Run<'a> {
                     connection.unary(&connection.method(grpc::RANGE), get.clone()).await?;
                 }
                 self.quiet("get", grpc::RANGE, rate).await?;
-                self.quiet("put", grpc::PUT, rate).await
+                self.quiet("put", grpc::PUT, rate).await?;
+                self.random_gets().await
             }
             Step::Leases => {
                 let count = self.arguments.leases;
@@ -142,6 +145,12 @@ impl<'a> Run<'a> {
                 });
                 self.beside_puts("backup", rate, async |_| download.await).await
             }
+            Step::Hash => {
+                let request = pb::HashKvRequest { revision: 0 };
+                let hash = timed(connection.call::<pb::HashKvResponse>(grpc::HASH_KV, &request));
+                self.beside_puts("HashKV", rate, async |_| hash.await).await
+            }
+            Step::ScheduledBackup => self.scheduled_backup().await,
             Step::Defrag => {
                 let pid = self.node().pid().context("the leader has exited")?;
                 let defragment = timed(async {
@@ -158,8 +167,13 @@ impl<'a> Run<'a> {
             }
             Step::Scrub => self.scrub().await,
             Step::Restart => {
+                let (path, bytes) = (self.database(self.leader), self.file_bytes().await?);
+                self.cluster.stop_node(self.leader).await?;
+                self.figures.add("read of the file", duration(disk::time_read(&path, bytes)?));
+                let before = Reads::of(None, self.cluster.folder())?;
                 let uncached = self.restart(&[], true).await?;
                 self.figures.add("restart until ready, uncached", duration(uncached));
+                self.record_reads("restart", self.leader, before, bytes)?;
                 let took = self.cached_restart("restart").await?;
                 let Some(other) = &self.arguments.restart_with else { return Ok(()) };
                 let own = std::mem::replace(&mut self.kind, Kind::parse(other)?);
@@ -199,8 +213,55 @@ impl<'a> Run<'a> {
         self.memory.set_pids(own.filter_map(Node::pid).collect());
     }
 
-    fn database(&self) -> PathBuf {
-        self.node().data_dir().join("member/snap/db")
+    fn database(&self, index: usize) -> PathBuf {
+        self.cluster.nodes()[index].data_dir().join("member/snap/db")
+    }
+
+    async fn file_bytes(&self) -> Result<u64> {
+        Ok(status(&self.connection).await?.db_size.try_into()?)
+    }
+
+    fn is_retcd(&self) -> Result<bool> {
+        let version = Command::new(&self.kind.etcd).arg("--version").output()?;
+        Ok(String::from_utf8_lossy(&version.stdout).contains("retcd"))
+    }
+
+    fn limit_cache(&mut self, index: usize) -> Result<()> {
+        let Some(megabytes) = self.arguments.cache_mb else { return Ok(()) };
+        let pid = self.cluster.nodes()[index].pid().context("a member has exited")?;
+        self.cache_limits.insert(index, CacheLimit::new(pid, u64::from(megabytes) * 1_000_000)?);
+        Ok(())
+    }
+
+    fn reads(&self, index: usize) -> Result<Reads> {
+        let pid = self.cluster.nodes()[index].pid().context("a member has exited")?;
+        Reads::of(Some(pid), self.cluster.folder())
+    }
+
+    fn record_reads(
+        &mut self,
+        name: &str,
+        index: usize,
+        before: Reads,
+        file_bytes: u64,
+    ) -> Result<()> {
+        let cell = self.reads(index)?.since(before, file_bytes);
+        self.figures.add(&format!("{name}: times the file is read / disk requests"), cell);
+        Ok(())
+    }
+
+    async fn random_gets(&mut self) -> Result<()> {
+        let (objects, mut random, before) =
+            (Objects::new(), Random::new(1), self.reads(self.leader)?);
+        for _ in 0..RANDOM_GETS {
+            let key = objects.put(random.index(self.keys)).key;
+            let request = frame(&pb::RangeRequest { key, ..Default::default() });
+            self.connection.unary(&self.connection.method(grpc::RANGE), request).await?;
+        }
+        let bytes = self.reads(self.leader)?.bytes - before.bytes;
+        let kib = bytes as f64 / 1024.0 / RANDOM_GETS as f64;
+        self.figures.add("random get: read from the disk", format!("{kib:.1} KiB"));
+        Ok(())
     }
 
     async fn record_size(&mut self, name: &str) -> Result<()> {
@@ -265,7 +326,9 @@ impl<'a> Run<'a> {
         work: impl AsyncFnOnce(&mut Self) -> Result<Range<Instant>>,
     ) -> Result<()> {
         let calls = self.start_calls(grpc::PUT, rate).await;
+        let (file_bytes, before) = (self.file_bytes().await?, self.reads(self.leader)?);
         let window = work(self).await?;
+        self.record_reads(name, self.leader, before, file_bytes)?;
         let puts = self.finish_calls(calls).await?;
         let times = [window.end - window.start, p99(&puts, &window), longest_pause(&puts, &window)];
         self.figures.add(
@@ -283,15 +346,30 @@ impl<'a> Run<'a> {
         Ok(took)
     }
 
-    /// Restarts the leader, and lets it lead again. Returns the time from its start to its first linearizable read.
-    async fn restart(&mut self, flags: &[&str], evicts: bool) -> Result<Duration> {
-        self.cluster.stop_node(self.leader).await?;
-        self.cluster.set_flags(self.arguments.member_flags(flags));
-        if evicts {
-            fadvise(File::open(self.database())?, 0, None, Advice::DontNeed)?;
+    /// Starts a member again, with these additional flags. `evicts` takes its database out of the page cache. Returns the time of the start.
+    async fn start_again(&mut self, index: usize, flags: &[&str], evicts: bool) -> Result<Instant> {
+        if self.cluster.nodes()[index].pid().is_some() {
+            self.cluster.stop_node(index).await?;
+        }
+        let mut flags = self.arguments.member_flags(flags);
+        if self.arguments.cache_mb.is_some() && self.is_retcd()? {
+            // retcd would derive its memory limit from that of the cgroup.
+            flags.insert(0, "--memory-limit=16GiB".to_owned());
+        }
+        self.cluster.set_flags(flags);
+        // Pages that the last process has cached would not count against the limit of the next.
+        if evicts || self.arguments.cache_mb.is_some() {
+            disk::evict(&self.database(index))?;
         }
         let begun = Instant::now();
-        self.cluster.replace_program(self.leader, &self.kind).await?;
+        self.cluster.replace_program(index, &self.kind).await?;
+        self.limit_cache(index)?;
+        Ok(begun)
+    }
+
+    /// Restarts the leader, and lets it lead again. Returns the time from its start to its first linearizable read.
+    async fn restart(&mut self, flags: &[&str], evicts: bool) -> Result<Duration> {
+        let begun = self.start_again(self.leader, flags, evicts).await?;
         self.follow_memory();
         self.connection = loop {
             let read = async {
@@ -322,10 +400,30 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Measures the checks that run at full speed. The paced check of the pages runs beside them, and is not awaited.
+    async fn scheduled_backup(&mut self) -> Result<()> {
+        if !self.is_retcd()? {
+            return Ok(());
+        }
+        let store = tempfile::tempdir_in(std::path::absolute(self.cluster.folder())?)?;
+        let url = format!("--backup-url={}", store.path().display());
+        self.restart(&[&url], false).await?;
+        let mut create = Command::new(self.kind.etcd.with_file_name("etcdctl"));
+        create.args(["--endpoints", &endpoint(self.node()), "snapshot", "create"]);
+        let backup = timed(async {
+            let output = tokio::task::spawn_blocking(move || create.output()).await??;
+            ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            Ok(())
+        });
+        self.beside_puts("scheduled backup", self.arguments.rate, async |_| backup.await).await?;
+        self.restart(&[], false).await?;
+        // Freeing the blocks must not overlap with the next measurement.
+        store.close()?;
+        Ok(rustix::fs::syncfs(std::fs::File::open(self.cluster.folder())?)?)
+    }
+
+    /// Measures until the rows are checked. The check of the pages runs beside that, so its reads count too.
     async fn scrub(&mut self) -> Result<()> {
-        let version = Command::new(&self.kind.etcd).arg("--version").output()?;
-        if !String::from_utf8_lossy(&version.stdout).contains("retcd") {
+        if !self.is_retcd()? {
             return Ok(());
         }
         self.restart(&["--scrub-interval=2s"], false).await?;
@@ -352,11 +450,13 @@ impl<'a> Run<'a> {
     async fn add_learner(&mut self) -> Result<()> {
         let rate = self.arguments.rate * JOIN_RATE_FACTOR;
         self.quiet("put at five times the rate", grpc::PUT, rate).await?;
-        let (database, learner) = (self.database(), self.cluster.nodes().len());
-        let file_bytes = database.metadata()?.len();
+        let (database, learner) = (self.database(self.leader), self.cluster.nodes().len());
+        let (file_bytes, before) =
+            (self.file_bytes().await?, Reads::of(None, self.cluster.folder())?);
         self.beside_puts("new member", rate, async |run| {
             run.cluster.add_member(&run.kind, true).await?;
             let begun = Instant::now();
+            run.limit_cache(learner)?;
             run.follow_memory();
             loop {
                 let target = revision(&run.connection).await?;
@@ -369,6 +469,7 @@ impl<'a> Run<'a> {
             }
         })
         .await?;
+        self.record_reads("the new member itself", learner, before, file_bytes)?;
         let log = std::fs::read_to_string(self.cluster.nodes()[learner].log_path())?;
         self.figures.add(
             "new member: transfers",
@@ -376,8 +477,9 @@ impl<'a> Run<'a> {
         );
         self.cluster.remove_member(learner).await?;
         self.cluster.discard(learner)?;
+        self.cache_limits.remove(&learner);
         let copied =
-            tokio::task::spawn_blocking(move || time_copy(&database, file_bytes)).await??;
+            tokio::task::spawn_blocking(move || disk::time_copy(&database, file_bytes)).await??;
         self.figures.add("copy of the file", duration(copied));
         sleep(self.arguments.seconds).await;
         Ok(())
@@ -392,57 +494,8 @@ async fn connect(node: &Node) -> Result<Connection> {
     Connection::open(&endpoint(node), &Access::default()).await
 }
 
-async fn status(connection: &Connection) -> Result<pb::StatusResponse> {
-    connection.call(grpc::STATUS, &pb::StatusRequest {}).await
-}
-
-async fn revision(connection: &Connection) -> Result<i64> {
-    Ok(status(connection).await?.header.context("a status has no header")?.revision)
-}
-
 async fn timed<T>(work: impl Future<Output = Result<T>>) -> Result<Range<Instant>> {
     let begun = Instant::now();
     work.await?;
     Ok(begun..Instant::now())
-}
-
-/// Stores `count` objects, whose numbers are multiples of `stride`.
-async fn store(
-    connection: &Connection,
-    objects: &Rc<Objects>,
-    count: usize,
-    stride: usize,
-) -> Result<()> {
-    let (connection, objects) = (connection.clone(), Rc::clone(objects));
-    for_each(count / KEYS_PER_TXN, FILL_CALLERS, async move |txn| {
-        let put =
-            |index| pb::RequestOp { request: Some(Op::RequestPut(objects.put(index * stride))) };
-        let success = (txn * KEYS_PER_TXN..).take(KEYS_PER_TXN).map(put).collect();
-        let request = frame(&pb::TxnRequest { success, ..Default::default() });
-        loop {
-            match connection.unary(&connection.method(grpc::TXN), request.clone()).await {
-                // A saturated disk can cause a timeout or an election.
-                Err(error) if error.is_unavailable() => sleep(POLL_INTERVAL).await,
-                result => return Ok(result.map(drop)?),
-            }
-        }
-    })
-    .await
-}
-
-/// Returns the time for a durable copy of the first `bytes` of a file on the same volume, without reflinks. The copy is deleted again.
-fn time_copy(path: &Path, bytes: u64) -> Result<Duration> {
-    let folder = path.parent().context("no folder")?;
-    let (mut source, mut copy) = (File::open(path)?.take(bytes), tempfile::tempfile_in(folder)?);
-    rustix::fs::syncfs(&copy)?;
-    let (begun, mut buffer) = (Instant::now(), vec![0; 1 << 20]);
-    while let length @ 1.. = source.read(&mut buffer)? {
-        copy.write_all(&buffer[..length])?;
-    }
-    copy.sync_all()?;
-    let took = begun.elapsed();
-    // Freeing the blocks must not overlap with the next measurement.
-    copy.set_len(0)?;
-    copy.sync_all()?;
-    Ok(took)
 }
