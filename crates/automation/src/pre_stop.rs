@@ -3,7 +3,8 @@
 //! A StatefulSet replaces its last pod even if another one is down. So the pod's `preStop` hook asks its member until it may stop.
 //! Meanwhile the member is *leaving* ([`MemberStatus::is_leaving`]).
 //!
-//! - A member may stop if a quorum remains without it. Only responses count.
+//! - A member may stop if a quorum remains without it. Only responses count, and one of the remaining members must be connected to the others.
+//! - A member in a crash loop does not count, even while it is up ([`is_flapping`]).
 //! - A damaged member votes but serves no client, so it can stand in only for another damaged member.
 //! - Leaving members stop in the order of their health and their IDs. A member counts on those that come after it, so no two wait for each
 //!   other, and the replacement of an unhealthy member never waits for a healthy one.
@@ -11,8 +12,24 @@
 //!   none, as when the cluster is shut down, a restart is the shorter outage.
 //! - A member waits only for a quorum that exists. Otherwise an update could not repair a cluster that has lost it.
 
+use std::time::Duration;
+
 use crate::fitness::{LAG_MAX, first};
 use crate::{MemberStatus, PeerStatus};
+
+/// Two lost connections within this time are a crash loop. Kubernetes restarts such a container at least every five minutes.
+const FLAPPING_WINDOW: Duration = Duration::from_secs(900);
+
+/// A crash loop has ended when the member stays connected for this long.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+
+/// Returns whether a member is likely to fail again, from the age of its connection and of the second last loss of one.
+///
+/// Rolling updates never look like that: between two of its own restarts, a member sees each other member restart once.
+#[must_use]
+pub fn is_flapping(connected_for: Duration, since_second_last_loss: Duration) -> bool {
+    connected_for < STABLE_AFTER && since_second_last_loss < FLAPPING_WINDOW
+}
 
 /// The cluster as a leaving member sees it.
 #[derive(Debug, Clone)]
@@ -21,12 +38,14 @@ pub struct Facts {
     pub id: u64,
     /// Whether it is a voter.
     pub is_voter: bool,
-    /// Whether it knows a leader.
-    pub has_leader: bool,
+    /// The leader that it knows.
+    pub leader: Option<u64>,
     /// Its applied index a moment before the requests. A member that keeps up has reached it.
     pub applied_before: u64,
     /// The other voters, and their responses.
     pub voters: Vec<(u64, PeerStatus)>,
+    /// Those of them that [flap](is_flapping).
+    pub flapping: Vec<u64>,
     /// Its own status, a moment after the responses.
     pub own: MemberStatus,
 }
@@ -81,6 +100,7 @@ impl Facts {
         // A member that runs etcd has no status.
         let plain = MemberStatus::default();
         let (mut serving, mut leaving, mut missing) = (0, 1, Vec::new());
+        let mut remaining = Vec::new();
         for (id, response) in &self.voters {
             if *response == PeerStatus::Unreachable || !self.own.connected_members.contains(id) {
                 missing.push((*id, "it does not respond"));
@@ -97,16 +117,37 @@ impl Facts {
             let stops_first = status.is_leaving && (other, *id) < (own, self.id);
             if is_unfit || stops_first {
                 missing.push((*id, reason.unwrap_or("it stops first")));
+            } else if self.flapping.contains(id) {
+                missing.push((*id, "it keeps restarting or disconnecting"));
+            } else {
+                remaining.push((*id, status));
             }
         }
+        let cut_off = self.cut_off(&remaining);
+        missing.extend(cut_off.iter().map(|id| (*id, "it is not connected to the other members")));
 
-        if self.voters.len() - missing.len() >= quorum || (serving == 0 && leaving >= quorum) {
+        if remaining.len() - cut_off.len() >= quorum || (serving == 0 && leaving >= quorum) {
             Verdict::Stop
-        } else if serving == 0 || own == Health::Down || !self.has_leader {
+        } else if serving == 0 || own == Health::Down || self.leader.is_none() {
             Verdict::Unknown
         } else {
             Verdict::Wait(missing)
         }
+    }
+
+    /// Returns the remaining voters that the best leader among them would not reach.
+    fn cut_off(&self, remaining: &[(u64, &MemberStatus)]) -> Vec<u64> {
+        // etcd and earlier releases do not list their connections.
+        let reaches = |from: &MemberStatus, to: &u64| {
+            from.connected_members.is_empty() || from.connected_members.contains(to)
+        };
+        let candidates = remaining.iter().map(|(id, status)| {
+            let others =
+                remaining.iter().filter(|(to, other)| !(reaches(status, to) && reaches(other, id)));
+            (others.map(|(id, _)| *id).collect::<Vec<u64>>(), Some(*id) != self.leader)
+        });
+        let best = candidates.min_by_key(|(cut_off, is_follower)| (cut_off.len(), *is_follower));
+        best.map(|(cut_off, _)| cut_off).unwrap_or_default()
     }
 }
 
@@ -140,7 +181,8 @@ mod tests {
         Facts {
             id,
             is_voter: true,
-            has_leader: true,
+            leader: Some(1),
+            flapping: words.iter().filter(|w| w.1.contains("flapping")).map(|w| w.0).collect(),
             applied_before: own.applied.unwrap().0,
             voters: words.iter().filter(|w| w.0 != id).map(|w| (w.0, response(w.1))).collect(),
             own,
@@ -163,13 +205,36 @@ mod tests {
 
     #[test]
     fn member_waits_while_the_quorum_needs_it() {
-        for fault in ["silent", "foreign", "stalled", "full", "lagging", "damaged", "stopping"] {
+        for fault in
+            ["silent", "foreign", "stalled", "full", "lagging", "damaged", "stopping", "flapping"]
+        {
             assert_eq!(waits_for(&format!("{fault} ok leaving"), 2), [0]);
             assert_eq!(waits_for(&format!("{fault} ok silent ok leaving"), 4), [0, 2]);
         }
         // The third member is a learner.
         assert_eq!(verdict("ok leaving", 1), Verdict::Wait(Vec::new()));
         assert_eq!(waits_for("silent ok damaged,leaving", 2), [0]);
+    }
+
+    #[test]
+    fn member_waits_if_the_others_reach_each_other_only_through_it() {
+        let with_cut = |cluster: &str, id: u64| {
+            let mut facts = facts(cluster, id);
+            let PeerStatus::Known(first) = &mut facts.voters[0].1 else { unreachable!() };
+            first.connected_members.retain(|other| *other != 1);
+            facts.verdict()
+        };
+        let waits = Verdict::Wait(vec![(0, "it is not connected to the other members")]);
+        assert_eq!(with_cut("ok ok leaving", 2), waits);
+        assert_eq!(with_cut("ok ok ok silent leaving", 4), Verdict::Stop);
+    }
+
+    #[test]
+    fn crash_loop_ends_after_a_minute_without_a_crash() {
+        let seconds = Duration::from_secs;
+        assert!(is_flapping(seconds(6), seconds(620)));
+        assert!(!is_flapping(seconds(60), seconds(620)));
+        assert!(!is_flapping(seconds(6), seconds(3600)));
     }
 
     #[test]
@@ -216,7 +281,7 @@ mod tests {
         // Also after `helm uninstall`, which deletes the members' DNS names while they are still connected.
         assert_eq!(verdict("silent silent leaving", 2), Verdict::Unknown);
         assert_eq!(verdict("silent ok stalled,leaving", 2), Verdict::Unknown);
-        let leaderless = Facts { has_leader: false, ..facts("silent ok leaving", 2) };
+        let leaderless = Facts { leader: None, ..facts("silent ok leaving", 2) };
         assert_eq!(leaderless.verdict(), Verdict::Unknown);
     }
 }

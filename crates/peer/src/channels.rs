@@ -158,6 +158,10 @@ impl Channels {
         self.status.active_since()
     }
 
+    pub(crate) fn second_last_loss(&self) -> Option<Instant> {
+        self.status.second_last_loss()
+    }
+
     /// Returns the prober's measurements.
     #[cfg(test)]
     pub(crate) fn health(&self) -> Health {

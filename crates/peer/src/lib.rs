@@ -537,6 +537,12 @@ impl Transport {
         self.read().peers.get(&id)?.active_since()
     }
 
+    /// Returns when all streams from the peer were lost for the second last time; `None` if that has happened at most once.
+    #[must_use]
+    pub fn second_last_loss(&self, id: u64) -> Option<Instant> {
+        self.read().peers.get(&id)?.second_last_loss()
+    }
+
     /// Returns the peers that this member reaches, but that have not dialled it. They may know only an old address of this member.
     #[must_use]
     pub fn one_way_peers(&self) -> Vec<u64> {

@@ -24,6 +24,8 @@ struct State {
     last_contact: Option<Instant>,
     /// `None` while the peer is inactive.
     active_since: Option<Instant>,
+    /// The last two times at which all streams were lost, the newer one first.
+    losses: [Option<Instant>; 2],
 }
 
 /// A change of the channels.
@@ -43,6 +45,11 @@ impl State {
             Event::Contact => self.last_contact = Some(now),
             // Without streams, this member keeps dialling. So failures come often enough to notice that a contact is too old.
             Event::Failure => {}
+        }
+        // A peer that stops may accept one more stream.
+        let is_new = self.losses[0].is_none_or(|at| now - at >= silence_max);
+        if matches!(event, Event::StreamClosed) && self.streams == 0 && is_new {
+            self.losses = [Some(now), self.losses[0]];
         }
         self.last_contact =
             self.last_contact.filter(|at| self.streams == 0 && now - *at < silence_max);
@@ -75,6 +82,10 @@ impl Status {
 
     pub(crate) fn active_since(&self) -> Option<Instant> {
         self.lock().active_since
+    }
+
+    pub(crate) fn second_last_loss(&self) -> Option<Instant> {
+        self.lock().losses[1]
     }
 
     /// Records that this member begins to read a stream.
@@ -190,6 +201,20 @@ mod tests {
         let crash = [(1, Contact), (1, StreamOpened), (1, Contact), (2, StreamClosed)];
         assert_eq!(active_since(&crash), None);
         assert_eq!(active_since(&[&crash[..], &[(3, StreamOpened)]].concat()), Some(3));
+    }
+
+    #[test]
+    fn one_stop_of_a_peer_is_one_loss() {
+        let (mut state, start) = (State::default(), Instant::now());
+        let at = |second| Some(start + Duration::from_secs(second));
+        for (second, losses) in [(10, [at(10), None]), (11, [at(10), None]), (30, [at(30), at(10)])]
+        {
+            for event in [StreamOpened, StreamOpened, StreamClosed, StreamClosed, Contact, Failure]
+            {
+                state.update(event, at(second).unwrap(), Duration::from_secs(5));
+            }
+            assert_eq!(state.losses, losses);
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use automation::pre_stop::{Facts, Verdict};
+use automation::pre_stop::{Facts, Verdict, is_flapping};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
@@ -24,6 +24,9 @@ const PATH: &str = "/retcd/pre-stop";
 /// Time between two applied indexes that are compared. Under load, a healthy follower is always a few milliseconds behind.
 const APPLY_ALLOWANCE: Duration = Duration::from_millis(250);
 
+/// The reason for a wait is logged this often, because the warnings about the missing member soon bury it.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
 /// Returns whether this is a request of the hook.
 pub(super) fn is_request(head: &Parts) -> bool {
     let remote = head.extensions.get::<ConnectionInfo>().and_then(|info| info.remote);
@@ -35,8 +38,8 @@ pub(super) fn is_request(head: &Parts) -> bool {
 /// Responds to the hook.
 #[derive(Debug, Default)]
 pub(super) struct PreStop {
-    /// The last reason in the log. The hook may ask for hours.
-    logged: Mutex<String>,
+    /// The last reason in the log, and its time. The hook may ask for hours.
+    logged: Mutex<Option<(String, Instant)>>,
 }
 
 impl PreStop {
@@ -48,12 +51,15 @@ impl PreStop {
             Verdict::Wait(missing) => {
                 let reason = describe(server, &missing);
                 let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
-                if *logged != reason {
+                if logged
+                    .as_ref()
+                    .is_none_or(|(last, at)| *last != reason || at.elapsed() >= LOG_INTERVAL)
+                {
                     tracing::warn!(
                         reason,
                         "delaying the stop, because the quorum needs this member; repair the other member, or delete its pod to update it first"
                     );
-                    logged.clone_from(&reason);
+                    *logged = Some((reason.clone(), Instant::now()));
                 }
                 error(StatusCode::CONFLICT, &reason)
             }
@@ -70,10 +76,20 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     let known = server.cluster.get();
     let votes = |id: u64| known.membership.members().any(|m| m.id == id && !m.is_learner);
     voters.retain(|(id, _)| votes(*id));
+    let flaps = |id: &u64| {
+        let times = server
+            .peers
+            .transport()
+            .and_then(|peers| peers.active_since(*id).zip(peers.second_last_loss(*id)));
+        times.is_some_and(|(connected, lost)| is_flapping(connected.elapsed(), lost.elapsed()))
+    };
     Facts {
         id,
+        flapping: voters.iter().map(|(id, _)| *id).filter(flaps).collect(),
         is_voter: votes(id),
-        has_leader: status.leader() != NodeId::NONE,
+        leader: Some(status.leader())
+            .filter(|leader| *leader != NodeId::NONE)
+            .map(|leader| leader.0),
         applied_before,
         voters,
         own: server.status(),
