@@ -154,7 +154,7 @@ async fn measure(member: &Member, arguments: &Arguments) -> Result<Figures> {
     let _: pb::DefragmentResponse =
         connection.call(grpc::DEFRAGMENT, &pb::DefragmentRequest {}).await?;
     let took = begun.elapsed();
-    while process::has_deleted_database(member.pid())? {
+    while process::has_deleted_file(member.pid(), "/db")? {
         sleep(POLL_INTERVAL).await;
     }
     let rewrite = begun..Instant::now();

@@ -140,12 +140,13 @@ pub(crate) fn descriptors(pid: u32) -> Result<usize> {
     Ok(std::fs::read_dir(format!("/proc/{pid}/fd")).context("list file descriptors")?.count())
 }
 
-/// Returns true while the process still has a replaced database open.
-pub(crate) fn has_deleted_database(pid: u32) -> Result<bool> {
+/// Returns true while the process still has a deleted file open whose path ends with this text.
+pub(crate) fn has_deleted_file(pid: u32, end: &str) -> Result<bool> {
     let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).context("list open files")?;
     // A descriptor that was closed meanwhile has no target.
     let mut targets = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
-    Ok(targets.any(|target| target.ends_with("db (deleted)")))
+    let end = format!("{end} (deleted)");
+    Ok(targets.any(|target| target.to_string_lossy().ends_with(&end)))
 }
 
 /// Lets this process and its children open as many file descriptors as the hard limit allows.

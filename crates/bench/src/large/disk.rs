@@ -73,5 +73,7 @@ pub(super) fn time_copy(path: &Path, bytes: u64) -> Result<Duration> {
     // Freeing the blocks must not overlap with the next measurement.
     copy.set_len(0)?;
     copy.sync_all()?;
+    // Pages that this process has cached would not count against a member's limit.
+    evict(path)?;
     Ok(took)
 }

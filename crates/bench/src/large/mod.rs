@@ -104,7 +104,7 @@ enum Step {
     Backup,
     /// `HashKV` of the newest revision.
     Hash,
-    /// A restart with a backup folder, and `etcdctl snapshot create`. Only retcd has it.
+    /// `etcdctl snapshot create`, into a folder. Only retcd has it.
     ScheduledBackup,
     /// A restart with scrubbing, until the rows are checked. Only retcd has it.
     Scrub,

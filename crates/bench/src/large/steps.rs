@@ -28,6 +28,10 @@ use crate::steady_puts::{Put, call_until, longest_pause, p99};
 
 const RANDOM_GETS: usize = 2000;
 const WORKING_SET_KEYS: usize = 10_000;
+/// The default of `--max-wals`, and the preallocated segment.
+const WAL_FILES_MAX: usize = 6;
+/// A member that has not taken a raft snapshot for long keeps more segments.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(60);
 const JOIN_RATE_FACTOR: f64 = 5.0;
 const RESTART_WAIT_MIN: Duration = Duration::from_secs(60);
 
@@ -45,6 +49,8 @@ pub(super) struct Run<'a> {
     /// By the index of the member.
     cache_limits: BTreeMap<usize, CacheLimit>,
     keys: usize,
+    /// Flags that only retcd has.
+    own_flags: Vec<String>,
     /// The requests for the working set.
     puts: Vec<Bytes>,
     gets: Vec<Bytes>,
@@ -58,9 +64,21 @@ impl<'a> Run<'a> {
         arguments: &'a Arguments,
         figures: &'a mut Column,
     ) -> Result<Self> {
+        let mut own_flags = Vec::new();
+        if is_retcd(&kind)? && arguments.selects(Step::ScheduledBackup) {
+            // The first backup is that of the empty database, so the step's is the only large one.
+            let store = std::path::absolute(folder)?.join("backups");
+            std::fs::create_dir(&store)?;
+            own_flags.push(format!("--backup-url={}", store.display()));
+            own_flags.push("--backup-interval=1000h".to_owned());
+        }
+        if is_retcd(&kind)? && arguments.cache_mb.is_some() {
+            // retcd would derive its memory limit from that of the cgroup.
+            own_flags.push("--memory-limit=16GiB".to_owned());
+        }
         let mut cluster = Cluster::start(Config {
             kinds: vec![kind.clone(); arguments.members.into()],
-            flags: arguments.member_flags(&fill::FLAGS),
+            flags: [own_flags.clone(), arguments.member_flags(&fill::FLAGS)].concat(),
             folder: folder.to_owned(),
             is_proxied: false,
             has_disks: false,
@@ -72,6 +90,7 @@ impl<'a> Run<'a> {
             memory: PeakMemory::start(pids(&cluster)),
             cache_limits: BTreeMap::new(),
             keys: 0,
+            own_flags,
             watches: Vec::new(),
             puts: Vec::new(),
             gets: Vec::new(),
@@ -105,7 +124,24 @@ impl<'a> Run<'a> {
                 self.cluster.wait_healthy(STEP_TIMEOUT).await?;
             }
         }
-        self.restart(&[], false).await.map(drop)
+        self.restart(&[], false).await?;
+        self.settle().await
+    }
+
+    /// Waits until the members have purged their WALs and freed their deleted files. That would delay the syncs of the next step.
+    async fn settle(&self) -> Result<()> {
+        let deadline = Instant::now() + SETTLE_TIME_MAX;
+        for node in self.cluster.nodes() {
+            let (wal, Some(pid)) = (node.data_dir().join("member/wal"), node.pid()) else {
+                continue;
+            };
+            while (wal.read_dir()?.count() > WAL_FILES_MAX || process::has_deleted_file(pid, "")?)
+                && Instant::now() < deadline
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(rustix::fs::syncfs(std::fs::File::open(self.cluster.folder())?)?)
     }
 
     pub(super) async fn step(&mut self, step: Step) -> Result<()> {
@@ -157,7 +193,7 @@ impl<'a> Run<'a> {
                     connection
                         .call::<pb::DefragmentResponse>(grpc::DEFRAGMENT, &pb::DefragmentRequest {})
                         .await?;
-                    while process::has_deleted_database(pid)? {
+                    while process::has_deleted_file(pid, "/db")? {
                         sleep(POLL_INTERVAL).await;
                     }
                     Ok(())
@@ -219,11 +255,6 @@ impl<'a> Run<'a> {
 
     async fn file_bytes(&self) -> Result<u64> {
         Ok(status(&self.connection).await?.db_size.try_into()?)
-    }
-
-    fn is_retcd(&self) -> Result<bool> {
-        let version = Command::new(&self.kind.etcd).arg("--version").output()?;
-        Ok(String::from_utf8_lossy(&version.stdout).contains("retcd"))
     }
 
     fn limit_cache(&mut self, index: usize) -> Result<()> {
@@ -351,12 +382,8 @@ impl<'a> Run<'a> {
         if self.cluster.nodes()[index].pid().is_some() {
             self.cluster.stop_node(index).await?;
         }
-        let mut flags = self.arguments.member_flags(flags);
-        if self.arguments.cache_mb.is_some() && self.is_retcd()? {
-            // retcd would derive its memory limit from that of the cgroup.
-            flags.insert(0, "--memory-limit=16GiB".to_owned());
-        }
-        self.cluster.set_flags(flags);
+        let own = if is_retcd(&self.kind)? { self.own_flags.clone() } else { Vec::new() };
+        self.cluster.set_flags([own, self.arguments.member_flags(flags)].concat());
         // Pages that the last process has cached would not count against the limit of the next.
         if evicts || self.arguments.cache_mb.is_some() {
             disk::evict(&self.database(index))?;
@@ -401,12 +428,9 @@ impl<'a> Run<'a> {
     }
 
     async fn scheduled_backup(&mut self) -> Result<()> {
-        if !self.is_retcd()? {
+        if !is_retcd(&self.kind)? {
             return Ok(());
         }
-        let store = tempfile::tempdir_in(std::path::absolute(self.cluster.folder())?)?;
-        let url = format!("--backup-url={}", store.path().display());
-        self.restart(&[&url], false).await?;
         let mut create = Command::new(self.kind.etcd.with_file_name("etcdctl"));
         create.args(["--endpoints", &endpoint(self.node()), "snapshot", "create"]);
         let backup = timed(async {
@@ -415,15 +439,12 @@ impl<'a> Run<'a> {
             Ok(())
         });
         self.beside_puts("scheduled backup", self.arguments.rate, async |_| backup.await).await?;
-        self.restart(&[], false).await?;
-        // Freeing the blocks must not overlap with the next measurement.
-        store.close()?;
-        Ok(rustix::fs::syncfs(std::fs::File::open(self.cluster.folder())?)?)
+        self.settle().await
     }
 
     /// Measures until the rows are checked. The check of the pages runs beside that, so its reads count too.
     async fn scrub(&mut self) -> Result<()> {
-        if !self.is_retcd()? {
+        if !is_retcd(&self.kind)? {
             return Ok(());
         }
         self.restart(&["--scrub-interval=2s"], false).await?;
@@ -484,6 +505,11 @@ impl<'a> Run<'a> {
         sleep(self.arguments.seconds).await;
         Ok(())
     }
+}
+
+fn is_retcd(kind: &Kind) -> Result<bool> {
+    let version = Command::new(&kind.etcd).arg("--version").output()?;
+    Ok(String::from_utf8_lossy(&version.stdout).contains("retcd"))
 }
 
 fn pids(cluster: &Cluster) -> Vec<u32> {
