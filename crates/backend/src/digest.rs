@@ -30,6 +30,9 @@ use crate::{Error, Reader, Snapshot, View, Writer};
 pub(crate) use record::RecordFile;
 pub use record::records_damage;
 
+/// Size of the values in a step of a check.
+const STEP_BYTES: usize = 256 << 10;
+
 /// Name of the digest's record in the `member` directory.
 pub const DIGEST_FILE: &str = "digest";
 
@@ -246,11 +249,19 @@ impl DigestCheck {
     }
 
     /// Reads all rows, and updates [`Reader::integrity`]. Passes if the backend keeps no digest.
-    pub fn run(&self) -> Result<(), Error> {
+    /// `between_steps` may pause.
+    pub fn run(&self, between_steps: &mut dyn FnMut()) -> Result<(), Error> {
         if self.expected.is_none() {
             return Ok(());
         }
-        self.judge(&RowPass::new(&self.view).finish(&self.view, &mut |_, _| {}))
+        let mut bytes = 0;
+        self.judge(&RowPass::new(&self.view).finish(&self.view, &mut |_, value| {
+            bytes += value.len();
+            if bytes >= STEP_BYTES {
+                bytes = 0;
+                between_steps();
+            }
+        }))
     }
 
     /// Compares the result of a pass with the digest, and updates [`Reader::integrity`].

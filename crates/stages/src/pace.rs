@@ -1,19 +1,16 @@
 //! The pacing rule of all background work: compaction, defragmentation, scrubbing, snapshots, backups, and the freeing of files.
 //!
-//! A job works in short steps. While the member applies entries, each step is followed by a pause three times as long, so a write seldom
-//! finds the job on its core or in the disk's queue. Three things follow:
+//! A job works in short steps. While the member applies entries, each step is followed by a pause of its own length, so the job leaves
+//! no backlog in the disk's queue. Longer pauses gain little, and make a compaction slower than etcd's. Three things follow:
 //!
 //! - An idle member works at full speed.
-//! - A job gets at least a quarter of the time. It slows down with the disk, because its steps take longer.
+//! - A job gets at least half of the time. It slows down with the disk, because its steps take longer.
 //! - A transfer that the quorum needs runs at full speed, because no entry is committed until it ends.
 //!
 //! Waiting for the network is not part of a step. Hashes are not paced: their callers have short timeouts, and a compaction would overtake
 //! them. A job whose caller has a timeout runs at full speed after [`paced_time`].
 
 use std::time::Duration;
-
-/// Length of a pause, in durations of the step before it.
-const PAUSE_FACTOR: u32 = 3;
 
 /// Longest pause. A step that met a stalled disk says nothing about the next one.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -41,7 +38,7 @@ impl Pace {
             self.busy_until = now + IDLE_AFTER;
         }
         match now < self.busy_until {
-            true => took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX),
+            true => took.min(PAUSE_MAX),
             false => Duration::ZERO,
         }
     }
@@ -58,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn job_pauses_only_while_entries_are_applied_and_keeps_a_quarter_of_the_time() {
+    fn job_pauses_only_while_entries_are_applied_and_keeps_half_of_the_time() {
         let (mut pace, ms) = (Pace::new(7), Duration::from_millis);
         assert_eq!(pace.pause_after(ms(2), 7, ms(1000)), Duration::ZERO);
-        assert_eq!(pace.pause_after(ms(2), 8, ms(1002)), ms(6));
-        assert_eq!(pace.pause_after(ms(2), 8, ms(1010)), ms(6));
+        assert_eq!(pace.pause_after(ms(2), 8, ms(1002)), ms(2));
+        assert_eq!(pace.pause_after(ms(2), 8, ms(1010)), ms(2));
         assert_eq!(pace.pause_after(ms(2), 8, ms(1102)), Duration::ZERO);
         assert_eq!(pace.pause_after(ms(60_000), 9, ms(70_000)), PAUSE_MAX);
     }

@@ -16,7 +16,7 @@ use crate::{Error, PIECE_BYTES};
 const PARTS_MAX: u64 = 9_000;
 
 /// Bytes of the snapshot that are read and encoded in one step.
-const STEP_BYTES: usize = 256 << 10;
+const STEP_BYTES: usize = 1 << 20;
 
 impl Store {
     /// Encodes and uploads a snapshot with its trailer, reads it back and verifies it, and then writes its manifest, which it returns.

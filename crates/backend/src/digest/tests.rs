@@ -90,7 +90,7 @@ fn damaged_branch_page_fails_a_snapshot_and_a_stepwise_defragmentation() {
     assert!(drain(begun).unwrap_err().to_string().contains("different bytes"));
     file.write_all_at(&[0], element as u64 + 15).unwrap();
     file.write_all_at(&[1], key as u64).unwrap();
-    writer.reader().digest_check().run().unwrap();
+    writer.reader().digest_check().run(&mut || ()).unwrap();
     assert!(stream(&writer).is_err() && !writer.reader().integrity().is_damaged);
 
     let mut rewrite = crate::Rewrite::default();
@@ -130,9 +130,9 @@ fn flipped_byte_is_found_through_restarts_defragmentations_and_copies() {
 
     writer.delete_row(row(2));
     commit(&mut writer);
-    reader.digest_check().run().unwrap_err();
+    reader.digest_check().run(&mut || ()).unwrap_err();
     reader.confirm_rows(reader.integrity());
-    reader.digest_check().run().unwrap();
+    reader.digest_check().run(&mut || ()).unwrap();
 }
 
 proptest! {
@@ -161,7 +161,7 @@ proptest! {
                     prop_assert_eq!(writer.reader().integrity(), expected);
                 }
             }
-            writer.reader().digest_check().run().unwrap();
+            writer.reader().digest_check().run(&mut || ()).unwrap();
             stream(&writer).unwrap();
         }
     }

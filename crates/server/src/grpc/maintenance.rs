@@ -29,6 +29,9 @@ use crate::state::{Server, quarantine};
 /// Snapshot chunks that are read ahead of the client.
 const CHUNKS_AHEAD: usize = 4;
 
+/// Chunks that are read between two pauses. On a busy machine, each pause lasts some milliseconds longer than it should.
+const CHUNKS_PER_STEP: usize = 8;
+
 pub(super) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     Ok(alarms::execute(call.server(), call.credentials(), request).await?)
 }
@@ -118,7 +121,7 @@ async fn execute_downgrade(
 
 /// Reads the snapshot on a blocking thread, with pauses during the time `paced`. The thread ends when the client leaves.
 fn stream_snapshot(
-    snapshot: Snapshot,
+    mut snapshot: Snapshot,
     pacer: Arc<Pacer>,
     paced: Duration,
 ) -> ReceiverStream<Result<SnapshotResponse, Status>> {
@@ -131,19 +134,24 @@ fn stream_snapshot(
     let transfer = Transfer::begin(total_bytes);
     tokio::task::spawn_blocking(move || {
         let _in_progress = transfer;
-        let mut step_begun = Instant::now();
-        for chunk in snapshot {
+        loop {
+            let step_begun = Instant::now();
+            let chunks: Vec<_> = snapshot.by_ref().take(CHUNKS_PER_STEP).collect();
+            if chunks.is_empty() {
+                break;
+            }
             let next_step = pacer.next_step(step_begun);
-            let response =
-                chunk.map(|chunk| snapshot_response(chunk, total_bytes, version.as_deref()));
-            let has_failed = response.is_err();
-            if sender.blocking_send(response.map_err(Status::from)).is_err() || has_failed {
-                return;
+            for chunk in chunks {
+                let response =
+                    chunk.map(|chunk| snapshot_response(chunk, total_bytes, version.as_deref()));
+                let has_failed = response.is_err();
+                if sender.blocking_send(response.map_err(Status::from)).is_err() || has_failed {
+                    return;
+                }
             }
             if begun.elapsed() < paced {
                 std::thread::sleep(next_step.saturating_duration_since(Instant::now()));
             }
-            step_begun = Instant::now();
         }
         // 3.5 has no storage version, and logs the time in words, such as `2 seconds ago`.
         let took = match version {

@@ -26,6 +26,15 @@ impl Pacer {
         pace.pause_after(took, self.status.applied().0, self.epoch.elapsed())
     }
 
+    /// Returns a function for a thread to call between its steps. It blocks for the pause.
+    pub(crate) fn between_steps(self: Arc<Self>) -> impl FnMut() {
+        let mut begun = Instant::now();
+        move || {
+            std::thread::sleep(self.pause_after(begun.elapsed()));
+            begun = Instant::now();
+        }
+    }
+
     /// Returns the start of the next step, after a step that began at this time and has just ended.
     pub(crate) fn next_step(&self, begun: Instant) -> Instant {
         Instant::now() + self.pause_after(begun.elapsed())

@@ -91,8 +91,10 @@ async fn compare(server: &Arc<Server>, interval: Duration, delay: Duration) -> I
 /// Checks the rows against their digest. The result is in [`backend::Reader::integrity`].
 pub(crate) async fn check_digest(server: &Server) {
     let check = server.storage.backend.digest_check();
+    let pacer = Arc::clone(&server.pipeline.pacer);
+    let checking = spawn_blocking(move || check.run(&mut pacer.between_steps()));
     // The task fails only when the runtime shuts down.
-    let Ok(result) = spawn_blocking(move || check.run()).await else { return };
+    let Ok(result) = checking.await else { return };
     server.metrics.scrubbing.digest.complete(result.is_err());
     match result {
         Ok(()) => tracing::info!(check = "digest", "scrubbing found no damage"),

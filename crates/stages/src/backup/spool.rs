@@ -14,7 +14,7 @@ use vfs::{Dir, File, OpenMode};
 use super::Settings;
 
 /// Bytes between two syncs and checks of the free space. More unsynced data would delay the syncs of the WAL.
-const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Why a copy failed. The member is not affected.
 #[derive(Debug, thiserror::Error)]

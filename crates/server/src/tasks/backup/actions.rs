@@ -4,7 +4,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use archive::{MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
 use archive_store::{Codec, Location, Options, Store};
@@ -173,10 +172,9 @@ impl Actions {
         let this = Arc::clone(self);
         let spooling = spawn_blocking(move || -> Result<_, Error> {
             this.files.save()?;
-            let mut begun = Instant::now();
+            let mut pause = Arc::clone(&this.server.pipeline.pacer).between_steps();
             let mut between_steps = || {
-                this.pause(begun);
-                begun = Instant::now();
+                pause();
                 !this.is_stopped.load(Ordering::Relaxed)
             };
             Ok(capture.spool(&this.settings, &this.snap_dir, &mut between_steps)?)
@@ -205,17 +203,12 @@ impl Actions {
         Ok(manifest)
     }
 
-    /// Blocks for the pause after a step that began at this time.
-    fn pause(&self, begun: Instant) {
-        std::thread::sleep(self.server.pipeline.pacer.pause_after(begun.elapsed()));
-    }
-
     /// Frees the copy in steps, so that the WAL's syncs get their turns. Blocks.
     fn release(&self, spool: &Spool) {
+        let mut pause = Arc::clone(&self.server.pipeline.pacer).between_steps();
         while !self.is_stopped.load(Ordering::Relaxed) {
-            let begun = Instant::now();
             match spool.shrink() {
-                Ok(false) => self.pause(begun),
+                Ok(false) => pause(),
                 Ok(true) => return,
                 Err(error) => {
                     return tracing::warn!(%error, "failed to truncate the copy of the database; closing it");
