@@ -58,14 +58,13 @@ mod row_log;
 mod row_pass;
 mod scan;
 pub mod schema;
-mod scrub;
 mod shared;
 mod snapshot;
 mod summary;
 mod view;
 mod writer;
 
-pub use bolt::{Problem, RetiredFile};
+pub use bolt::{Problem, RetiredFile, Scrub};
 pub use commit::{CommitJob, CommitStats};
 pub use defrag::{DISK_RESERVE_BYTES, DefragJob, DefragStats, Rewrite};
 pub use digest::{DIGEST_FILE, Digest, DigestCheck, Integrity, Provenance, records_damage};
@@ -78,7 +77,6 @@ pub use open::{
 };
 pub use row_pass::{FileScan, Passed, RowPass, RowSink};
 pub use scan::{Rows, Scan};
-pub use scrub::Scrub;
 pub use shared::{Reader, Size};
 pub use snapshot::Snapshot;
 pub use summary::Summary;

@@ -315,6 +315,11 @@ impl View {
         self.tree.check()
     }
 
+    /// Checks about `bytes` more bytes of the committed tree against the disk. See [`bolt::Scrub::step`].
+    pub fn scrub(&self, scrub: &mut bolt::Scrub, bytes: u64) -> Result<Option<u64>, Error> {
+        Ok(scrub.step(&self.tree, bytes)?)
+    }
+
     /// Returns whether pages of the file were missing from the page cache recently.
     #[must_use]
     pub fn is_cold(&self) -> bool {

@@ -141,8 +141,8 @@ enum Tree {
 
 /// A page that is still to be visited.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Node {
-    pub(crate) page: PageId,
+struct Node {
+    page: PageId,
     /// Its place in [`Scanner::parents`].
     parent: u32,
     /// Its element in the parent.
@@ -279,79 +279,50 @@ impl Scanner {
         self.findings
     }
 
-    /// Visits pages through the memory map, until the next one is a leaf at or after the page `end`.
+    /// Visits pages until the next one is a leaf at or after the page `end`.
     fn advance(&mut self, end: Option<u64>, visit: Visit<'_>) {
         let snapshot = Arc::clone(&self.snapshot);
-        while let Some(node) = self.next_node(end) {
+        loop {
+            let Some(&node) = self.round.nodes.get(self.round.visited) else {
+                let has_leaves = self.inner.is_empty();
+                let mut nodes =
+                    std::mem::take(if has_leaves { &mut self.leaves } else { &mut self.inner });
+                nodes.sort_unstable();
+                self.round = Round { nodes, has_leaves, ..Round::default() };
+                if self.round.nodes.is_empty() {
+                    return;
+                }
+                continue;
+            };
+            if self.round.has_leaves && end.is_some_and(|end| node.page.0 >= end) {
+                return;
+            }
             self.round.prefetch(&snapshot);
-            if let Err(damage) = self.visit_mapped(&snapshot, node, visit) {
+            self.round.visited += 1;
+            if let Err(damage) = self.visit(&snapshot, node, visit) {
                 self.findings.report_broken(damage);
             }
         }
     }
 
-    /// Takes the next node, unless it is a leaf at or after the page `end`. The caller must visit it.
-    pub(crate) fn next_node(&mut self, end: Option<u64>) -> Option<Node> {
-        if self.round.visited == self.round.nodes.len() {
-            let has_leaves = self.inner.is_empty();
-            let mut nodes =
-                std::mem::take(if has_leaves { &mut self.leaves } else { &mut self.inner });
-            nodes.sort_unstable();
-            self.round = Round { nodes, has_leaves, ..Round::default() };
-        }
-        let node = *self.round.nodes.get(self.round.visited)?;
-        if self.round.has_leaves && end.is_some_and(|end| node.page.0 >= end) {
-            return None;
-        }
-        self.round.visited += 1;
-        Some(node)
-    }
-
-    /// Returns whether the scan has reached the leaves, which lie close together.
-    pub(crate) fn is_at_leaves(&self) -> bool {
-        self.round.has_leaves
-    }
-
-    /// Returns whether a node belongs to the bucket whose keys are visited.
-    pub(crate) fn is_in_bucket(&self, node: Node) -> bool {
-        self.parents[node.parent as usize].tree == Tree::Visited
-    }
-
-    fn visit_mapped(
-        &mut self,
-        snapshot: &Snapshot,
-        node: Node,
-        visit: Visit<'_>,
-    ) -> Result<(), Damage> {
+    fn visit(&mut self, snapshot: &Snapshot, node: Node, visit: Visit<'_>) -> Result<(), Damage> {
         let page = snapshot.page_unvalidated(node.page)?;
+        self.findings.mark_reached(page.id, page.pages())?;
         self.round.prefetch_overflow(snapshot, &page);
-        if self.visit(snapshot, node, page, visit)? {
-            snapshot.view.validated.insert(page.id);
-        }
         snapshot.view.set_extent(page.id, page.pages());
         if let Some(checked) = self.checked_early.as_mut().filter(|_| !self.round.has_leaves) {
             checked.insert(page.id.0, (page.bytes.len(), hash(page.bytes)));
         }
-        Ok(())
-    }
-
-    /// Checks the page of a node, and notes the nodes that it refers to. Returns whether its keys are valid.
-    pub(crate) fn visit(
-        &mut self,
-        snapshot: &Snapshot,
-        node: Node,
-        page: Page<'_>,
-        visit: Visit<'_>,
-    ) -> Result<bool, Damage> {
-        self.findings.mark_reached(page.id, page.pages())?;
         let (parent, element) = (self.parents[node.parent as usize], usize::from(node.element));
         let from = parent.page.map(|id| (id, element));
         let has_next = |&(id, next): &(PageId, usize)| {
             snapshot.page_unvalidated(id).is_ok_and(|parent| next < parent.count)
         };
         let until = parent.page.map(|id| (id, element + 1)).filter(has_next).or(parent.until);
-        let keys = check_keys(snapshot, &page, from, until);
-        let is_valid = keys.map_err(|damage| self.findings.report(damage)).is_ok();
+        match check_keys(snapshot, &page, from, until) {
+            Ok(()) => snapshot.view.validated.insert(page.id),
+            Err(damage) => self.findings.report(damage),
+        }
         match page.kind {
             Kind::Branch => {
                 let branch_levels = match parent.page {
@@ -361,7 +332,7 @@ impl Scanner {
                 self.add_children(
                     &page,
                     Parent { page: Some(page.id), until, branch_levels, ..parent },
-                )?;
+                )
             }
             Kind::Leaf => {
                 if parent.tree == Tree::Visited {
@@ -372,9 +343,9 @@ impl Scanner {
                         self.findings.report_broken(damage);
                     }
                 }
+                Ok(())
             }
         }
-        Ok(is_valid)
     }
 
     fn add_children(&mut self, page: &Page<'_>, as_parent: Parent) -> Result<(), Damage> {
@@ -442,13 +413,12 @@ impl Round {
         if self.has_leaves { (REQUEST_BYTES / snapshot.page_size() as u64).max(1) } else { 1 }
     }
 
-    /// Requests the page of the node that was just taken, and those after it.
+    /// Requests the next node's page and those after it.
     fn prefetch(&mut self, snapshot: &Snapshot) {
         let pages = self.request_pages(snapshot);
-        let current = self.visited - 1;
-        let horizon = self.nodes[current].page.0.saturating_add(REQUESTS_AHEAD as u64 * pages);
+        let horizon = self.nodes[self.visited].page.0.saturating_add(REQUESTS_AHEAD as u64 * pages);
         while let Some(&Node { page: PageId(page), .. }) = self.nodes.get(self.prefetched)
-            && (page < horizon || self.prefetched < current + REQUESTS_AHEAD)
+            && (page < horizon || self.prefetched < self.visited + REQUESTS_AHEAD)
         {
             if let Some(gap) = page.checked_sub(self.prefetched_end) {
                 // A small gap may have the overflow pages of the node before.

@@ -380,12 +380,6 @@ impl ReadTx {
         }
     }
 
-    /// Returns whether both states are in the same open file.
-    #[must_use]
-    pub fn has_same_file(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.snapshot.file, &other.snapshot.file)
-    }
-
     /// See [`File::is_cold`].
     #[must_use]
     pub fn is_cold(&self) -> bool {

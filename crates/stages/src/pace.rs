@@ -15,8 +15,8 @@ use std::time::Duration;
 /// Longest pause. A step that met a stalled disk says nothing about the next one.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// A member is idle when it has applied no entry for this long.
-const IDLE_AFTER: Duration = Duration::from_millis(100);
+/// A member is idle when it has applied no entry for this long. Writes that a slow disk delays must not look like that.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The recent activity of a member.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ mod tests {
         assert_eq!(pace.pause_after(ms(2), 7, ms(1000)), Duration::ZERO);
         assert_eq!(pace.pause_after(ms(2), 8, ms(1002)), ms(2));
         assert_eq!(pace.pause_after(ms(2), 8, ms(1010)), ms(2));
-        assert_eq!(pace.pause_after(ms(2), 8, ms(1102)), Duration::ZERO);
+        assert_eq!(pace.pause_after(ms(2), 8, ms(2002)), Duration::ZERO);
         assert_eq!(pace.pause_after(ms(60_000), 9, ms(70_000)), PAUSE_MAX);
     }
 }

@@ -166,32 +166,3 @@ proptest! {
         }
     }
 }
-
-fn scrub_to_end(mut scrub: crate::Scrub) -> Result<u64, Error> {
-    std::iter::from_fn(|| scrub.step(10_000).transpose()).sum()
-}
-
-#[test]
-fn scrub_reads_the_file_once_and_names_a_damaged_page_that_the_cache_hides() {
-    let dir = SimDisk::new().dir();
-    let mut writer = open(&dir, true);
-    (2..5000).for_each(|revision| writer.put_row(row(revision), Bytes::from_static(VALUE)));
-    commit(&mut writer);
-    let (reader, file) = (writer.reader(), dir.open(DB_FILE, OpenMode::ReadWrite).unwrap());
-    let size = reader.size().total_bytes;
-    let read = scrub_to_end(crate::Scrub::new(&reader)).unwrap();
-    assert!((size * 9 / 10..size * 11 / 10).contains(&read), "{read} of {size}");
-
-    // The map of a simulated file is a copy.
-    let mut content = vec![0; usize::try_from(size).unwrap()];
-    file.read_at(&mut content, 0).unwrap();
-    let at = content.windows(VALUE.len()).rposition(|found| found == VALUE).unwrap() as u64;
-    file.write_at(b"T", at).unwrap();
-    let error = scrub_to_end(crate::Scrub::new(&reader)).unwrap_err();
-    assert!(matches!(error, Error::Bolt(bolt::Error::Corrupt { page, .. }) if page == at / 4096));
-
-    // The copy comes from the cache, and a pass that began before it reports nothing about the old file.
-    let begun = crate::Scrub::new(&reader);
-    writer.take_defrag().unwrap().run().unwrap();
-    scrub_to_end(begun).unwrap();
-}

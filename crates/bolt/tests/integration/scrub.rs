@@ -28,8 +28,8 @@ fn filled(disk: &SimDisk) -> Db {
 
 /// Runs a pass, and returns the number of its steps.
 fn pass(db: &Db, step_bytes: u64, mut between: impl FnMut()) -> Result<u32, Error> {
-    let (mut scrub, mut steps) = (Scrub::new(&db.read(), b""), 0);
-    while scrub.step(step_bytes, &mut |_, _| {})?.is_some() {
+    let (mut scrub, mut steps) = (Scrub::default(), 0);
+    while scrub.step(&db.read(), step_bytes)?.is_some() {
         steps += 1;
         assert!(steps < 200, "the pass does not end");
         between();
@@ -66,6 +66,7 @@ fn scrub_ends_without_a_finding_while_rows_are_appended_and_pages_are_reused() {
     let db = filled(&disk);
     let mut next = 100;
     let steps = pass(&db, 5000, || {
+        // The pass begins with this bucket, which grows by more than a step reads.
         put(&db, &[b"z"], next..next + 50);
         put(&db, &BUCKETS, 20..30);
         next += 50;
@@ -82,8 +83,6 @@ fn scrub_reads_a_file_of_large_values_about_once() {
         bucket.put(&key.to_be_bytes(), &[1; 5000]).unwrap();
     }
     tx.commit().unwrap();
-    let (mut scrub, mut keys) = (Scrub::new(&db.read(), b"key"), 0);
-    let read = scrub.step(u64::MAX, &mut |_, _| keys += 1).unwrap().unwrap();
-    assert_eq!(keys, 300);
+    let read = Scrub::default().step(&db.read(), u64::MAX).unwrap().unwrap();
     assert!((300 * 5000..db.read().size_bytes() * 5 / 4).contains(&read), "{read}");
 }

@@ -1,4 +1,4 @@
-//! Reads the database and the WAL from disk in paced steps. [`backend::Scrub`] and [`wal::Scrub`] make the checks.
+//! Reads the database and the WAL from disk in paced steps. `bolt::Scrub` and [`wal::Scrub`] make the checks.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use crate::observe::metrics::scrub::Check;
 use crate::state::Server;
 
-/// Bytes of one step.
+/// Bytes of one step. The database cannot reuse freed pages during a step.
 const STEP_BYTES: u64 = 256 << 10;
 
 /// Why a pass ended early.
@@ -24,8 +24,15 @@ enum Failure {
 pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Duration) -> Infallible {
     let metrics = &server.metrics.scrubbing;
     let begin_database = || {
-        let mut scrub = backend::Scrub::new(&server.storage.backend);
-        move || scrub.step(STEP_BYTES).map_err(|error| Failure::Damage(error.to_string()))
+        let (backend, mut scrub) = (server.storage.backend.clone(), backend::Scrub::default());
+        move || {
+            let view = backend.view();
+            let read = view.scrub(&mut scrub, STEP_BYTES);
+            if !matches!(read, Ok(Some(_))) {
+                view.release_memory();
+            }
+            read.map_err(|error| Failure::Damage(error.to_string()))
+        }
     };
     let begin_wal = || {
         let mut scrub = wal.begin();
