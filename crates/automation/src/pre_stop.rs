@@ -3,10 +3,13 @@
 //! A StatefulSet replaces its last pod even if another one is down. So the pod's `preStop` hook asks its member until it may stop.
 //! Meanwhile the member is *leaving* ([`MemberStatus::is_leaving`]).
 //!
-//! - A member may stop if a quorum remains without it. Only responses count, and one of the remaining members must be connected to the others.
-//! - A member in a crash loop does not count, even while it is up ([`is_flapping`]).
+//! - A member may stop if a quorum remains without it: voters that respond, of which one is connected to the others.
+//! - A connection that keeps failing, as in a crash loop, does not count until it has lasted for a minute ([`is_flapping`]).
+//! - The leaving member's own network may be the fault. So only connections between the others count, and a voter that it cannot reach counts
+//!   if another one has a stable connection to it.
 //! - A damaged member votes but serves no client, so it can stand in only for another damaged member.
-//! - Leaving members stop in the order of their health and their IDs. A member counts on those that come after it, so no two wait for each
+//! - Leaving members stop in the order of their health, their network and their IDs. A member
+//!   counts on those that come after it, so no two wait for each
 //!   other, and the replacement of an unhealthy member never waits for a healthy one.
 //! - A leaving member has left the Service, so it waits only for the sake of another member that stays and serves clients. If there is
 //!   none, as when the cluster is shut down, a restart is the shorter outage.
@@ -20,8 +23,8 @@ use crate::{MemberStatus, PeerStatus};
 /// Two lost connections within this time are a crash loop. Kubernetes restarts such a container at least every five minutes.
 const FLAPPING_WINDOW: Duration = Duration::from_secs(900);
 
-/// A crash loop has ended when the member stays connected for this long.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// A connection is stable after this time.
+pub const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Returns whether a member is likely to fail again, from the age of its connection and of the second last loss of one.
 ///
@@ -44,8 +47,6 @@ pub struct Facts {
     pub applied_before: u64,
     /// The other voters, and their responses.
     pub voters: Vec<(u64, PeerStatus)>,
-    /// Those of them that [flap](is_flapping).
-    pub flapping: Vec<u64>,
     /// Its own status, a moment after the responses.
     pub own: MemberStatus,
 }
@@ -101,8 +102,15 @@ impl Facts {
         let plain = MemberStatus::default();
         let (mut serving, mut leaving, mut missing) = (0, 1, Vec::new());
         let mut remaining = Vec::new();
+        let own_rank = (own, self.has_sound_network(self.id, &self.own), self.id);
         for (id, response) in &self.voters {
-            if *response == PeerStatus::Unreachable || !self.own.connected_members.contains(id) {
+            let is_connected = self.own.connected_members.contains(id);
+            if !is_connected && self.is_stable_elsewhere(*id) {
+                serving += 1;
+                remaining.push((*id, &plain));
+                continue;
+            }
+            if *response == PeerStatus::Unreachable || !is_connected {
                 missing.push((*id, "it does not respond"));
                 continue;
             }
@@ -114,17 +122,20 @@ impl Facts {
             }
             let (other, reason) = health(status, self.applied_before);
             let is_unfit = other == Health::Down || other < own;
-            let stops_first = status.is_leaving && (other, *id) < (own, self.id);
+            let stops_first =
+                status.is_leaving && (other, self.has_sound_network(*id, status), *id) < own_rank;
             if is_unfit || stops_first {
                 missing.push((*id, reason.unwrap_or("it stops first")));
-            } else if self.flapping.contains(id) {
-                missing.push((*id, "it keeps restarting or disconnecting"));
             } else {
                 remaining.push((*id, status));
             }
         }
         let cut_off = self.cut_off(&remaining);
-        missing.extend(cut_off.iter().map(|id| (*id, "it is not connected to the other members")));
+        missing.extend(cut_off.iter().map(|id| match self.flapping_reports(*id) {
+            0 => (*id, "it is not connected to the other members"),
+            _ => (*id, "it keeps restarting or disconnecting"),
+        }));
+        missing.sort_unstable();
 
         if remaining.len() - cut_off.len() >= quorum || (serving == 0 && leaving >= quorum) {
             Verdict::Stop
@@ -139,15 +150,40 @@ impl Facts {
     fn cut_off(&self, remaining: &[(u64, &MemberStatus)]) -> Vec<u64> {
         // etcd and earlier releases do not list their connections.
         let reaches = |from: &MemberStatus, to: &u64| {
-            from.connected_members.is_empty() || from.connected_members.contains(to)
+            (from.connected_members.is_empty() || from.connected_members.contains(to))
+                && !from.flapping_members.contains(to)
         };
         let candidates = remaining.iter().map(|(id, status)| {
             let others =
                 remaining.iter().filter(|(to, other)| !(reaches(status, to) && reaches(other, id)));
-            (others.map(|(id, _)| *id).collect::<Vec<u64>>(), Some(*id) != self.leader)
+            (others.map(|(id, _)| *id).collect::<Vec<u64>>(), *id)
         });
-        let best = candidates.min_by_key(|(cut_off, is_follower)| (cut_off.len(), *is_follower));
+        let best = candidates.min_by_key(|(cut_off, id)| {
+            (cut_off.len(), self.flapping_reports(*id), Some(*id) != self.leader)
+        });
         best.map(|(cut_off, _)| cut_off).unwrap_or_default()
+    }
+
+    /// Returns the statuses of the voters that have responded, and this member's own.
+    fn statuses(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.voters.iter().filter_map(|(_, response)| response.known()).chain([&self.own])
+    }
+
+    fn is_stable_elsewhere(&self, id: u64) -> bool {
+        self.statuses().any(|status| status.stable_members.contains(&id))
+    }
+
+    /// Returns false if a voter lacks a connection that another one has, or if its connections to several keep failing.
+    fn has_sound_network(&self, id: u64, status: &MemberStatus) -> bool {
+        let mut voters = self.voters.iter().map(|(id, _)| *id).chain([self.id]);
+        let lacks =
+            |other| !status.connected_members.contains(&other) && self.is_stable_elsewhere(other);
+        !voters.any(lacks) && self.flapping_reports(id) < 2
+    }
+
+    /// Counts the members whose connection to this voter keeps failing.
+    fn flapping_reports(&self, id: u64) -> usize {
+        self.statuses().filter(|status| status.flapping_members.contains(&id)).count()
     }
 }
 
@@ -170,6 +206,12 @@ mod tests {
             is_out_of_space: word.contains("full"),
             is_quarantined: word.contains("damaged"),
             connected_members: words.iter().filter(|w| w.1 != "foreign").map(|w| w.0).collect(),
+            // A connection fails at both ends.
+            flapping_members: words
+                .iter()
+                .filter(|w| w.1.contains("flapping") != word.contains("flapping"))
+                .map(|w| w.0)
+                .collect(),
             ..MemberStatus::default()
         };
         let response = |word: &str| match word {
@@ -182,7 +224,6 @@ mod tests {
             id,
             is_voter: true,
             leader: Some(1),
-            flapping: words.iter().filter(|w| w.1.contains("flapping")).map(|w| w.0).collect(),
             applied_before: own.applied.unwrap().0,
             voters: words.iter().filter(|w| w.0 != id).map(|w| (w.0, response(w.1))).collect(),
             own,
@@ -227,6 +268,39 @@ mod tests {
         let waits = Verdict::Wait(vec![(0, "it is not connected to the other members")]);
         assert_eq!(with_cut("ok ok leaving", 2), waits);
         assert_eq!(with_cut("ok ok ok silent leaving", 4), Verdict::Stop);
+    }
+
+    #[test]
+    fn member_whose_own_network_keeps_failing_stops() {
+        assert_eq!(verdict("ok ok flapping,leaving", 2), Verdict::Stop);
+        assert_eq!(waits_for("ok flapping leaving", 2), [1], "also if that one leads");
+    }
+
+    #[test]
+    fn member_that_cannot_reach_another_one_stops_first() {
+        // Member 2 has no connection to member 1.
+        let cut = |cluster: &str, id: u64| {
+            let mut facts = facts(cluster, id);
+            let change = |of: u64, status: &mut MemberStatus| {
+                status.connected_members.retain(|other| of + other != 3);
+                status.stable_members.clone_from(&status.connected_members);
+            };
+            change(id, &mut facts.own);
+            for (other, response) in &mut facts.voters {
+                match response {
+                    PeerStatus::Known(status) if id + *other != 3 => change(*other, status),
+                    PeerStatus::Known(_) | PeerStatus::Unsupported | PeerStatus::Unreachable => {
+                        *response = PeerStatus::Unreachable
+                    }
+                }
+            }
+            facts.verdict()
+        };
+        assert_eq!(cut("ok ok leaving", 2), Verdict::Stop);
+        assert_eq!(cut("leaving ok leaving", 2), Verdict::Stop);
+        assert!(matches!(cut("leaving ok leaving", 0), Verdict::Wait(_)));
+        assert_eq!(verdict("leaving ok flapping,leaving", 2), Verdict::Stop);
+        assert_eq!(waits_for("leaving ok flapping,leaving", 0), [2]);
     }
 
     #[test]

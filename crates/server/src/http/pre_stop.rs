@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use automation::pre_stop::{Facts, Verdict, is_flapping};
+use automation::pre_stop::{Facts, Verdict};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
@@ -76,16 +76,8 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     let known = server.cluster.get();
     let votes = |id: u64| known.membership.members().any(|m| m.id == id && !m.is_learner);
     voters.retain(|(id, _)| votes(*id));
-    let flaps = |id: &u64| {
-        let times = server
-            .peers
-            .transport()
-            .and_then(|peers| peers.active_since(*id).zip(peers.second_last_loss(*id)));
-        times.is_some_and(|(connected, lost)| is_flapping(connected.elapsed(), lost.elapsed()))
-    };
     Facts {
         id,
-        flapping: voters.iter().map(|(id, _)| *id).filter(flaps).collect(),
         is_voter: votes(id),
         leader: Some(status.leader())
             .filter(|leader| *leader != NodeId::NONE)

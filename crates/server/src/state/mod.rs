@@ -22,7 +22,7 @@ pub(crate) mod websocket_tasks;
 use std::sync::Arc;
 use std::time::Instant;
 
-use automation::MemberStatus;
+use automation::{MemberStatus, pre_stop};
 use machine::Version;
 use proto::etcdserverpb::ResponseHeader;
 use tokio::sync::watch;
@@ -115,8 +115,21 @@ impl Server {
             *other == id
                 || self.peers.transport().and_then(|all| all.active_since(*other)).is_some()
         };
+        let is_stable = |other: &u64| {
+            let since = self.peers.transport().and_then(|all| all.active_since(*other));
+            since.is_some_and(|since| since.elapsed() >= pre_stop::STABLE_AFTER)
+        };
+        let is_flapping = |other: &u64| {
+            let times = self
+                .peers
+                .transport()
+                .and_then(|all| all.active_since(*other).zip(all.second_last_loss(*other)));
+            times.is_some_and(|(connected, lost)| {
+                pre_stop::is_flapping(connected.elapsed(), lost.elapsed())
+            })
+        };
         let known = self.cluster.get();
-        let members = known.membership.members().map(|member| member.id);
+        let members = || known.membership.members().map(|member| member.id);
         let space = self.raft.status.space().borrow().clone();
         MemberStatus {
             member_id: Some(id),
@@ -130,7 +143,9 @@ impl Server {
             is_damaged: integrity.is_damaged,
             has_damaged_pages: self.metrics.scrubbing.database.is_damaged.get() > 0,
             provenance: integrity.provenance,
-            connected_members: members.filter(is_connected).collect(),
+            connected_members: members().filter(is_connected).collect(),
+            stable_members: members().filter(is_stable).collect(),
+            flapping_members: members().filter(is_flapping).collect(),
             is_leaving: self.leaving.is_active(Instant::now()),
             ..self.jobs.borrow().clone()
         }
