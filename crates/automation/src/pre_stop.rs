@@ -26,6 +26,9 @@ const FLAPPING_WINDOW: Duration = Duration::from_secs(900);
 /// A connection is stable after this time.
 pub const STABLE_AFTER: Duration = Duration::from_secs(60);
 
+/// When a member stops or hangs, all others have noticed it after this time. Until then, their statuses may still show it as connected.
+pub const LOSS_NOTICED_AFTER: Duration = Duration::from_secs(15);
+
 /// Returns whether a member is likely to fail again, from the age of its connection and of the second last loss of one.
 ///
 /// Rolling updates never look like that: between two of its own restarts, a member sees each other member restart once.
@@ -47,6 +50,8 @@ pub struct Facts {
     pub applied_before: u64,
     /// The other voters, and their responses.
     pub voters: Vec<(u64, PeerStatus)>,
+    /// Those of them whose connection it has lost within [`LOSS_NOTICED_AFTER`].
+    pub just_lost: Vec<u64>,
     /// Its own status, a moment after the responses.
     pub own: MemberStatus,
 }
@@ -105,7 +110,10 @@ impl Facts {
         let own_rank = (own, self.has_sound_network(self.id, &self.own), self.id);
         for (id, response) in &self.voters {
             let is_connected = self.own.connected_members.contains(id);
-            if !is_connected && self.is_stable_elsewhere(*id) {
+            if *response == PeerStatus::Unreachable
+                && !is_connected
+                && self.is_stable_elsewhere(*id)
+            {
                 serving += 1;
                 remaining.push((*id, &plain));
                 continue;
@@ -170,7 +178,8 @@ impl Facts {
     }
 
     fn is_stable_elsewhere(&self, id: u64) -> bool {
-        self.statuses().any(|status| status.stable_members.contains(&id))
+        !self.just_lost.contains(&id)
+            && self.statuses().any(|status| status.stable_members.contains(&id))
     }
 
     /// Returns false if a voter lacks a connection that another one has, or if its connections to several keep failing.
@@ -224,6 +233,7 @@ mod tests {
             id,
             is_voter: true,
             leader: Some(1),
+            just_lost: Vec::new(),
             applied_before: own.applied.unwrap().0,
             voters: words.iter().filter(|w| w.0 != id).map(|w| (w.0, response(w.1))).collect(),
             own,
@@ -301,6 +311,17 @@ mod tests {
         assert!(matches!(cut("leaving ok leaving", 0), Verdict::Wait(_)));
         assert_eq!(verdict("leaving ok flapping,leaving", 2), Verdict::Stop);
         assert_eq!(waits_for("leaving ok flapping,leaving", 0), [2]);
+    }
+
+    #[test]
+    fn member_that_has_just_stopped_does_not_count_through_an_older_status() {
+        for (first, just_lost) in [("silent", vec![0]), ("damaged", Vec::new())] {
+            let mut facts = Facts { just_lost, ..facts(&format!("{first} ok leaving"), 2) };
+            facts.own.connected_members = vec![1, 2];
+            let PeerStatus::Known(older) = &mut facts.voters[1].1 else { unreachable!() };
+            older.stable_members = vec![0, 2];
+            assert_eq!(facts.verdict(), Verdict::Wait(vec![(0, "it does not respond")]));
+        }
     }
 
     #[test]

@@ -98,6 +98,10 @@ pub struct MemberStatus {
 
 /// The response of another member to a status request.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one for each member, and nearly all are known"
+)]
 pub enum PeerStatus {
     /// Its status.
     Known(MemberStatus),

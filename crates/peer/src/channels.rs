@@ -158,8 +158,8 @@ impl Channels {
         self.status.active_since()
     }
 
-    pub(crate) fn second_last_loss(&self) -> Option<Instant> {
-        self.status.second_last_loss()
+    pub(crate) fn losses(&self) -> [Option<Instant>; 2] {
+        self.status.losses()
     }
 
     /// Returns the prober's measurements.

@@ -537,10 +537,10 @@ impl Transport {
         self.read().peers.get(&id)?.active_since()
     }
 
-    /// Returns when all streams from the peer were lost for the second last time; `None` if that has happened at most once.
+    /// Returns the last two times at which all streams from the peer were lost, the newer one first.
     #[must_use]
-    pub fn second_last_loss(&self, id: u64) -> Option<Instant> {
-        self.read().peers.get(&id)?.second_last_loss()
+    pub fn losses(&self, id: u64) -> [Option<Instant>; 2] {
+        self.read().peers.get(&id).map(|peer| peer.losses()).unwrap_or_default()
     }
 
     /// Returns the peers that this member reaches, but that have not dialled it. They may know only an old address of this member.

@@ -84,8 +84,8 @@ impl Status {
         self.lock().active_since
     }
 
-    pub(crate) fn second_last_loss(&self) -> Option<Instant> {
-        self.lock().losses[1]
+    pub(crate) fn losses(&self) -> [Option<Instant>; 2] {
+        self.lock().losses
     }
 
     /// Records that this member begins to read a stream.

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use automation::pre_stop::{Facts, Verdict};
+use automation::pre_stop::{Facts, LOSS_NOTICED_AFTER, Verdict};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
@@ -76,15 +76,22 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     let known = server.cluster.get();
     let votes = |id: u64| known.membership.members().any(|m| m.id == id && !m.is_learner);
     voters.retain(|(id, _)| votes(*id));
+    // Before the losses, so that they include each connection that it lacks.
+    let own = server.status();
+    let is_just_lost = |id: &u64| {
+        let last_loss = server.peers.transport().and_then(|peers| peers.losses(*id)[0]);
+        last_loss.is_some_and(|at| at.elapsed() < LOSS_NOTICED_AFTER)
+    };
     Facts {
         id,
+        just_lost: voters.iter().map(|(id, _)| *id).filter(is_just_lost).collect(),
         is_voter: votes(id),
         leader: Some(status.leader())
             .filter(|leader| *leader != NodeId::NONE)
             .map(|leader| leader.0),
         applied_before,
         voters,
-        own: server.status(),
+        own,
     }
 }
 

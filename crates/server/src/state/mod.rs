@@ -123,7 +123,7 @@ impl Server {
             let times = self
                 .peers
                 .transport()
-                .and_then(|all| all.active_since(*other).zip(all.second_last_loss(*other)));
+                .and_then(|all| all.active_since(*other).zip(all.losses(*other)[1]));
             times.is_some_and(|(connected, lost)| {
                 pre_stop::is_flapping(connected.elapsed(), lost.elapsed())
             })
