@@ -52,6 +52,8 @@ pub struct Facts {
     pub voters: Vec<(u64, PeerStatus)>,
     /// Those of them whose connection it has lost within [`LOSS_NOTICED_AFTER`].
     pub just_lost: Vec<u64>,
+    /// Those of them whose status requests have all failed for that long.
+    pub long_silent: Vec<u64>,
     /// Its own status, a moment after the responses.
     pub own: MemberStatus,
 }
@@ -110,10 +112,7 @@ impl Facts {
         let own_rank = (own, self.has_sound_network(self.id, &self.own), self.id);
         for (id, response) in &self.voters {
             let is_connected = self.own.connected_members.contains(id);
-            if *response == PeerStatus::Unreachable
-                && !is_connected
-                && self.is_stable_elsewhere(*id)
-            {
+            if self.long_silent.contains(id) && self.is_stable_elsewhere(*id) {
                 serving += 1;
                 remaining.push((*id, &plain));
                 continue;
@@ -177,16 +176,20 @@ impl Facts {
         self.voters.iter().filter_map(|(_, response)| response.known()).chain([&self.own])
     }
 
+    /// Returns whether another voter has a stable connection to this one.
     fn is_stable_elsewhere(&self, id: u64) -> bool {
-        !self.just_lost.contains(&id)
-            && self.statuses().any(|status| status.stable_members.contains(&id))
+        let mut others = self.voters.iter().filter_map(|(_, response)| response.known());
+        !self.just_lost.contains(&id) && others.any(|status| status.stable_members.contains(&id))
     }
 
     /// Returns false if a voter lacks a connection that another one has, or if its connections to several keep failing.
     fn has_sound_network(&self, id: u64, status: &MemberStatus) -> bool {
         let mut voters = self.voters.iter().map(|(id, _)| *id).chain([self.id]);
-        let lacks =
-            |other| !status.connected_members.contains(&other) && self.is_stable_elsewhere(other);
+        let lacks = |other| {
+            let is_stable =
+                self.own.stable_members.contains(&other) || self.is_stable_elsewhere(other);
+            is_stable && !status.connected_members.contains(&other)
+        };
         !voters.any(lacks) && self.flapping_reports(id) < 2
     }
 
@@ -234,6 +237,7 @@ mod tests {
             is_voter: true,
             leader: Some(1),
             just_lost: Vec::new(),
+            long_silent: Vec::new(),
             applied_before: own.applied.unwrap().0,
             voters: words.iter().filter(|w| w.0 != id).map(|w| (w.0, response(w.1))).collect(),
             own,
@@ -296,6 +300,7 @@ mod tests {
                 status.stable_members.clone_from(&status.connected_members);
             };
             change(id, &mut facts.own);
+            facts.long_silent = vec![3 - id];
             for (other, response) in &mut facts.voters {
                 match response {
                     PeerStatus::Known(status) if id + *other != 3 => change(*other, status),
@@ -322,6 +327,19 @@ mod tests {
             older.stable_members = vec![0, 2];
             assert_eq!(facts.verdict(), Verdict::Wait(vec![(0, "it does not respond")]));
         }
+    }
+
+    #[test]
+    fn voter_that_only_this_member_cannot_dial_counts_after_a_while() {
+        let mut facts = facts("silent ok leaving", 2);
+        facts.own.stable_members = vec![0, 1];
+        facts.long_silent = vec![0];
+        assert!(matches!(facts.verdict(), Verdict::Wait(_)), "its own connection is no evidence");
+        let PeerStatus::Known(witness) = &mut facts.voters[1].1 else { unreachable!() };
+        witness.stable_members = vec![0, 2];
+        assert_eq!(facts.verdict(), Verdict::Stop);
+        facts.long_silent.clear();
+        assert!(matches!(facts.verdict(), Verdict::Wait(_)), "it may have just hung");
     }
 
     #[test]

@@ -4,10 +4,12 @@
 //! [leaving](crate::state::leaving), and needs no credentials, so the path exists only for clients at 127.0.0.1. Istio's sidecar forwards
 //! remote clients from another loopback address.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use automation::PeerStatus;
 use automation::pre_stop::{Facts, LOSS_NOTICED_AFTER, Verdict};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
@@ -40,12 +42,33 @@ pub(super) fn is_request(head: &Parts) -> bool {
 pub(super) struct PreStop {
     /// The last reason in the log, and its time. The hook may ask for hours.
     logged: Mutex<Option<(String, Instant)>>,
+    /// For each voter whose last status request has failed: the first and the last of its failures in a row.
+    failures: Mutex<BTreeMap<u64, (Instant, Instant)>>,
 }
 
 impl PreStop {
+    /// Returns the voters that have not responded for [`LOSS_NOTICED_AFTER`]. A pause of the hook ends a row of failures.
+    fn record_failures(&self, voters: &[(u64, PeerStatus)], now: Instant) -> Vec<u64> {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let silent = voters.iter().filter(|(_, response)| *response == PeerStatus::Unreachable);
+        let row = |id: u64| {
+            let earlier = failures
+                .get(&id)
+                .filter(|(_, last)| now.duration_since(*last) < LOSS_NOTICED_AFTER);
+            (id, (earlier.map_or(now, |(first, _)| *first), now))
+        };
+        *failures = silent.map(|(id, _)| row(*id)).collect();
+        let long = failures
+            .iter()
+            .filter(|(_, (first, _))| now.duration_since(*first) >= LOSS_NOTICED_AFTER);
+        long.map(|(id, _)| *id).collect()
+    }
+
     pub(super) async fn respond(&self, server: &Arc<Server>) -> Response {
         server.leaving.renew(Instant::now());
-        match collect_facts(server).await.verdict() {
+        let mut facts = collect_facts(server).await;
+        facts.long_silent = self.record_failures(&facts.voters, Instant::now());
+        match facts.verdict() {
             Verdict::Stop => error(StatusCode::OK, "ok"),
             Verdict::Unknown => error(StatusCode::SERVICE_UNAVAILABLE, "no quorum"),
             Verdict::Wait(missing) => {
@@ -84,6 +107,7 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     };
     Facts {
         id,
+        long_silent: Vec::new(),
         just_lost: voters.iter().map(|(id, _)| *id).filter(is_just_lost).collect(),
         is_voter: votes(id),
         leader: Some(status.leader())
