@@ -50,9 +50,9 @@ pub struct Facts {
     pub applied_before: u64,
     /// The other voters, and their responses.
     pub voters: Vec<(u64, PeerStatus)>,
-    /// Those of them whose connection it has lost within [`LOSS_NOTICED_AFTER`].
+    /// The voters whose connection to this member was lost within [`LOSS_NOTICED_AFTER`].
     pub just_lost: Vec<u64>,
-    /// Those of them whose status requests have all failed for that long.
+    /// The voters that have not responded to any status request for [`LOSS_NOTICED_AFTER`].
     pub long_silent: Vec<u64>,
     /// Its own status, a moment after the responses.
     pub own: MemberStatus,

@@ -79,10 +79,10 @@ pub struct MemberStatus {
     /// The member itself, and those that it is connected to.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub connected_members: Vec<u64>,
-    /// Those of them whose connection has lasted for [a minute](crate::pre_stop::STABLE_AFTER).
+    /// The members whose connection to this one has lasted for [a minute](crate::pre_stop::STABLE_AFTER).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stable_members: Vec<u64>,
-    /// Those of them whose connection [keeps failing](crate::pre_stop::is_flapping).
+    /// The members whose connection to this one [keeps failing](crate::pre_stop::is_flapping).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub flapping_members: Vec<u64>,
     /// The term of the leader to which this member last transferred leadership at an operator's request.

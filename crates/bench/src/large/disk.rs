@@ -14,9 +14,9 @@ use crate::process;
 /// The reads so far.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reads {
-    /// Those of one process.
+    /// Bytes that one process has read.
     pub(super) bytes: u64,
-    /// Those of the whole device, because the kernel does not count them for a process. `None` if the folder is not on a block device.
+    /// Read requests of the whole device: the kernel does not count them per process. `None` if the folder is not on a block device.
     requests: Option<u64>,
 }
 
