@@ -55,6 +55,7 @@ mod testing;
 mod v2_content;
 mod v2_keys;
 mod version;
+mod wal_damage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +122,7 @@ pub struct Options {
     pub election_ticks: u32,
     /// Whether to ask for votes before raising the term.
     pub pre_vote: bool,
-    /// Seed for the random part of the election timeout.
+    /// Seed for the random part of the election timeout, and for the WAL's sync markers.
     pub seed: u64,
     /// Receives the log lines of the raft core.
     pub trace: SharedTrace,
@@ -192,6 +193,8 @@ pub struct Restart {
     pub commit_index: u64,
     /// Set if data was cut off at the end of the log.
     pub repair: Option<wal::Repair>,
+    /// Set if that data began with a hole in synced records, so that acknowledged writes may be lost.
+    pub hole: Option<String>,
     /// Snapshot files that could not be read, each with the reason. They were renamed.
     pub broken_snapshots: Vec<(String, String)>,
     /// Changes made by `--force-new-cluster`, if it was set.
@@ -411,6 +414,14 @@ fn restart(
         let (database, log) = (dirs.snap.path().join(backend::DB_FILE), wal_path());
         return Err(Error::OtherCluster { database, log, stored, logged });
     }
+    let hole = wal_damage::check_hole(
+        &mut wal,
+        metadata.node_id,
+        &recovered,
+        &snapshot.metadata,
+        applied,
+        options,
+    )?;
     if applied > last && !recovered.snapshot_from_leader {
         return Err(Error::LogBehindDatabase { path: wal_path(), last, applied });
     }
@@ -477,6 +488,7 @@ fn restart(
     let origin = Origin::Restart(Restart {
         commit_index,
         repair: None,
+        hole,
         broken_snapshots: Vec::new(),
         forced,
         had_old_members,
@@ -563,6 +575,7 @@ fn assemble(
         machine,
         compaction,
         changes,
+        seed: options.seed,
         dirs,
         snapshot_index: snapshot.metadata.index,
         backend,

@@ -21,6 +21,7 @@ pub struct Prepared {
     pub(crate) backend: backend::Reader,
     pub(crate) origin: Origin,
     pub(crate) changes: Changes,
+    pub(crate) seed: u64,
 }
 
 /// The changes that a start makes to the files.
@@ -55,7 +56,7 @@ impl Prepared {
     pub fn finish(self) -> Result<Member, Error> {
         let Self { metadata, dirs, mut origin, mut machine, .. } = self;
         backend::remove_leftovers(&dirs.snap)?;
-        let wal = match self.changes {
+        let mut wal = match self.changes {
             Changes::Create(options) => {
                 let metadata = Bytes::from(metadata.encode_to_vec());
                 Wal::create(&dirs.wal_parent, &dirs.wal_name, metadata, &options)?
@@ -68,6 +69,7 @@ impl Prepared {
                 repairs.run(&dirs, &mut origin)?
             }
         };
+        wal.enable_sync_markers(self.seed);
         Ok(Member {
             cluster_id: metadata.cluster_id,
             member_id: metadata.node_id,

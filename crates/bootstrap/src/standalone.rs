@@ -140,6 +140,10 @@ impl Members {
         Ok(())
     }
 
+    pub(crate) fn is_only_member(&self, id: u64) -> bool {
+        self.current.keys().eq([&id])
+    }
+
     fn is_only_voter(&self, id: u64) -> bool {
         let mut voters = self.current.iter().filter(|(_, kind)| **kind == MemberKind::Voter);
         voters.next().is_some_and(|(voter, _)| *voter == id) && voters.next().is_none()

@@ -13,7 +13,7 @@ use vfs::{Dir, OpenMode};
 use crate::Error;
 use crate::frame::kind;
 use crate::recover::{self, decode};
-use crate::segment::{self, Damage, Segment, SegmentName, SegmentReader};
+use crate::segment::{self, Segment, SegmentName, SegmentReader};
 
 /// Reads old entries from the log. See [`crate::Wal::entry_reader`].
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ impl EntryReader {
             let (segment, mut reader) = self.open(position)?;
             while let Some(record) = reader
                 .next(&mut position.chain)
-                .map_err(|damage| error_of(damage, &segment, reader.offset()))?
+                .map_err(|damage| damage.into_error(&segment, reader.offset()))?
             {
                 if record.kind != kind::ENTRY {
                     continue;
@@ -92,15 +92,6 @@ impl EntryReader {
     fn not_found(&self, index: u64) -> Error {
         let dir = self.dir.path().display().to_string();
         Error::NotFound { dir, what: format!("no segment has entry {index}") }
-    }
-}
-
-fn error_of(damage: Damage, segment: &Segment, offset: u64) -> Error {
-    match damage {
-        Damage::Torn(what) | Damage::Corrupt(what) => {
-            Error::Corrupt { file: segment.path.clone(), offset, what }
-        }
-        Damage::Io(source) => Error::io(&segment.path, "read record")(source),
     }
 }
 

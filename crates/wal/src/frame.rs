@@ -21,7 +21,7 @@ pub(crate) mod kind {
     pub(crate) const ENTRY: i64 = 2;
     /// `raftpb.HardState`.
     pub(crate) const STATE: i64 = 3;
-    /// No data: its checksum field continues the chain of the previous segment.
+    /// Its checksum field repeats the chain, at the start of a segment or in a sync marker. The chain does not cover its data.
     pub(crate) const CRC: i64 = 4;
     /// `walpb.Snapshot`.
     pub(crate) const SNAPSHOT: i64 = 5;
@@ -46,6 +46,12 @@ impl Encoder {
     /// Adds a checksum record, the first record of a segment.
     pub(crate) fn crc(&mut self) {
         self.record(kind::CRC, None);
+    }
+
+    /// Adds a sync marker that will be written at `offset`.
+    pub(crate) fn marker(&mut self, nonce: u64, offset: u64) {
+        let [first, second] = crate::marker::encode(nonce, offset);
+        self.record(kind::CRC, Some([&first, &second]));
     }
 
     pub(crate) fn metadata(&mut self, metadata: &[u8]) {
@@ -92,7 +98,9 @@ impl Encoder {
     fn record(&mut self, kind: i64, data: Option<[&[u8]; 2]>) {
         let mut head = ShortBuffer::<32>::default();
         let [first, second] = data.unwrap_or_default();
-        self.chain = crc32c::crc32c_append(crc32c::crc32c_append(self.chain, first), second);
+        if kind != kind::CRC {
+            self.chain = crc32c::crc32c_append(crc32c::crc32c_append(self.chain, first), second);
+        }
         head.push(0x08);
         head.varint(kind.cast_unsigned());
         head.push(0x10);

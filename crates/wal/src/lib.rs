@@ -18,6 +18,7 @@
 //!   in which only `commit` changed: it may be lost, since the leader sends the commit index again;
 //! - after the last record of the last segment there are only zeros or the end of the file;
 //! - every segment but the last ends exactly after its last record, and was durable before the next one appeared;
+//! - all records before a sync marker were durable before it was written (module `marker`);
 //! - after a failed write or sync the log refuses everything ([`Error::Failed`]), because the content of the disk is unknown.
 //!
 //! This crate uses no threads, clock or random numbers, and accesses files only through `vfs`. It makes no raft
@@ -31,6 +32,7 @@ mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod log;
+mod marker;
 mod needed;
 mod prealloc;
 mod purging;

@@ -15,7 +15,7 @@ use crate::prealloc::{Preallocator, Reserved};
 use crate::recover::{self, Content, LogReader};
 use crate::segment::{self, Segment, SegmentName};
 use crate::zero_fill::ZeroFill;
-use crate::{EntryReader, Error, NeededSegments, SEGMENT_BYTES, Scrubber};
+use crate::{EntryReader, Error, NeededSegments, SEGMENT_BYTES, Scrubber, marker};
 
 /// Staged bytes are written at this size even if no sync is needed. etcd's write buffer has the same size.
 const STAGED_BYTES_MAX: usize = 128 << 10;
@@ -137,6 +137,10 @@ pub struct Wal {
     must_sync: bool,
     /// Whether records were written that are not synced yet.
     is_unsynced: bool,
+    /// Set if the log writes sync markers.
+    marker_seed: Option<u64>,
+    /// The nonce of the markers that the current segment had when it was opened.
+    found_nonce: Option<u64>,
     has_failed: bool,
     preallocator: Preallocator,
     /// Receives the end of the durable records, if the log is scrubbed.
@@ -193,6 +197,8 @@ impl Wal {
             reserved_bytes: len_bytes,
             zero_fill: ZeroFill::default(),
             staged: Encoder::new(head.chain),
+            marker_seed: None,
+            found_nonce: None,
             must_sync: false,
             is_unsynced: false,
             has_failed: false,
@@ -244,7 +250,7 @@ impl Wal {
             recover::open_segments(&dir, &names, OpenMode::ReadWrite)?.into();
         let mut reader = LogReader::new(segments.iter().cloned().collect());
         let content = Content::read(&mut reader, start, applied.copied())?;
-        let chain = reader.chain;
+        let (chain, found_nonce, hole) = (reader.chain, reader.nonce, reader.hole.take());
         let (offset, torn) = reader.end();
         let Some(current) = segments.pop_back() else {
             let what = "no segment".to_owned();
@@ -271,6 +277,8 @@ impl Wal {
             reserved_bytes: offset,
             zero_fill: ZeroFill::default(),
             staged: Encoder::new(chain),
+            marker_seed: None,
+            found_nonce,
             must_sync: false,
             is_unsynced: false,
             has_failed: false,
@@ -286,14 +294,36 @@ impl Wal {
             snapshot_from_leader: content.snapshot_from_leader,
             repair: None,
         };
-        Ok((Unrepaired { wal, torn: torn.map(|torn| torn.what) }, recovered))
+        Ok((Unrepaired { wal, torn: torn.map(|torn| torn.what), hole }, recovered))
+    }
+
+    /// Writes sync markers from now on, so that a later start can distinguish a hole from a torn write. Clients must not be able to
+    /// guess `seed`. Without this call, the log has the same bytes as etcd's.
+    pub fn enable_sync_markers(&mut self, seed: u64) {
+        self.marker_seed = Some(seed);
+    }
+
+    /// Returns the nonce, if the next record is the first after a sync, and so follows a marker.
+    fn due_marker(&self) -> Option<u64> {
+        let seed =
+            self.marker_seed.filter(|_| self.staged.buffer.is_empty() && !self.is_unsynced)?;
+        Some(self.found_nonce.unwrap_or(seed ^ self.current.name.seq))
+    }
+
+    /// Returns the encoder for the next record.
+    fn encoder(&mut self) -> &mut Encoder {
+        if let Some(nonce) = self.due_marker() {
+            self.staged.marker(nonce, self.offset);
+        }
+        &mut self.staged
     }
 
     /// Makes sure that the staged records and `bytes` more have space in the current segment. Returns false if the volume is full.
     /// Nothing is lost then, and the caller may try again, after [`Wal::cut_early`] or [`Preallocator::release`]. An append that finds no
     /// space is fatal.
     pub fn reserve(&mut self, bytes: u64) -> Result<bool, Error> {
-        let end = self.offset + self.staged.buffer.len() as u64 + bytes;
+        let marker_bytes = self.due_marker().map_or(0, |_| marker::FRAME_BYTES_MAX);
+        let end = self.offset + (self.staged.buffer.len() + marker_bytes) as u64 + bytes;
         Ok(end <= self.reserved_bytes || self.grow(end)?)
     }
 
@@ -340,7 +370,7 @@ impl Wal {
     /// afterwards; several staged batches then share one write and one sync.
     pub fn stage(&mut self, batch: &Batch<'_>) {
         for entry in batch.entries {
-            self.staged.entry(entry);
+            self.encoder().entry(entry);
             self.last_index = entry.index;
         }
         self.must_sync |= !batch.entries.is_empty();
@@ -349,7 +379,7 @@ impl Wal {
         {
             self.must_sync |=
                 state.term != self.hard_state.term || state.vote != self.hard_state.vote;
-            self.staged.hard_state(&state);
+            self.encoder().hard_state(&state);
             self.hard_state = state;
         }
     }
@@ -421,7 +451,7 @@ impl Wal {
             "a snapshot record needs the members at index {}",
             snapshot.index
         );
-        self.staged.snapshot(snapshot);
+        self.encoder().snapshot(snapshot);
         self.last_index = self.last_index.max(snapshot.index);
         self.flush()
     }
@@ -568,13 +598,17 @@ impl Wal {
         old.file.set_len(self.offset).map_err(Error::io(&old.path, "truncate the full segment"))?;
         old.file.sync_data().map_err(Error::io(&old.path, "sync"))?;
 
+        let seq = old.name.seq.checked_add(1).ok_or_else(|| numbers_exhausted(&old.path))?;
         let mut head = Encoder::new(self.staged.chain);
         head.crc();
+        // Before the metadata, so that a reader either learns the nonce or finds the head damaged.
+        if let Some(seed) = self.marker_seed {
+            head.marker(seed ^ seq, head.buffer.len() as u64);
+        }
         head.metadata(&self.metadata);
         if self.hard_state != raftpb::HardState::default() {
             head.hard_state(&self.hard_state);
         }
-        let seq = old.name.seq.checked_add(1).ok_or_else(|| numbers_exhausted(&old.path))?;
         let index = self.last_index.checked_add(1).ok_or_else(|| numbers_exhausted(&old.path))?;
         let name = SegmentName { seq, index };
         let path = self.dir.path().join(name.to_string()).display().to_string();
@@ -593,6 +627,7 @@ impl Wal {
         self.reserved_bytes = reserved.len_bytes;
         self.zero_fill = ZeroFill::default();
         self.staged.chain = head.chain;
+        self.found_nonce = None;
         Ok(())
     }
 }
@@ -625,6 +660,7 @@ pub fn read_only(
     let segments = recover::open_segments(&dir, &names, OpenMode::Read)?;
     let mut reader = LogReader::new(segments.clone());
     let content = Content::read(&mut reader, start, None)?;
+    reader.hole.take().map_or(Ok(()), Err)?;
     let (offset, torn) = reader.end();
     let file = segments.last().map(|segment| segment.path.clone()).unwrap_or_default();
     Ok(Recovered {

@@ -88,7 +88,7 @@ impl Records {
                 None => {}
             }
         }
-        Ok(None)
+        self.reader.hole.take().map_or(Ok(None), Err)
     }
 }
 

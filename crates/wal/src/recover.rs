@@ -13,7 +13,10 @@ use vfs::{Dir, OpenMode};
 
 use crate::frame::kind;
 use crate::segment::{self, Damage, Record, Segment, SegmentName, SegmentReader};
-use crate::{AppliedEntries, Error};
+use crate::{AppliedEntries, Error, marker};
+
+/// No crash causes this: a segment's first records are durable before it gets its name.
+pub(crate) const NO_HEAD: &str = "the segment has no metadata record";
 
 /// The reason why the last record of a log is considered torn.
 #[derive(Debug)]
@@ -22,53 +25,77 @@ pub(crate) struct Torn {
 }
 
 /// Reads records through a sequence of segments.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LogReader {
     segments: Vec<Segment>,
     current: usize,
     reader: Option<SegmentReader>,
     pub(crate) chain: u32,
+    /// The nonce of the current segment's sync markers.
+    pub(crate) nonce: Option<u64>,
+    /// Whether the current segment's metadata record was read.
+    has_head: bool,
     torn: Option<Torn>,
+    /// Set if the records end at a hole in synced records, which etcd takes for a torn write.
+    pub(crate) hole: Option<Error>,
 }
 
 impl LogReader {
     pub(crate) fn new(segments: Vec<Segment>) -> LogReader {
-        LogReader { segments, current: 0, reader: None, chain: 0, torn: None }
+        LogReader { segments, ..LogReader::default() }
     }
 
-    /// Returns the next record and its segment, or `None` at the end, which may be a torn record.
+    /// Returns the next record and its segment, or `None` at the end, which may be a torn record or a [hole](Self::hole).
     pub(crate) fn next(&mut self) -> Result<Option<(Record, &Segment)>, Error> {
         while self.torn.is_none()
             && let Some(segment) = self.segments.get(self.current)
         {
+            let is_last = self.current + 1 == self.segments.len();
             let reader = match &mut self.reader {
                 Some(reader) => reader,
                 None => {
-                    let is_last = self.current + 1 == self.segments.len();
                     let reader = SegmentReader::new(segment.file.clone(), is_last)
                         .map_err(Error::io(&segment.path, "read length"))?;
+                    (self.nonce, self.has_head) = (None, false);
                     self.reader.insert(reader)
                 }
             };
-            match reader.next(&mut self.chain) {
-                Ok(Some(record)) => return Ok(Some((record, segment))),
-                Ok(None) if self.current + 1 == self.segments.len() => return Ok(None),
-                Ok(None) => {
-                    self.current += 1;
-                    self.reader = None;
+            let offset = reader.offset();
+            let mut read = reader.next(&mut self.chain);
+            let synced_to = match (&read, self.nonce) {
+                (Ok(None) | Err(Damage::Torn(_)), Some(nonce)) => {
+                    marker::find_after(segment, nonce, offset)?
                 }
-                Err(Damage::Torn(what)) => self.torn = Some(Torn { what }),
-                Err(Damage::Corrupt(what)) => {
-                    return Err(Error::Corrupt {
-                        file: segment.path.clone(),
-                        offset: reader.offset(),
-                        what,
-                    });
-                }
-                Err(Damage::Io(source)) => {
-                    return Err(Error::io(&segment.path, "read record")(source));
-                }
+                _ => None,
+            };
+            // Damage needs a second read: the page cache may be wrong, or a running member has written the record meanwhile.
+            if synced_to.is_some() || matches!(read, Err(Damage::Corrupt(_) | Damage::Io(_))) {
+                read = reader.reread(&mut self.chain);
             }
+            let torn = match read {
+                Ok(Some(record)) => {
+                    self.nonce =
+                        self.nonce.or_else(|| marker::decode(record.kind, &record.data, offset));
+                    self.has_head |= record.kind == kind::METADATA;
+                    return Ok(Some((record, segment)));
+                }
+                Ok(None) => None,
+                Err(Damage::Torn(what)) => Some(Torn { what }),
+                Err(damage) => return Err(damage.into_error(segment, offset)),
+            };
+            let corrupt = |what| Error::Corrupt { file: segment.path.clone(), offset, what };
+            if !self.has_head {
+                return Err(corrupt(NO_HEAD.to_owned()));
+            }
+            let hole = synced_to.map(|end| {
+                corrupt(format!("a record is lost, although the WAL was synced up to offset {end}"))
+            });
+            if is_last {
+                (self.torn, self.hole) = (torn, hole);
+                break;
+            }
+            hole.map_or(Ok(()), Err)?;
+            (self.current, self.reader) = (self.current + 1, None);
         }
         Ok(None)
     }
@@ -175,6 +202,12 @@ impl Content {
     /// checks the guarantees of raft: terms start at 1 and never decrease, and committed entries are not replaced.
     fn take_entry(&mut self, entry: raftpb::Entry, start: &walpb::Snapshot) -> Result<(), String> {
         let index = entry.index;
+        if raftpb::EntryType::try_from(entry.r#type).is_err() {
+            return Err(format!("entry {index} has the unknown type {}", entry.r#type));
+        }
+        if entry.r#type() != raftpb::EntryType::EntryNormal && entry.data.is_none() {
+            return Err(format!("entry {index} is a conf change without data"));
+        }
         self.last_index = index;
         let Some(place) = index.checked_sub(start.index).and_then(|above| above.checked_sub(1))
         else {
@@ -200,9 +233,6 @@ impl Content {
         let term_min = before.map_or(1, |entry| entry.term.max(1));
         if entry.term < term_min {
             return Err(format!("entry {index} has term {}, below {term_min}", entry.term));
-        }
-        if raftpb::EntryType::try_from(entry.r#type).is_err() {
-            return Err(format!("entry {index} has the unknown type {}", entry.r#type));
         }
         // An entry of a new leader replaces the old one with this index, and all later ones.
         self.truncate(place);

@@ -1,5 +1,6 @@
 //! Segment files: their names, and reading their records.
 
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -20,6 +21,9 @@ const CHUNK_BYTES_MIN: u64 = 64 << 10;
 /// Largest size of later reads: large enough to make read calls cheap, and small enough because a single entry
 /// keeps its whole chunk in memory.
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
+
+/// Size of the chunks in which a segment is examined and copied.
+const VISIT_BYTES: usize = 64 << 10;
 
 /// Largest record that any member can write: the length of a gRPC request has 32 bits, and the headers around it are short.
 const RECORD_BYTES_MAX: u64 = (1 << 32) + (1 << 20);
@@ -72,6 +76,31 @@ pub(crate) struct Segment {
     pub(crate) path: String,
 }
 
+/// Calls `visit` with the offset and the bytes of each chunk from `offset` on that is not all zeros, until it breaks.
+pub(crate) fn visit_data<T>(
+    segment: &Segment,
+    offset: u64,
+    mut visit: impl FnMut(u64, &[u8]) -> ControlFlow<T>,
+) -> Result<Option<T>, Error> {
+    let Segment { file, path, .. } = segment;
+    let zeros = vec![0; VISIT_BYTES];
+    let mut buffer = vec![0; VISIT_BYTES];
+    // Most of the last segment is reserved space, which a start need not read.
+    for Range { start, end } in file.data_ranges(offset).map_err(Error::io(path, "find data"))? {
+        for at in (start..end).step_by(VISIT_BYTES) {
+            let wanted = usize::try_from(end - at).unwrap_or(VISIT_BYTES).min(VISIT_BYTES);
+            let count =
+                file.read_at(&mut buffer[..wanted], at).map_err(Error::io(path, "read segment"))?;
+            if buffer[..count] != zeros[..count]
+                && let ControlFlow::Break(result) = visit(at, &buffer[..count])
+            {
+                return Ok(Some(result));
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// A record whose checksum was verified.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
@@ -90,6 +119,18 @@ pub(crate) enum Damage {
     Corrupt(String),
     /// Reading the file failed.
     Io(std::io::Error),
+}
+
+impl Damage {
+    /// Returns the error for a record that was durable.
+    pub(crate) fn into_error(self, segment: &Segment, offset: u64) -> Error {
+        match self {
+            Self::Torn(what) | Self::Corrupt(what) => {
+                Error::Corrupt { file: segment.path.clone(), offset, what }
+            }
+            Self::Io(source) => Error::io(&segment.path, "read record")(source),
+        }
+    }
 }
 
 /// Reads the records of one segment in order.
@@ -137,6 +178,13 @@ impl SegmentReader {
     pub(crate) fn for_scrubbing(file: Arc<dyn File>, limit: u64) -> std::io::Result<SegmentReader> {
         let reader = SegmentReader::new(file, limit != u64::MAX)?;
         Ok(SegmentReader { len_bytes: reader.len_bytes.min(limit), bypasses_cache: true, ..reader })
+    }
+
+    /// Like [`SegmentReader::next`], but reads the record again, past the page cache.
+    pub(crate) fn reread(&mut self, chain: &mut u32) -> Result<Option<Record>, Damage> {
+        self.len_bytes = self.file.len_bytes().map_err(Damage::Io)?.max(self.offset);
+        (self.consumed, self.bypasses_cache) = (self.chunk.len(), true);
+        self.next(chain)
     }
 
     /// Returns the offset after the last valid record.
@@ -204,7 +252,7 @@ impl SegmentReader {
             // A reader that starts in a later segment has no checksum yet, and uses this one.
             if after != 0 && after != record.crc {
                 let what = format!(
-                    "wal: crc mismatch: the segment before ended with {after:08x}, not {:08x}",
+                    "wal: crc mismatch: the records before end with {after:08x}, not {:08x}",
                     record.crc
                 );
                 return Err(Damage::Corrupt(what));

@@ -240,7 +240,9 @@ fn check_open_member(
         ),
         Origin::New => {}
         Origin::Restart(restart) => {
-            if let Some(wal::Repair { file, offset, what, .. }) = &restart.repair {
+            if let Some(hole) = &restart.hole {
+                report.add(Kind::Log, false, format!("{hole}; the start drops all later records"));
+            } else if let Some(wal::Repair { file, offset, what, .. }) = &restart.repair {
                 let what =
                     format!("{file}: the last record, at offset {offset}, is incomplete: {what}");
                 report.add(Kind::TornLog, false, what);

@@ -437,7 +437,13 @@ fn log_opened(config: &Config, member: &Member, is_founder: bool) {
         0 => tracing::info!("No snapshot found. Recovering WAL from scratch!"),
         index => tracing::info!(snapshot_index = index, "recovered from snapshot"),
     }
-    if let Some(repair) = &restart.repair {
+    if let Some(error) = &restart.hole {
+        tracing::error!(
+            error,
+            copy = restart.repair.as_ref().and_then(|repair| repair.copy.as_deref()),
+            "truncated the WAL at a hole; acknowledged writes may be lost, so check the disk"
+        );
+    } else if let Some(repair) = &restart.repair {
         tracing::warn!(
             path = repair.file,
             offset = repair.offset,

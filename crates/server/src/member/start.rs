@@ -114,11 +114,11 @@ impl BoundMember {
             .duration_since(UNIX_EPOCH)
             .map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(0));
         let (parts, joining) =
-            match open(&config, &tls.dialler, &listeners.peer, probes, joined, unix_ms).await {
+            match open(&config, &tls.dialler, &listeners.peer, probes, joined).await {
                 Ok(opened) => opened,
                 Err(failure) => {
                     auto_repair::run(failure, &config, &tls, &mut listeners, probes).await?;
-                    open(&config, &tls.dialler, &listeners.peer, probes, None, unix_ms).await?
+                    open(&config, &tls.dialler, &listeners.peer, probes, None).await?
                 }
             };
         let (mut member, watching) =
@@ -153,12 +153,11 @@ async fn open(
     peer_listeners: &[Listener],
     probes: &Probes,
     joined: Option<joining::Joining>,
-    seed: u64,
 ) -> Result<(::bootstrap::Member, Option<joining::Joining>), StartError> {
     probes.set_reason("start", "opening the data directory");
     let own_config = config.clone();
     let has_begun = run_blocking(move || bootstrap::has_begun(&own_config)).await?;
-    let opened = open_files(config, dialler, joined, seed, has_begun);
+    let opened = open_files(config, dialler, joined, has_begun);
     if has_begun || config.initial_cluster_state == ClusterState::Existing {
         return opened.await;
     }
@@ -172,7 +171,6 @@ async fn open_files(
     config: &Config,
     dialler: &peer::Dialler,
     joined: Option<joining::Joining>,
-    seed: u64,
     has_begun: bool,
 ) -> Result<(::bootstrap::Member, Option<joining::Joining>), StartError> {
     let joining = if has_begun || joined.is_some() {
@@ -186,7 +184,13 @@ async fn open_files(
     let waiter = Arc::downgrade(&waiting);
     let opening = run_blocking(move || {
         let is_cancelled = || waiter.strong_count() == 0;
-        let parts = bootstrap::open(&own_config, joining.as_ref(), seed, has_begun, is_cancelled)?;
+        let parts = bootstrap::open(
+            &own_config,
+            joining.as_ref(),
+            rand::random(),
+            has_begun,
+            is_cancelled,
+        )?;
         Ok((parts, joining))
     });
     let opened = bootstrap::log_if_slow(opening, &config.db_path(), bootstrap::SLOW_OPEN).await;

@@ -1,23 +1,20 @@
 //! The changes to a log that was read, before it is appended to: everything after the last record is copied, then cleared.
 //!
 //! Reading ends at an incomplete record or at a length word of zeros. A crash can cause both, since the sectors of a write reach
-//! the disk in any order. But so can a disk that lost a sector, and then intact records follow. So the caller first checks the
-//! entries against its other files, and a tail with any byte other than zero is copied before it is cleared.
+//! the disk in any order. But so can a disk that lost a sector, and only a later sync marker proves that. So the caller first checks
+//! the entries against its other files, and a tail with any byte other than zero is copied before it is cleared.
 //!
 //! Upstream: `ReadAll` in wal.go, and repair.go (3.5.30). Differs: etcd clears the tail while it reads, makes a copy only for an
 //! incomplete record, and overwrites an earlier copy.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use vfs::{Dir, OpenMode};
 
 use super::{Batch, Repair, Wal};
 use crate::Error;
-use crate::segment::Segment;
-
-/// Size of the chunks in which a segment is examined and copied.
-const CHUNK_BYTES: usize = 64 << 10;
+use crate::segment::{Segment, visit_data};
 
 /// A log that was read and is locked. Its files are unchanged, and stay so if this is dropped.
 #[derive(Debug)]
@@ -25,9 +22,17 @@ pub struct Unrepaired {
     pub(super) wal: Wal,
     /// Why the last record is considered torn, if it is.
     pub(super) torn: Option<String>,
+    /// Set if a sync marker proves that records are lost there.
+    pub(super) hole: Option<Error>,
 }
 
 impl Unrepaired {
+    /// Returns the damage, if the records end at a hole in synced records. [`Unrepaired::repair`] fails with this error, unless the
+    /// caller takes it, and so accepts the loss of all later records.
+    pub fn take_hole(&mut self) -> Option<Error> {
+        self.hole.take()
+    }
+
     /// Like [`Wal::stage`]: keeps the batch in memory until the log's next write.
     pub fn stage(&mut self, batch: &Batch<'_>) {
         self.wal.stage(batch);
@@ -36,7 +41,8 @@ impl Unrepaired {
     /// Clears everything after the last record, and makes all records durable. Returns the log, and a [`Repair`] if the cleared
     /// part had any data.
     pub fn repair(self) -> Result<(Wal, Option<Repair>), Error> {
-        let Self { mut wal, torn } = self;
+        let Self { mut wal, torn, hole } = self;
+        hole.map_or(Ok(()), Err)?;
         let Wal { dir, current, offset, .. } = &wal;
         // First, because the copy may need their space.
         wal.preallocator.remove_leftovers()?;
@@ -105,31 +111,6 @@ fn write_copy(dir: &Arc<dyn Dir>, from: &Segment, name: &str, start: u64) -> Res
         .map_err(Error::io(&path, "write the copy"))?;
     copy.sync_all().map_err(Error::io(&path, "sync the copy"))?;
     dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))
-}
-
-/// Calls `visit` with the offset and the bytes of each chunk from `offset` on that is not all zeros, until it breaks.
-fn visit_data<T>(
-    segment: &Segment,
-    offset: u64,
-    mut visit: impl FnMut(u64, &[u8]) -> ControlFlow<T>,
-) -> Result<Option<T>, Error> {
-    let Segment { file, path, .. } = segment;
-    let zeros = vec![0; CHUNK_BYTES];
-    let mut buffer = vec![0; CHUNK_BYTES];
-    // Most of the last segment is reserved space, which a start need not read.
-    for Range { start, end } in file.data_ranges(offset).map_err(Error::io(path, "find data"))? {
-        for at in (start..end).step_by(CHUNK_BYTES) {
-            let wanted = usize::try_from(end - at).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
-            let count =
-                file.read_at(&mut buffer[..wanted], at).map_err(Error::io(path, "read segment"))?;
-            if buffer[..count] != zeros[..count]
-                && let ControlFlow::Break(result) = visit(at, &buffer[..count])
-            {
-                return Ok(Some(result));
-            }
-        }
-    }
-    Ok(None)
 }
 
 /// Zeroes everything after the last record, which may be part of a batch, so that it cannot be mistaken for records later. Reserves

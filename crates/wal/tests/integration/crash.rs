@@ -62,6 +62,7 @@ fn run_workload(seed: u64, model: Model) -> Workload {
     let snaps = member.create_subdir("snap").unwrap();
     member.sync().unwrap();
     let mut log = Wal::create(&member, "wal", Bytes::from_static(METADATA), &OPTIONS).unwrap();
+    log.enable_sync_markers(seed);
     let mut records: Vec<Record> = Vec::new();
     let mut acknowledged = vec![(0, 0)];
     let mark = |durable: usize, acknowledged: &mut Vec<(usize, usize)>| {
@@ -109,6 +110,10 @@ fn run_workload(seed: u64, model: Model) -> Workload {
                 drop(log);
                 let start = newest(&member, &snaps);
                 log = Wal::open(&member, "wal", &start, &OPTIONS).unwrap().0;
+                // Otherwise the log continues as etcd writes it.
+                if seeded.below(3) > 0 {
+                    log.enable_sync_markers(seed + last);
+                }
                 // Records that were only staged are lost.
                 let durable = acknowledged.last().unwrap().0;
                 records.truncate(durable);

@@ -660,7 +660,8 @@ fn cve_2020_15106_a_length_beyond_the_limit_takes_no_memory() {
 fn wal_read_error_is_not_reported_as_corruption() {
     let disk = SimDisk::new();
     drop(create(&disk));
-    disk.inject(Fault::once(FaultKind::Read, 0));
+    // The second start succeeds when it repeats its read.
+    disk.inject(Fault { times: 3, ..Fault::once(FaultKind::Read, 0) });
     assert!(matches!(open(&disk).map(|_| ()).unwrap_err(), Error::Io { .. }));
     open(&disk).unwrap();
 }
