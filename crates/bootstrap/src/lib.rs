@@ -195,6 +195,8 @@ pub struct Restart {
     pub repair: Option<wal::Repair>,
     /// Set if that data began with a hole in synced records, so that acknowledged writes may be lost.
     pub hole: Option<String>,
+    /// Damage in WAL segments that the raft snapshot covers. etcd would not start with it.
+    pub ignored_damage: Vec<wal::Error>,
     /// Snapshot files that could not be read, each with the reason. They were renamed.
     pub broken_snapshots: Vec<(String, String)>,
     /// Changes made by `--force-new-cluster`, if it was set.
@@ -324,9 +326,9 @@ fn restart(
         version.is_ok_and(Version::starts_without_snap_files)
     });
     // Only the whole log tells which snapshots are valid. Without snapshots, it is read once, below.
-    let valid = match wal::snap::names(&dirs.snap)?.is_empty() && !needs_no_file {
-        true => Vec::new(),
-        false => wal::valid_snapshots(&dirs.wal_parent, &dirs.wal_name)?,
+    let (valid, ignored_damage) = match wal::snap::names(&dirs.snap)?.is_empty() && !needs_no_file {
+        true => Default::default(),
+        false => wal::scan_snapshots(&dirs.wal_parent, &dirs.wal_name)?,
     };
     let newest = wal::snap::find_newest(&dirs.snap, &valid)?;
     let mut snapshot = newest.loaded.map(|loaded| loaded.snapshot).unwrap_or_default();
@@ -489,6 +491,7 @@ fn restart(
         commit_index,
         repair: None,
         hole,
+        ignored_damage,
         broken_snapshots: Vec::new(),
         forced,
         had_old_members,

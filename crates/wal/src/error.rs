@@ -10,7 +10,7 @@ pub enum Error {
     Io {
         /// The file or directory.
         file: String,
-        /// The failed operation.
+        /// The failed operation. That of a read begins with "read".
         action: &'static str,
         /// The system's error.
         source: io::Error,
@@ -74,6 +74,18 @@ impl Error {
     #[must_use]
     pub fn is_volume_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if vfs::is_volume_full(source))
+    }
+
+    /// Whether data is wrong, missing or unreadable. Permissions, locks and failed writes are no evidence of that.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Corrupt { .. } | Self::NotFound { .. } | Self::SnapshotMismatch { .. } => true,
+            Self::Io { action, source, .. } => {
+                action.starts_with("read") && vfs::is_unreadable(source)
+            }
+            Self::Locked { .. } | Self::Exists { .. } | Self::Failed { .. } => false,
+        }
     }
 
     /// Attaches the file and the step to an error of the operating system.

@@ -47,7 +47,7 @@ pub use entry_reader::EntryReader;
 pub use error::Error;
 pub use log::{
     Appended, AppliedEntries, Batch, Options, Recovered, Repair, Unrepaired, Wal, exists,
-    read_only, valid_snapshots,
+    read_only, scan_snapshots, valid_snapshots,
 };
 pub use needed::NeededSegments;
 pub use prealloc::Preallocator;

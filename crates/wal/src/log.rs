@@ -676,7 +676,17 @@ pub fn read_only(
 
 /// Returns the snapshots that the log, in any of its segments, has a record of, with an index up to the last
 /// commit. They are sorted oldest first; a new log has the empty snapshot.
+///
+/// Skips damage before the last segment. Opening the log fails later if the chosen snapshot needs a damaged segment.
 pub fn valid_snapshots(parent: &Arc<dyn Dir>, name: &str) -> Result<Vec<walpb::Snapshot>, Error> {
+    scan_snapshots(parent, name).map(|(snapshots, _)| snapshots)
+}
+
+/// Like [`valid_snapshots`], but also returns the damage that it skipped.
+pub fn scan_snapshots(
+    parent: &Arc<dyn Dir>,
+    name: &str,
+) -> Result<(Vec<walpb::Snapshot>, Vec<Error>), Error> {
     let segments = recover::open_all(&open_dir(parent, name)?)?;
     recover::committed_snapshots(&mut LogReader::new(segments))
 }

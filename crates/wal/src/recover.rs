@@ -100,6 +100,16 @@ impl LogReader {
         Ok(None)
     }
 
+    /// After an error, continues at the next start of a segment, with a new chain of checksums. Returns false if there is none.
+    fn skip_damage(&mut self) -> bool {
+        // A mismatch in a segment's first record may be due to the segment before, so that record gets a second attempt.
+        let is_at_start = self.reader.take().is_some_and(|reader| reader.offset() == 0);
+        if std::mem::take(&mut self.chain) == 0 || !is_at_start {
+            self.current += 1;
+        }
+        self.current < self.segments.len()
+    }
+
     /// Returns the offset after the last valid record, and the torn record there, if any.
     pub(crate) fn end(self) -> (u64, Option<Torn>) {
         (self.reader.map_or(0, |reader| reader.offset()), self.torn)
@@ -205,8 +215,12 @@ impl Content {
         if raftpb::EntryType::try_from(entry.r#type).is_err() {
             return Err(format!("entry {index} has the unknown type {}", entry.r#type));
         }
-        if entry.r#type() != raftpb::EntryType::EntryNormal && entry.data.is_none() {
-            return Err(format!("entry {index} is a conf change without data"));
+        // This is a hard state of term 1 or 2.
+        if entry.r#type() != raftpb::EntryType::EntryNormal
+            && entry.data.is_none()
+            && index <= self.last_index
+        {
+            return Err(format!("entry {index} comes again as a conf change without data"));
         }
         self.last_index = index;
         let Some(place) = index.checked_sub(start.index).and_then(|above| above.checked_sub(1))
@@ -265,21 +279,33 @@ impl Content {
     }
 }
 
-/// Returns the snapshots that the log has a record of, with an index up to the last commit.
-pub(crate) fn committed_snapshots(reader: &mut LogReader) -> Result<Vec<walpb::Snapshot>, Error> {
-    let mut metadata = None;
+/// Returns the snapshots that the log has a record of, with an index up to the last commit, and the damage that was skipped.
+pub(crate) fn committed_snapshots(
+    reader: &mut LogReader,
+) -> Result<(Vec<walpb::Snapshot>, Vec<Error>), Error> {
     let mut hard_state = raftpb::HardState::default();
     let mut snapshots: Vec<walpb::Snapshot> = Vec::new();
-    while let Some((record, segment)) = reader.next()? {
-        match record.kind {
-            kind::STATE => hard_state = decode(&record, segment, "raftpb.HardState")?,
-            kind::METADATA => take_metadata(&mut metadata, &record, segment)?,
-            kind::SNAPSHOT => snapshots.push(decode(&record, segment, "walpb.Snapshot")?),
-            _ => {}
+    let mut read = |reader: &mut LogReader| -> Result<(), Error> {
+        let mut metadata = None;
+        while let Some((record, segment)) = reader.next()? {
+            match record.kind {
+                kind::STATE => hard_state = decode(&record, segment, "raftpb.HardState")?,
+                kind::METADATA => take_metadata(&mut metadata, &record, segment)?,
+                kind::SNAPSHOT => snapshots.push(decode(&record, segment, "walpb.Snapshot")?),
+                _ => {}
+            }
         }
+        Ok(())
+    };
+    let mut skipped = Vec::new();
+    while let Err(error) = read(reader) {
+        if !error.is_damage() || !reader.skip_damage() {
+            return Err(error);
+        }
+        skipped.push(error);
     }
     snapshots.retain(|snapshot| snapshot.index <= hard_state.commit);
-    Ok(snapshots)
+    Ok((snapshots, skipped))
 }
 
 /// Returns a copy, which does not keep its chunk of the file in memory.
@@ -376,7 +402,5 @@ pub(crate) fn open_all(dir: &Arc<dyn Dir>) -> Result<Vec<Segment>, Error> {
         let what = "no segment".to_owned();
         return Err(Error::NotFound { dir: dir.path().display().to_string(), what });
     }
-    // Otherwise the checksum would be wrong after the gap, which looks like damage.
-    check_sequence(dir, &names)?;
     open_segments(dir, &names, OpenMode::Read)
 }

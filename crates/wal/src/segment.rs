@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn wal_zero_sector_is_found_at_sector_boundaries_only() {
-        let zeros_at = |offset: u64, zeros: std::ops::Range<usize>, len: usize| {
+        let zeros_at = |offset: u64, zeros: Range<usize>, len: usize| {
             let mut bytes = vec![1; len];
             bytes[zeros].fill(0);
             has_zero_sector(offset, &bytes)

@@ -162,7 +162,7 @@ fn announced_bytes(head: &[u8]) -> Option<u64> {
 }
 
 /// Loads the newest intact snapshot that is in `valid` (from [`crate::valid_snapshots`]). Damaged files are renamed
-/// to `.broken`; a file that the system cannot read is an error.
+/// to `.broken`, and so are files with unreadable sectors.
 pub fn load_newest(dir: &Arc<dyn Dir>, valid: &[walpb::Snapshot]) -> Result<Newest, Error> {
     let newest = find_newest(dir, valid)?;
     rename_broken(dir, &newest.broken)?;
@@ -173,7 +173,8 @@ pub fn load_newest(dir: &Arc<dyn Dir>, valid: &[walpb::Snapshot]) -> Result<Newe
 pub fn find_newest(dir: &Arc<dyn Dir>, valid: &[walpb::Snapshot]) -> Result<Newest, Error> {
     let mut newest = Newest::default();
     for name in names(dir)? {
-        match load(dir, &name) {
+        // Damage needs a second read.
+        match load(dir, &name).or_else(|_| load(dir, &name)) {
             Ok(snapshot) => {
                 let metadata = &snapshot.metadata;
                 if valid
@@ -185,6 +186,7 @@ pub fn find_newest(dir: &Arc<dyn Dir>, valid: &[walpb::Snapshot]) -> Result<Newe
                 }
             }
             Err(Error::Corrupt { what, .. }) => newest.broken.push((name, what)),
+            Err(error) if error.is_damage() => newest.broken.push((name, error.to_string())),
             Err(error) => return Err(error),
         }
     }
@@ -372,12 +374,11 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_file_with_read_error_is_not_renamed() {
+    fn snapshot_file_with_one_read_error_is_not_renamed() {
         let disk = SimDisk::new();
         let name = save(&disk.dir(), &snapshot(1, 1)).unwrap().unwrap();
         disk.inject(Fault::once(FaultKind::Read, 0));
-        load_newest(&disk.dir(), &[record(1, 1)]).unwrap_err();
-        assert_eq!(list(&disk), [name]);
+        assert_eq!(load_newest(&disk.dir(), &[]).unwrap().broken, []);
     }
 
     #[test]

@@ -247,6 +247,12 @@ fn check_open_member(
                     format!("{file}: the last record, at offset {offset}, is incomplete: {what}");
                 report.add(Kind::TornLog, false, what);
             }
+            for damage in &restart.ignored_damage {
+                let what = format!(
+                    "{damage}; retcd does not need this part of the WAL, but etcd reads it"
+                );
+                report.add(Kind::Log, false, what);
+            }
             for (file, why) in &restart.broken_snapshots {
                 let path = member.dirs.snap.path().join(file);
                 report.add(Kind::Snapshot, false, format!("{}: {why}", path.display()));

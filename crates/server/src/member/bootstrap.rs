@@ -424,6 +424,9 @@ fn log_opened(config: &Config, member: &Member, is_founder: bool) {
     for (name, why) in &restart.broken_snapshots {
         tracing::warn!(path = name, error = why, "renamed a snapshot file that cannot be read");
     }
+    for error in &restart.ignored_damage {
+        tracing::warn!(%error, "ignored damage in a WAL segment that is no longer needed");
+    }
     if restart.had_old_members {
         tracing::info!("replaced the members of the old cluster in the restored database");
     }
