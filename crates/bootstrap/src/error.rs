@@ -75,6 +75,19 @@ pub enum Error {
         /// The last entry applied to the database.
         applied: u64,
     },
+    /// In an earlier run, the leader knew of an acknowledged entry that the log lacks.
+    #[error(
+        "{path}: the WAL ends at entry {last}, and this member has acknowledged entry {acknowledged}: its data directory is new or an \
+         older copy, or the disk lost writes"
+    )]
+    LogOutdated {
+        /// The log's directory.
+        path: PathBuf,
+        /// The log's last entry.
+        last: u64,
+        /// The acknowledged entry.
+        acknowledged: u64,
+    },
     /// `--force-new-cluster` with a database from the leader that has applied more entries than the log has. Nothing was
     /// changed, so the member can still start without the flag.
     #[error(

@@ -29,6 +29,7 @@
 //!   buckets, if they are missing;
 //! - a member that has run before does not start without its log: it could vote twice in a term, and its database would skip the
 //!   first entries of a new log as applied;
+//! - neither does a member whose log has lost records that it needs (`wal_damage`);
 //! - the last entry applied to the database is also the log's entry at that index, and raft starts with a commit index that
 //!   covers it, so no other entry can replace it. Only a database received from another member may be ahead of the log;
 //! - raft starts with the conf state of the state machine;
@@ -416,6 +417,7 @@ fn restart(
         let (database, log) = (dirs.snap.path().join(backend::DB_FILE), wal_path());
         return Err(Error::OtherCluster { database, log, stored, logged });
     }
+    wal_damage::check_not_outdated(&dirs, last, options)?;
     let hole = wal_damage::check_hole(
         &mut wal,
         metadata.node_id,

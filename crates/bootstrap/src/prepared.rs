@@ -102,6 +102,7 @@ impl Repairs {
                 wal.sync()?;
             }
         }
+        wal::lost::clear(&dirs.wal_parent, &dirs.wal_name)?;
         Ok(wal)
     }
 }

@@ -5,7 +5,32 @@
 use proto::raftpb::SnapshotMetadata;
 use wal::{Recovered, Unrepaired};
 
-use crate::{Error, Options, standalone};
+use crate::{Dirs, Error, Options, standalone};
+
+impl Error {
+    /// Returns whether the WAL is damaged or outdated. The member can only come back under a new ID.
+    #[must_use]
+    pub fn is_wal_damaged(&self) -> bool {
+        matches!(self, Self::Log(error) if error.is_damage())
+            || matches!(
+                self,
+                Self::LogBehindDatabase { .. }
+                    | Self::LogOutdated { .. }
+                    | Self::EntryReplaced { .. }
+                    | Self::Raft(raft::ConfigError::CommitOutOfRange { .. })
+            )
+    }
+}
+
+/// Fails if the WAL, which ends at `last`, still [lacks acknowledged entries](wal::lost). etcd may have received them since.
+pub(crate) fn check_not_outdated(dirs: &Dirs, last: u64, options: &Options) -> Result<(), Error> {
+    let acknowledged = wal::lost::index(&dirs.wal_parent, &dirs.wal_name)?;
+    if last < acknowledged && !options.force_new_cluster {
+        let path = dirs.wal_parent.path().join(&dirs.wal_name);
+        return Err(Error::LogOutdated { path, last, acknowledged });
+    }
+    Ok(())
+}
 
 /// Fails if the WAL ends at a hole, unless the member continues alone and reuses no applied index. Then returns its description.
 pub(crate) fn check_hole(

@@ -3,6 +3,7 @@
 //! ```text
 //! member/wal/SEQ-INDEX.wal     segments of records; only the last one grows
 //! member/wal/0.tmp, 1.tmp      the next segment, reserved ahead of time
+//! member/wal/INDEX.lost        the log lacks acknowledged entries (module `lost`)
 //! member/snap/TERM-INDEX.snap  raft snapshots (module `snap`)
 //! ```
 //!
@@ -32,6 +33,7 @@ mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod log;
+pub mod lost;
 mod marker;
 mod needed;
 mod prealloc;

@@ -172,6 +172,7 @@ impl Wal {
 
         let preallocator = Preallocator::new(dir.clone(), options.segment_bytes);
         preallocator.remove_leftovers()?;
+        crate::lost::clear(parent, name)?;
         let Reserved { name: reserved, file, len_bytes } = preallocator.take()?;
         let segment_name = SegmentName { seq: 0, index: 0 };
         let segment_path = format!("{path}/{segment_name}");

@@ -100,7 +100,7 @@ impl Kind {
             }
             Self::Log | Self::Database => {
                 "remove this member from its cluster and add it again with an empty data directory; if it is the only member, restore a \
-                 backup ('etcdutl snapshot restore'), or, if only the WAL is damaged, its own database (with --skip-hash-check)"
+                 backup ('etcdutl snapshot restore'), or, if only the WAL is damaged, run 'etcdutl recover'"
             }
             Self::TornLog => {
                 "nothing after a crash: the next start cuts off the record, which was being written, and keeps a copy; if the member was \
@@ -290,6 +290,7 @@ fn kind_of(error: &Error) -> Kind {
         | Error::LogMissing { .. }
         | Error::UnfinishedRestore { .. } => Kind::Missing,
         Error::LogBehindDatabase { .. }
+        | Error::LogOutdated { .. }
         | Error::ForcedWithoutEntries { .. }
         | Error::EntryReplaced { .. } => Kind::Mismatch,
         Error::OtherCluster { .. } => Kind::Foreign,

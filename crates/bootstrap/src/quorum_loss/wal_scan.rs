@@ -146,6 +146,17 @@ impl WalScan {
         if scan.problems.is_empty() && scan.metadata.is_none() {
             scan.problems.push(format!("the WAL in {} is damaged: it is empty", path.display()));
         }
+        if scan.problems.is_empty() {
+            match wal::lost::index(wal_parent, wal_name) {
+                Ok(index) if index > scan.last().map_or(scan.commit, |last| last.index) => {
+                    scan.problems.push(format!(
+                        "the WAL is outdated: it lacks the acknowledged entry {index}"
+                    ));
+                }
+                Ok(_) => {}
+                Err(error) => scan.add_damage(&error)?,
+            }
+        }
         // The `.snap` files are only needed for these two facts, so damaged ones are skipped.
         for name in wal::snap::names(snap).unwrap_or_default() {
             let Ok(snapshot) = wal::snap::load(snap, &name) else { continue };

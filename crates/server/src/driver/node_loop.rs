@@ -132,7 +132,11 @@ impl NodeDriver {
             }
         }
         let mut messages = Vec::new();
-        while self.node.step(&mut self.env, &mut self.effects)? {
+        while self
+            .node
+            .step(&mut self.env, &mut self.effects)
+            .inspect_err(|failure| self.record_lost_entries(failure))?
+        {
             let mut effects = mem::take(&mut self.effects);
             for effect in effects.drain(..) {
                 self.carry_out(effect, &mut messages, due);
@@ -144,6 +148,18 @@ impl NodeDriver {
             self.env.peers.send(messages);
         }
         Ok(if self.node.has_ended() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    /// Keeps a member that has lost acknowledged entries from voting after a restart.
+    fn record_lost_entries(&self, failure: &Failure) {
+        let Failure::LostEntries(raft::StepError::CommitOutOfRange { commit, .. }) = failure else {
+            return;
+        };
+        let recorded = vfs::real::RealDir::open(self.env.config.wal_path())
+            .and_then(|dir| wal::lost::record(&dir, commit.0).map_err(std::io::Error::other));
+        if let Err(error) = recorded {
+            tracing::error!(%error, "failed to record that the WAL is outdated; do not restart this member with its data");
+        }
     }
 
     fn carry_out(

@@ -74,7 +74,40 @@ pub(super) async fn prepare(
         return Ok(None);
     }
 
-    let mut newcomer = Newcomer::new(config, &settings, &tls.dialler, record.as_ref())?;
+    enter(config, &settings, record, tls, listeners, probes).await
+}
+
+/// Gives up the data of a member that must not vote again, and adds it under a new id. Returns `None`, without any change, if the
+/// settings do not allow that.
+pub(super) async fn rejoin(
+    config: &mut Config,
+    tls: &MemberTls,
+    listeners: &mut Listeners,
+    probes: &Probes,
+) -> Result<Option<Joining>, StartError> {
+    let Some(settings) = config.auto_join.clone() else { return Ok(None) };
+    if config.force_new_cluster
+        || config.initial_cluster.iter().all(|(name, _)| *name == config.name)
+        || settings.check_member(config).is_err()
+        || with_files(config, record::read).await? == Some(Record::Removed)
+    {
+        return Ok(None);
+    }
+    tracing::warn!("auto-join: this member replaces itself as soon as the others have a quorum");
+    // Like a removed member, it moves its data aside, and never bootstraps.
+    enter(config, &settings, Some(Record::Removed), tls, listeners, probes).await
+}
+
+/// Waits until the member has joined or may bootstrap, and records which. Returns the same as [`prepare`].
+async fn enter(
+    config: &mut Config,
+    settings: &AutoJoin,
+    record: Option<Record>,
+    tls: &MemberTls,
+    listeners: &mut Listeners,
+    probes: &Probes,
+) -> Result<Option<Joining>, StartError> {
+    let mut newcomer = Newcomer::new(config, settings, &tls.dialler, record.as_ref())?;
     let waiting = Waiting::serve(std::mem::take(&mut listeners.peer), tls, newcomer.routes());
     let joined = tokio::select! {
         joined = newcomer.join(probes) => joined?,

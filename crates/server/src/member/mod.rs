@@ -31,6 +31,7 @@ pub(crate) mod tls_setup;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod unconnected;
 mod waiting;
+mod wal_damage;
 
 use std::sync::Arc;
 use std::thread::JoinHandle;

@@ -7,7 +7,7 @@ use super::bootstrap::{self, StartError};
 use super::probes::Probes;
 use super::serve::Listeners;
 use super::tls_setup::MemberTls;
-use super::{Member, auto_join, auto_repair, joining};
+use super::{Member, auto_join, auto_repair, joining, wal_damage};
 use crate::access::Tokens;
 use crate::config::AuditOutputs;
 use crate::config::{ClusterState, Config, Url};
@@ -113,14 +113,21 @@ impl BoundMember {
         let unix_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(0));
-        let (parts, joining) =
-            match open(&config, &tls.dialler, &listeners.peer, probes, joined).await {
-                Ok(opened) => opened,
-                Err(failure) => {
-                    auto_repair::run(failure, &config, &tls, &mut listeners, probes).await?;
-                    open(&config, &tls.dialler, &listeners.peer, probes, None).await?
-                }
-            };
+        let (parts, joining) = match open(&config, &tls.dialler, &listeners.peer, probes, joined)
+            .await
+        {
+            Ok(opened) => opened,
+            Err(StartError::Open(error)) if error.is_wal_damaged() => {
+                let joined =
+                    wal_damage::replace_member(error, &mut config, &tls, &mut listeners, probes)
+                        .await?;
+                open(&config, &tls.dialler, &listeners.peer, probes, Some(joined)).await?
+            }
+            Err(failure) => {
+                auto_repair::run(failure, &config, &tls, &mut listeners, probes).await?;
+                open(&config, &tls.dialler, &listeners.peer, probes, None).await?
+            }
+        };
         let (mut member, watching) =
             Member::start_stages(config, memory, (&tls.dialler, tokens), parts, joining, unix_ms)?;
         reload::configure_audit(&member.server, &member.server.config, audit, None)
