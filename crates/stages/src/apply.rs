@@ -60,6 +60,8 @@ pub enum Request<W> {
     RaiseSpaceAlarm,
     /// Commit everything that is applied by now.
     Commit(W),
+    /// Take a raft snapshot, unless the last one is above this index.
+    SnapshotAbove(LogIndex),
     /// Defragment the database.
     Defragment(W),
     /// Finish the requested defragmentations as fast as possible.
@@ -342,6 +344,9 @@ impl<W> ApplyStage<W> {
             }
             Request::RaiseSpaceAlarm => self.raise_space_alarm(env, output),
             Request::Commit(waiter) => self.after_commit.push(AfterCommit::Answer(waiter)),
+            Request::SnapshotAbove(index) => {
+                self.is_snapshot_wanted |= self.last_snapshot <= index.0
+            }
             Request::Defragment(waiter) => self.defrag.request(waiter),
             Request::HurryDefrag => self.defrag.is_hurried = true,
             Request::DefragStepped(stepped) => {

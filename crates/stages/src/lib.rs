@@ -24,7 +24,7 @@
 //! when watchers get their events, [`compaction`] and [`defrag`] divide their work into steps, [`pace`] has the pauses between the steps
 //! of all background work, and [`stall`] decides when a disk counts as stalled.
 //!
-//! [`WalReader`] reads old entries for followers, and [`space`] has the budget of disk space.
+//! [`WalReader`] reads old entries for followers, [`heal`] replaces a damaged WAL, and [`space`] has the budget of disk space.
 //! [`authority`] decides when a leader may renew and expire leases. [`backup`] decides when a member takes full backups and archives its applied entries.
 //!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
@@ -46,6 +46,7 @@ pub mod commit;
 pub mod compaction;
 pub mod defrag;
 mod environment;
+pub mod heal;
 pub mod log;
 pub mod node;
 pub mod pace;

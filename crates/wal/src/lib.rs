@@ -55,7 +55,7 @@ pub use needed::NeededSegments;
 pub use prealloc::Preallocator;
 pub use purging::{PurgedSegment, purge};
 pub use records::{RecordContent, Records, Summary, metadata};
-pub use scrub::{Scrub, Scrubber};
+pub use scrub::{Replacement, Scrub, Scrubber};
 
 /// Length at which a segment is cut: etcd's `SegmentSizeBytes`, 64 * 1000 * 1000 and not MiB.
 pub const SEGMENT_BYTES: u64 = 64_000_000;

@@ -12,10 +12,13 @@ use vfs::{Dir, OpenMode};
 pub use self::repair::Unrepaired;
 use crate::frame::Encoder;
 use crate::prealloc::{Preallocator, Reserved};
+use crate::purging::purge_dir;
 use crate::recover::{self, Content, LogReader};
 use crate::segment::{self, Segment, SegmentName};
 use crate::zero_fill::ZeroFill;
-use crate::{EntryReader, Error, NeededSegments, SEGMENT_BYTES, Scrubber, marker};
+use crate::{
+    EntryReader, Error, NeededSegments, PurgedSegment, Replacement, SEGMENT_BYTES, Scrubber, marker,
+};
 
 /// Staged bytes are written at this size even if no sync is needed. etcd's write buffer has the same size.
 const STAGED_BYTES_MAX: usize = 128 << 10;
@@ -468,6 +471,19 @@ impl Wal {
         self.publish_needed();
     }
 
+    /// Completes a [`Replacement`] once its old segments are released, and returns them like [`crate::purge`].
+    pub fn purge_replaced(&self) -> Result<Vec<PurgedSegment>, Error> {
+        let oldest = self.older.front().unwrap_or(&self.current).name;
+        if let Some(scrubber) = &self.scrubber
+            && matches!(scrubber.replacement(), Some(Replacement::Cut { seq, .. }) if seq <= oldest.seq)
+        {
+            let purged = purge_dir(&self.dir, self.older.len() + 1)?;
+            *scrubber.lock_replacement() = None;
+            return Ok(purged);
+        }
+        Ok(Vec::new())
+    }
+
     /// Returns a handle for another thread to learn which segments the next start reads.
     #[must_use]
     pub fn needed_segments(&self) -> NeededSegments {
@@ -578,7 +594,8 @@ impl Wal {
     }
 
     fn cut_if_full(&mut self) -> Result<bool, Error> {
-        if self.offset < self.options.segment_bytes {
+        let replacement = self.scrubber.as_ref().and_then(Scrubber::replacement);
+        if self.offset < self.options.segment_bytes && replacement != Some(Replacement::Requested) {
             return Ok(false);
         }
         let cut = match self.preallocator.take() {
@@ -629,6 +646,13 @@ impl Wal {
         self.zero_fill = ZeroFill::default();
         self.staged.chain = head.chain;
         self.found_nonce = None;
+        let Some(scrubber) = &self.scrubber else { return Ok(()) };
+        scrubber.set_end((name, self.offset));
+        if scrubber.replacement() == Some(Replacement::Requested) {
+            // An older segment has a higher index if a new leader has replaced its entries.
+            let index = self.older.iter().map(|segment| segment.name.index).fold(index, u64::max);
+            *scrubber.lock_replacement() = Some(Replacement::Cut { seq, index });
+        }
         Ok(())
     }
 }

@@ -27,8 +27,11 @@ impl PurgedSegment {
 
 /// Removes the oldest segments that are not locked, while there are more than `keep` (0 keeps all). The removal is durable on return.
 pub fn purge(parent: &Arc<dyn Dir>, name: &str, keep: usize) -> Result<Vec<PurgedSegment>, Error> {
-    let dir = open_dir(parent, name)?;
-    let names = segment::list(&dir)?;
+    purge_dir(&open_dir(parent, name)?, keep)
+}
+
+pub(crate) fn purge_dir(dir: &Arc<dyn Dir>, keep: usize) -> Result<Vec<PurgedSegment>, Error> {
+    let names = segment::list(dir)?;
     let mut removed = Vec::new();
     if keep == 0 {
         return Ok(removed);

@@ -154,7 +154,7 @@ impl Content {
         Ok(content)
     }
 
-    fn take(
+    pub(crate) fn take(
         &mut self,
         record: &Record,
         segment: &Segment,

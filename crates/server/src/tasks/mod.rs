@@ -21,3 +21,4 @@ pub(crate) mod space;
 pub(crate) mod stall;
 pub(crate) mod supervisor;
 pub(crate) mod v2_expiry;
+mod wal_healing;

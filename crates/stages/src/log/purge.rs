@@ -7,7 +7,7 @@
 //!   writes carries a database before as many bytes are written, so the follower can then catch up.
 //!
 //! Unneeded files are removed some time later, as in etcd, because backups are made by copying the directory. That does not apply if the
-//! WAL has two segments too many, or space is short.
+//! WAL has two segments too many, or space is short. The segments of a [damaged WAL](crate::heal) never stay.
 
 use std::time::Duration;
 
@@ -96,6 +96,11 @@ impl Purger {
             return Ok(());
         }
         self.next_check = now + CHECK_INTERVAL.min(self.files.purge_interval);
+        let replaced = wal.purge_replaced()?;
+        if !replaced.is_empty() {
+            replaced.iter().for_each(|segment| env.purged(&segment.name));
+            env.segments_purged(replaced);
+        }
         let mut space = self.files.volumes.space();
         self.is_measured = space.is_known();
         if self.needed_after.is_some() {

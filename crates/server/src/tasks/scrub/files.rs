@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::observe::metrics::scrub::Check;
 use crate::state::Server;
+use crate::tasks::wal_healing;
 
 /// Bytes of one step. The database cannot reuse freed pages during a step.
 const STEP_BYTES: u64 = 256 << 10;
@@ -45,11 +46,19 @@ pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Durati
     };
     loop {
         let started = Instant::now();
-        if let Some(error) = check(server, "database", &metrics.database, begin_database).await {
+        let database = check(server, "database", &metrics.database, begin_database).await;
+        if let Err(Failure::Damage(error)) = &database {
             tracing::error!(error, advice = ADVICE, "scrubbing found damage in the database");
         }
-        if let Some(error) = check(server, "wal", &metrics.wal, begin_wal).await {
-            tracing::error!(error, advice = ADVICE, "scrubbing found damage in the WAL");
+        if let Err(Failure::Damage(error)) = check(server, "wal", &metrics.wal, begin_wal).await {
+            tracing::error!(error, "scrubbing found damage in the WAL");
+            if database.is_ok()
+                && wal_healing::run(server, wal).await
+                && let Err(Failure::Damage(error)) =
+                    check(server, "wal", &metrics.wal, begin_wal).await
+            {
+                tracing::error!(error, advice = ADVICE, "the healed WAL is damaged too");
+            }
         }
         // A pass that takes longer than the interval is followed by a pause too.
         sleep(interval.saturating_sub(started.elapsed()).max(interval / 2)).await;
@@ -59,13 +68,13 @@ pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Durati
 const ADVICE: &str = "This member keeps serving, but may fail at its next start. Check its disk, and replace the member. If it is \
                       the only member, do not restart it: copy its data to a new cluster, or restore a backup";
 
-/// Runs a pass and records its result. Returns the damage, if a second pass finds damage too.
+/// Runs a pass and records its result. Damage counts only if a second pass finds damage too.
 async fn check<S>(
     server: &Server,
     name: &str,
     metrics: &Check,
     begin: impl Fn() -> S,
-) -> Option<String>
+) -> Result<u64, Failure>
 where
     S: FnMut() -> Result<Option<u64>, Failure> + Send + 'static,
 {
@@ -75,21 +84,17 @@ where
         sleep(server.config.election).await;
         result = pass(server, begin()).await;
     }
-    match result {
+    match &result {
         Ok(bytes) => {
             tracing::info!(check = name, bytes, "scrubbing found no damage");
             metrics.complete(false);
-            None
         }
-        Err(Failure::Damage(error)) => {
-            metrics.complete(true);
-            Some(error)
-        }
+        Err(Failure::Damage(_)) => metrics.complete(true),
         Err(Failure::Other(error)) => {
             tracing::warn!(check = name, error, "scrubbing failed; it is repeated later");
-            None
         }
     }
+    result
 }
 
 /// Runs steps on a blocking thread until one returns `None`. Returns the number of bytes read.

@@ -2,7 +2,6 @@
 //!
 //! `tests/doctor` has more faults, and runs the printed commands. It needs root.
 
-use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -218,7 +217,7 @@ fn doctor_names_space_problems_and_its_commands_fix_them() {
 }
 
 #[test]
-fn doctor_names_an_expired_certificate_failed_backups_and_damage() {
+fn doctor_names_an_expired_certificate_and_failed_backups() {
     const VALUE_BYTES: usize = 100;
     common::runtime().block_on(async {
         let folder = tempfile::tempdir().unwrap();
@@ -234,7 +233,6 @@ fn doctor_names_an_expired_certificate_failed_backups_and_damage() {
             // This is a file.
             "--backup-url=DIR/runtime.yaml/backups",
             "--backup-interval=1s",
-            "--scrub-interval=100ms",
         ];
         let single = Single::start_in(folder, &flags);
         for number in 0..3 {
@@ -243,14 +241,6 @@ fn doctor_names_an_expired_certificate_failed_backups_and_damage() {
         let report =
             expect(&single.url, "", &[("certificate", Some("m1")), ("stale-backup", None)]).await;
         assert!(report["findings"].to_string().contains("--peer-trusted-ca-file"), "{report:#}");
-
-        let path = single.path("m1/member/wal/0000000000000000-0000000000000000.wal");
-        let wal = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
-        let mut head = vec![0; 4096];
-        wal.read_exact_at(&mut head, 0).unwrap();
-        let at = head.windows(VALUE_BYTES).position(|bytes| bytes == [b'v'; VALUE_BYTES]).unwrap();
-        wal.write_all_at(b"w", at as u64).unwrap();
-        expect(&single.url, "", &[("damage", Some("m1"))]).await;
     });
 }
 
