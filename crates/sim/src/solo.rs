@@ -20,7 +20,7 @@ use stages::commit::{self, AfterCommit, Job};
 use stages::defrag::DefragPolicy;
 use stages::log::LogFiles;
 use stages::node::{self, Effect, Input};
-use stages::{ApplyStage, Committer, Environment, LogWriter, NodeLoop, SpaceStatus};
+use stages::{ApplyStage, Committer, Environment, LogWriter, NodeLoop, SpaceStatus, heal};
 use vfs::Dir;
 
 /// Steps so small that the defragmentation of a simulated database takes several.
@@ -167,6 +167,7 @@ pub struct Solo {
     node: NodeLoop<()>,
     committer: Committer,
     preallocator: wal::Preallocator,
+    scrubber: wal::Scrubber,
     around: Surroundings,
     inputs: Vec<Input<()>>,
     is_leader: bool,
@@ -223,7 +224,7 @@ impl Solo {
             Err(error) => return Err(error.into()),
         };
         let dirs = Dirs { snap, wal_parent: Arc::clone(dir), wal_name: "wal".to_owned() };
-        let member = bootstrap::open(dirs, &options(settings))?;
+        let mut member = bootstrap::open(dirs, &options(settings))?;
         let dirs = member.dirs;
         let volumes =
             stages::Volumes::new(Arc::clone(&dirs.snap), &member.wal, member.backend.clone());
@@ -261,6 +262,7 @@ impl Solo {
         let preallocator = member.wal.preallocator();
         Ok(Self {
             plant: settings.plant,
+            scrubber: member.wal.scrubber(),
             node: NodeLoop::new(
                 member.replica,
                 LogWriter::new(member.wal, files, Duration::ZERO),
@@ -329,6 +331,25 @@ impl Solo {
     /// Queues a request for a commit, which is otherwise not due if no row has changed.
     pub fn request_commit(&mut self) {
         self.inputs.push(Input::Apply(stages::apply::Request::Commit(())));
+    }
+
+    /// Returns the handle that scrubs the WAL.
+    #[must_use]
+    pub fn wal_scrubber(&self) -> &wal::Scrubber {
+        &self.scrubber
+    }
+
+    /// Queues the next step of healing the WAL. Returns false if none is left.
+    pub fn step_healing(&mut self) -> bool {
+        let applied = raft::LogIndex(self.machine().applied());
+        match heal::next_step(&self.scrubber, applied) {
+            Some(heal::Step::Propose) => self.propose(heal::filler()),
+            Some(heal::Step::SnapshotAbove(index)) => {
+                self.inputs.push(Input::Apply(stages::apply::Request::SnapshotAbove(index)))
+            }
+            None => return false,
+        }
+        true
     }
 
     /// Returns the state of disk space.

@@ -10,3 +10,4 @@ mod disk_space;
 mod operations;
 mod requests;
 mod server;
+mod wal_damage;

@@ -1,6 +1,6 @@
 //! `--auto-join` with real processes: bootstrapping, lost data, kills, removal, real etcd, and the container's entrypoint.
 
-mod site;
+pub(crate) mod site;
 
 use std::fs;
 use std::time::Duration;

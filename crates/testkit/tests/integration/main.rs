@@ -29,3 +29,4 @@ mod released;
 mod scheduled_backups;
 mod scrub;
 mod tracing;
+mod wal_damage;

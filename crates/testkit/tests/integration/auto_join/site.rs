@@ -15,7 +15,7 @@ use testkit::programs::{self, Programs};
 const HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 27, 1);
 
 /// The machines of one cluster. Their members are named `m0` and so on.
-pub(super) struct Site {
+pub(crate) struct Site {
     machines: Vec<Machine>,
     /// The first machines are in `--initial-cluster`.
     listed: usize,
@@ -23,7 +23,7 @@ pub(super) struct Site {
     /// Flags of all members.
     flags: Vec<String>,
     /// Flags of all `etcdctl` commands.
-    pub(super) ctl_flags: Vec<String>,
+    pub(crate) ctl_flags: Vec<String>,
     ours: Programs,
     dir: TempDir,
 }
@@ -35,7 +35,7 @@ struct Machine {
 }
 
 impl Site {
-    pub(super) fn new(listed: usize, flags: &[&str]) -> Self {
+    pub(crate) fn new(listed: usize, flags: &[&str]) -> Self {
         let mut site = Self {
             machines: Vec::new(),
             listed,
@@ -52,7 +52,7 @@ impl Site {
     }
 
     /// Starts all members, and waits until they are voters.
-    pub(super) fn running(listed: usize, flags: &[&str]) -> Self {
+    pub(crate) fn running(listed: usize, flags: &[&str]) -> Self {
         let mut site = Self::new(listed, flags);
         (0..listed).for_each(|member| site.start(member, &[]));
         site.wait_for_voters(0, listed);
@@ -60,14 +60,14 @@ impl Site {
     }
 
     /// Adds a machine, and returns its number.
-    pub(super) fn add_machine(&mut self) -> usize {
+    pub(crate) fn add_machine(&mut self) -> usize {
         let (ports, metrics) = (Ports::reserve_on(HOST).unwrap(), Reservation::on(HOST).unwrap());
         self.machines.push(Machine { ports, metrics, member: None });
         self.machines.len() - 1
     }
 
     /// Makes clients and peers use TLS, with a certificate that both sides require.
-    pub(super) fn use_tls(&mut self) {
+    pub(crate) fn use_tls(&mut self) {
         let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
         let leaf = format!(
             "-subj /CN=member -keyout key -out cert -CA ca -CAkey ca-key -addext basicConstraints=CA:FALSE \
@@ -90,15 +90,15 @@ impl Site {
         self.flags.push("--client-cert-auth".to_owned());
     }
 
-    pub(super) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub(super) fn data(&self, member: usize) -> PathBuf {
+    pub(crate) fn data(&self, member: usize) -> PathBuf {
         self.path(&format!("m{member}"))
     }
 
-    pub(super) fn peer_url(&self, member: usize) -> String {
+    pub(crate) fn peer_url(&self, member: usize) -> String {
         self.scheme.url(self.machines[member].ports.peer())
     }
 
@@ -106,12 +106,12 @@ impl Site {
         self.scheme.url(self.machines[member].ports.client())
     }
 
-    pub(super) fn start(&mut self, member: usize, flags: &[&str]) {
+    pub(crate) fn start(&mut self, member: usize, flags: &[&str]) {
         self.start_program(member, &self.ours.etcd.clone(), flags, &[]);
     }
 
     /// Starts a process with a new log, and does not wait for it. Later flags replace earlier ones.
-    pub(super) fn start_program(
+    pub(crate) fn start_program(
         &mut self,
         member: usize,
         program: &Path,
@@ -138,30 +138,30 @@ impl Site {
         machine.member = Some(Member::spawn_at(&options.with(flags), &machine.ports).unwrap());
     }
 
-    pub(super) fn stop(&mut self, member: usize) {
+    pub(crate) fn stop(&mut self, member: usize) {
         self.machines[member].member.take().unwrap().stop().unwrap();
     }
 
-    pub(super) fn kill(&mut self, member: usize) {
+    pub(crate) fn kill(&mut self, member: usize) {
         self.machines[member].member = None;
     }
 
-    pub(super) fn lose_data(&mut self, member: usize) {
+    pub(crate) fn lose_data(&mut self, member: usize) {
         self.kill(member);
         fs::remove_dir_all(self.data(member)).unwrap();
     }
 
     /// Returns the log of the machine's latest process.
-    pub(super) fn log(&self, member: usize) -> String {
+    pub(crate) fn log(&self, member: usize) -> String {
         fs::read_to_string(self.data(member).with_extension("log")).unwrap_or_default()
     }
 
-    pub(super) fn wait_for_log(&self, member: usize, text: &str) {
+    pub(crate) fn wait_for_log(&self, member: usize, text: &str) {
         self.process(member).wait_logged(text).unwrap();
     }
 
     /// Waits for a condition. Fails if this member exits first.
-    pub(super) fn wait_until(&self, member: usize, what: &str, holds: impl FnMut() -> bool) {
+    pub(crate) fn wait_until(&self, member: usize, what: &str, holds: impl FnMut() -> bool) {
         self.process(member).wait_until(what, holds).unwrap();
     }
 
@@ -170,7 +170,7 @@ impl Site {
     }
 
     /// Returns the response of the metrics listener.
-    pub(super) fn probe(&self, member: usize, path: &str) -> String {
+    pub(crate) fn probe(&self, member: usize, path: &str) -> String {
         let mut socket = testenv::connect(self.machines[member].metrics.address()).unwrap();
         write!(socket, "GET {path} HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n\r\n").unwrap();
         let mut response = String::new();
@@ -179,18 +179,18 @@ impl Site {
     }
 
     /// Runs `etcdctl` against a member. Returns its output, or its error.
-    pub(super) fn ctl(&self, member: usize, arguments: &str) -> Result<String, String> {
+    pub(crate) fn ctl(&self, member: usize, arguments: &str) -> Result<String, String> {
         let mut etcdctl = Command::new(&self.ours.etcdctl);
         etcdctl.args(&self.ctl_flags).args(["--endpoints", &self.client_url(member)]);
         run(etcdctl.args(["--dial-timeout=30s", "--command-timeout=30s"]), arguments)
     }
 
-    pub(super) fn utl(&self, arguments: &str) {
+    pub(crate) fn utl(&self, arguments: &str) {
         run(&mut Command::new(self.ours.etcdutl.as_ref().unwrap()), arguments).unwrap();
     }
 
     /// Waits until this member lists `count` members, all started voters. Returns their ids, in the order of their names.
-    pub(super) fn wait_for_voters(&self, member: usize, count: usize) -> Vec<String> {
+    pub(crate) fn wait_for_voters(&self, member: usize, count: usize) -> Vec<String> {
         let mut ids = Vec::new();
         self.wait_until(member, &format!("it lists {count} voters"), || {
             let list = self.ctl(member, "member list").unwrap_or_default();
@@ -204,7 +204,7 @@ impl Site {
     }
 
     /// Waits until this member serves a linearizable read of the key `k`, and checks the value.
-    pub(super) fn wait_for_value(&self, member: usize, value: &str) {
+    pub(crate) fn wait_for_value(&self, member: usize, value: &str) {
         self.wait_until(member, "it serves reads", || {
             let found = self.ctl(member, "get k --print-value-only");
             found.inspect(|found| assert_eq!(found.trim(), value)).is_ok()
