@@ -378,7 +378,8 @@ mod tests {
         let disk = SimDisk::new();
         let name = save(&disk.dir(), &snapshot(1, 1)).unwrap().unwrap();
         disk.inject(Fault::once(FaultKind::Read, 0));
-        assert_eq!(load_newest(&disk.dir(), &[]).unwrap().broken, []);
+        assert!(load_newest(&disk.dir(), &[record(1, 1)]).unwrap().loaded.is_some());
+        assert_eq!(list(&disk), [name]);
     }
 
     #[test]
