@@ -24,7 +24,12 @@ groups:
         expr: retcd_scrub_quarantined{job!=""} == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has stopped serving, because its data differs from the majority's. Replace it."
+          summary: "{{ $labels.instance }} has stopped serving, because its database is damaged. Run etcdctl doctor."
+      - alert: RetcdMemberRepaired
+        expr: retcd_scrub_repairs_total{job!=""} > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has replaced its damaged database. Check its disk, and restart it."
       - alert: RetcdDefragmentationFailing
         expr: increase(retcd_defrag_failures_total{job!=""}[1h]) > 0
         labels: { severity: warning }

@@ -10,7 +10,9 @@ tests:
       - { series: 'retcd_scrub_damage_found{job="good", instance="m1", check="wal"}', values: 0+0x180 }
       - { series: 'retcd_scrub_damage_found{job="bad", instance="m1", check="wal"}', values: 1+0x180 }
       - { series: 'retcd_scrub_quarantined{job="good", instance="m1"}', values: 0+0x180 }
+      - { series: 'retcd_scrub_repairs_total{job="good", instance="m1"}', values: 0+0x180 }
       - { series: 'retcd_scrub_quarantined{job="bad", instance="m1"}', values: 1+0x180 }
+      - { series: 'retcd_scrub_repairs_total{job="bad", instance="m1"}', values: 1+0x180 }
       - { series: 'retcd_defrag_failures_total{job="good", instance="m1"}', values: 3+0x180 }
       - { series: 'retcd_defrag_failures_total{job="bad", instance="m1"}', values: 0+1x180 }
       - { series: 'retcd_backup_last_success_timestamp_seconds{job="good", instance="m1"}', values: 0+60x180 }
@@ -52,6 +54,7 @@ tests:
           - { labels: '{alertname="RetcdDiskSpaceShort", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDamageFound", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdMemberQuarantined", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdMemberRepaired", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDefragmentationFailing", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdBackupStale", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdBackupFailing", job="bad"}', value: 1 }

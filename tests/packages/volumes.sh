@@ -64,10 +64,10 @@ slow_start() {
     eventually at 3 snapshot save daily.db
     for member in 1 2 3; do stop_member $member; done
 
-    # A repair. One connection gets responses until the member is ready. The long election timeout makes it wait for the others.
+    # A repair. One connection gets responses until the member is ready.
     truncate --size 100 m3/member/snap/db
-    start_member 3 "${repairing[@]}" ETCD_ELECTION_TIMEOUT=10000
-    eventually is_waiting 3 auto_repair
+    start_member 3 "${repairing[@]}"
+    eventually is_waiting 3 quarantined
     python3 -u - >prober.log 2>&1 <<'END' &
 import http.client, time
 connection = http.client.HTTPConnection("127.0.0.3", 2381, timeout=60)
@@ -84,7 +84,6 @@ END
     eventually grep -q livez prober.log
     for member in 1 2; do start_member $member "${repairing[@]}"; done
     eventually grep -qx ready prober.log
-    # As the last one, it would be the leader, and wait for its election timeout.
     for member in 3 2 1; do stop_member $member; done
 
     # A restore. A lock on the restored database stands for its size.

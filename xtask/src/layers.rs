@@ -46,7 +46,7 @@ const LAYERS: &[Layer] = &[
     Layer { name: "otlp", uses: &["address", "dial", "tls"], kind: Kind::Shell },
     Layer { name: "bolt", uses: &["vfs"], kind: Kind::Pure },
     Layer { name: "wal", uses: &["vfs", "proto"], kind: Kind::Pure },
-    Layer { name: "backend", uses: &["bolt", "vfs", "proto"], kind: Kind::Pure },
+    Layer { name: "backend", uses: &["bolt", "vfs", "proto", "gotext"], kind: Kind::Pure },
     // Only `raft::codec` uses proto.
     Layer { name: "raft", uses: &["proto"], kind: Kind::Pure },
     Layer { name: "mvcc", uses: &["backend", "proto"], kind: Kind::Pure },

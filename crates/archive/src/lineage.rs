@@ -92,7 +92,7 @@ pub struct KnownStore {
     pub index: u64,
 }
 
-/// The content of a member's [`MemberState::FILE`].
+/// The content of `member/backup-state.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberState {
@@ -105,9 +105,6 @@ pub struct MemberState {
 }
 
 impl MemberState {
-    /// Name of the file in the directory `member`. etcd ignores it.
-    pub const FILE: &str = "backup-state.json";
-
     /// Returns the state of a member that is restored from this backup's chain.
     #[must_use]
     pub fn restored_from(backup: &Manifest, new_revision: i64, catalog: &Catalog) -> Self {

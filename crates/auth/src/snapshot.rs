@@ -74,6 +74,13 @@ impl fmt::Debug for Login {
 }
 
 impl Snapshot {
+    /// Returns the permissions of a member that has lost its users and roles: nobody has any.
+    #[must_use]
+    pub fn closed() -> Self {
+        // Callers take revision 0 to mean that authentication is off.
+        Self { is_enabled: true, revision: 1, users: Arc::default(), roles: Arc::default() }
+    }
+
     /// Whether authentication is enabled. If not, every check passes.
     #[must_use]
     pub fn is_enabled(&self) -> bool {

@@ -1,7 +1,5 @@
 //! The one definition of a member that is fit for a duty. Features add their own timing, but no conditions about health.
 
-use backend::Provenance;
-
 use crate::{MemberStatus, PeerStatus};
 
 /// Number of committed entries that a learner may lack when it is promoted, as in Consul's autopilot. etcd allows a tenth of the log,
@@ -51,7 +49,6 @@ impl Candidate {
             (must_keep_up && !self.is_connected, "it is not connected"),
             (must_keep_up && self.lag > lag_max, "it lacks entries"),
             (must_keep_up && self.status == PeerStatus::Unreachable, "its status request failed"),
-            (duty == Duty::BeCopied && self.status.known().is_none(), "it reports no digest"),
         ]))
     }
 }
@@ -60,7 +57,6 @@ impl MemberStatus {
     /// Returns why the member's own status makes it unfit for a duty.
     #[must_use]
     pub fn objection(&self, duty: Duty) -> Option<&'static str> {
-        let is_unverified = self.provenance == Provenance::Unverified;
         self.data_objection().or(first([
             (self.is_stalled, "its disk is stalled"),
             (duty != Duty::BeCopied && self.is_short_of_space, "its volume is nearly full"),
@@ -70,7 +66,6 @@ impl MemberStatus {
                 duty == Duty::BePromoted && self.learner_serves_reads,
                 "it runs with --learner-serve-reads",
             ),
-            (duty == Duty::BeCopied && is_unverified, "scrubbing has not confirmed its data yet, which needs --scrub-interval and all other members running"),
         ]))
     }
 

@@ -15,7 +15,7 @@ pub use view::{Member, View};
 /// Time without surplus members after which no member is expected to join. With `--auto-join`, a member tries every few seconds.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
-/// The error in the status of a member whose digest has failed, and that still serves.
+/// The error in the status of a member whose database is damaged, and that still serves.
 pub const DAMAGED: &str =
     "etcdserver: the keys and values of this member do not match their digest";
 

@@ -1,7 +1,6 @@
 //! The jobs and the health of a member, as its peers see them (`GET /retcd/status` on the peer port).
 
 use archive::{HistoryIds, Lineage, StoreId};
-use backend::Provenance;
 use serde::{Deserialize, Serialize};
 
 /// The path of the status on the peer port.
@@ -32,17 +31,18 @@ pub struct MemberStatus {
     /// Its volume is full, so that it completes no writes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_out_of_space: bool,
-    /// Its database does not match its digest.
+    /// Its database does not match its checksums.
     pub is_damaged: bool,
-    /// Scrubbing has found malformed pages in its database. Its rows, and so its hashes, may still be right.
+    /// Its database has malformed pages. Only release 0.1.0 sets this and the next field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_damaged_pages: bool,
     /// Its hash differs from that of a member that is more likely to be right.
     pub is_suspect: bool,
-    /// The evidence for its digest.
-    pub provenance: Provenance,
     /// It asks the leader for a copy of the database.
     pub wants_repair: bool,
+    /// It installs that copy beneath its log, so it takes entries meanwhile. Release 0.1.0 does not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_log: bool,
     /// It has taken the place of a voter, and its `--auto-join-replace-interval` has not passed yet.
     pub is_recent_replacement: bool,
     /// The member wants to defragment its database, and waits for its turn.
@@ -65,7 +65,7 @@ pub struct MemberStatus {
     /// The origin of the timeline of its backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Box<Lineage>>,
-    /// Scrubbing found that the member's data is damaged. It does not serve, lead or take backups.
+    /// The member's data is damaged, so it does not serve, lead or take backups.
     pub is_quarantined: bool,
     /// The member runs with `--learner-serve-reads`. If it is a learner, it is meant to stay one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

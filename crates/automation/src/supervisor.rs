@@ -71,10 +71,8 @@ pub enum Action {
     Promote(u64),
     /// Transfer leadership to a member with this higher priority. Report a failure with [`Supervisor::transfer_failed`].
     Prefer(u64, u32),
-    /// Transfer leadership, because this member's data cannot be trusted.
-    Yield(u64, &'static str),
-    /// Send the database to a member that asks for it.
-    Repair(u64),
+    /// Send the database to a member that asks for it, with [`MemberStatus::keeps_log`].
+    Repair(u64, bool),
     /// Log why an action for a member is not taken. The same reason is not given twice in a row.
     Withheld(Withheld, u64, &'static str),
 }
@@ -112,8 +110,6 @@ struct TermState {
     has_unfit: bool,
     /// Number of databases sent to each member that still asks for one, and the earliest time of the next.
     repairs: BTreeMap<u64, (u32, Duration)>,
-    yields: usize,
-    next_yield: Duration,
     reasons: BTreeMap<(Withheld, u64), &'static str>,
 }
 
@@ -138,7 +134,9 @@ impl Supervisor {
         }
         self.priorities.observe_leader(facts.leader, facts.term, now);
         // Followers too, because the leader may run etcd.
-        let stale = facts.alarms.iter().filter(|(_, is_removed)| *is_removed && facts.leader != 0);
+        let stale = facts.alarms.iter().filter(|(_, is_removed)| {
+            *is_removed && facts.leader != 0 && !facts.own.is_quarantined
+        });
         let mut actions: Vec<Action> = stale.map(|(alarm, _)| Action::Disarm(*alarm)).collect();
         let has_applied = facts.own.applied.is_some_and(|(index, _)| index >= self.commits[0]);
         let offers = self.settings.leader_priority > 0
@@ -158,7 +156,6 @@ impl Supervisor {
             && !facts.own.is_stopping
             && (self.priorities.wants_sample(now)
                 || self.term.has_unfit
-                || facts.own.data_objection().is_some()
                 || (self.settings.promotes_learners && facts.members.iter().any(awaits_promotion)))
     }
 
@@ -205,7 +202,7 @@ impl Supervisor {
         })
     }
 
-    /// A member gets no entries during its repair, so the others must be a quorum.
+    /// A member that does not keep its log gets no entries during its repair, so the others must be a quorum.
     fn repair(&mut self, facts: &Facts, others: &[Candidate], now: Duration) -> Option<Action> {
         let asks =
             |other: &&Candidate| other.status.known().is_some_and(|found| found.wants_repair);
@@ -214,7 +211,8 @@ impl Supervisor {
             .repairs
             .retain(|id, _| others.iter().any(|other| other.id == *id && !is_done(other)));
         let next_time = |id: &u64| self.term.repairs.get(id).map(|(_, next)| *next);
-        let member = others.iter().filter(asks).map(|other| other.id).min_by_key(next_time)?;
+        let next = others.iter().filter(asks).min_by_key(|other| next_time(&other.id))?;
+        let (member, keeps_log) = (next.id, next.status.known()?.keeps_log);
         let own =
             self.candidate(facts, self.settings.member_id, PeerStatus::Known(facts.own.clone()))?;
         let voters = || facts.members.iter().filter(|row| !row.is_learner);
@@ -222,7 +220,7 @@ impl Supervisor {
             |id| others.iter().any(|other| other.id == id && other.is_connected && other.lag == 0);
         let rest =
             voters().filter(|row| row.id == own.id || (row.id != member && keeps_up(row.id)));
-        let needs_member = rest.count() <= voters().count() / 2;
+        let needs_member = !keeps_log && rest.count() <= voters().count() / 2;
         let objection = needs_member.then_some("it has no quorum without that member");
         if let Some(reason) = own.objection(Duty::BeCopied).or(objection) {
             return self.withhold(Withheld::Repair, member, reason);
@@ -234,7 +232,7 @@ impl Supervisor {
         }
         *next = now.saturating_add(period.saturating_mul(1 << *count));
         *count = REPAIR_DOUBLINGS_MAX.min(*count + 1);
-        Some(Action::Repair(member))
+        Some(Action::Repair(member, keeps_log))
     }
 
     fn promote(&mut self, facts: &Facts, learners: &[Candidate], now: Duration) -> Vec<Action> {
@@ -260,16 +258,9 @@ impl Supervisor {
     }
 
     fn transfer(&mut self, facts: &Facts, voters: Vec<Candidate>, now: Duration) -> Option<Action> {
-        if let Some(reason) = facts.own.data_objection() {
-            // Raft makes a quarantined leader hand over.
-            if facts.own.is_quarantined || now < self.term.next_yield {
-                return None;
-            }
-            let fit = voters.iter().filter(|voter| voter.objection(Duty::Lead).is_none());
-            let to = fit.cycle().nth(self.term.yields)?.id;
-            self.term.yields += 1;
-            self.term.next_yield = now.saturating_add(self.stable_period());
-            return Some(Action::Yield(to, reason));
+        // Raft makes a quarantined leader hand over.
+        if facts.own.is_quarantined {
+            return None;
         }
         let sample = Sample { voters, connected_members: facts.own.connected_members.clone() };
         match self.priorities.decide(&sample, now) {

@@ -9,7 +9,7 @@ use crate::pending::{Maps, PendingWrites, Watermark};
 use crate::schema::{Bucket, RowKey, meta};
 use crate::shared::Shared;
 use crate::writer::Consistent;
-use crate::{DB_FILE, Digest, Error};
+use crate::{DB_FILE, Error};
 
 /// The `key` bucket only grows at its end, so pages are filled completely at a split: nothing is inserted into them
 /// later. Upstream fills them to 0.9, which costs a seventh more bytes for the same rows. Readers accept any fill.
@@ -40,6 +40,8 @@ pub struct CommitJob {
     watermark: Watermark,
     consistent: Consistent,
     has_ended: bool,
+    /// The damage that has stopped the last attempt.
+    damage: Option<Box<Error>>,
 }
 
 impl CommitJob {
@@ -49,7 +51,7 @@ impl CommitJob {
         watermark: Watermark,
         consistent: Consistent,
     ) -> Self {
-        Self { shared, pending, watermark, consistent, has_ended: false }
+        Self { shared, pending, watermark, consistent, has_ended: false, damage: None }
     }
 
     /// The consistent index that is durable once the job has run.
@@ -67,8 +69,8 @@ impl CommitJob {
             .inspect_err(|error| self.shared.poison(error))
     }
 
-    /// Like [`CommitJob::run`], but a lack of space is not fatal. If the volume is full, or the file would grow by more than
-    /// `growth_bytes_max`, nothing changes and the job comes back. Run it again, or pass it to [`crate::Writer::take_back`].
+    /// Like [`CommitJob::run`], but a lack of space is not fatal, and neither is a damaged page. In these cases, or if the file would grow by
+    /// more than `growth_bytes_max`, nothing changes and the job comes back. Run it again, or pass it to [`crate::Writer::take_back`].
     ///
     /// The steps are measured with the clock `now`, which may start at any value.
     pub fn try_run(
@@ -79,8 +81,17 @@ impl CommitJob {
         let db = self.shared.lock().db.clone();
         match self.commit(&db, growth_bytes_max, now) {
             Err(Error::Bolt(error)) if error.is_volume_full() && !db.is_poisoned() => Ok(Err(self)),
+            Err(error) if error.is_damage() && !db.is_poisoned() => {
+                self.damage = Some(Box::new(error));
+                Ok(Err(self))
+            }
             result => result.map(Ok).inspect_err(|error| self.shared.poison(error)),
         }
+    }
+
+    /// Takes the error of the damaged page, if the job has come back because of one.
+    pub fn take_damage(&mut self) -> Option<Error> {
+        self.damage.take().map(|error| *error)
     }
 
     /// Ends the job without running it, and returns its buffer.
@@ -95,7 +106,6 @@ impl CommitJob {
         growth_bytes_max: u64,
         now: &dyn Fn() -> Duration,
     ) -> Result<CommitStats, Error> {
-        let digest_change = self.digest_change()?;
         let stats = self.write(db, growth_bytes_max, now)?;
         self.has_ended = true;
         let tree = db.read();
@@ -104,38 +114,13 @@ impl CommitJob {
         if has_deleted_rows {
             state.row_history = Arc::default();
         }
-        if has_deleted_rows || self.watermark.rows > 0 {
-            state.opened_digest = None;
-        }
         let old = std::mem::replace(&mut state.tree, tree);
-        if let Some(digest) = &mut state.digest {
-            digest.sum = digest.sum.plus(digest_change);
-        }
         let written = state.committing.take();
         state.is_busy = false;
         drop(state);
-        self.shared.record_digest();
         // Freeing the buffer and the old tree's pages takes a while, so do it after releasing the lock.
         drop((old, written));
         Ok(stats)
-    }
-
-    /// Returns the amount that this commit adds to the digest.
-    fn digest_change(&self) -> Result<Digest, Error> {
-        let mut change = Digest::default();
-        if self.shared.lock().digest.is_none() {
-            return Ok(change);
-        }
-        let (before, maps) = (self.shared.view().committed(), self.pending.read());
-        let mut old_rows = before.row_reader()?;
-        for (key, value) in self.rows(&maps) {
-            if let Some(value) = value {
-                change = change.plus(Digest::of_row(key.encode().as_ref(), value));
-            } else if let Some(deleted) = old_rows.row(key)? {
-                change = change.minus(Digest::of_row(key.encode().as_ref(), &deleted));
-            }
-        }
-        Ok(change)
     }
 
     fn write(

@@ -146,6 +146,7 @@ impl DefragJob {
     }
 
     fn create(&self, tree: &bolt::ReadTx) -> Result<NewFile, Error> {
+        self.shared.view().refuse_damage()?;
         let dir = Arc::clone(&self.shared.dir);
         let name = format!("{TMP_PREFIX}{}", tree.tx_id());
         // An earlier attempt may have failed to remove its copy.
@@ -166,6 +167,8 @@ impl DefragJob {
 
     /// Replaces the database with the complete and synced copy.
     fn swap(&self, copy: &NewFile) -> Result<(DefragStats, RetiredFile), Error> {
+        // The copy has valid checksums, whatever it has read.
+        self.shared.view().refuse_damage()?;
         self.rename(&copy.name)?;
         let dir = &self.shared.dir;
         copy.db.renamed(dir, DB_FILE);
@@ -175,10 +178,10 @@ impl DefragJob {
         let fresh = copy.db.read();
         let stats = DefragStats { before: copy.before, after: size(&fresh) };
         let mut state = self.shared.lock();
+        fresh.set_last_copy(state.tree.is_last_copy());
         let old_tree = std::mem::replace(&mut state.tree, fresh);
         let old_db = std::mem::replace(&mut state.db, copy.db.clone());
         drop(state);
-        self.shared.record_digest();
         drop(old_tree);
         Ok((stats, old_db.retire()))
     }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use vfs::{Dir, File, OpenMode};
 
 use crate::schema::RowKey;
-use crate::{Digest, Error, FileScan, View, check_received, snapshot_db_name};
+use crate::{Error, FileScan, View, check_received, snapshot_db_name};
 
 /// The file is synced each time it has grown by this much. A single sync of gigabytes would keep the disk busy for seconds, and
 /// every WAL sync on the same disk would wait for it.
@@ -54,6 +54,14 @@ impl Download {
         Ok(Self { dir: Arc::clone(dir), name, file, index, len_bytes: 0 })
     }
 
+    /// Returns whether a database is being received into this directory.
+    pub fn is_running(dir: &dyn Dir) -> io::Result<bool> {
+        Ok(dir
+            .list()?
+            .iter()
+            .any(|entry| entry.name.starts_with("tmp-") && entry.name.ends_with(".snap.db")))
+    }
+
     /// Returns the number of bytes written so far.
     #[must_use]
     pub fn len_bytes(&self) -> u64 {
@@ -85,10 +93,9 @@ impl Download {
     /// Checks the file with [`check_received`]. Returns a view, with which the caller checks the small buckets.
     pub fn check<E: From<Error>>(
         &self,
-        digest: Option<Digest>,
         check_row: impl FnMut(&View, RowKey, &[u8]) -> Result<(), E>,
     ) -> Result<(View, Option<FileScan>), E> {
-        check_received(&self.dir, &self.name, (self.index, digest), check_row)
+        check_received(&self.dir, &self.name, self.index, check_row)
     }
 
     /// Gives the file its final name, or discards it if an earlier copy has that name. The name is durable on return.

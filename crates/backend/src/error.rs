@@ -1,10 +1,10 @@
-//! Errors of the backend. All of them stop the member, except those of a check or a copy, and a defragmentation that failed before
-//! the file swap.
+//! Errors of the backend. All of them stop the member, except [damage](Error::is_damage), those of a check or a copy, and a defragmentation
+//! that failed before the file swap.
 
 use std::io;
 
+use crate::Place;
 use crate::schema::Bucket;
-use crate::{Digest, Place};
 
 /// An error of the backend.
 #[derive(Debug, thiserror::Error)]
@@ -68,20 +68,13 @@ pub enum Error {
         /// The index of the raft snapshot.
         snapshot_index: u64,
     },
-    /// The rows of the `key` bucket are not those that were written.
-    #[error(
-        "the database is damaged: its keys and values do not match their digest. Use another member, and run `etcdctl doctor`. To \
-         accept the data as it is, or if you have replaced the file, delete member/digest and any member/QUARANTINED in the data \
-         directory, and restart the member; turn its scrubbing off first if its data differs from that of the others"
-    )]
-    DigestMismatch,
-    /// A copy of a database has other rows than its source.
-    #[error("the copy of the database is damaged: its digest is {found} instead of {expected}")]
-    CopyDamaged {
-        /// The digest of the source.
-        expected: Digest,
-        /// The digest of the copy.
-        found: Digest,
+    /// The database is known to be damaged.
+    #[error("the database is damaged: {evidence}. {advice}")]
+    Damaged {
+        /// The first finding.
+        evidence: String,
+        /// The way to use it anyway.
+        advice: String,
     },
     /// The database cannot be replaced while a commit or a defragmentation runs.
     #[error("a commit or a defragmentation is running")]
@@ -99,6 +92,13 @@ impl Error {
     #[must_use]
     pub fn is_locked(&self) -> bool {
         matches!(self, Self::Bolt(bolt::Error::Locked { .. }))
+    }
+
+    /// Whether the file is damaged. [`crate::Reader::damage`] has the finding then, if the file is open.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Bolt(bolt::Error::Corrupt { .. }) | Self::Damaged { .. })
+            || matches!(self, Self::Bolt(bolt::Error::Io { step: "read", source, .. }) if vfs::is_unreadable(source))
     }
 
     /// Whether a [view that does not wait](crate::View::set_cached_only) needs a page from the disk. That is no failure.

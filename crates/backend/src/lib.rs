@@ -47,12 +47,13 @@
 //! commit or a defragmentation, and a commit without changes writes nothing.
 
 mod commit;
+mod damage;
 mod defrag;
-mod digest;
 mod download;
 mod error;
 mod hash;
 mod open;
+mod own_files;
 mod pending;
 mod row_log;
 mod row_pass;
@@ -66,15 +67,16 @@ mod writer;
 
 pub use bolt::{Problem, RetiredFile, Scrub};
 pub use commit::{CommitJob, CommitStats};
+pub use damage::{Cause, Damage, accept_advice, open_placeholder};
 pub use defrag::{DISK_RESERVE_BYTES, DefragJob, DefragStats, Rewrite};
-pub use digest::{DIGEST_FILE, Digest, DigestCheck, Integrity, Provenance, records_damage};
 pub use download::{Download, Downloaded};
 pub use error::Error;
 pub use hash::HashRule;
 pub use open::{
-    DB_FILE, Options, check_received, exists, open, open_keeping_leftovers, open_view,
-    remove_leftovers, snapshot_db_name,
+    DB_FILE, Options, check_received, exists, open, open_accepting_damage, open_keeping_leftovers,
+    open_view, remove_leftovers, snapshot_db_name,
 };
+pub use own_files::OwnFile;
 pub use row_pass::{FileScan, Passed, RowPass, RowSink};
 pub use scan::{Rows, Scan};
 pub use shared::{Reader, Size};

@@ -8,8 +8,7 @@ use vfs::{Dir, OpenMode};
 use crate::error::io_error;
 use crate::row_pass::{FileScan, RowPass, RowSink, SeenRows};
 use crate::schema::{Bucket, RowKey, meta};
-use crate::shared::{Reader, Shared};
-use crate::{Digest, Error, View, Writer};
+use crate::{Error, Reader, View, Writer};
 
 /// Name of the database in the snapshot directory.
 pub const DB_FILE: &str = "db";
@@ -64,22 +63,37 @@ impl Options {
 /// Opens `db` in the snapshot directory. Creates it (with all ten buckets) if it is missing, and removes leftovers of an
 /// interrupted defragmentation.
 ///
-/// A caller for whom a missing database is an error checks [`exists`] first.
+/// A caller for whom a missing database is an error checks [`exists`] first. A damaged database is refused.
 pub fn open(snap_dir: &Arc<dyn Dir>, options: &Options) -> Result<(Writer, Reader), Error> {
     let opened = open_keeping_leftovers(snap_dir, options, &mut ())?;
+    opened.1.view().refuse_damage()?;
     remove_leftovers(snap_dir)?;
     Ok(opened)
 }
 
+/// Like [`open`], and takes the content for valid whatever its checksums say. Malformed pages are still refused.
+pub fn open_accepting_damage(
+    snap_dir: &Arc<dyn Dir>,
+    options: &Options,
+) -> Result<(Writer, Reader), Error> {
+    let accepting = bolt::Options { accepts_damage: true, ..options.bolt() };
+    let writer = Writer::new(snap_dir, options, open_db(snap_dir, DB_FILE, &accepting, &mut ())?)?;
+    let reader = writer.reader();
+    Ok((writer, reader))
+}
+
 /// Like [`open`], for a caller that may still refuse to start. It calls [`remove_leftovers`] later. `rows` gets all rows.
+///
+/// A database whose only damage is in the `key` bucket is opened, so the caller must look at [`Reader::damage`].
 pub fn open_keeping_leftovers(
     snap_dir: &Arc<dyn Dir>,
     options: &Options,
     rows: &mut dyn RowSink,
 ) -> Result<(Writer, Reader), Error> {
-    let shared = open_db(snap_dir, DB_FILE, options, rows)?;
-    let writer = Writer::new(Arc::clone(&shared))?;
-    Ok((writer, Reader { shared }))
+    let writer =
+        Writer::new(snap_dir, options, open_db(snap_dir, DB_FILE, &options.bolt(), rows)?)?;
+    let reader = writer.reader();
+    Ok((writer, reader))
 }
 
 /// Opens a database file of any name for reading only, for tools. The shared lock is released with the view. The file
@@ -90,15 +104,15 @@ pub fn open_view(dir: &Arc<dyn Dir>, name: &str) -> Result<View, Error> {
     Ok(View::new(db.read(), None, Arc::default()))
 }
 
-/// Opens a copy of a database under any name, and checks it in one pass: each page, each row of the `key` bucket with `check_row`, and
-/// the `digest` of its source. Also returns the result of the pass, for [`RowSink::take_scan`].
+/// Opens a copy of a database under any name, and checks it in one pass: the pages, their digest, and each row of the `key` bucket with
+/// `check_row`. Also returns the result of the pass, for [`RowSink::take_scan`].
 ///
 /// # Errors
 /// The first problem found, or [`Error::SnapshotMismatch`] if the database is older than `snapshot_index`.
 pub fn check_received<E: From<Error>>(
     dir: &Arc<dyn Dir>,
     name: &str,
-    (snapshot_index, digest): (u64, Option<Digest>),
+    snapshot_index: u64,
     mut check_row: impl FnMut(&View, RowKey, &[u8]) -> Result<(), E>,
 ) -> Result<(View, Option<FileScan>), E> {
     let view = open_view(dir, name)?;
@@ -111,10 +125,7 @@ pub fn check_received<E: From<Error>>(
     if let Some(problem) = passed.problem.take() {
         return Err(problem.into());
     }
-    let found = rows.map(|()| passed.sum)?;
-    if let Some(expected) = digest.filter(|&expected| expected != found) {
-        return Err(Error::CopyDamaged { expected, found }.into());
-    }
+    rows?;
     let consistent_index = meta::consistent_index(&view)?;
     if consistent_index < snapshot_index {
         let file = dir.path().join(name).display().to_string();
@@ -139,30 +150,36 @@ pub fn snapshot_db_name(index: u64) -> String {
     format!("{index:016x}.snap.db")
 }
 
-/// Opens the database of this name, and creates missing buckets. One pass finds the free pages, computes the digest and feeds `rows`.
+/// Opens the database of this name, and creates missing buckets. One pass finds the free pages, verifies the digest and feeds `rows`.
 pub(crate) fn open_db(
     snap_dir: &Arc<dyn Dir>,
     name: &str,
-    options: &Options,
+    options: &bolt::Options,
     rows: &mut dyn RowSink,
-) -> Result<Arc<Shared>, Error> {
-    let (scanned, known_sum) = rows.take_scan().map(|scan| (scan.pages, scan.sum)).unzip();
+) -> Result<bolt::Db, Error> {
+    let scanned = rows.take_scan().map(|scan| scan.0);
     let mut seen = SeenRows::default();
     let mut visit =
         |key: &[u8], value: &[u8]| seen.pass(key, value, &mut |key, value| rows.add(key, value));
     let bucket = Bucket::Key.name().as_bytes();
-    let (db, problems) =
-        bolt::Db::open_visiting(snap_dir, name, &options.bolt(), scanned, bucket, &mut visit)?;
-    let digest =
-        known_sum.or((problems.is_empty() && !seen.has_malformed_key()).then_some(seen.sum));
-    if digest.is_none() {
+    let (db, is_complete) =
+        bolt::Db::open_visiting(snap_dir, name, options, scanned, bucket, &mut visit)?;
+    if !is_complete || seen.has_malformed_key() {
         rows.discard();
     }
-    let present = db.read();
+    let (present, view) = (db.read(), View::new(db.read(), None, Arc::default()));
     present.release_memory();
+    // These pages decide who has access, and which entries were applied.
+    if db.opened().mismatch == Some(bolt::Mismatch::Others) {
+        view.refuse_damage()?;
+    }
     let names = present.buckets()?;
     let is_missing = |bucket: &Bucket| !names.contains(&bucket.name().as_bytes());
     let missing: Vec<Bucket> = Bucket::ALL.into_iter().filter(is_missing).collect();
+    if is_missing(&Bucket::Key) && !is_missing(&Bucket::Meta) && meta::consistent_index(&view)? > 0
+    {
+        return Err(Error::BucketMissing { file: present.path(), bucket: Bucket::Key });
+    }
     if !missing.is_empty() {
         let mut tx = db.write()?;
         for bucket in missing {
@@ -173,7 +190,7 @@ pub(crate) fn open_db(
     // Make the file's name durable. An existing file needs this too: the process that created or renamed it may have
     // been killed before this step.
     snap_dir.sync().map_err(io_error("sync directory of", snap_dir.path(), name))?;
-    Ok(Arc::new(Shared::new(Arc::clone(snap_dir), options.clone(), db, digest)))
+    Ok(db)
 }
 
 /// Removes the files of an interrupted defragmentation. The database must be open: until it is locked, another process may be

@@ -1,7 +1,7 @@
-//! Passes over all committed rows in the order of the file. One pass checks the pages, computes the digest, and feeds the caller.
+//! Passes over all committed rows in the order of the file. One pass checks the pages and their checksums, and feeds the caller.
 
 use crate::schema::{Bucket, RowKey};
-use crate::{Digest, Error, View};
+use crate::{Error, View};
 
 /// Takes the rows of the `key` bucket while a database is opened, so that it need not read them again. `()` ignores them.
 pub trait RowSink {
@@ -19,10 +19,7 @@ pub trait RowSink {
 
 /// The result of a pass that has found no problem in a file that no process writes.
 #[derive(Debug)]
-pub struct FileScan {
-    pub(crate) pages: bolt::Scanned,
-    pub(crate) sum: Digest,
-}
+pub struct FileScan(pub(crate) bolt::Scanned);
 
 impl RowSink for () {
     fn add(&mut self, _: RowKey, _: &[u8]) {}
@@ -33,15 +30,13 @@ impl RowSink for () {
 /// The rows that a pass has seen.
 #[derive(Debug, Default)]
 pub(crate) struct SeenRows {
-    pub(crate) sum: Digest,
     /// The first key that is not a revision, with the reason.
     malformed: Option<(Vec<u8>, String)>,
 }
 
 impl SeenRows {
     /// Adds a row, and returns its key unless that is malformed.
-    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Option<RowKey> {
-        self.sum = self.sum.plus(Digest::of_row(key, value));
+    pub(crate) fn add(&mut self, key: &[u8]) -> Option<RowKey> {
         let decoded = RowKey::decode(key);
         if let Err(why) = &decoded {
             self.malformed.get_or_insert_with(|| (key.to_vec(), why.to_string()));
@@ -51,7 +46,7 @@ impl SeenRows {
 
     /// Adds a row, and passes it on unless its key is malformed.
     pub(crate) fn pass(&mut self, key: &[u8], value: &[u8], visit: &mut dyn FnMut(RowKey, &[u8])) {
-        if let Some(key) = self.add(key, value) {
+        if let Some(key) = self.add(key) {
             visit(key, value);
         }
     }
@@ -71,7 +66,6 @@ pub struct RowPass {
 /// The result of a pass.
 #[derive(Debug)]
 pub struct Passed {
-    pub(crate) sum: Digest,
     findings: bolt::Findings,
     /// The first problem of any kind.
     pub(crate) problem: Option<Error>,
@@ -87,22 +81,7 @@ impl Passed {
     /// Keeps the result for opening the file of this view. Returns `None` if there was a problem.
     #[must_use]
     pub fn into_scan(self, view: &View) -> Option<FileScan> {
-        let pages = view.tree().scanned(self.findings).filter(|_| self.problem.is_none())?;
-        Some(FileScan { pages, sum: self.sum })
-    }
-
-    /// Returns the digest of all rows that a client can read. The scan skips a page with two references, for example, but a cursor may still
-    /// reach every row, and a defragmentation then repairs the file.
-    pub(crate) fn sum_of_readable_rows(&self, view: &View) -> Result<Digest, Error> {
-        if self.findings.broken_tree.is_none() {
-            return Ok(self.sum);
-        }
-        let (mut cursor, mut rows) = (view.tree_bucket(Bucket::Key)?.cursor(), SeenRows::default());
-        while let Some((key, value)) = cursor.next()? {
-            rows.add(key, value);
-        }
-        view.release_memory();
-        Ok(rows.sum)
+        view.tree().scanned(self.findings).filter(|_| self.problem.is_none()).map(FileScan)
     }
 }
 
@@ -121,7 +100,9 @@ impl RowPass {
 
     /// Fails if there is a damaged page so far.
     pub(crate) fn check_pages(&self, view: &View) -> Result<(), Error> {
-        self.scanner.first_problem().map_or(Ok(()), |problem| Err(view.damaged(problem.clone())))
+        self.scanner
+            .first_problem()
+            .map_or(Ok(()), |problem| Err(view.tree().corrupt(problem.clone()).into()))
     }
 
     /// Reads the remaining rows of the view that the pass began with, and passes them to `visit`.
@@ -129,10 +110,11 @@ impl RowPass {
         let Self { scanner, mut rows } = self;
         let findings = scanner.finish(&mut |key, value| rows.pass(key, value, visit));
         view.release_memory();
-        let in_pages = findings.problems.first().map(|problem| view.damaged(problem.clone()));
+        let in_pages =
+            findings.problems.first().map(|problem| view.tree().corrupt(problem.clone()).into());
         let problem = in_pages
             .or_else(|| view.tree_bucket(Bucket::Key).err())
             .or_else(|| rows.malformed.map(|(key, why)| view.corrupt(Bucket::Key, &key, why)));
-        Passed { sum: rows.sum, findings, problem }
+        Passed { findings, problem }
     }
 }

@@ -1,12 +1,11 @@
 //! State shared by the writer, the readers and the running job: the tree and the buffers that make up the current content.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use vfs::Dir;
 
-use crate::digest::{RecordFile, RunningDigest};
 use crate::pending::PendingWrites;
-use crate::{Digest, Error, Options, View};
+use crate::{Cause, Error, Options, View};
 
 /// Shared by the writer and all readers of one backend.
 #[derive(Debug)]
@@ -15,8 +14,6 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     /// Held only while a few pointers are copied. The only locks taken under it are those of a buffer's maps.
     state: Mutex<State>,
-    /// Locked before `state`, so that records are written in order.
-    pub(crate) digest_file: OnceLock<Mutex<RecordFile>>,
 }
 
 /// The current content: the rows of `tree`, changed by `committing`, then by `current`.
@@ -25,10 +22,10 @@ pub(crate) struct State {
     pub(crate) db: bolt::Db,
     /// The last committed tree.
     pub(crate) tree: bolt::ReadTx,
-    /// The digest of that tree, if it is kept.
-    pub(crate) digest: Option<RunningDigest>,
-    /// The digest that opening has computed, until a commit changes the rows. `None` too if the file has problems.
-    pub(crate) opened_digest: Option<Digest>,
+    /// The kind of the damage that `tree` has recorded, if it has any.
+    pub(crate) cause: Cause,
+    /// See [`Reader::generation`].
+    pub(crate) generation: u64,
     /// The buffer that a running commit writes. It no longer changes.
     pub(crate) committing: Option<Arc<PendingWrites>>,
     /// The buffer that receives new writes.
@@ -49,26 +46,21 @@ impl State {
 }
 
 impl Shared {
-    pub(crate) fn new(
-        dir: Arc<dyn Dir>,
-        options: Options,
-        db: bolt::Db,
-        opened_digest: Option<Digest>,
-    ) -> Self {
+    pub(crate) fn new(dir: Arc<dyn Dir>, options: Options, db: bolt::Db) -> Self {
         let tree = db.read();
         let current = Arc::new(PendingWrites::default());
         let state = State {
             db,
             tree,
-            digest: None,
-            opened_digest,
+            cause: Cause::default(),
+            generation: 0,
             committing: None,
             current,
             is_busy: false,
             row_history: Arc::default(),
             poison: None,
         };
-        Self { dir, options, state: Mutex::new(state), digest_file: OnceLock::new() }
+        Self { dir, options, state: Mutex::new(state) }
     }
 
     /// Locks the state. It is consistent after every critical section, so a poisoned mutex is safe to use.
@@ -108,6 +100,12 @@ impl Reader {
     #[must_use]
     pub fn view(&self) -> View {
         self.shared.view()
+    }
+
+    /// Returns the directory of the database.
+    #[must_use]
+    pub fn dir(&self) -> Arc<dyn Dir> {
+        Arc::clone(&self.shared.dir)
     }
 
     /// Size of the file and of its used pages, as of the last commit.

@@ -1,20 +1,20 @@
 //! Streams the committed tree as a database file.
 
 use crate::row_pass::RowPass;
-use crate::{Digest, DigestCheck, Error};
+use crate::{Error, View};
 
 /// The database as sent by `Maintenance.Snapshot` and with a raft snapshot: two metas, then the pages of one committed state.
 ///
 /// The caller reads it in pieces of any size. Like a view, it pins the pages of its state: the writer continues, but the
 /// file grows meanwhile. The server appends the SHA-256 that ends `Maintenance.Snapshot`.
 ///
-/// A snapshot from a [`DigestCheck`] checks each page as it passes, and the digest before its last piece. So a damaged database gives no
-/// complete copy, and an intact one is read only once. After an error, read no further, and call [`Snapshot::diagnose`].
+/// A [checked](View::checked_snapshot) snapshot verifies each page as it passes. So a damaged database gives no complete copy, and an
+/// intact one is read only once. After an error, read no further.
 #[derive(Debug)]
 pub struct Snapshot {
     stream: bolt::CopyStream,
     /// `None` once it has ended.
-    check: Option<Box<(DigestCheck, RowPass)>>,
+    check: Option<Box<(View, RowPass)>>,
 }
 
 impl Snapshot {
@@ -22,16 +22,15 @@ impl Snapshot {
         Self { stream: tree.copy(), check: None }
     }
 
-    pub(crate) fn with_check(self, check: DigestCheck) -> Self {
-        let pass = RowPass::new(check.view());
-        Self { check: Some(Box::new((check, pass))), ..self }
+    pub(crate) fn with_check(self, view: View) -> Self {
+        let pass = RowPass::new(&view);
+        Self { check: Some(Box::new((view, pass))), ..self }
     }
 
-    /// Makes the checks that precede the first piece, and returns the digest for the receiver of the copy. [`Snapshot::read`] would make
-    /// them too, but they read all branch pages, which may take longer than a receiver waits.
-    pub fn prepare(&mut self) -> Result<Option<Digest>, Error> {
-        self.follow(0, &[])?;
-        Ok(self.check.as_ref().and_then(|running| running.0.expected()))
+    /// Makes the checks that precede the first piece. [`Snapshot::read`] would make them too, but they read all branch pages,
+    /// which may take longer than a receiver waits.
+    pub fn prepare(&mut self) -> Result<(), Error> {
+        self.follow(0, &[])
     }
 
     /// Length of the whole stream.
@@ -58,30 +57,15 @@ impl Snapshot {
         Ok(count)
     }
 
-    /// After a damaged page, finds out whether rows are affected, and records that. Returns the error that says most. Reads the rest of
-    /// the database.
-    #[must_use]
-    pub fn diagnose(&mut self, error: Error) -> Error {
-        // After a failed read of the file, an access to the memory map could end the process.
-        if !matches!(error, Error::Bolt(bolt::Error::Corrupt { .. })) {
-            return error;
-        }
-        self.conclude().err().unwrap_or(error)
-    }
-
     fn follow(&mut self, offset: u64, piece: &[u8]) -> Result<(), Error> {
-        let Some((check, pass)) = self.check.as_deref_mut() else { return Ok(()) };
-        check.refuse_known_damage()?;
+        let Some((view, pass)) = self.check.as_deref_mut() else { return Ok(()) };
+        view.refuse_damage()?;
         pass.follow(offset, piece, &mut |_, _| {});
-        pass.check_pages(check.view())
+        pass.check_pages(view)
     }
 
     fn conclude(&mut self) -> Result<(), Error> {
-        let Some((check, pass)) = self.check.take().map(|running| *running) else { return Ok(()) };
-        let passed = pass.finish(check.view(), &mut |_, _| {});
-        check.judge(&passed).inspect_err(|error| {
-            tracing::error!(%error, "found damaged keys or values; this member sends no snapshots and takes no backups");
-        })?;
-        passed.problem.map_or(Ok(()), Err)
+        let Some((view, pass)) = self.check.take().map(|running| *running) else { return Ok(()) };
+        pass.finish(&view, &mut |_, _| {}).problem.map_or(Ok(()), Err)
     }
 }

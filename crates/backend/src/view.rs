@@ -191,6 +191,17 @@ impl View {
         self.is_cached_only = true;
     }
 
+    /// Returns this view for a compaction. See [`bolt::Purpose::Rewrite`].
+    #[must_use]
+    pub fn for_rewrite(self) -> Self {
+        Self { tree: self.tree.with_purpose(bolt::Purpose::Rewrite), ..self }
+    }
+
+    /// Returns this view for applying an entry. See [`bolt::Purpose::Apply`].
+    pub(crate) fn for_apply(self) -> Self {
+        Self { tree: self.tree.with_purpose(bolt::Purpose::Apply), ..self }
+    }
+
     /// Also shows unpublished writes up to `watermark`. For [`Writer::view`](crate::Writer::view).
     pub(crate) fn include_unpublished(&mut self, watermark: Watermark) {
         self.current.watermark = watermark;
@@ -309,15 +320,16 @@ impl View {
         Snapshot::new(&self.tree)
     }
 
+    /// Like [`View::snapshot`], and checks the pages meanwhile.
+    #[must_use]
+    pub fn checked_snapshot(&self) -> Snapshot {
+        self.snapshot().with_check(self.committed())
+    }
+
     /// Returns the problems that `bbolt check` would report for the committed tree; empty if it is sound. Reads the whole file.
     #[must_use]
     pub fn check(&self) -> Vec<bolt::Problem> {
         self.tree.check()
-    }
-
-    /// Checks about `bytes` more bytes of the committed tree against the disk. See [`bolt::Scrub::step`].
-    pub fn scrub(&self, scrub: &mut bolt::Scrub, bytes: u64) -> Result<Option<u64>, Error> {
-        Ok(scrub.step(&self.tree, bytes)?)
     }
 
     /// Returns whether pages of the file were missing from the page cache recently.
@@ -328,10 +340,6 @@ impl View {
 
     pub(crate) fn tree(&self) -> &bolt::ReadTx {
         &self.tree
-    }
-
-    pub(crate) fn tx_id(&self) -> u64 {
-        self.tree.tx_id()
     }
 
     /// The buffers, newest first.
@@ -358,13 +366,6 @@ impl View {
     pub(crate) fn decode_row_key(&self, key: &[u8]) -> Result<RowKey, Error> {
         RowKey::decode(key)
             .map_err(|malformed| self.corrupt(Bucket::Key, key, malformed.to_string()))
-    }
-
-    /// Creates the error for a damaged page found by [`View::check`].
-    pub(crate) fn damaged(&self, problem: bolt::Problem) -> Error {
-        let bolt::Problem { page, what } = problem;
-        let offset = page.saturating_mul(u64::from(self.tree.page_size()));
-        Error::Bolt(bolt::Error::Corrupt { file: self.tree.path(), page, offset, what })
     }
 
     /// Returns the location of a row, or where it would be stored.

@@ -12,7 +12,7 @@ use crate::pending::{PendingWrites, Watermark};
 use crate::row_log::Row;
 use crate::schema::{Bucket, RowKey, meta};
 use crate::shared::{Reader, Shared};
-use crate::{Error, View};
+use crate::{Error, Options, View};
 
 pub use install::{Received, Replaced, Replacement, UnfinishedInstall};
 
@@ -55,10 +55,16 @@ pub struct Writer {
     consistent: Consistent,
     /// See [`Writer::scattered_deletions`].
     scattered_deletions: u64,
+    is_only_voter: bool,
 }
 
 impl Writer {
-    pub(crate) fn new(shared: Arc<Shared>) -> Result<Self, Error> {
+    pub(crate) fn new(
+        dir: &Arc<dyn vfs::Dir>,
+        options: &Options,
+        db: bolt::Db,
+    ) -> Result<Self, Error> {
+        let shared = Arc::new(Shared::new(Arc::clone(dir), options.clone(), db));
         let current = Arc::clone(&shared.lock().current);
         let mut writer = Self {
             shared,
@@ -67,6 +73,7 @@ impl Writer {
             last_row: None,
             consistent: Consistent::default(),
             scattered_deletions: 0,
+            is_only_voter: false,
         };
         writer.reload()?;
         Ok(writer)
@@ -90,10 +97,19 @@ impl Writer {
         Reader { shared: Arc::clone(&self.shared) }
     }
 
+    /// Lets [`Writer::view`] read damaged pages of the [last copy](Reader::set_last_copy). Several voters must not do that: they would apply
+    /// an entry with different results.
+    pub fn set_only_voter(&mut self, is_only_voter: bool) {
+        self.is_only_voter = is_only_voter;
+    }
+
     /// Returns a view that includes unpublished writes.
     #[must_use]
     pub fn view(&self) -> View {
         let mut view = self.shared.view();
+        if self.is_only_voter {
+            view = view.for_apply();
+        }
         view.include_unpublished(self.watermark);
         view
     }

@@ -3,21 +3,22 @@
 //! Opening replays nothing: the valid meta page with the highest transaction number is the current state. If a crash
 //! interrupted the creation of a file (it has no valid meta, only zeros and parts of the first pages), it is created again.
 //!
-//! There are two locks, held briefly, never together and never during I/O: `current` guards the current state,
-//! which readers clone; `writer` guards the state that a write transaction takes and returns.
+//! There are three locks, held briefly and never during I/O: `current` guards the current state, which readers clone; `writer` guards the
+//! state that a write transaction takes and returns; `in_use` is taken before `current`, by commits and by the scrub.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 
 use vfs::{Dir, Lock, OpenMode};
 
-use crate::free::{PageAllocator, Run};
-use crate::meta::{Meta, PAGE_SIZE_MAX, PAGE_SIZE_MIN, is_page_size};
+use crate::checksum::{Checksum, Mismatch};
+use crate::free::{PageAllocator, PageBits, Run};
+use crate::meta::{DIGEST_BYTES, META_BYTES, Meta, PAGE_SIZE_MAX, PAGE_SIZE_MIN, is_page_size};
 use crate::page::{
     Damage, FLAG_FREELIST, FLAG_LEAF, Header, PAGE_HEADER_BYTES, PageId, TxId, index,
 };
-use crate::scan::{Problem, Scanned, Scanner, Visit};
-use crate::snapshot::{NamedFile, Snapshot, View};
+use crate::scan::{Findings, Scanned, Scanner, Visit};
+use crate::snapshot::{NamedFile, Purpose, Snapshot, View};
 use crate::{CommitStats, Error, ReadTx, WriteTx};
 
 /// How to open a database.
@@ -38,6 +39,8 @@ pub struct Options {
     pub sync_freelist: bool,
     /// Syncs on commit. Turn it off only for files that are thrown away after a crash; then call [`Db::sync`] at the end.
     pub sync: bool,
+    /// Ignores the stored digest, so that the next commit makes the content valid as it is.
+    pub accepts_damage: bool,
 }
 
 impl Default for Options {
@@ -52,6 +55,7 @@ impl Default for Options {
             grow_bytes: 16 << 20,
             sync_freelist: false,
             sync: true,
+            accepts_damage: false,
         }
     }
 }
@@ -65,6 +69,8 @@ pub struct OpenReport {
     pub valid_metas: u8,
     /// The file held a free list.
     pub stored_freelist: bool,
+    /// The part of the file that does not match its digest. A database that is opened for reading only is not checked.
+    pub mismatch: Option<Mismatch>,
 }
 
 /// Use of space in a committed state.
@@ -105,6 +111,8 @@ struct Shared {
     opened: OpenReport,
     /// The last committed state.
     current: Mutex<Arc<Snapshot>>,
+    /// The pages of that state. Empty if the database is open for reading only.
+    in_use: Mutex<PageBits>,
     /// `None` while a write transaction is using it.
     writer: Mutex<Option<Box<Writer>>>,
     writer_returned: Condvar,
@@ -128,21 +136,23 @@ pub(crate) struct Writer {
 /// The new state that a commit publishes.
 pub(crate) struct NewState {
     pub(crate) meta: Meta,
-    /// All written tree nodes, in ascending order; they are marked as validated.
-    pub(crate) written: Vec<Run>,
+    /// All written runs. Only a stored free list has no checksum.
+    pub(crate) written: Vec<(Run, Option<Checksum>)>,
+    pub(crate) freed: Vec<Run>,
 }
 
 impl Db {
     /// Opens or creates the database `name` in `dir`, and locks the file.
     ///
     /// Returns [`Error::Locked`] if another process holds the lock; the caller may try again. Opening for writing
-    /// scans all trees to find the free pages, and refuses a file with damaged trees.
+    /// scans all trees to find the free pages, and refuses a file with malformed trees. A file that only fails its digest is
+    /// opened: see [`Db::opened`].
     pub fn open(dir: &Arc<dyn Dir>, name: &str, options: &Options) -> Result<Self, Error> {
         Self::open_visiting(dir, name, options, None, &[], &mut |_, _| {}).map(|(db, _)| db)
     }
 
-    /// Like [`Db::open`], and passes the keys of a top-level bucket to `visit` in the same scan. Also returns the problems that do not
-    /// prevent opening; if there are any, `visit` may have missed keys. A database that is opened for reading only is not scanned.
+    /// Like [`Db::open`], and passes the keys of a top-level bucket to `visit` in the same scan. Also returns false if `visit` may have
+    /// missed keys, because of problems that do not prevent opening. A database that is opened for reading only is not scanned.
     ///
     /// With the result of an earlier scan of this file, there is no scan, and `visit` gets nothing.
     pub fn open_visiting(
@@ -152,7 +162,7 @@ impl Db {
         scanned: Option<Scanned>,
         bucket: &[u8],
         visit: Visit<'_>,
-    ) -> Result<(Self, Vec<Problem>), Error> {
+    ) -> Result<(Self, bool), Error> {
         let path = dir.path().join(name).display().to_string();
         let mode = if options.read_only { OpenMode::Read } else { OpenMode::Create };
         let file = dir.open(name, mode).map_err(|source| Error::Io {
@@ -187,7 +197,10 @@ impl Db {
                 map_len_bytes(file_bytes.max(options.initial_map_bytes.min(RESERVE_BYTES_MAX)));
             map = file.io("map", file.file.map(len_bytes))?;
         }
-        let view = Arc::new(View::new(map, page_size));
+        let view = Arc::new(match &scanned {
+            Some(scanned) => View::with_nodes(map, page_size, &scanned.nodes),
+            None => View::new(map, page_size),
+        });
         let stats = Stats {
             tx_id: meta.tx.0,
             page_size: meta.page_size,
@@ -195,19 +208,38 @@ impl Db {
             file_bytes,
             ..Stats::default()
         };
-        let mut snapshot =
-            Snapshot { file: Arc::clone(&file), view, meta, used_bytes: index(used_bytes), stats };
-        let (mut writer, mut problems) = (None, Vec::new());
+        let mut snapshot = Snapshot {
+            file: Arc::clone(&file),
+            view,
+            meta,
+            used_bytes: index(used_bytes),
+            stats,
+            purpose: Purpose::Read,
+            _original: None,
+        };
+        let (mut writer, mut in_use, mut mismatch, mut is_complete) =
+            (None, PageBits::default(), None, true);
         if !options.read_only {
+            snapshot.meta.digest = meta.digest.filter(|_| !options.accepts_damage);
             let mut findings = match scanned {
                 Some(scanned) => {
                     scanned.into_findings(&snapshot).map_err(|d| snapshot.corrupt(d))?
                 }
                 None => Scanner::new(&Arc::new(snapshot.clone()), bucket).finish(visit),
             };
-            problems = std::mem::take(&mut findings.problems);
-            let used = findings.into_used().map_err(|d| snapshot.corrupt(d))?;
-            let allocator = PageAllocator::new(&used, meta.high_water, meta.tx);
+            is_complete = findings.problems.len() == usize::from(findings.mismatch.is_some());
+            if findings.mismatch.is_some() {
+                let visited = findings.digest;
+                findings = scan_from_disk(&mut snapshot)?;
+                is_complete &= findings.digest == visited;
+            }
+            mismatch = findings.mismatch;
+            if let Some(mismatch) = mismatch {
+                file.damage.get_or_init(|| format!("{}: {mismatch}", file.path()));
+            }
+            snapshot.meta.digest.get_or_insert(findings.digest);
+            in_use = findings.into_used().map_err(|d| snapshot.corrupt(d))?;
+            let allocator = PageAllocator::new(&in_use, meta.high_water, meta.tx);
             snapshot.stats.free_pages = allocator.free_pages();
             if options.sync {
                 // The newest meta may be in the page cache only, if the process that wrote it was killed before the
@@ -224,14 +256,16 @@ impl Db {
                 created,
                 valid_metas,
                 stored_freelist: meta.freelist.is_some() && !created,
+                mismatch,
             },
             current: Mutex::new(Arc::new(snapshot)),
+            in_use: Mutex::new(in_use),
             writer: Mutex::new(writer),
             writer_returned: Condvar::new(),
             syncs: AtomicBool::new(options.sync),
             poisoned: AtomicBool::new(false),
         };
-        Ok((Self { shared: Arc::new(shared) }, problems))
+        Ok((Self { shared: Arc::new(shared) }, is_complete))
     }
 
     /// Begins a read transaction on the last committed state. Never waits for a commit.
@@ -332,6 +366,11 @@ impl Db {
         self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Locks the set of the current state's pages. No commit is published meanwhile.
+    pub(crate) fn in_use(&self) -> MutexGuard<'_, PageBits> {
+        self.shared.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn writer_slot(&self) -> MutexGuard<'_, Option<Box<Writer>>> {
         self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -378,7 +417,7 @@ impl Db {
         let is_live = view.map.is_live();
         if is_live && needed > reserved {
             let map = file.io("map", file.file.map(map_len_bytes(needed)))?;
-            view = Arc::new(view.with_map(map, index(page_size)));
+            view = Arc::new(View::with_nodes(map, index(page_size), &view.nodes()));
         }
         if needed > writer.file_bytes {
             let map_bytes =
@@ -435,15 +474,11 @@ impl Db {
         stats.bytes_written += page.len() as u64;
 
         let used_bytes = meta.high_water.0 * u64::from(meta.page_size);
-        if view.map.is_live() {
-            for run in &state.written {
-                view.validated.insert(run.start);
-                view.set_extent(run.start, run.pages);
-            }
-        } else {
+        if !view.map.is_live() {
             let map = self.poison_on_error(file.io("map", file.file.map(used_bytes)))?;
-            view = Arc::new(View::new(map, index(u64::from(meta.page_size))));
+            view = Arc::new(View::with_nodes(map, index(u64::from(meta.page_size)), &view.nodes()));
         }
+        state.written.iter().for_each(|&(run, checksum)| view.set_written(run, checksum));
         let allocator = &writer.allocator;
         let snapshot = Arc::new(Snapshot {
             file: Arc::clone(file),
@@ -458,9 +493,20 @@ impl Db {
                 pending_pages: allocator.pending_pages(),
                 file_bytes: writer.file_bytes,
             },
+            purpose: Purpose::Read,
+            _original: None,
         });
         writer.place = place;
+        let mut in_use = self.in_use();
+        in_use.grow(meta.high_water.0);
+        for page in state.freed.iter().flat_map(|run| run.range()) {
+            in_use.remove(page);
+        }
+        for page in state.written.iter().flat_map(|(run, _)| run.range()) {
+            in_use.insert(page);
+        }
         let before = std::mem::replace(&mut *self.current(), snapshot);
+        drop(in_use);
         writer.older.push((before.meta.tx, Arc::downgrade(&before)));
         Ok(())
     }
@@ -471,6 +517,15 @@ impl Db {
         }
         self.shared.file.io("sync", self.shared.file.file.sync_data())
     }
+}
+
+/// Scans a state again, past the page cache, which may be where it was damaged. The checksums of the first scan are forgotten.
+fn scan_from_disk(snapshot: &mut Snapshot) -> Result<Findings, Error> {
+    snapshot.evict(0..snapshot.meta.high_water.0);
+    let (file, len_bytes) = (&snapshot.file, snapshot.view.map.bytes().len() as u64);
+    snapshot.view =
+        Arc::new(View::new(file.io("map", file.file.map(len_bytes))?, snapshot.page_size()));
+    Ok(Scanner::new(&Arc::new(snapshot.clone()), &[]).finish(&mut |_, _| {}))
 }
 
 /// Most address space to reserve. No database comes near this size, and a huge quota must not make opening fail for
@@ -487,7 +542,7 @@ fn map_len_bytes(needed: u64) -> u64 {
 /// page sizes are tried.
 fn read_metas(file: &NamedFile) -> Result<[Option<Meta>; 2], Error> {
     let meta_at = |offset: u64| -> Result<Option<Meta>, Error> {
-        let mut bytes = [0; PAGE_HEADER_BYTES + crate::meta::META_BYTES];
+        let mut bytes = [0; PAGE_HEADER_BYTES + META_BYTES + DIGEST_BYTES];
         let len_bytes = file.io("read", file.file.read_at(&mut bytes, offset))?;
         Ok(bytes.get(..len_bytes).and_then(Meta::parse))
     };
@@ -557,6 +612,7 @@ fn first_pages(options: &Options) -> Vec<u8> {
         freelist: Some(PageId(2)),
         high_water: PageId(4),
         tx: TxId(tx),
+        digest: None,
     };
     let mut bytes = meta(0).encode_page(0);
     bytes.extend_from_slice(&meta(1).encode_page(1));

@@ -138,6 +138,12 @@ pub(crate) struct Run {
     pub(crate) pages: u64,
 }
 
+impl Run {
+    pub(crate) fn range(self) -> std::ops::Range<u64> {
+        self.start.0..self.start.0 + self.pages
+    }
+}
+
 /// A run that a commit freed.
 #[derive(Debug, Clone, Copy)]
 struct FreedRun {
@@ -220,7 +226,7 @@ impl PageAllocator {
                     self.waiting.entry(reader).or_default().push(freed)
                 }
                 Some(_) | None => {
-                    for page in freed.run.start.0..freed.run.start.0 + freed.run.pages {
+                    for page in freed.run.range() {
                         self.pending.remove(page);
                         self.free.insert(page);
                     }
@@ -276,12 +282,11 @@ impl PageAllocator {
 
     /// Undoes a commit that was not published. It has allocated these runs, and began with this high water mark.
     pub(crate) fn roll_back(&mut self, allocated: impl Iterator<Item = Run>, high_water: PageId) {
-        let pages = |run: Run| run.start.0..run.start.0 + run.pages;
         // `release` has emptied this list when the transaction began.
-        for page in self.newly_freed.drain(..).flat_map(|freed| pages(freed.run)) {
+        for page in self.newly_freed.drain(..).flat_map(|freed| freed.run.range()) {
             self.pending.remove(page);
         }
-        for page in allocated.flat_map(pages).filter(|page| *page < high_water.0) {
+        for page in allocated.flat_map(Run::range).filter(|page| *page < high_water.0) {
             self.free.insert(page);
         }
         self.high_water = high_water.0;

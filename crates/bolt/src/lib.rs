@@ -12,18 +12,21 @@
 //! ```
 //!
 //! Where to read on: [`Db`] opens the file and publishes new states, `snapshot` and `bucket` read them, `write`
-//! changes them, `free` decides when a page may be used again, and a [`Scanner`] reads and verifies a whole state. [`raw`] reads damaged files.
+//! changes them, `free` decides when a page may be used again, `checksum` detects damage, and a [`Scanner`] reads and verifies a whole state.
+//! [`raw`] reads damaged files.
 //!
 //! Invariants
 //! - the last committed state is complete on disk at every moment, whatever is being written;
 //! - a page that a reader can still reach is not overwritten;
 //! - no input makes this crate panic, recurse or allocate without a bound: every number from the file is checked, and damage is
 //!   an [`Error::Corrupt`] that names file, page and offset;
+//! - damage is recorded when it is found ([`ReadTx::damage`]), and no commit makes a damaged file valid again;
 //! - after a failed write or sync the database accepts no further writes, unless the volume had no space for new pages.
 //!
-//! Deliberately absent: etcd's bucket names, clocks, threads, and batching of transactions.
+//! Deliberately absent: clocks, threads, and batching of transactions.
 
 mod bucket;
+mod checksum;
 mod copy;
 mod db;
 mod error;
@@ -42,13 +45,14 @@ mod usage;
 mod write;
 
 pub use bucket::{Bucket, Cursor, Entry};
+pub use checksum::Mismatch;
 pub use copy::CopyStream;
 pub use db::{Db, OpenReport, Options, Stats};
 pub use error::Error;
 pub use retired::RetiredFile;
 pub use scan::{Findings, PROBLEMS_MAX, Problem, Scanned, Scanner, Visit};
 pub use scrub::Scrub;
-pub use snapshot::ReadTx;
+pub use snapshot::{Purpose, ReadTx};
 pub use usage::{BucketUsage, PageInfo};
 pub use write::{BucketMut, WriteTx};
 

@@ -1,14 +1,25 @@
 //! Meta pages: the two roots of the file, written in turn.
 //!
 //! Writing its meta page completes a commit. The other meta page still describes the previous state, so after a
-//! torn write that one is used. The 80 bytes lie within one sector, which disks write completely or not at all.
+//! torn write that one is used.
+//!
+//! ```text
+//! 0        16               80          88            96         104
+//! | header | bbolt's meta   | keys' sum | others' sum | checksum |
+//! ```
+//!
+//! The last three words are the [`Digest`], and an FNV-1a of bytes 16 to 96. bbolt ignores them, and writes zeros there. All lie
+//! within one sector, which disks write completely or not at all.
 
+use crate::checksum::Digest;
 use crate::page::{FLAG_META, Header, PAGE_HEADER_BYTES, PageId, TxId, u32_at, u64_at};
 
 pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 pub(crate) const VERSION: u32 = 2;
 /// Bytes of a meta after the page header.
 pub(crate) const META_BYTES: usize = 64;
+/// Bytes of the digest and its checksum, which follow the meta.
+pub(crate) const DIGEST_BYTES: usize = 24;
 /// Value of the free list field if the free list is not stored.
 pub(crate) const NO_FREELIST: u64 = u64::MAX;
 
@@ -27,6 +38,8 @@ pub(crate) struct Meta {
     /// All pages of this state are below it.
     pub(crate) high_water: PageId,
     pub(crate) tx: TxId,
+    /// `None` if bbolt has written the page.
+    pub(crate) digest: Option<Digest>,
 }
 
 impl Meta {
@@ -44,6 +57,10 @@ impl Meta {
             return None;
         }
         let freelist = u64_at(bytes, 32)?;
+        let digest = || {
+            let digest = Digest { keys: u64_at(bytes, 64)?, others: u64_at(bytes, 72)? };
+            (u64_at(bytes, 80)? == fnv1a(bytes.get(..80)?)).then_some(digest)
+        };
         Some(Self {
             page_size,
             root: PageId(u64_at(bytes, 16)?),
@@ -51,6 +68,7 @@ impl Meta {
             freelist: (freelist != NO_FREELIST).then_some(PageId(freelist)),
             high_water: PageId(u64_at(bytes, 40)?),
             tx: TxId(u64_at(bytes, 48)?),
+            digest: digest(),
         })
     }
 
@@ -70,6 +88,12 @@ impl Meta {
         page.extend_from_slice(&self.tx.0.to_le_bytes());
         let checksum = fnv1a(&page[PAGE_HEADER_BYTES..]);
         page.extend_from_slice(&checksum.to_le_bytes());
+        if let Some(Digest { keys, others }) = self.digest {
+            page.extend_from_slice(&keys.to_le_bytes());
+            page.extend_from_slice(&others.to_le_bytes());
+            let checksum = fnv1a(&page[PAGE_HEADER_BYTES..]);
+            page.extend_from_slice(&checksum.to_le_bytes());
+        }
         page.resize(crate::page::index(u64::from(self.page_size)), 0);
         page
     }
@@ -107,6 +131,7 @@ mod tests {
             freelist: None,
             high_water: PageId(12),
             tx: TxId(41),
+            digest: Some(Digest { keys: 5, others: 6 }),
         }
     }
 
@@ -119,6 +144,15 @@ mod tests {
             let mut damaged = page.clone();
             damaged[PAGE_HEADER_BYTES + bit / 8] ^= 1 << (bit % 8);
             assert_eq!(Meta::parse(&damaged), None, "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn damaged_digest_counts_as_missing() {
+        for bit in 0..DIGEST_BYTES * 8 {
+            let mut page = meta().encode_page(1);
+            page[PAGE_HEADER_BYTES + META_BYTES + bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Meta::parse(&page), Some(Meta { digest: None, ..meta() }), "bit {bit}");
         }
     }
 

@@ -58,6 +58,10 @@ impl Damage {
     pub(crate) fn new(page: PageId, what: impl Into<String>) -> Self {
         Self { page, what: what.into() }
     }
+
+    pub(crate) fn checksum(page: PageId) -> Self {
+        Self::new(page, "page does not match its checksum")
+    }
 }
 
 pub(crate) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
@@ -187,6 +191,17 @@ impl<'a> Page<'a> {
     /// Number of pages that it takes, overflow included.
     pub(crate) fn pages(&self) -> u64 {
         u64::from(self.overflow) + 1
+    }
+
+    /// Returns the end of the last element, up to which the page is in use.
+    pub(crate) fn used_bytes(&self) -> Result<usize, Damage> {
+        let Some(last) = self.count.checked_sub(1) else { return Ok(PAGE_HEADER_BYTES) };
+        let (start, key_bytes) = self.key_span(last)?;
+        let value_bytes = match self.kind {
+            Kind::Branch => 0,
+            Kind::Leaf => self.leaf(last)?.value.len(),
+        };
+        Ok(start + key_bytes + value_bytes)
     }
 
     #[cold]

@@ -13,19 +13,21 @@
 //!   the next key there;
 //! - with a stored free list: no page is in it twice, or both free and in use, or neither.
 //!
-//! In addition, inline buckets are read. The scanner does not recurse and visits each page once, so it ends on any input.
+//! In addition, inline buckets are read, and the [checksums](crate::checksum) are verified, or recorded if they are unknown. The scanner
+//! does not recurse and visits each page once, so it ends on any input.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
-use std::hash::{DefaultHasher, Hasher as _};
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::bucket::{DEPTH_MAX, Root};
+use crate::checksum::{Checksum, Digest, KEY_BUCKET, Mismatch};
 use crate::free::PageBits;
 use crate::freelist;
 use crate::meta::Meta;
 use crate::page::{Damage, Kind, Page, PageId, index};
-use crate::snapshot::{PageSet, Snapshot};
+use crate::snapshot::{Nodes, Snapshot};
 
 /// Most problems that a check reports. Further ones add no information.
 pub const PROBLEMS_MAX: usize = 1000;
@@ -64,16 +66,20 @@ pub struct Findings {
     pub problems: Vec<Problem>,
     /// The first problem that leaves it unknown which pages are in use. Keys in the wrong order do not.
     pub broken_tree: Option<Problem>,
+    /// Set if all nodes were reached, and do not match the stored digest. It is the last of the problems then.
+    pub mismatch: Option<Mismatch>,
     /// The pages that were reached, including those of the stored free list.
     reached: PageBits,
+    /// The digest of the nodes that were reached.
+    pub(crate) digest: Digest,
 }
 
 /// The part of a scan that opening a file for writing needs. With it, a file that was checked is not read again.
 #[derive(Debug)]
 pub struct Scanned {
     meta: Meta,
-    used: PageBits,
-    overflow: PageSet,
+    findings: Findings,
+    pub(crate) nodes: Nodes,
 }
 
 impl Scanned {
@@ -81,8 +87,8 @@ impl Scanned {
     pub(crate) fn new(snapshot: &Snapshot, findings: Findings) -> Option<Self> {
         findings.problems.is_empty().then(|| Self {
             meta: snapshot.meta,
-            used: findings.reached,
-            overflow: snapshot.view.overflow_pages(),
+            findings,
+            nodes: snapshot.view.nodes(),
         })
     }
 
@@ -91,8 +97,7 @@ impl Scanned {
         if self.meta != snapshot.meta {
             return Err(Damage::new(PageId(0), "the file has changed since it was checked"));
         }
-        snapshot.view.set_overflow_pages(&self.overflow);
-        Ok(Findings { reached: self.used, ..Findings::default() })
+        Ok(self.findings)
     }
 }
 
@@ -149,13 +154,6 @@ struct Node {
     element: u16,
 }
 
-impl Node {
-    /// The first parents stand for the buckets, one for each kind of tree.
-    fn root(page: PageId, tree: Tree) -> Self {
-        Self { page, parent: tree as u32, element: 0 }
-    }
-}
-
 /// A branch page that was visited, or a bucket.
 #[derive(Clone, Copy)]
 struct Parent {
@@ -164,8 +162,15 @@ struct Parent {
     /// The page and the element whose key is above all keys of this subtree.
     until: Option<(PageId, usize)>,
     tree: Tree,
+    is_in_key_bucket: bool,
     /// Levels of branch pages below it. It only decides the order of the visits, so it may be wrong in a damaged tree.
     branch_levels: usize,
+}
+
+impl Parent {
+    fn bucket(tree: Tree, is_in_key_bucket: bool) -> Self {
+        Self { page: None, until: None, tree, is_in_key_bucket, branch_levels: 0 }
+    }
 }
 
 /// A scan in progress. It keeps its state in use.
@@ -177,8 +182,8 @@ pub struct Scanner {
     inner: Vec<Node>,
     leaves: Vec<Node>,
     round: Round,
-    /// While it follows a copy: the size and the hash of each node that was checked before the leaves, and may be read again for the copy.
-    checked_early: Option<BTreeMap<u64, (usize, u64)>>,
+    /// While it follows a copy: the nodes that were checked before the leaves, and may be read again for the copy.
+    checked_early: Option<BTreeSet<u64>>,
     findings: Findings,
 }
 
@@ -192,6 +197,8 @@ struct Round {
     prefetched: usize,
     /// The page after the last prefetched one.
     prefetched_end: u64,
+    /// The last pages that were found readable.
+    loaded: Range<u64>,
 }
 
 impl fmt::Debug for Scanner {
@@ -208,10 +215,11 @@ pub(crate) fn pages_in_use(snapshot: &Arc<Snapshot>) -> Result<PageBits, Damage>
 /// Checks the tree below a page, and the buckets in it.
 pub(crate) fn check_from(snapshot: &Arc<Snapshot>, start: PageId) -> Vec<Problem> {
     let mut scanner = Scanner::new(snapshot, &[]);
-    scanner.inner = vec![Node::root(start, Tree::Other)];
-    if start.0 < snapshot.meta.high_water.0
-        && pages_in_use(snapshot).is_ok_and(|used| !used.contains(start.0))
-    {
+    scanner.inner[0].page = start;
+    scanner.parents[0].tree = Tree::Other;
+    // This scan also records the checksums, each with its bucket.
+    let used = pages_in_use(snapshot);
+    if start.0 < snapshot.meta.high_water.0 && used.is_ok_and(|used| !used.contains(start.0)) {
         scanner.findings.report(Damage::new(start, "page is free"));
     }
     scanner.advance(None, &mut |_, _| {});
@@ -223,12 +231,11 @@ impl Scanner {
     pub(crate) fn new(snapshot: &Arc<Snapshot>, bucket: &[u8]) -> Self {
         let mut findings = Findings::default();
         findings.reached.grow(snapshot.meta.high_water.0);
-        let parent = |tree| Parent { page: None, until: None, tree, branch_levels: 0 };
         Self {
             snapshot: Arc::clone(snapshot),
             bucket: bucket.to_vec(),
-            parents: [Tree::Root, Tree::Visited, Tree::Other].map(parent).into(),
-            inner: vec![Node::root(snapshot.meta.root, Tree::Root)],
+            parents: vec![Parent::bucket(Tree::Root, false)],
+            inner: vec![Node { page: snapshot.meta.root, parent: 0, element: 0 }],
             leaves: Vec::new(),
             round: Round::default(),
             checked_early: None,
@@ -252,13 +259,10 @@ impl Scanner {
         for page in offset / page_size..end.div_ceil(page_size) {
             let part = (page * page_size).max(offset)..((page + 1) * page_size).min(end);
             let copied = block.get(index(part.start - offset)..index(part.end - offset));
-            let checked = self.checked_early.as_ref().and_then(|checked| checked.get(&page));
-            let start = index(page * page_size);
+            let is_early = self.checked_early.as_ref().is_some_and(|early| early.contains(&page));
             if self.findings.reached.contains(page)
                 && (copied != file.get(index(part.start)..index(part.end))
-                    || checked.is_some_and(|&(len, sum)| {
-                        file.get(start..start + len).map(hash) != Some(sum)
-                    }))
+                    || (is_early && self.snapshot.verified_page(PageId(page)).is_err()))
             {
                 self.findings.report(Damage::new(PageId(page), "two reads gave different bytes"));
             }
@@ -275,6 +279,11 @@ impl Scanner {
             && let Err(damage) = self.check_freelist(list)
         {
             self.findings.report_broken(damage);
+        }
+        let stored = self.snapshot.meta.digest.filter(|_| self.findings.broken_tree.is_none());
+        self.findings.mismatch = stored.and_then(|stored| stored.mismatch(self.findings.digest));
+        if let Some(mismatch) = self.findings.mismatch {
+            self.findings.report(Damage::new(PageId(0), mismatch.to_string()));
         }
         self.findings
     }
@@ -306,14 +315,13 @@ impl Scanner {
     }
 
     fn visit(&mut self, snapshot: &Snapshot, node: Node, visit: Visit<'_>) -> Result<(), Damage> {
-        let page = snapshot.page_unvalidated(node.page)?;
+        let (parent, element) = (self.parents[node.parent as usize], usize::from(node.element));
+        let page = self.read(snapshot, node.page, parent.is_in_key_bucket)?;
         self.findings.mark_reached(page.id, page.pages())?;
-        self.round.prefetch_overflow(snapshot, &page);
         snapshot.view.set_extent(page.id, page.pages());
         if let Some(checked) = self.checked_early.as_mut().filter(|_| !self.round.has_leaves) {
-            checked.insert(page.id.0, (page.bytes.len(), hash(page.bytes)));
+            checked.insert(page.id.0);
         }
-        let (parent, element) = (self.parents[node.parent as usize], usize::from(node.element));
         let from = parent.page.map(|id| (id, element));
         let has_next = |&(id, next): &(PageId, usize)| {
             snapshot.page_unvalidated(id).is_ok_and(|parent| next < parent.count)
@@ -348,10 +356,35 @@ impl Scanner {
         }
     }
 
+    /// Reads a node, verifies or records its checksum, and adds it to the digest.
+    fn read<'s>(
+        &mut self,
+        snapshot: &'s Snapshot,
+        id: PageId,
+        is_in_key_bucket: bool,
+    ) -> Result<Page<'s>, Damage> {
+        self.round.load(snapshot, id.0..id.0.saturating_add(1))?;
+        if let Ok(page) = snapshot.page_unvalidated(id) {
+            self.round.prefetch_overflow(snapshot, &page);
+            self.round.load(snapshot, id.0..id.0 + page.pages())?;
+        }
+        let page = snapshot.verified_page(id)?;
+        let checksums = &snapshot.view.checksums;
+        let checksum = checksums.get(id).unwrap_or_else(|| Checksum::of(&page, is_in_key_bucket));
+        checksums.set(id, Some(checksum));
+        self.findings.digest.add(checksum);
+        Ok(page)
+    }
+
+    fn add_parent(&mut self, page: PageId, parent: Parent) -> Result<u32, Damage> {
+        let place = u32::try_from(self.parents.len())
+            .map_err(|_| Damage::new(page, "the file has too many branch pages"))?;
+        self.parents.push(parent);
+        Ok(place)
+    }
+
     fn add_children(&mut self, page: &Page<'_>, as_parent: Parent) -> Result<(), Damage> {
-        let parent = u32::try_from(self.parents.len())
-            .map_err(|_| Damage::new(page.id, "the file has too many branch pages"))?;
-        self.parents.push(as_parent);
+        let parent = self.add_parent(page.id, as_parent)?;
         let is_inner = as_parent.branch_levels > 0 || as_parent.tree == Tree::Root;
         let nodes = if is_inner { &mut self.inner } else { &mut self.leaves };
         for element in (0..=u16::MAX).take(page.count) {
@@ -373,8 +406,10 @@ impl Scanner {
         let is_visited = tree == Tree::Root && element.key == self.bucket;
         match snapshot.root_bucket().open(leaf.id, element.value)?.root {
             Root::Page(root) => {
+                let is_key_bucket = tree == Tree::Root && element.key == KEY_BUCKET;
                 let tree = if is_visited { Tree::Visited } else { Tree::Other };
-                self.inner.push(Node::root(root, tree));
+                let parent = self.add_parent(leaf.id, Parent::bucket(tree, is_key_bucket))?;
+                self.inner.push(Node { page: root, parent, element: 0 });
             }
             Root::Inline(inline) if is_visited => visit_values(&inline, visit),
             Root::Inline(_) => {}
@@ -430,6 +465,22 @@ impl Round {
         }
     }
 
+    /// Waits for these pages, and fails if they cannot be read. One system call covers the nodes of a whole request.
+    fn load(&mut self, snapshot: &Snapshot, pages: Range<u64>) -> Result<(), Damage> {
+        if self.loaded.start <= pages.start && pages.end <= self.loaded.end {
+            return Ok(());
+        }
+        let limit = pages.start.saturating_add(self.request_pages(snapshot));
+        let next = self.nodes[self.visited..].iter().take_while(|node| node.page.0 < limit).last();
+        let together = pages.start..pages.end.max(next.map_or(0, |node| node.page.0 + 1));
+        // A free page between the nodes may be the one that cannot be read.
+        self.loaded = match snapshot.load(together.clone()) {
+            Ok(()) => together,
+            Err(_) => snapshot.load(pages.clone()).map(|()| pages)?,
+        };
+        Ok(())
+    }
+
     /// Requests the rest of the node that is being visited, unless the requests for the next node include it.
     fn prefetch_overflow(&self, snapshot: &Snapshot, page: &Page<'_>) {
         let is_near = |next: &Node| next.page.0 - page.id.0 <= self.request_pages(snapshot);
@@ -444,6 +495,7 @@ fn branch_levels_below(snapshot: &Snapshot, root: Page<'_>) -> usize {
     let first_child = |page: &Page<'_>| {
         let id = page.child(0).ok()?;
         snapshot.prefetch(id.0..id.0.saturating_add(1));
+        snapshot.load(id.0..id.0.saturating_add(1)).ok()?;
         snapshot.page_unvalidated(id).ok().filter(|child| child.kind == Kind::Branch)
     };
     std::iter::successors(first_child(&root), first_child).take(DEPTH_MAX).count()
@@ -468,12 +520,6 @@ fn check_keys(
         return Err(Damage::new(page.id, "last key is not below the next key in the parent"));
     }
     Ok(())
-}
-
-fn hash(bytes: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(bytes);
-    hasher.finish()
 }
 
 /// Leaves out the elements that cannot be read. [`check_keys`] has reported them.

@@ -9,31 +9,33 @@
 //!   are written. The map may be longer, but is never read beyond the high water mark;
 //! - each page is validated completely once per map, and its elements are bounds-checked at every access.
 //!
-//! All data are read through a memory map, and pages have no checksum. These checks exist:
+//! All data are read through a memory map. These checks exist:
 //!
 //! | When | Check |
 //! | --- | --- |
 //! | a commit has written a page | the map shows the bytes that were written |
 //! | every access | the page has the right number and flags, and its elements and overflow pages are inside the file |
 //! | first access through a map | keys ascend, and lie between the keys of this and the next element in the parent |
-//! | opening for writing | no page has two references |
+//! | first access since [`ReadTx::forget_verified`], and every access for a [rewrite](Purpose::Rewrite) | the [checksum](crate::checksum) |
+//! | opening for writing | no page has two references; the digest |
 //!
-//! So the first commit detects a file system whose memory maps do not follow its writes. An old version of a page
-//! in place of the current one is usually detected by the first reader. Damage within keys and values is not
-//! detected here; etcd's hashes are for that.
+//! So the first commit detects a file system whose memory maps do not follow its writes. A get reads about five pages, and hashing them
+//! each time would cost several percent of its CPU time. So a page that was verified a moment ago is not hashed again.
 //!
 //! While the file is [cold](File::is_cold), each uncached node is prefetched before it is accessed. The kernel then reads only that
 //! node, in one request.
 
 use std::fmt;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use vfs::{File, Map};
 
 use crate::bucket::{Bucket, Root};
+use crate::checksum::{Checksum, Checksums};
 use crate::copy::{self, CopyStream};
+use crate::free::Run;
 use crate::meta::Meta;
 use crate::page::{Damage, Page, PageId, index};
 use crate::scan::{self, Findings, Problem, Scanned, Scanner};
@@ -45,11 +47,23 @@ pub(crate) struct NamedFile {
     /// The lock is only held to copy or replace the name.
     path: Mutex<String>,
     pub(crate) file: Arc<dyn File>,
+    /// The first damage that was found.
+    pub(crate) damage: OnceLock<String>,
+    /// See [`ReadTx::set_last_copy`]. Relaxed: it guards no memory.
+    is_last_copy: AtomicBool,
+    /// See [`ReadTx::take_damaged_read`]. Relaxed: only one thread uses it.
+    has_damaged_read: AtomicBool,
 }
 
 impl NamedFile {
     pub(crate) fn new(path: String, file: Arc<dyn File>) -> Self {
-        Self { path: Mutex::new(path), file }
+        Self {
+            path: Mutex::new(path),
+            file,
+            damage: OnceLock::new(),
+            is_last_copy: false.into(),
+            has_damaged_read: false.into(),
+        }
     }
 
     pub(crate) fn path(&self) -> String {
@@ -80,33 +94,51 @@ impl NamedFile {
 pub(crate) struct View {
     pub(crate) map: Map,
     pub(crate) validated: PageSet,
+    /// The validated nodes whose checksums were verified recently.
+    verified: PageSet,
+    pub(crate) checksums: Checksums,
     /// The overflow pages of the nodes that a scan has visited or a commit has written. They give a node's size before it is read.
     overflow: PageSet,
+}
+
+/// The part of a [`View`] that outlasts its map.
+#[derive(Debug)]
+pub(crate) struct Nodes {
+    checksums: Checksums,
+    overflow: Vec<u64>,
 }
 
 impl View {
     pub(crate) fn new(map: Map, page_size: usize) -> Self {
         let pages = map.bytes().len() / page_size;
-        Self { map, validated: PageSet::new(pages), overflow: PageSet::new(pages) }
+        let [validated, verified, overflow] = [pages; 3].map(PageSet::new);
+        Self { map, validated, verified, checksums: Checksums::new(pages), overflow }
     }
 
-    /// Returns the view for a larger map of the same file.
-    pub(crate) fn with_map(&self, map: Map, page_size: usize) -> Self {
-        let larger = Self::new(map, page_size);
-        larger.set_overflow_pages(&self.overflow);
-        larger
+    /// Returns a view through another map, with the checksums and the sizes of the nodes that are known from the same file.
+    pub(crate) fn with_nodes(map: Map, page_size: usize, known: &Nodes) -> Self {
+        let checksums = known.checksums.extended(map.bytes().len() / page_size);
+        let view = Self { checksums, ..Self::new(map, page_size) };
+        for (to, from) in view.overflow.words.iter().zip(&known.overflow) {
+            to.store(*from, Ordering::Relaxed);
+        }
+        view
     }
 
-    /// Returns a copy of the known overflow pages.
-    pub(crate) fn overflow_pages(&self) -> PageSet {
-        let words = self.overflow.words.iter().map(|word| word.load(Ordering::Relaxed).into());
-        PageSet { words: words.collect() }
+    /// Returns the checksums and the sizes of the nodes.
+    pub(crate) fn nodes(&self) -> Nodes {
+        let overflow = self.overflow.words.iter().map(|word| word.load(Ordering::Relaxed));
+        Nodes { checksums: self.checksums.clone(), overflow: overflow.collect() }
     }
 
-    /// Takes over the overflow pages from another view of the same file.
-    pub(crate) fn set_overflow_pages(&self, known: &PageSet) {
-        for (to, from) in self.overflow.words.iter().zip(&known.words) {
-            to.store(from.load(Ordering::Relaxed), Ordering::Relaxed);
+    /// Records a run that a commit has written. Only a stored free list has no checksum.
+    pub(crate) fn set_written(&self, run: Run, checksum: Option<Checksum>) {
+        (1..run.pages).for_each(|page| self.checksums.set(PageId(run.start.0 + page), None));
+        self.checksums.set(run.start, checksum);
+        self.verified.remove(run.start);
+        if checksum.is_some() {
+            self.validated.insert(run.start);
+            self.set_extent(run.start, run.pages);
         }
     }
 
@@ -208,6 +240,21 @@ pub(crate) struct Snapshot {
     /// Number of bytes below the high water mark; all of them are in the file.
     pub(crate) used_bytes: usize,
     pub(crate) stats: Stats,
+    pub(crate) purpose: Purpose,
+    /// Set in a handle for another purpose than reading: the original, which keeps the state in use.
+    pub(crate) _original: Option<Arc<Snapshot>>,
+}
+
+/// The reason for reading a state. It decides when checksums are verified, and whether a wrong one is an error in the
+/// [last copy](ReadTx::set_last_copy).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// A read that may fail.
+    Read,
+    /// A read that decides a write. In the last copy it goes on.
+    Apply,
+    /// The caller writes or deletes what it reads, so each access is verified. In the last copy it goes on.
+    Rewrite,
 }
 
 impl Snapshot {
@@ -220,8 +267,11 @@ impl Snapshot {
         self.view.map.bytes().get(..self.used_bytes).unwrap_or_default()
     }
 
+    /// Records damage, and returns its error.
     pub(crate) fn corrupt(&self, damage: Damage) -> Error {
-        self.file.corrupt(self.page_size(), damage)
+        let error = self.file.corrupt(self.page_size(), damage);
+        self.file.damage.get_or_init(|| error.to_string());
+        error
     }
 
     /// A branch or leaf page of a tree.
@@ -251,16 +301,73 @@ impl Snapshot {
         if self.file.file.is_cold() {
             self.fetch(id, on_miss)?;
         }
-        let validated = || {
-            let page = self.page_unvalidated(id)?;
-            if !self.view.validated.contains(id) {
-                page.validate()?;
-                place.map_or(Ok(()), |(parent, index)| check_place(parent, index, &page))?;
-                self.view.validated.insert(id);
-            }
-            Ok(page)
+        let page = match self.purpose != Purpose::Rewrite && self.view.verified.contains(id) {
+            true => self.page_unvalidated(id),
+            false => self.checked_page(id, place),
         };
-        validated().map_err(|damage| self.corrupt(damage))
+        page.map_err(|damage| self.corrupt(damage))
+    }
+
+    fn checked_page(
+        &self,
+        id: PageId,
+        place: Option<(&Page<'_>, usize)>,
+    ) -> Result<Page<'_>, Damage> {
+        let page = match self.verified_page(id) {
+            Err(damage)
+                if self.purpose != Purpose::Read
+                    && self.file.is_last_copy.load(Ordering::Relaxed) =>
+            {
+                drop(self.corrupt(damage));
+                self.file
+                    .has_damaged_read
+                    .fetch_or(self.purpose == Purpose::Apply, Ordering::Relaxed);
+                let page = self.page_unvalidated(id)?;
+                return page.validate().map(|()| page);
+            }
+            page => page?,
+        };
+        if !self.view.validated.contains(id) {
+            page.validate()?;
+            place.map_or(Ok(()), |(parent, index)| check_place(parent, index, &page))?;
+            self.view.validated.insert(id);
+        }
+        self.view.verified.insert(id);
+        Ok(page)
+    }
+
+    /// Returns a node that matches its checksum, or has none. The first mismatch in a file counts only if the disk confirms it.
+    pub(crate) fn verified_page(&self, id: PageId) -> Result<Page<'_>, Damage> {
+        let read = || {
+            let page = self.page_unvalidated(id)?;
+            match self.view.checksums.get(id) {
+                Some(checksum) if checksum.again(&page) != checksum => Err(Damage::checksum(id)),
+                Some(_) | None => Ok(page),
+            }
+        };
+        read().or_else(|damage| {
+            self.view.verified.remove(id);
+            if self.file.damage.get().is_some() {
+                return Err(damage);
+            }
+            self.evict(self.view.extent(id));
+            self.load(self.view.extent(id)).and_then(|()| read())
+        })
+    }
+
+    /// Makes the next access read these pages from the disk.
+    pub(crate) fn evict(&self, pages: Range<u64>) {
+        let bytes = self.byte_range(pages);
+        self.view.map.release(bytes.start, bytes.len());
+        self.file.file.evict(bytes.start as u64..bytes.end as u64);
+    }
+
+    /// See [`Map::load`].
+    pub(crate) fn load(&self, pages: Range<u64>) -> Result<(), Damage> {
+        match self.view.map.load(self.byte_range(pages.clone())) {
+            true => Ok(()),
+            false => Err(Damage::new(PageId(pages.start), "page cannot be read from the disk")),
+        }
     }
 
     /// Prefetches a node unless it is cached.
@@ -380,6 +487,60 @@ impl ReadTx {
         }
     }
 
+    /// Returns the first damage that was found in this file since it was opened.
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        self.snapshot.file.damage.get().map(String::as_str)
+    }
+
+    /// Records damage that the caller knows of, unless some is recorded already.
+    pub fn mark_damaged(&self, evidence: &str) {
+        self.snapshot.file.damage.get_or_init(|| evidence.to_owned());
+    }
+
+    /// Records a problem that a scan has found, and returns its error.
+    #[must_use]
+    pub fn corrupt(&self, problem: Problem) -> Error {
+        self.snapshot.corrupt(Damage::new(PageId(problem.page), problem.what))
+    }
+
+    /// Says whether no better copy of this file exists. If so, [writes](Purpose) go on after a wrong checksum. The damage is
+    /// still recorded, and the digest stays wrong.
+    pub fn set_last_copy(&self, is_last_copy: bool) {
+        self.snapshot.file.is_last_copy.store(is_last_copy, Ordering::Relaxed);
+    }
+
+    /// Returns the value of [`Self::set_last_copy`].
+    #[must_use]
+    pub fn is_last_copy(&self) -> bool {
+        self.snapshot.file.is_last_copy.load(Ordering::Relaxed)
+    }
+
+    /// Returns the same state for another purpose.
+    #[must_use]
+    pub fn with_purpose(&self, purpose: Purpose) -> Self {
+        let _original = Some(Arc::clone(&self.snapshot));
+        Self {
+            snapshot: Arc::new(Snapshot { purpose, _original, ..Snapshot::clone(&self.snapshot) }),
+        }
+    }
+
+    /// Returns whether [`Purpose::Apply`] has read a damaged node since the last call.
+    #[must_use]
+    pub fn take_damaged_read(&self) -> bool {
+        self.snapshot.file.has_damaged_read.swap(false, Ordering::Relaxed)
+    }
+
+    /// Makes the next read of each node verify its checksum. Call it at least once a second.
+    pub fn forget_verified(&self) {
+        let words = index(self.snapshot.meta.high_water.0.div_ceil(64));
+        for word in self.snapshot.view.verified.words.iter().take(words) {
+            if word.load(Ordering::Relaxed) != 0 {
+                word.store(0, Ordering::Relaxed);
+            }
+        }
+    }
+
     /// See [`File::is_cold`].
     #[must_use]
     pub fn is_cold(&self) -> bool {
@@ -409,7 +570,7 @@ impl ReadTx {
         self.snapshot.root_bucket().bucket(name)
     }
 
-    /// Makes the checks of `bbolt check`, and also reads inline buckets. Returns no problems if the state is valid.
+    /// Makes the checks of `bbolt check`, reads inline buckets, and verifies the checksums. Returns no problems if the state is valid.
     ///
     /// Reads every page. Returns at most [`scan::PROBLEMS_MAX`] problems.
     #[must_use]
@@ -451,12 +612,12 @@ impl ReadTx {
 
     /// Like [`Self::copy_compact`], but skips the top-level buckets that `target` has already.
     pub fn copy_missing_buckets(&self, target: &Db) -> Result<(), Error> {
-        copy::copy_missing_buckets(self, target)
+        copy::copy_missing_buckets(&self.with_purpose(Purpose::Rewrite), target)
     }
 
     /// Continues the copy of a top-level bucket that only grows at its end: copies about `bytes` of the entries after the last one
     /// in `target`, at least one, and syncs. Returns true if the copy has reached the end. Fails like [`Self::copy_compact`].
     pub fn copy_appended(&self, bucket: &[u8], target: &Db, bytes: u64) -> Result<bool, Error> {
-        copy::copy_appended(self, bucket, target, bytes)
+        copy::copy_appended(&self.with_purpose(Purpose::Rewrite), bucket, target, bytes)
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::bucket::{Bucket, Root};
 use crate::free::PageBits;
-use crate::page::{Damage, Header, Kind, Page, PageId, index};
+use crate::page::{Damage, Header, Kind, PageId, index};
 use crate::raw::PageType;
 use crate::{Error, ReadTx};
 
@@ -122,7 +122,7 @@ impl<'tx> Bucket<'tx> {
                 Root::Inline(page) => {
                     usage.inline_buckets += 1;
                     usage.keys += page.count as u64;
-                    usage.inline_bytes += used_bytes(&page).map_err(corrupt)?;
+                    usage.inline_bytes += page.used_bytes().map_err(corrupt)? as u64;
                     Vec::new()
                 }
             };
@@ -132,7 +132,7 @@ impl<'tx> Bucket<'tx> {
                     return Err(corrupt(Damage::new(id, "page has two references")));
                 }
                 levels = levels.max(level);
-                let used = used_bytes(&page).map_err(corrupt)?;
+                let used = page.used_bytes().map_err(corrupt)? as u64;
                 match page.kind {
                     Kind::Branch => {
                         usage.branch_pages += 1;
@@ -166,17 +166,4 @@ impl<'tx> Bucket<'tx> {
         }
         Ok(usage)
     }
-}
-
-/// Returns the end of the last element, up to which the page is in use.
-fn used_bytes(page: &Page<'_>) -> Result<u64, Damage> {
-    let Some(last) = page.count.checked_sub(1) else {
-        return Ok(crate::page::PAGE_HEADER_BYTES as u64);
-    };
-    let (start, key_bytes) = page.key_span(last)?;
-    let value_bytes = match page.kind {
-        Kind::Branch => 0,
-        Kind::Leaf => page.leaf(last)?.value.len(),
-    };
-    Ok((start + key_bytes + value_bytes) as u64)
 }

@@ -20,7 +20,7 @@ mod spill;
 
 use draft::{BucketIndex, Draft, ROOT};
 
-use crate::db::{NewState, Writer};
+use crate::db::Writer;
 use crate::page::TxId;
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ pub struct WriteTx {
 
 impl WriteTx {
     pub(crate) fn new(db: Db, writer: Box<Writer>, tx: TxId) -> Self {
-        let draft = Draft::new(db.read(), db.options().fill_percent);
+        let draft =
+            Draft::new(db.read().with_purpose(crate::Purpose::Rewrite), db.options().fill_percent);
         Self { db, writer: Some(writer), tx, draft, growth_bytes_max: u64::MAX }
     }
 
@@ -121,8 +122,8 @@ impl WriteTx {
         stats.times.spill = spilled_at.saturating_sub(spill_begin);
         let written = db
             .grow(writer, spilled.meta.high_water, *growth_bytes_max)
-            .and_then(|view| draft.write(&spilled, db, &view, &mut stats).map(|()| view));
-        let view = match written {
+            .and_then(|view| Ok((draft.write(&spilled, db, &view, &mut stats)?, view)));
+        let (written, view) = match written {
             Err(error) if error.is_volume_full() && !db.is_poisoned() => {
                 writer.allocator.roll_back(spilled.runs(), high_water);
                 db.give_back(writer).inspect_err(|_| db.poison())?;
@@ -130,7 +131,7 @@ impl WriteTx {
             }
             written => written.inspect_err(|_| db.poison())?,
         };
-        let state = NewState { meta: spilled.meta, written: spilled.written() };
+        let state = spilled.into_state(written);
         db.publish(writer, view, &state, &mut stats).inspect_err(|_| db.poison())?;
         stats.times.write = now().saturating_sub(spilled_at);
         Ok(stats)

@@ -78,7 +78,7 @@ pub use backup::{BackupOptions, backup};
 pub use error::Error;
 pub use migrate::{MigrateError, Migration, migrate};
 pub use prepared::Prepared;
-pub use repair::DamagedMember;
+pub use repair::prepare_to_run;
 pub use replay::{Replay, ReplayError};
 pub use restore::{
     RestoreError, RestoreOptions, Restored, restore, restore_in_place, restore_stream,
@@ -206,6 +206,8 @@ pub struct Restart {
     pub had_old_members: bool,
     /// Whether this is a copy from an old `etcdctl backup` without a database. v3 keys from before its raft snapshot are missing.
     pub lacked_database: bool,
+    /// Whether no other member votes at the end of the log.
+    pub is_only_voter: bool,
 }
 
 /// Opens a member, or creates it if it has no log. Reads whole files.
@@ -231,7 +233,7 @@ fn prepare_with(dirs: Dirs, options: &Options, rows: mvcc::Loader) -> Result<Pre
         false => None,
     };
     if wal::exists(&dirs.wal_parent, &dirs.wal_name)? {
-        restart(dirs, options, database)
+        restart(dirs, options, database, false)
     } else {
         create(dirs, options, database)
     }
@@ -317,15 +319,17 @@ fn restart(
     dirs: Dirs,
     options: &Options,
     mut database: Option<Database>,
+    is_placeholder: bool,
 ) -> Result<Prepared, Error> {
-    let needs_no_file = database.as_ref().is_some_and(|(writer, _)| {
-        let stored = version::read_versions(writer, &raftpb::Snapshot::default(), &[]);
-        let version = stored.and_then(|stored| {
-            version::choose(stored, options.asked_version, options.machine.version)
+    let needs_no_file = !is_placeholder
+        && database.as_ref().is_some_and(|(writer, _)| {
+            let stored = version::read_versions(writer, &raftpb::Snapshot::default(), &[]);
+            let version = stored.and_then(|stored| {
+                version::choose(stored, options.asked_version, options.machine.version)
+            });
+            // `assemble` reports the error.
+            version.is_ok_and(Version::starts_without_snap_files)
         });
-        // `assemble` reports the error.
-        version.is_ok_and(Version::starts_without_snap_files)
-    });
     // Only the whole log tells which snapshots are valid. Without snapshots, it is read once, below.
     let (valid, ignored_damage) = match wal::snap::names(&dirs.snap)?.is_empty() && !needs_no_file {
         true => Default::default(),
@@ -353,7 +357,7 @@ fn restart(
             !recovery::is_named(metadata.node_id, &snapshot, &[])?
         };
     let install = match &mut database {
-        _ if lacks_database => None,
+        _ if lacks_database || is_placeholder => None,
         Some((writer, rows)) => {
             let mut received = mvcc::Loader::default();
             writer.resume_install(index, &mut received)?.inspect(|_| *rows = received)
@@ -397,7 +401,7 @@ fn restart(
         is_backup && recovery::fit_backup(&snapshot, &recovered.entries, writer);
     commits_database |= is_backup && recovery::adopt_copied_database(&snapshot, writer)?;
     let mut had_old_members = false;
-    if recovery::is_just_restored(&snapshot, writer) {
+    if !is_placeholder && recovery::is_just_restored(&snapshot, writer) {
         had_old_members = recovery::finish_restore(&snapshot, writer)?;
         version::lower_restored(writer, options.asked_version)?;
     }
@@ -475,6 +479,8 @@ fn restart(
             applied,
         )?);
     }
+    let (members, _) =
+        standalone::committed(metadata.node_id, conf_state, &recovered.entries, u64::MAX)?;
     let entries = recovered.entries.split_off(recovered.stripped);
     let replayed = recovered.entries;
     let entries = entries
@@ -498,6 +504,7 @@ fn restart(
         forced,
         had_old_members,
         lacked_database: lacks_database,
+        is_only_voter: members.is_only_voter(metadata.node_id),
     });
     let mut raft_snapshot = raft::codec::snapshot_from_proto(snapshot.clone());
     if let Some(last) = replayed.last() {

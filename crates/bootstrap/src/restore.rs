@@ -255,10 +255,12 @@ fn build(
     let metadata = Metadata { node_id: member_id, cluster_id: founding.cluster_id };
     founding_log.write_log(&dirs.wal_parent, &dirs.wal_name, &metadata, &options.wal)?;
     if let Some(state) = &options.backup_state {
-        let file = dirs.member.open(MemberState::FILE, OpenMode::Truncate);
-        let written =
-            file.and_then(|file| file.write_at(&state.encode(), 0).and_then(|()| file.sync_all()));
-        written.map_err(io_error("write", &dirs.member, MemberState::FILE))?;
+        let file = backend::OwnFile::BackupState;
+        file.overwrite(&*dirs.member, &state.encode()).map_err(io_error(
+            "write",
+            &dirs.member,
+            file.name(),
+        ))?;
     }
     Ok(Restored { founding, member_id, revisions })
 }
@@ -273,6 +275,7 @@ fn rewrite_rows(
     let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
     let mut rows = mvcc::RowCheck::default();
     let (mut writer, _) = backend::open_keeping_leftovers(snap, &options, &mut rows)?;
+    writer.view().refuse_damage()?;
     backend::remove_leftovers(snap)?;
     members::clear(&mut writer)?;
     for member in &founding.members {

@@ -144,7 +144,7 @@ impl Members {
         self.current.keys().eq([&id])
     }
 
-    fn is_only_voter(&self, id: u64) -> bool {
+    pub(crate) fn is_only_voter(&self, id: u64) -> bool {
         let mut voters = self.current.iter().filter(|(_, kind)| **kind == MemberKind::Voter);
         voters.next().is_some_and(|(voter, _)| *voter == id) && voters.next().is_none()
     }

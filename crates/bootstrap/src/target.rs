@@ -216,7 +216,7 @@ impl RestoreTarget {
     }
 
     fn clear_member(&self, member: &Arc<dyn Dir>) -> io::Result<()> {
-        unless_missing(member.remove(archive::MemberState::FILE))?;
+        backend::OwnFile::BackupState.remove(&**member)?;
         let names = [SNAP, "wal", self.wal_name.as_str()];
         names.into_iter().try_for_each(|name| unless_missing(member.remove_subdir(name)))
     }

@@ -9,9 +9,6 @@
 use backend::schema::{cluster, meta};
 use machine::Version;
 use machine::membership::document;
-use prost::Message as _;
-use proto::etcdserverpb::InternalRaftRequest;
-use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::raftpb;
 use raft::{Entry, EntryKind};
 
@@ -82,16 +79,14 @@ fn parse(text: &str) -> Result<Version, Error> {
     Version::parse(text).ok_or_else(|| machine::OpenError::MalformedVersion(text.to_owned()).into())
 }
 
-/// Returns the cluster version that an entry sets. Ignores 3.5's v2 form, which cannot set a version above 3.5.
+/// Returns the cluster version that an entry sets.
 fn version_set_by(entry: &Entry) -> Option<Version> {
     // Such an entry is short. Decoding all large requests in the log would take too long.
     const BYTES_MAX: usize = 256;
     if entry.kind != EntryKind::Normal || entry.data.len() > BYTES_MAX {
         return None;
     }
-    let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
-    let Some(Op::ClusterVersionSet(request)) = request.request else { return None };
-    Version::parse(&request.ver)
+    machine::version_set_by(&entry.data)
 }
 
 /// Chooses the version to emulate. `fallback` is used if the directories have no version and the operator asked for none.

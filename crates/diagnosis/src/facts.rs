@@ -57,10 +57,10 @@ pub struct Facts {
     pub alarms: Option<Vec<(String, String)>>,
     /// The checks of scrubbing that have found damage.
     pub damage: Vec<String>,
-    /// Whether its hash differs from that of members that are more likely to be right.
-    pub is_suspect: bool,
     /// Whether it has asked the leader for a new database.
     pub wants_repair: bool,
+    /// Whether its database was replaced because of damage, since its start.
+    pub was_repaired: bool,
     /// The operation that waits for a stalled disk.
     pub stalled: Option<String>,
     /// Durations of WAL syncs.

@@ -4,9 +4,11 @@
 //! and the new file has the owner and mode of the old one.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use pflag::Failure;
+use vfs::Dir;
 use vfs::real::RealDir;
 
 use crate::files::owner_of;
@@ -18,13 +20,18 @@ const CALLER: &str = "etcdutl/defrag.rs";
 
 pub(crate) fn command(invocation: &Invocation<'_>) -> Outcome {
     let data = invocation.flags.text("data-dir");
-    defrag(Path::new(&data)).map_err(|reason| {
+    rewrite(Path::new(&data), invocation.flags.bool("accept-damage")).map_err(|reason| {
         Failure::error(format!("Failed to defragment etcd data[{data}] ({reason})"))
     })
 }
 
 /// Defragments the database in a member's data directory. Returns the reason of a failure.
 pub fn defrag(data: &Path) -> Result<(), String> {
+    rewrite(data, false)
+}
+
+/// The new file has valid checksums, so a damaged database is refused unless the operator accepts it.
+fn rewrite(data: &Path, accepts_damage: bool) -> Result<(), String> {
     let snap = data.join("member/snap");
     let path = snap.join(backend::DB_FILE).display().to_string();
     let missing = |error| format!("open {path}: {}", gotext::system_error(&error));
@@ -32,7 +39,8 @@ pub fn defrag(data: &Path) -> Result<(), String> {
     let old_owner = owner()?;
     let dir = RealDir::open_for_tool(&snap, Some(old_owner)).map_err(missing)?;
     let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
-    let (mut writer, reader) = backend::open(&dir, &options).map_err(|error| error.to_string())?;
+    let open = if accepts_damage { backend::open_accepting_damage } else { backend::open };
+    let (mut writer, reader) = open(&dir, &options).map_err(|error| error.to_string())?;
     let before = reader.size();
     let fields = [
         ("path", text(&path)),
@@ -46,6 +54,13 @@ pub fn defrag(data: &Path) -> Result<(), String> {
     let start = Instant::now();
     let job = writer.take_defrag().expect("no other job was taken from this writer");
     let after = job.run().map_err(|error| error.to_string())?.after;
+    if accepts_damage {
+        let cleared =
+            RealDir::open(data.join("member")).and_then(|member| backend::Damage::clear(&*member));
+        cleared.map_err(|error| {
+            format!("delete member/QUARANTINED: {}", gotext::system_error(&error))
+        })?;
+    }
     let change = |after: u64, before: u64| (i128::from(after) - i128::from(before)).to_string();
     let fields = [
         ("path", text(&path)),
@@ -62,5 +77,20 @@ pub fn defrag(data: &Path) -> Result<(), String> {
         let message = "could not keep the owner of the database: change it back with chown";
         log::warn(CALLER, message, &[("path", text(&path)), ("uid", old_owner.uid.to_string())]);
     }
-    Ok(())
+    if accepts_damage { check_has_snapshot(&dir, writer.consistent().index, &path) } else { Ok(()) }
+}
+
+/// Fails if the member cannot start, because it took a raft snapshot while it was quarantined.
+fn check_has_snapshot(dir: &Arc<dyn Dir>, applied: u64, path: &str) -> Result<(), String> {
+    let names = wal::snap::names(dir).map_err(|error| error.to_string())?;
+    let newest = names.iter().find_map(|name| wal::snap::load(dir, name).ok());
+    match newest.map(|snapshot| snapshot.metadata.index).filter(|index| *index > applied) {
+        Some(index) => Err(format!(
+            "the data is accepted, but it ends at entry {applied}, and the WAL continues after entry {index}, so this member cannot serve it. \
+             Accept the data of a more recent member, or lose the later writes and found a new cluster with `etcdutl snapshot restore \
+             --skip-hash-check {}`",
+            gotext::shell_quote(path)
+        )),
+        None => Ok(()),
+    }
 }

@@ -6,7 +6,7 @@ use mvcc::{Error, HashKv, RequestError, RevisionHash};
 use pflag::Failure;
 
 use crate::output::{Figure, Format};
-use crate::{Invocation, Outcome, only_argument, status};
+use crate::{Invocation, Outcome, log, only_argument, status};
 
 pub(crate) fn hashkv(invocation: &Invocation<'_>) -> Outcome {
     let path = only_argument(invocation, "hashkv requires exactly one argument")?;
@@ -26,6 +26,14 @@ pub(crate) fn hashkv(invocation: &Invocation<'_>) -> Outcome {
         };
         Failure::error(format!("{text}{error}"))
     })?;
+    // Operators use the hash to compare a damaged member with the others, so it is still printed.
+    if let Err(error) = view.refuse_damage() {
+        log::warn(
+            "etcdutl/hashkv.rs",
+            "the database is damaged",
+            &[("error", log::text(&error.to_string()))],
+        );
+    }
     let RevisionHash { hash, revision, compact_revision } = hashed;
     format.print(&[
         Figure::new(["hash", "Hash", "hash"], hash, hash),

@@ -152,8 +152,15 @@ pub const RESTORE: &[Flag] = &[
     flag("wal-dir", Kind::Text, "", "WAL directory, if not in the data directory"),
 ];
 
-const DEFRAG: &[Flag] =
-    &[flag("data-dir", Kind::Text, "", "data directory of a stopped member; required")];
+const DEFRAG: &[Flag] = &[
+    flag(
+        "accept-damage",
+        Kind::Bool,
+        "false",
+        "treat a damaged database as valid, with any wrong keys, values and permissions",
+    ),
+    flag("data-dir", Kind::Text, "", "data directory of a stopped member; required"),
+];
 
 const HASHKV: &[Flag] =
     &[flag("rev", Kind::Int, "0", "highest revision to hash (0: the last one)")];

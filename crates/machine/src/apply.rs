@@ -23,7 +23,7 @@ mod cluster;
 mod kv;
 mod passwords;
 
-pub use cluster::StorageMigration;
+pub use cluster::{StorageMigration, version_set_by};
 pub use passwords::{PasswordHasher, with_hash};
 
 use std::cell::Cell;
@@ -109,7 +109,8 @@ impl Machine {
             Payload::Empty => applied.effects.push(Effect::EmptyEntry),
             Payload::Request(request) => self.apply_request(entry, request, meter, &mut applied)?,
             // After a restart there may be gigabytes of these, and decoding them takes long.
-            Payload::Raw(bytes) if !entry.is_new && is_key_change(bytes) => {}
+            Payload::Raw(bytes)
+                if (!entry.is_new || self.is_suspended()) && is_key_change(bytes) => {}
             Payload::Raw(bytes) => match decode_request(index, bytes.clone())? {
                 DecodedRequest::Request(request) => {
                     self.apply_request(entry, &request, meter, &mut applied)?
@@ -163,7 +164,7 @@ impl Machine {
         applied.op = Some(op_name(op));
         if let Some(outcome) = self.apply_to_cluster(entry, op, applied)? {
             applied.outcome = entry.is_new.then_some(outcome);
-        } else if entry.is_new {
+        } else if entry.is_new && !self.is_suspended() {
             let caller = request.header.as_ref().map_or(Caller::NOBODY, |header| Caller {
                 user: &header.username,
                 revision: header.auth_revision,

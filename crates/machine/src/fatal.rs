@@ -62,6 +62,14 @@ pub enum Fatal {
     Open(#[from] OpenError),
 }
 
+impl Fatal {
+    /// Returns whether the database file is damaged. The machine can then be [suspended](crate::Machine::suspend) instead.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Backend(error) | Self::Storage(mvcc::StorageError::Backend(error)) if error.is_damage())
+    }
+}
+
 /// Errors in the data from which a member starts, or which it received with a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {

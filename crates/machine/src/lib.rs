@@ -50,11 +50,12 @@ mod op_name;
 mod outcome;
 pub mod quota;
 mod storage;
+mod suspension;
 pub mod v2;
 mod version;
 
 pub use alarms::{Alarms, Restriction, alarm_name};
-pub use apply::{PasswordHasher, ResponseMeter, StorageMigration, with_hash};
+pub use apply::{PasswordHasher, ResponseMeter, StorageMigration, version_set_by, with_hash};
 pub use committed::{Committed, DecodedRequest, Payload, decode_request, is_key_change};
 pub use fatal::{Fatal, OpenError};
 pub use inspect::{EntrySubject, entry_subject, oldest_version, v2_request};

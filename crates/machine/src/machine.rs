@@ -27,6 +27,7 @@ use proto::raftpb;
 use crate::alarms::Alarms;
 use crate::membership::refused::RefusedLearners;
 use crate::membership::{Downgrade, Membership, document, recorded};
+use crate::suspension::Suspended;
 use crate::v2::SharedV2;
 use crate::{Fatal, OpenError, Quota, Version};
 
@@ -80,6 +81,7 @@ impl Options {
 pub struct Machine {
     pub(crate) options: Options,
     pub(crate) writer: Writer,
+    pub(crate) suspended: Option<Box<Suspended>>,
     pub(crate) backend: backend::Reader,
     pub(crate) store: Store,
     pub(crate) lessor: SharedLessor,
@@ -143,6 +145,7 @@ impl Machine {
         let machine = Self {
             options,
             writer,
+            suspended: None,
             backend,
             store: restored.store,
             lessor: Arc::new(Mutex::new(lessor)),
@@ -178,7 +181,8 @@ impl Machine {
         snapshot: &raftpb::Snapshot,
         mut rows: mvcc::Loader,
     ) -> Result<Received, OpenError> {
-        let mut database = self.writer.open_received(snapshot.metadata.index, &mut rows)?;
+        let own = self.suspended.as_ref().map_or(&self.writer, |suspended| &suspended.writer);
+        let mut database = own.open_received(snapshot.metadata.index, &mut rows)?;
         let writer = database.writer();
         let mut content = Content::load(&self.options, writer, snapshot)?;
         // The other member's file may have rows of members that are missing in the document.
@@ -217,6 +221,9 @@ impl Machine {
     ) -> Result<Replaced, Fatal> {
         let Received { database, content, keys, mut lessor, metadata } = received;
         let Content { auth, alarms, membership, membership_index, v2 } = content;
+        if let Some(suspended) = self.suspended.take() {
+            self.writer = suspended.writer;
+        }
         let replacement = self.writer.adopt(database)?;
         // Nothing fails from here on.
         let mut database = None;
@@ -345,7 +352,7 @@ impl Machine {
         &self.alarms
     }
 
-    /// Returns the backend's writer, for commits and defragmentations.
+    /// Returns the backend's writer, for commits and defragmentations. That is a placeholder while the machine is suspended.
     pub fn writer(&mut self) -> &mut Writer {
         &mut self.writer
     }
@@ -367,6 +374,11 @@ pub struct Received {
 }
 
 impl Received {
+    /// Returns the last entry in the database. That of etcd may be ahead of its snapshot.
+    pub fn consistent_index(&mut self) -> u64 {
+        self.database.writer().consistent().index
+    }
+
     /// Returns the received users, roles and permissions.
     #[must_use]
     pub fn auth(&self) -> &Arc<auth::Snapshot> {
@@ -374,17 +386,14 @@ impl Received {
     }
 }
 
-/// Checks a database on arrival, while the transfer can still be refused: its pages, its rows, and the sender's digest. Returns the rows
+/// Checks a database on arrival, while the transfer can still be refused: its pages, their digest, and its rows. Returns the rows
 /// for [`Machine::receive_with`].
 ///
 /// # Errors
 /// The first problem.
-pub fn check_download(
-    download: &backend::Download,
-    digest: Option<backend::Digest>,
-) -> Result<mvcc::Loader, OpenError> {
+pub fn check_download(download: &backend::Download) -> Result<mvcc::Loader, OpenError> {
     let mut rows = mvcc::Loader::default();
-    let (view, scan) = download.check(digest, |view: &View, key, value: &[u8]| {
+    let (view, scan) = download.check(|view: &View, key, value: &[u8]| {
         mvcc::check_row(view, key, value)?;
         backend::RowSink::add(&mut rows, key, value);
         Ok::<(), OpenError>(())

@@ -196,7 +196,7 @@ impl Compaction {
         let Phase::Rows { after, hasher } = &mut self.phase else {
             return Ok(CompactionStep::Abandoned);
         };
-        let view = self.shared.backend.view();
+        let view = self.shared.backend.view().for_rewrite();
         let end = Bound::Excluded(Revision::first_of(self.revision.saturating_add(1)));
         let mut delete = Vec::new();
         let (mut seen, mut kept_bytes, mut is_full) = (0, 0, false);

@@ -83,6 +83,12 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Returns whether the database file is damaged. See [`backend::Error::is_damage`].
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Backend(error) if error.is_damage())
+    }
+
     /// Creates an error about a row. The caller adds the row's location with [`StorageError::within`].
     pub(crate) fn row(revision: Revision, what: &'static str) -> Self {
         StorageError::Row { place: None, main: revision.main, sub: revision.sub, what }

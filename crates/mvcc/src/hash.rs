@@ -11,8 +11,8 @@
 //!
 //! Upstream: server/storage/mvcc/hash.go (3.5.30: server/mvcc/hash.go).
 
-use backend::View;
 use backend::schema::{Bucket, Revision, RowKey};
+use backend::{RowPass, RowSink as _, View};
 
 use crate::{
     Error, Loaded, StorageError,
@@ -153,7 +153,11 @@ pub(crate) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, Error> {
 /// # Errors
 /// If the revision is compacted or in the future, or a row cannot be read.
 pub fn hash_database(view: &View, revision: i64) -> Result<HashKv, Error> {
-    let Loaded { index, current, compacted, .. } = Loaded::read(view)?;
+    // The pass also verifies the checksums, and records any damage in the view.
+    let mut loader = crate::Loader::default();
+    let scan =
+        RowPass::new(view).finish(view, &mut |key, value| loader.add(key, value)).into_scan(view);
+    let Loaded { index, current, compacted, .. } = loader.with_scan(scan).finish(view)?;
     let at = resolve(revision, current, compacted)?;
     let keeps_any = compacted > NEVER_COMPACTED && index.keeps_any(at, false);
     let hasher = KvHasher::new(at, compacted, keeps_any);

@@ -16,8 +16,6 @@ pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluste
 pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// The id of the member that a stream request is addressed to.
 pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
-/// The digest of the database in a snapshot. etcd ignores it.
-pub(crate) const DIGEST: HeaderName = HeaderName::from_static("x-retcd-digest");
 
 /// Oldest cluster version that this member supports; the same for all versions 3.x.
 const OLDEST_CLUSTER: MajorMinor = MajorMinor { major: 3, minor: 0 };

@@ -120,10 +120,6 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     fn pause_after(&self, _took: std::time::Duration) -> std::time::Duration {
         std::time::Duration::ZERO
     }
-    /// Returns why this member's database must not be copied now, if that is so.
-    fn snapshot_obstacle(&self) -> Option<&'static str> {
-        None
-    }
     /// Returns true if that member was removed from the cluster.
     fn is_removed(&self, id: u64) -> bool;
     /// Called when a peer says that this member was removed from the cluster. This member must then stop.

@@ -16,14 +16,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use backend::{Digest, Download};
+use backend::Download;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use raft::{LogIndex, Message};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::codec::{SnapshotHead, decode_snapshot_head};
-use super::headers::DIGEST;
 use super::{Delivery, Shared};
 
 /// Limit on incoming snapshots. A leader sends one at a time, so there are more only while the leader changes.
@@ -74,9 +73,6 @@ pub(crate) async fn receive(
     shared: &Arc<Shared>,
     request: axum::extract::Request,
 ) -> Result<(), ReceiveError> {
-    let parse = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).parse();
-    let digest = request.headers().get(DIGEST).map(parse).transpose();
-    let digest = digest.map_err(|error| save(format_args!("header {DIGEST}: {error}")))?;
     let body = request.into_body();
     let Ok(_permit) = shared.receiving.permits.try_acquire() else {
         return Err(ReceiveError::Save("too many snapshots are being received".to_owned()));
@@ -110,7 +106,7 @@ pub(crate) async fn receive(
     let writer = Arc::clone(shared);
     tokio::task::spawn_blocking(move || {
         // The receiver is gone if the connection broke.
-        let _ = reply.send(store(&writer, message, index, digest, arriving));
+        let _ = reply.send(store(&writer, message, index, arriving));
     });
     let mut failed = None;
     loop {
@@ -186,14 +182,13 @@ fn store(
     shared: &Shared,
     message: Message,
     index: LogIndex,
-    digest: Option<Digest>,
     arriving: mpsc::Receiver<Arrived>,
 ) -> Result<u64, ReceiveError> {
     // Relaxed, because the numbers only have to differ.
     let number = shared.receiving.count.fetch_add(1, Ordering::Relaxed);
     let mut download = Download::create(&shared.options.snap_dir, index.0, number)
         .map_err(write_failed(shared, index))?;
-    let rows = match write_and_check(shared, &mut download, index, digest, arriving) {
+    let rows = match write_and_check(shared, &mut download, index, arriving) {
         Ok(rows) => rows,
         Err(error) => {
             download.discard();
@@ -220,7 +215,6 @@ fn write_and_check(
     shared: &Shared,
     download: &mut Download,
     index: LogIndex,
-    digest: Option<Digest>,
     mut arriving: mpsc::Receiver<Arrived>,
 ) -> Result<machine::Loader, ReceiveError> {
     loop {
@@ -236,7 +230,7 @@ fn write_and_check(
     download.sync().map_err(write_failed(shared, index))?;
     shared.options.metrics.snap_db_fsync.observe(start.elapsed());
     // Reads the whole file. The sender waits for a time that grows with its size.
-    machine::check_download(download, digest).map_err(save)
+    machine::check_download(download).map_err(save)
 }
 
 /// Returns a conversion of errors that also tells the host about a full volume.

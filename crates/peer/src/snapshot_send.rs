@@ -1,6 +1,6 @@
 //! Sends snapshots: the message and then the database, as a single POST body.
 //!
-//! A blocking thread reads the database, a few blocks ahead of the socket. Its digest and pages are checked meanwhile, because a
+//! A blocking thread reads the database, a few blocks ahead of the socket. Its pages are checked meanwhile, because a
 //! receiver that runs etcd cannot check it. After a failure, the body breaks off before its last block.
 
 use std::io;
@@ -15,12 +15,10 @@ use http::{HeaderValue, Method, header};
 use hyper::body::Frame;
 use raft::{Message, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::{self, CallError};
 use super::codec::encode_sized;
-use super::headers::DIGEST;
 use super::log_format::Transfer;
 use super::pipeline::{PostError, check};
 use super::status::Status;
@@ -94,21 +92,16 @@ impl Sending {
         let figures = &status.figures().snapshots_sent;
         let _under_way = figures.under_way.enter();
         let start = Instant::now();
-        let prepared = match self.shared.host.snapshot_obstacle() {
-            Some(obstacle) => Err(obstacle.to_owned()),
-            None => prepare(db).await,
-        };
-        let (db, digest) = match prepared {
-            Ok(prepared) => prepared,
+        let db = match prepare(db).await {
+            Ok(db) => db,
             Err(error) => return self.refuse(to, &error).await,
         };
         let (failure, mut failed) = oneshot::channel();
-        let (blocks, reading) = read_ahead(db, Arc::clone(&self.shared.host), failure);
-        let posted = self.post(&url, &message, blocks, db_bytes, digest).await;
+        let blocks = read_ahead(db, Arc::clone(&self.shared.host), failure);
+        let posted = self.post(&url, &message, blocks, db_bytes).await;
         if let Ok(error) = failed.try_recv() {
-            // The peer is not to blame. The next attempt waits until this one has read the rest of the database.
-            let _ = tokio::join!(self.refuse(to, &error), reading);
-            return;
+            // The peer is not to blame.
+            return self.refuse(to, &error).await;
         }
         match posted {
             Ok(()) => {
@@ -160,12 +153,10 @@ impl Sending {
         message: &Message,
         blocks: BlockReceiver,
         db_bytes: u64,
-        digest: Option<backend::Digest>,
     ) -> Result<(), PostError> {
         let mut headers = self.shared.request_headers.clone();
         let octets = HeaderValue::from_static("application/octet-stream");
         headers.insert(header::CONTENT_TYPE, octets);
-        headers.extend(digest.and_then(|sum| Some((DIGEST, sum.to_string().try_into().ok()?))));
         let mut head = BytesMut::new();
         encode_sized(message, &mut head);
         let (progress, progressed) =
@@ -186,13 +177,8 @@ impl Sending {
     }
 }
 
-async fn prepare(
-    mut db: backend::Snapshot,
-) -> Result<(backend::Snapshot, Option<backend::Digest>), String> {
-    let preparing = tokio::task::spawn_blocking(move || match db.prepare() {
-        Ok(digest) => Ok((db, digest)),
-        Err(error) => Err(db.diagnose(error)),
-    });
+async fn prepare(mut db: backend::Snapshot) -> Result<backend::Snapshot, String> {
+    let preparing = tokio::task::spawn_blocking(move || db.prepare().map(|()| db));
     preparing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
@@ -232,10 +218,10 @@ fn read_ahead(
     mut db: backend::Snapshot,
     host: Arc<dyn Host>,
     failure: oneshot::Sender<String>,
-) -> (BlockReceiver, JoinHandle<()>) {
+) -> BlockReceiver {
     let (sender, blocks) = mpsc::channel(BLOCKS_AHEAD);
     let transfer = Transfer::begin(db.len_bytes());
-    let reading = tokio::task::spawn_blocking(move || {
+    tokio::task::spawn_blocking(move || {
         let _under_way = transfer;
         let error = loop {
             let (begun, mut block) = (Instant::now(), vec![0; BLOCK_BYTES]);
@@ -253,10 +239,8 @@ fn read_ahead(
         };
         let _ = failure.send(error.to_string());
         let _ = sender.blocking_send(Err(io::Error::other(error.to_string())));
-        // It logs and records what it finds.
-        let _ = db.diagnose(error);
     });
-    (blocks, reading)
+    blocks
 }
 
 /// The request body: the message, then the blocks of the database. A failed read breaks the connection, so that the peer does

@@ -149,8 +149,13 @@ pub enum Input {
     EndQuarantine,
     /// As leader, avoid relying on these members. See [`Core::set_unfit`].
     Unfit(BTreeSet<NodeId>),
-    /// As leader, replace the state machine of that member with a snapshot, unless one is on its way. See [`Core::repair`].
-    Repair(NodeId),
+    /// As leader, send a snapshot to a member whose state machine is damaged, unless any snapshot is on its way.
+    Repair {
+        /// The member.
+        to: NodeId,
+        /// Whether it installs the snapshot beneath its log, and so gets entries meanwhile. If not, see [`Core::repair`].
+        keeps_log: bool,
+    },
     /// A message to that member was lost.
     Unreachable(NodeId),
     /// The entries of an [`Effect::Fetch`], or none if they cannot be read. Comes once for each.
@@ -384,8 +389,14 @@ impl Replica {
             Input::Quarantine => self.core.quarantine(),
             Input::EndQuarantine => self.core.end_quarantine(),
             Input::Unfit(members) => self.core.set_unfit(&members),
-            Input::Repair(id) if self.transfers.contains_key(&id) => {}
-            Input::Repair(id) => self.core.repair(id),
+            Input::Repair { .. } if !self.transfers.is_empty() || !self.core.is_leader() => {}
+            Input::Repair { to, keeps_log: false } => self.core.repair(to),
+            Input::Repair { to, keeps_log: true } => {
+                self.transfers.insert(to, 1);
+                let (from, term, body) =
+                    (self.core.id(), self.core.term(), Body::Snapshot(Box::default()));
+                effects.push(Effect::SendSnapshot(Message { from, to, term, body }));
+            }
             Input::Unreachable(id) => self.core.report_unreachable(id),
             Input::Fetched(fetch, entries) => self.fetched(fetch, entries),
             Input::SnapshotMade { to, index } => self.core.snapshot_made(to, index),

@@ -1,14 +1,14 @@
 //! Runs many seeds of a simulator, or replays a single seed and prints its trace.
 //!
 //! ```text
-//! cargo run --profile test -p sim --example simulate -- [--level 2] --seeds 1000000 --from 1 [--seconds N] [--degraded]
+//! cargo run --profile test -p sim --example simulate -- [--level 2] --seeds 1000000 --from 1 [--seconds N] [--degraded | --damage]
 //! cargo run --profile test -p sim --example simulate -- [--level 2] --replay SEED [--plant NAME] [--outcomes]
 //! ```
 //!
 //! Level 1, the default, is [`sim::cluster`]: groups of replicas. Level 2 is [`sim::server`]: complete members. With
 //! `--outcomes`, level 1 does not compare sent messages with the sender's disk, and checks only their consequences. With
-//! `--degraded`, all runs of level 2 have slow or hung disks, or lack a member, and check progress meanwhile. Level 3 is
-//! [`sim::operations`]: the automatic features.
+//! `--degraded`, all runs of level 2 have slow or hung disks, or lack a member, and check progress meanwhile. With `--damage`, all have
+//! damaged databases. Level 3 is [`sim::operations`]: the automatic features.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stdout,
@@ -32,6 +32,7 @@ struct Arguments {
     plant: Option<String>,
     only_outcomes: bool,
     only_degrades: bool,
+    damages: bool,
 }
 
 fn arguments() -> Result<Arguments, String> {
@@ -44,6 +45,7 @@ fn arguments() -> Result<Arguments, String> {
         plant: None,
         only_outcomes: false,
         only_degrades: false,
+        damages: false,
     };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
@@ -53,6 +55,10 @@ fn arguments() -> Result<Arguments, String> {
         }
         if word == "--degraded" {
             arguments.only_degrades = true;
+            continue;
+        }
+        if word == "--damage" {
+            arguments.damages = true;
             continue;
         }
         let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;
@@ -132,6 +138,7 @@ impl Level {
                     plant,
                     keep_trace,
                     only_degrades: arguments.only_degrades,
+                    damages: arguments.damages,
                     ..server::Options::default()
                 };
                 Ok(Self::Servers(options, server::Marks::default()))

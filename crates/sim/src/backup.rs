@@ -90,7 +90,7 @@ impl Clock for MemberClock {
 enum Task {
     Begin(Action),
     /// The sync of a slow commit.
-    Commit(Box<backend::DigestCheck>),
+    Commit(Box<backend::View>),
     PutSnapshot(Box<Manifest>, Bytes, Option<StoreId>),
     PutManifest(Box<Manifest>),
     /// The remaining objects, last first.
@@ -429,7 +429,7 @@ impl World {
                 return Ok(Progress::Next(Task::Commit(Box::new(self.commit()))));
             }
             Task::Commit(commit) => Event::Captured(Ok(Box::new(
-                Capture::new(*commit, time, self.random.bits()).unwrap(),
+                Capture::new(&commit, time, self.random.bits()).unwrap(),
             ))),
             Task::Begin(Action::Publish(capture, marker)) => {
                 return self.spool(at, *capture, marker);
@@ -495,7 +495,7 @@ impl World {
         reachable.map(peer).chain(self.other_peer.clone()).collect()
     }
 
-    fn commit(&mut self) -> backend::DigestCheck {
+    fn commit(&mut self) -> backend::View {
         let reader = self.solo.machine().writer().reader();
         self.solo.request_commit();
         while meta::consistent_index(&reader.view().committed()).unwrap() < self.applied() {
@@ -503,7 +503,7 @@ impl World {
         }
         // These writes are visible, but not in the copy.
         self.maybe_write();
-        reader.digest_check()
+        reader.view().committed()
     }
 
     fn spool(

@@ -145,8 +145,8 @@ impl Environment for Surroundings {
         self.taps.iter_mut().for_each(|tap| tap.batch_begins(entries));
     }
 
-    fn batch_applied(&mut self, _machine: &Machine) {
-        self.taps.iter_mut().for_each(Tap::batch_applied);
+    fn batch_applied(&mut self, machine: &Machine) {
+        self.taps.iter_mut().for_each(|tap| tap.batch_applied(machine));
     }
 
     fn entry_applied(
@@ -225,6 +225,7 @@ impl Solo {
         };
         let dirs = Dirs { snap, wal_parent: Arc::clone(dir), wal_name: "wal".to_owned() };
         let mut member = bootstrap::open(dirs, &options(settings))?;
+        assert_eq!(member.backend.damage(), None, "a crash must give no finding");
         let dirs = member.dirs;
         let volumes =
             stages::Volumes::new(Arc::clone(&dirs.snap), &member.wal, member.backend.clone());
@@ -255,7 +256,7 @@ impl Solo {
             member.machine,
             policy,
             (volumes.clone(), Arc::clone(dir)),
-            (member.snapshot_index, member.wal.unreleased_bytes()),
+            (member.snapshot_index, &member.wal),
             member.compaction,
         );
         apply.set_defrag_policy(DEFRAG_POLICY);

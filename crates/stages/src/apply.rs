@@ -12,12 +12,13 @@
 //!
 //! A request that takes the database over its quota is answered when the NOSPACE alarm stands, as in etcd (`over_quota`).
 //! The stage proposes the alarm itself. It also watches the free space (`disk_space`), and knows the alarms that were raised for that
-//! (`space_alarms`).
+//! (`space_alarms`). A damaged database is replaced (`repair`).
 
 mod disk_space;
 mod due;
 mod install;
 mod over_quota;
+mod repair;
 mod space_alarms;
 
 use std::collections::VecDeque;
@@ -38,6 +39,7 @@ use crate::pace::Pace;
 use crate::{Environment, Volumes, compaction};
 use disk_space::DiskSpace;
 use over_quota::OverQuota;
+use repair::Repair;
 use space_alarms::SpaceAlarms;
 
 /// Most deletions of leases in one commit. Each may rewrite a page, so the file grows by 16 MB at most.
@@ -48,7 +50,7 @@ const SCATTERED_DELETIONS_MAX: u64 = 4096;
 pub enum Request<W> {
     /// The committer has finished a commit.
     JobEnded,
-    /// The committer has found no space for a commit.
+    /// The committer has found no space for a commit, or a damaged page.
     CommitRefused(Box<Refused<W>>),
     /// The committer has found no space for the file of a raft snapshot.
     SnapshotRefused,
@@ -56,6 +58,12 @@ pub enum Request<W> {
     DownloadRefused(LogIndex),
     /// The transport has checked and kept the database of the snapshot with this index, and passes on its rows. raft gets the snapshot next.
     Downloaded(LogIndex, Box<mvcc::Loader>),
+    /// This snapshot has arrived with its database. It can repair a damaged member, even if raft has no use for it.
+    Offered(Box<raft::Snapshot>),
+    /// Act on the backend's finding now.
+    CheckDamage,
+    /// Whether all other voters report a damaged database too.
+    AllDamaged(bool),
     /// Raise the NOSPACE alarm, if this member is still short of disk space.
     RaiseSpaceAlarm,
     /// Commit everything that is applied by now.
@@ -207,27 +215,30 @@ pub struct ApplyStage<W> {
     is_migration_due: bool,
     over_quota: Option<OverQuota>,
     disk_space: DiskSpace,
+    repair: Repair,
 }
 
 impl<W> ApplyStage<W> {
     /// Makes the stage of a member that starts with the raft snapshot of this index, and with the compaction that a crash
-    /// interrupted, if there was one. `wal_bytes` is [`wal::Wal::unreleased_bytes`]. `member_dir` takes files that etcd does not have.
+    /// interrupted, if there was one. `member_dir` takes files that etcd does not have.
     #[must_use]
     pub fn new(
         mut machine: Machine,
         policy: Policy,
         (volumes, member_dir): (Volumes, Arc<dyn Dir>),
-        (last_snapshot, wal_bytes): (u64, u64),
+        (last_snapshot, wal): (u64, &wal::Wal),
         compaction: Option<mvcc::Compaction>,
     ) -> Self {
         volumes.plan_snapshot(disk_space::file_bytes(&machine.snapshot()));
-        let alarms = SpaceAlarms::load(member_dir, machine.writer().consistent().index);
+        let alarms =
+            SpaceAlarms::load(Arc::clone(&member_dir), machine.writer().consistent().index);
         Self {
-            backend: machine.writer().reader(),
+            backend: machine.database().reader(),
+            repair: Repair::new(&mut machine, member_dir, wal),
             pace: Pace::new(machine.applied()),
             download: None,
             machine,
-            disk_space: DiskSpace::new(volumes, alarms, wal_bytes),
+            disk_space: DiskSpace::new(volumes, alarms, wal.unreleased_bytes()),
             policy,
             orders: VecDeque::new(),
             waiting_orders: 0,
@@ -272,9 +283,10 @@ impl<W> ApplyStage<W> {
         env: &mut impl Environment,
         output: &mut Output<W>,
     ) -> Result<bool, machine::Fatal> {
-        let Some(order) = self.next_order() else { return Ok(false) };
+        self.check_damage(env, output)?;
+        let Some(order) = self.next_order() else { return self.replay(env, output) };
         match order {
-            Order::Apply(batch) => self.apply(batch, env, output)?,
+            Order::Apply(batch) => self.apply(batch.entries, Some(batch.done), env, output)?,
             Order::Install(snapshot) => self.install(&snapshot, env, output)?,
             Order::Leadership(term) => self.set_leadership(term, env),
             Order::Request(request) => self.take_request(request, env, output)?,
@@ -288,7 +300,7 @@ impl<W> ApplyStage<W> {
         let must_wait = match self.orders.front()? {
             // The database cannot be replaced under a commit.
             Order::Install(_) => self.has_job(),
-            Order::Apply(_) => self.is_backlog_full(),
+            Order::Apply(_) => self.is_backlog_full() || self.is_replaying(),
             Order::Leadership(_) | Order::Request(_) | Order::Stop => false,
         };
         if !must_wait {
@@ -296,11 +308,11 @@ impl<W> ApplyStage<W> {
             return self.orders.pop_front();
         }
         // The end of the job is a request too. And a former leader must stop counting the time of leases at once.
-        // Space may never return, so a stop does not wait for it: the WAL has the entries that stay unapplied.
-        let commit_waits = self.disk_space.commit_retry_at.is_some();
+        // Space may never return, so a stop does not wait for it, or for a replay: the WAL has the entries that stay unapplied.
+        let may_take_long = self.disk_space.commit_retry_at.is_some() || self.is_replaying();
         let overtakes = |order: &Order<W>| {
             matches!(order, Order::Request(_) | Order::Leadership(None))
-                || (commit_waits && matches!(order, Order::Stop))
+                || (may_take_long && matches!(order, Order::Stop))
         };
         let waiting =
             self.orders.range(self.waiting_orders..).take_while(|order| !overtakes(order));
@@ -331,10 +343,10 @@ impl<W> ApplyStage<W> {
                 self.saved_snapshot = self.last_snapshot;
                 self.set_commit_retry(None, env);
             }
-            Request::CommitRefused(refused) => self.commit_refused(*refused, env),
+            Request::CommitRefused(refused) => self.commit_refused(*refused, env)?,
             Request::SnapshotRefused => self.snapshot_refused(env),
             Request::Downloaded(index, rows) => {
-                self.download = (index.0 >= self.machine.applied()).then_some((index, rows));
+                self.download = (index.0 >= self.machine.visible()).then_some((index, rows));
             }
             Request::DownloadRefused(index) => {
                 // The transfer of a former leader may fail after this member has caught up.
@@ -342,6 +354,10 @@ impl<W> ApplyStage<W> {
                     self.set_download_waits(true, env);
                 }
             }
+            Request::Offered(snapshot) => self.take_offer(*snapshot),
+            // Each step begins with that check.
+            Request::CheckDamage => {}
+            Request::AllDamaged(are_all_damaged) => self.repair.are_all_damaged = are_all_damaged,
             Request::RaiseSpaceAlarm => self.raise_space_alarm(env, output),
             Request::Commit(waiter) => self.after_commit.push(AfterCommit::Answer(waiter)),
             Request::SnapshotAbove(index) => {
@@ -360,14 +376,14 @@ impl<W> ApplyStage<W> {
         Ok(())
     }
 
-    /// Applies a batch of entries.
+    /// Applies a batch of entries. `done` is `None` for a replay, which raft is not told of.
     fn apply(
         &mut self,
-        batch: replica::Apply,
+        entries: Vec<replica::Committed>,
+        done: Option<raft::Applied>,
         env: &mut impl Environment,
         output: &mut Output<W>,
     ) -> Result<(), machine::Fatal> {
-        let replica::Apply { entries, done } = batch;
         env.batch_begins(&entries);
         output.answers.reserve(entries.len());
         let now = env.now();
@@ -380,9 +396,7 @@ impl<W> ApplyStage<W> {
             let entry = to_machine(committed)?;
             env.entry_begins(&entry, &self.machine);
             let alarms_before = self.machine.alarms().list(AlarmType::Nospace.into());
-            let meter = |request_id, bytes| env.may_respond(request_id, bytes);
-            let applied =
-                self.machine.apply_with_hasher(&entry, now, &meter, env.password_hasher())?;
+            let applied = self.apply_or_skip(&entry, now, env, output)?;
             let end = env.now();
             env.entry_applied(&entry, &applied, &self.machine, end.saturating_sub(begin));
             begin = end;
@@ -394,6 +408,7 @@ impl<W> ApplyStage<W> {
             let mut alarm = None;
             for effect in applied.effects {
                 match effect {
+                    Effect::ConfChange(_) if done.is_none() => {}
                     Effect::ConfChange(change) => output.inputs.push(conf_change(last, &change)?),
                     Effect::RaiseAlarm(request) => alarm = Some(request),
                     Effect::EmptyEntry => self.count_leases(entry.term, env),
@@ -432,7 +447,7 @@ impl<W> ApplyStage<W> {
         }
         env.batch_applied(&self.machine);
         self.release_over_quota(output);
-        output.inputs.push(Input::Applied(done));
+        output.inputs.extend(done.map(Input::Applied));
         self.set_download_waits(false, env);
         self.check_space_if_due(begin, env);
         self.want_snapshot_if_due(last.0);
@@ -449,7 +464,7 @@ impl<W> ApplyStage<W> {
     fn count_leases(&mut self, term: u64, env: &impl Environment) {
         let lessor = self.machine.lessor();
         let mut lessor = lock(&lessor);
-        if self.leader_term == Some(Term(term)) && !lessor.is_primary() {
+        if self.leader_term == Some(Term(term)) && !lessor.is_primary() && !self.is_quarantined() {
             lessor.promote(term, self.policy.lease_extension, env.now());
         }
     }
@@ -487,7 +502,9 @@ impl<W> ApplyStage<W> {
 
     /// Returns whether the committer has a job.
     fn has_job(&mut self) -> bool {
-        self.defrag.has_step() || self.compactions.has_step() || self.machine.writer().is_busy()
+        self.defrag.has_step()
+            || self.compactions.has_step()
+            || self.machine.busy_writer().is_some()
     }
 
     /// Returns whether [`Order::Stop`] was carried out and the last job has ended. Then comes [`ApplyStage::last_commit`].

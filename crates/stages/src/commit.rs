@@ -4,8 +4,8 @@
 //! the commit of its state, because the database must contain everything that the log forgets. The steps of a
 //! [defragmentation](crate::defrag) or a [compaction] run between the commits.
 //!
-//! A commit or a raft snapshot that finds no [space](crate::space) changes nothing, and the apply stage repeats it later. Any other
-//! error ends the committer, and with it the member, except that of a defragmentation that failed before it changed anything.
+//! A commit or a raft snapshot that finds no [space](crate::space) changes nothing, and the apply stage repeats it later. A commit
+//! that finds a damaged page comes back too. Any other error ends the committer, and with it the member, except that of a defragmentation that failed before it changed anything.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub enum AfterCommit<W> {
     SendState(Vec<Message>, raftpb::Snapshot),
 }
 
-/// A commit that has found no space.
+/// A commit that has found no space, or a damaged page.
 #[derive(Debug)]
 pub struct Refused<W> {
     /// The changes.
@@ -222,8 +222,7 @@ impl Committer {
             effects.push(Effect::Node(node::Input::Replica(made)));
             let body = raft::Body::Snapshot(Box::new(snapshot.clone()));
             let message = Message { body, ..message };
-            effects
-                .push(Effect::SendSnapshot(message, self.backend.digest_check().into_snapshot()));
+            effects.push(Effect::SendSnapshot(message, self.backend.view().checked_snapshot()));
         }
     }
 }

@@ -7,7 +7,7 @@
 //! A compaction visits at most `Policy::compaction_batch` rows in each `Policy::compaction_pause`. It divides them into short steps, because a
 //! thread that is woken for a put may have to wait for the step's core. The pause after a step is never shorter than
 //! that of [`crate::pace`]. A step that had to wait for a commit is larger, so that a compaction keeps its pace
-//! under load. A row that cannot be read stops the member.
+//! under load. A row that cannot be read ends the compaction.
 //!
 //! A deleted row makes the commit write its whole leaf again, with any large value in it. So the steps count the size of the rows that
 //! stay. At the limit of [`crate::space`] they wait for a commit, whose freed pages the next one reuses.
@@ -142,6 +142,7 @@ impl Scheduler {
         env: &mut impl Environment,
     ) -> Result<Option<CompactionDone>, StorageError> {
         let Stepped { compaction, result, .. } = stepped;
+        self.stepping = None;
         let (step, begin) = (result?, env.now());
         let mut rows = 0;
         if let CompactionStep::Delete { rows: deleted, kept_bytes, .. } = &step
@@ -154,7 +155,6 @@ impl Scheduler {
         let has_finished = step.apply(writer).is_break();
         let end = env.now();
         env.compaction_stepped(rows, end.saturating_sub(begin));
-        self.stepping = None;
         let (began, earlier_rows) = self.progress.take().unwrap_or((begin, 0));
         if has_finished {
             self.next_step = None;

@@ -225,6 +225,13 @@ impl<W> NodeLoop<W> {
 
     /// Takes an input. What follows comes out of [`NodeLoop::step`].
     pub fn take(&mut self, input: Input<W>, env: &mut impl Environment) {
+        if let Input::Replica(replica::Input::Received(Message {
+            body: raft::Body::Snapshot(snapshot),
+            ..
+        })) = &input
+        {
+            self.order(Order::Request(apply::Request::Offered(snapshot.clone())));
+        }
         match input {
             Input::Replica(input @ replica::Input::Persisted(_)) => {
                 self.writes_under_way -= 1;

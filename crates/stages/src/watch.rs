@@ -32,6 +32,8 @@ pub enum Work {
 pub struct WatchStage {
     /// The watchers.
     pub hub: Hub,
+    /// The streams that the stage has closed itself. The caller takes them, and ends them with an error.
+    pub closed: Vec<StreamId>,
     streams: usize,
     /// Rows of history that are read before live events get their turn again.
     catch_up_rows: usize,
@@ -43,13 +45,19 @@ impl WatchStage {
     /// Makes the stage for a store at this revision.
     #[must_use]
     pub fn new(revision: i64, limits: Limits, catch_up_rows: usize) -> Self {
-        Self { hub: Hub::new(revision, limits), streams: 0, catch_up_rows, is_behind: false }
+        Self {
+            hub: Hub::new(revision, limits),
+            closed: Vec::new(),
+            streams: 0,
+            catch_up_rows,
+            is_behind: false,
+        }
     }
 
     /// Hands over what gathered, and brings lagging watchers forward by one round. Breaks at [`Work::Stop`].
     ///
     /// # Errors
-    /// History cannot be read.
+    /// History cannot be read, for another reason than a damaged page.
     pub fn turn(
         &mut self,
         gathered: impl IntoIterator<Item = Work>,
@@ -58,7 +66,12 @@ impl WatchStage {
     ) -> Result<ControlFlow<()>, StorageError> {
         for work in gathered {
             match work {
-                Work::Events(events) => self.hub.publish(&events, store)?,
+                Work::Events(events) => {
+                    if let Err(error) = self.hub.publish(&events, store) {
+                        self.close_after(error, false)?;
+                        self.hub.resync(events.revision);
+                    }
+                }
                 // A later `Skipped` may have overtaken this.
                 Work::Reloaded(revision) => {
                     self.hub.resync(revision.max(self.hub.current_revision()));
@@ -72,9 +85,21 @@ impl WatchStage {
             }
         }
         self.hub.tick(now);
-        self.is_behind =
-            self.hub.needs_catch_up() && self.hub.catch_up(store, self.catch_up_rows)?;
+        self.is_behind = self.hub.needs_catch_up()
+            && self
+                .hub
+                .catch_up(store, self.catch_up_rows)
+                .or_else(|error| self.close_after(error, true).map(|()| false))?;
         Ok(ControlFlow::Continue(()))
+    }
+
+    /// Closes the streams that may have missed events because of a damaged page. Their clients go on with another member.
+    fn close_after(&mut self, error: StorageError, only_lagging: bool) -> Result<(), StorageError> {
+        if !error.is_damage() {
+            return Err(error);
+        }
+        self.closed.extend(self.hub.close_streams(only_lagging));
+        Ok(())
     }
 
     /// Returns when the next turn is due, if no work comes before. `now` if watchers can be brought forward at once.

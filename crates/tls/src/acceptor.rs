@@ -55,6 +55,14 @@ impl Acceptor {
         Ok(Self { files, protocols })
     }
 
+    /// Returns an acceptor that chooses HTTP/2 only for clients that offer nothing else.
+    #[must_use]
+    pub fn preferring_http1(&self) -> Self {
+        let mut protocols = self.protocols.to_vec();
+        protocols.sort_by_key(|name| name == b"h2");
+        Self { files: Arc::clone(&self.files), protocols: protocols.into() }
+    }
+
     /// Reloads the files that have changed, and describes all. Blocks.
     #[must_use]
     pub fn files(&self) -> Vec<FileStatus> {

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use memmap2::{Advice, UncheckedAdvice};
+use rustix::io::Errno;
 
 /// Largest part of a map that one call prefetches. Linux cuts a call short at a limit of the device, which is usually at least this.
 const PREFETCH_BYTES: usize = 128 << 10;
@@ -40,6 +41,9 @@ pub trait File: Send + Sync + fmt::Debug {
     fn is_cached(&self, _range: Range<u64>) -> bool {
         true
     }
+
+    /// Drops these bytes from the page cache, as far as no memory map holds them. The next read then comes from the disk.
+    fn evict(&self, _range: Range<u64>) {}
 
     /// Writes all of `data` at `offset`, and extends the file if necessary.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
@@ -145,6 +149,16 @@ impl Map {
         for start in (range.start..end).step_by(PREFETCH_BYTES) {
             let _ = map.advise_range(Advice::WillNeed, start, PREFETCH_BYTES.min(end - start));
         }
+    }
+
+    /// Reads these bytes into the page cache, and waits for them. Returns false if they cannot be read: an access would end the process
+    /// with SIGBUS. Linux before 5.14 cannot tell, so the result is always true there.
+    #[must_use]
+    pub fn load(&self, range: Range<usize>) -> bool {
+        let (MapInner::Live(map) | MapInner::Unchanging(map)) = &self.inner else { return true };
+        let len = range.end.min(map.len()).saturating_sub(range.start);
+        let is_fault = |error: io::Error| Errno::from_io_error(&error) == Some(Errno::FAULT);
+        len == 0 || !map.advise_range(Advice::PopulateRead, range.start, len).is_err_and(is_fault)
     }
 
     /// Returns whether the map shows later writes to the file. If not, call [`File::map`] again after writing.

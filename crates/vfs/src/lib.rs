@@ -35,7 +35,10 @@ pub fn is_volume_full(error: &io::Error) -> bool {
 #[must_use]
 pub fn is_unreadable(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN | Errno::NODATA)
+    )
 }
 
 /// Refuses anything but a plain file name, so that no path can lead out of the directory.

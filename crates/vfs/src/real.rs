@@ -380,6 +380,14 @@ impl File for RealFile {
         self.cache.contains(&self.file, range)
     }
 
+    fn evict(&self, range: Range<u64>) {
+        let len = std::num::NonZeroU64::new(range.end.saturating_sub(range.start));
+        // After an error the bytes stay cached, as they do if they are dirty.
+        let _ = len.map(|_| {
+            rustix::fs::fadvise(&self.file, range.start, len, rustix::fs::Advice::DontNeed)
+        });
+    }
+
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(data, offset)
     }

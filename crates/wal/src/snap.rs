@@ -193,6 +193,11 @@ pub fn find_newest(dir: &Arc<dyn Dir>, valid: &[walpb::Snapshot]) -> Result<Newe
     Ok(newest)
 }
 
+/// Fails if the newest snapshot file is damaged. The next start needs it, unless the log reaches back to an older one.
+pub fn check_newest(dir: &Arc<dyn Dir>) -> Result<(), Error> {
+    names(dir)?.first().map_or(Ok(()), |name| load(dir, name).map(drop))
+}
+
 /// Renames the files of [`Newest::broken`] with the suffix `.broken`.
 pub fn rename_broken(dir: &Arc<dyn Dir>, broken: &[(String, String)]) -> Result<(), Error> {
     for (name, _) in broken {

@@ -106,16 +106,27 @@ impl Writer {
             }
             Err(error) => return Err(io_error("open", dir.path(), &name)(error)),
         }
-        let writer = Self::new(open_db(dir, &name, options, rows)?)?;
+        let writer = Self::new(dir, options, open_db(dir, &name, &options.bolt(), rows)?)?;
+        writer.view().refuse_damage()?;
         let consistent_index = writer.consistent.index;
         if consistent_index < snapshot_index {
             let file = dir.path().join(&name).display().to_string();
             return Err(Error::SnapshotMismatch { file, consistent_index, snapshot_index });
         }
-        let digest = self.shared.lock().digest;
-        let digest = digest.map(|replaced| replaced.successor(&writer.shared)).transpose()?;
-        writer.shared.lock().digest = digest;
+        let generation = self.shared.lock().generation + 1;
+        writer.shared.lock().generation = generation;
         Ok(Received { writer, name })
+    }
+
+    /// See [`crate::Download::is_running`]. A directory that cannot be listed takes no download either.
+    #[must_use]
+    pub fn has_download(&self) -> bool {
+        crate::Download::is_running(&*self.shared.dir).unwrap_or(false)
+    }
+
+    /// Removes the database of a raft snapshot that will not be installed. Errors are ignored: the cleanup after a later snapshot removes it.
+    pub fn discard_received(&self, snapshot_index: u64) {
+        let _ = self.shared.dir.remove(&snapshot_db_name(snapshot_index));
     }
 
     /// Completes an interrupted installation, for a member whose newest raft snapshot is at `snapshot_index` (0: none).

@@ -271,7 +271,7 @@ fn snapshot_that_arrives_again_during_its_install_does_not_replace_the_open_file
         let mut download = backend::Download::create(&disk.dir(), 80, number).unwrap();
         download.write(&bytes).unwrap();
         download.sync().unwrap();
-        download.check(None, |_, _, _| Ok::<(), backend::Error>(())).unwrap();
+        download.check(|_, _, _| Ok::<(), backend::Error>(())).unwrap();
         download.keep().unwrap()
     };
     let (mut writer, reader) = backend::open(&disk.dir(), &options()).unwrap();

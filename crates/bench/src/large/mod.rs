@@ -106,7 +106,7 @@ enum Step {
     Hash,
     /// `etcdctl snapshot create`, into a folder. Only retcd has it.
     ScheduledBackup,
-    /// A restart with scrubbing, until the rows are checked. Only retcd has it.
+    /// A restart with scrubbing, until the pages are checked. Only retcd has it.
     Scrub,
     /// Two restarts, with and without the database in the page cache.
     Restart,

@@ -442,14 +442,13 @@ impl<'a> Run<'a> {
         self.settle().await
     }
 
-    /// Measures until the rows are checked. The check of the pages runs beside that, so its reads count too.
+    /// Measures until the pages are checked. With several members, a comparison of hashes runs beside that, so its reads count too.
     async fn scrub(&mut self) -> Result<()> {
         if !is_retcd(&self.kind)? {
             return Ok(());
         }
         self.restart(&["--scrub-interval=2s"], false).await?;
-        let last =
-            if self.arguments.members == 1 { r#""check":"digest""# } else { r#""check":"hash""# };
+        let last = r#""check":"database""#;
         let log = self.node().log_path().to_owned();
         let results = || anyhow::Ok(std::fs::read_to_string(&log)?.matches(last).count());
         let check = timed(async {

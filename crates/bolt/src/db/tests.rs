@@ -24,7 +24,7 @@ fn commit_fails_if_memory_map_does_not_show_written_pages() {
     let stale = Snapshot {
         file: Arc::clone(&before.file),
         view: Arc::new(View::new(old, before.page_size())),
-        ..*before
+        ..Snapshot::clone(&before)
     };
     *db.current() = Arc::new(stale);
 

@@ -4,12 +4,14 @@
 //! pages of their own. So appending in order (as in etcd's `key` bucket) writes a full page once, where bbolt writes it again.
 
 use super::draft::{BucketIndex, Child, Content, Draft, Item, Node, NodeIndex, ROOT, Slice};
+use crate::checksum::{Checksum, KEY_BUCKET};
+use crate::db::NewState;
 use crate::free::{PageAllocator, Run};
 use crate::freelist;
 use crate::meta::Meta;
 use crate::page::{
     BucketHeader, Damage, ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, Header, Kind, LEAF_FLAG_BUCKET,
-    PAGE_HEADER_BYTES, PageId, TxId, index,
+    PAGE_HEADER_BYTES, Page, PageId, TxId, index,
 };
 use crate::snapshot::View;
 use crate::{CommitStats, Db, Error};
@@ -44,6 +46,7 @@ enum ImageContent {
         node: NodeIndex,
         from: usize,
         to: usize,
+        is_in_key_bucket: bool,
     },
     Freelist(Vec<u64>),
 }
@@ -57,9 +60,11 @@ struct NodePages {
 /// A new state in memory, with all its pages allocated.
 #[derive(Debug)]
 pub(crate) struct Spilled {
+    /// Its digest lacks the new nodes.
     pub(super) meta: Meta,
     pub(super) nodes_split: u64,
     images: Vec<Image>,
+    freed: Vec<Run>,
 }
 
 impl Spilled {
@@ -68,10 +73,11 @@ impl Spilled {
         self.images.iter().map(|image| image.run)
     }
 
-    /// Returns the runs of all tree nodes that are written.
-    pub(super) fn written(&self) -> Vec<Run> {
-        let in_tree = |image: &&Image| matches!(image.content, ImageContent::Items { .. });
-        self.images.iter().filter(in_tree).map(|image| image.run).collect()
+    /// Completes the state with the result of [`Draft::write`].
+    pub(super) fn into_state(self, written: Vec<(Run, Option<Checksum>)>) -> NewState {
+        let mut digest = self.meta.digest.unwrap_or_default();
+        written.iter().filter_map(|(_, checksum)| *checksum).for_each(|new| digest.add(new));
+        NewState { meta: Meta { digest: Some(digest), ..self.meta }, written, freed: self.freed }
     }
 }
 
@@ -81,6 +87,8 @@ struct SpillContext<'a> {
     tx: TxId,
     images: Vec<Image>,
     nodes_split: u64,
+    /// Whether the nodes that are being spilled are those of [`KEY_BUCKET`].
+    is_in_key_bucket: bool,
 }
 
 impl Draft {
@@ -91,8 +99,14 @@ impl Draft {
         tx: TxId,
         sync_freelist: bool,
     ) -> Result<Spilled, Error> {
-        let mut context = SpillContext { allocator, tx, images: Vec::new(), nodes_split: 0 };
-        let root = self.spill_bucket(ROOT, &mut context)?;
+        let mut context = SpillContext {
+            allocator,
+            tx,
+            images: Vec::new(),
+            nodes_split: 0,
+            is_in_key_bucket: false,
+        };
+        let root = self.spill_bucket(ROOT, false, &mut context)?;
         let base = self.base().snapshot.meta;
         let SpillContext { allocator, mut images, nodes_split, .. } = context;
         if let Some(at) = base.freelist {
@@ -100,8 +114,11 @@ impl Draft {
                 freelist::read(&self.base().snapshot, at).map_err(|damage| self.corrupt(damage))?;
             self.freed.push(list.run);
         }
-        for run in std::mem::take(&mut self.freed) {
+        let (freed, mut digest) =
+            (std::mem::take(&mut self.freed), base.digest.unwrap_or_default());
+        for &run in &freed {
             allocator.free(run, tx).map_err(|damage| self.corrupt(damage))?;
+            self.checksum_as_read(run.start).into_iter().for_each(|old| digest.remove(old));
         }
         let mut freelist = None;
         if sync_freelist {
@@ -114,15 +131,24 @@ impl Draft {
         }
         images.sort_unstable_by_key(|image| image.run.start);
         let sequence = self.buckets[ROOT].sequence;
-        let meta =
-            Meta { root, sequence, freelist, high_water: allocator.high_water(), tx, ..base };
-        Ok(Spilled { meta, nodes_split, images })
+        let (high_water, digest) = (allocator.high_water(), Some(digest));
+        let meta = Meta { root, sequence, freelist, high_water, tx, digest, ..base };
+        Ok(Spilled { meta, nodes_split, images, freed })
+    }
+
+    /// Returns the checksum of a node as this transaction has read it. If the node was damaged, the digest then keeps the difference.
+    fn checksum_as_read(&self, id: PageId) -> Option<Checksum> {
+        let snapshot = &self.base().snapshot;
+        let known = snapshot.view.checksums.get(id)?;
+        let damaged = self.base().damage().and_then(|_| snapshot.page_unvalidated(id).ok());
+        Some(damaged.map_or(known, |page| known.again(&page)))
     }
 
     /// Spills the nested buckets, then the bucket itself; returns its root page.
     fn spill_bucket(
         &mut self,
         bucket: BucketIndex,
+        is_key_bucket: bool,
         context: &mut SpillContext<'_>,
     ) -> Result<PageId, Error> {
         let children: Vec<(Vec<u8>, BucketIndex)> = self.buckets[bucket]
@@ -144,7 +170,8 @@ impl Draft {
                     value
                 }
                 None => {
-                    let root = self.spill_bucket(child, context)?;
+                    let root =
+                        self.spill_bucket(child, bucket == ROOT && name == KEY_BUCKET, context)?;
                     BucketHeader { root: Some(root), sequence }.encode().to_vec()
                 }
             };
@@ -153,6 +180,7 @@ impl Draft {
         let Child::Node(mut root) = self.buckets[bucket].root else {
             return self.unchanged_root(bucket);
         };
+        context.is_in_key_bucket = is_key_bucket;
         loop {
             let NodePages { kept, parts } =
                 self.spill_node(root, self.buckets[bucket].fill_percent, context)?;
@@ -228,7 +256,11 @@ impl Draft {
             let run = Run { start: context.allocator.allocate(pages, context.tx), pages };
             let key = items.get(from).map_or(Slice::EMPTY, |item| item.key);
             parts.push(Item { key, content: Content::Child(Child::Page(run.start)) });
-            context.images.push(Image { run, content: ImageContent::Items { node, from, to } });
+            let is_in_key_bucket = context.is_in_key_bucket;
+            context.images.push(Image {
+                run,
+                content: ImageContent::Items { node, from, to, is_in_key_bucket },
+            });
             from = to;
         }
         context.nodes_split += u64::from(parts.len() + usize::from(kept.is_some()) > 1);
@@ -262,15 +294,16 @@ impl Draft {
         Ok(())
     }
 
-    /// Writes all allocated pages, in order, neighbouring pages together.
+    /// Writes all allocated pages, in order, neighbouring pages together. Returns each run with its checksum.
     pub(super) fn write(
         &self,
         spilled: &Spilled,
         db: &Db,
         view: &View,
         stats: &mut CommitStats,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<(Run, Option<Checksum>)>, Error> {
         let page_size = self.page_size();
+        let mut written = Vec::with_capacity(spilled.images.len());
         let pages: u64 = spilled.images.iter().map(|image| image.run.pages).sum();
         let mut flush = |start: PageId, buffer: &mut Vec<u8>| -> Result<(), Error> {
             if !buffer.is_empty() {
@@ -292,19 +325,23 @@ impl Draft {
             }
             let at = buffer.len();
             match &image.content {
-                ImageContent::Items { node, from, to } => {
+                ImageContent::Items { node, from, to, is_in_key_bucket } => {
                     self.encode_items(&mut buffer, *node, *from, *to, image.run);
                     buffer.resize(at + len_bytes, 0);
+                    let page = Page::parse(image.run.start, &buffer[at..], page_size);
+                    let page = page.map_err(|damage| self.corrupt(damage))?;
+                    written.push((image.run, Some(Checksum::of(&page, *is_in_key_bucket))));
                 }
                 ImageContent::Freelist(pages) => {
                     buffer.extend_from_slice(&freelist::encode(pages, image.run, page_size));
+                    written.push((image.run, None));
                 }
             }
             end = PageId(image.run.start.0 + image.run.pages);
         }
         flush(start, &mut buffer)?;
         stats.pages_written += pages;
-        Ok(())
+        Ok(written)
     }
 
     /// Appends a page image: header, element table, keys and values.

@@ -85,7 +85,7 @@ pub(crate) fn read_model(tx: &ReadTx) -> Result<Model, Error> {
     Ok(model)
 }
 
-/// The integrity check must visit the same entries as a cursor: a digest is computed both ways.
+/// The integrity check must visit the same entries as a cursor.
 fn check_visit(tx: &ReadTx, name: &[u8], content: &Model) {
     let mut visited = Vec::new();
     let findings =

@@ -189,7 +189,7 @@ fn corruption_errors_name_page_and_damage() {
     let count = base[leaf * 1024 + 10];
     data[leaf * 1024 + 16 + 12 + 3] = 0x7f;
     let problems = open(&data, true).unwrap().read().check();
-    assert_eq!(problems.len(), 1, "{problems:?}");
+    assert!(matches!(&problems[1..], [digest] if digest.what.contains("checksum")), "{problems:?}");
     assert_eq!(
         problems[0].to_string(),
         format!("page {leaf}: element 0 of {count} reaches outside the page")

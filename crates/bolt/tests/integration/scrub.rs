@@ -29,7 +29,7 @@ fn filled(disk: &SimDisk) -> Db {
 /// Runs a pass, and returns the number of its steps.
 fn pass(db: &Db, step_bytes: u64, mut between: impl FnMut()) -> Result<u32, Error> {
     let (mut scrub, mut steps) = (Scrub::default(), 0);
-    while scrub.step(&db.read(), step_bytes)?.is_some() {
+    while scrub.step(db, step_bytes)?.is_some() {
         steps += 1;
         assert!(steps < 200, "the pass does not end");
         between();
@@ -51,7 +51,10 @@ fn scrub_finds_a_byte_that_changed_on_disk_in_any_page_with_values() {
         file.write_at(&[0xAA], id * 1024 + at as u64).unwrap();
         for step_bytes in [1, 20_000, u64::MAX] {
             let found = pass(&db, step_bytes, || ());
-            assert!(matches!(found, Err(Error::Corrupt { page, .. }) if page == id), "{found:?}");
+            // An overflow page is reported with the first page of its node.
+            let is_found =
+                matches!(found, Err(Error::Corrupt { page, .. }) if page <= id && id - page < 8);
+            assert!(is_found, "page {id}: {found:?}");
         }
         file.write_at(&[0xAB], id * 1024 + at as u64).unwrap();
         damaged += 1;
@@ -66,7 +69,7 @@ fn scrub_ends_without_a_finding_while_rows_are_appended_and_pages_are_reused() {
     let db = filled(&disk);
     let mut next = 100;
     let steps = pass(&db, 5000, || {
-        // The pass begins with this bucket, which grows by more than a step reads.
+        // The file grows by more than a step reads.
         put(&db, &[b"z"], next..next + 50);
         put(&db, &BUCKETS, 20..30);
         next += 50;
@@ -83,6 +86,6 @@ fn scrub_reads_a_file_of_large_values_about_once() {
         bucket.put(&key.to_be_bytes(), &[1; 5000]).unwrap();
     }
     tx.commit().unwrap();
-    let read = Scrub::default().step(&db.read(), u64::MAX).unwrap().unwrap();
+    let read = Scrub::default().step(&db, u64::MAX).unwrap().unwrap();
     assert!((300 * 5000..db.read().size_bytes() * 5 / 4).contains(&read), "{read}");
 }

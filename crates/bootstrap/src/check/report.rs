@@ -98,7 +98,11 @@ impl Kind {
                 "check the path and --wal-dir, and put back what is missing from a copy; if there is none, remove this member from its \
                  cluster and add it again with an empty data directory, or restore a backup"
             }
-            Self::Log | Self::Database => {
+            Self::Database => {
+                "if another voter is healthy and runs retcd, start this member, and it gets a new database; otherwise remove this member from \
+                 its cluster and add it again with an empty data directory; if it is the only member, restore a backup ('etcdutl snapshot restore')"
+            }
+            Self::Log => {
                 "remove this member from its cluster and add it again with an empty data directory; if it is the only member, restore a \
                  backup ('etcdutl snapshot restore'), or, if only the WAL is damaged, run 'etcdutl recover'"
             }
@@ -251,6 +255,7 @@ impl Error {
     #[must_use]
     pub fn is_database_damaged(&self) -> bool {
         kind_of(self) == Kind::Database
+            || matches!(self, Self::Backend(error) if error.is_damage())
             || matches!(
                 self,
                 Self::DatabaseMissing { .. }
@@ -332,8 +337,7 @@ fn kind_of_backend(error: &backend::Error) -> Kind {
         backend::Error::SnapshotDbMissing { .. } => Kind::Missing,
         backend::Error::SnapshotMismatch { .. } => Kind::Mismatch,
         backend::Error::CorruptRow { .. }
-        | backend::Error::DigestMismatch
-        | backend::Error::CopyDamaged { .. }
+        | backend::Error::Damaged { .. }
         | backend::Error::BucketMissing { .. }
         | backend::Error::Busy
         | backend::Error::Poisoned { .. } => Kind::Database,

@@ -13,7 +13,7 @@ use machine::Version;
 use vfs::{Dir, File, Lock, OpenMode};
 
 use super::wal_scan::INDEX_MAX;
-use super::{Examined, Position, QUARANTINE_MARKER, RecoverError, Source};
+use super::{Examined, Position, RecoverError, Source};
 use crate::FileReader;
 
 /// A database whose pages and rows are sound.
@@ -97,7 +97,7 @@ impl Databases {
 
 impl Database {
     fn open(snap: &Arc<dyn Dir>, file: String) -> Result<Self, Box<dyn std::error::Error>> {
-        let (view, _) = backend::check_received(snap, &file, (0, None), |view, key, value| {
+        let (view, _) = backend::check_received(snap, &file, 0, |view, key, value| {
             Ok::<(), machine::OpenError>(mvcc::check_row(view, key, value)?)
         })?;
         machine::check_small_buckets(&view)?;
@@ -160,8 +160,8 @@ pub(super) fn discard_quarantined(sources: &mut [Examined]) {
     for Examined { source, databases, .. } in sources {
         if source.is_quarantined && databases.best.take().is_some() {
             databases.problems.push(format!(
-                "the database of {} is left out, because its member is quarantined as corrupt or its digest has failed; to use it \
-                 anyway, remove member/{QUARANTINE_MARKER} and member/digest from a copy of the directory",
+                "the database of {} is left out, because its member is quarantined as corrupt; to use it anyway, run \
+                 `etcdutl defrag --accept-damage` on a copy of the directory",
                 source.path.display()
             ));
         }

@@ -52,9 +52,6 @@ use crate::{Dirs, FoundingOptions, RestoreOptions, RestoreTarget, restore_in_pla
 pub use error::RecoverError;
 pub use replay::{Change, UncertainWrite};
 
-/// Name of the file in the `member` directory that marks a member as quarantined.
-pub const QUARANTINE_MARKER: &str = "QUARANTINED";
-
 /// The directories of a member of the old cluster. Any of its files may be missing or damaged.
 #[derive(Clone)]
 pub struct Source {
@@ -62,7 +59,7 @@ pub struct Source {
     pub path: PathBuf,
     /// Its database and its WAL.
     pub dirs: Dirs,
-    /// Whether scrubbing found that its keys differ from those of a majority, or from their digest. Only its WAL is used then.
+    /// Whether the member has recorded that its database is damaged. Only its WAL is used then.
     pub is_quarantined: bool,
 }
 

@@ -411,11 +411,23 @@ fn wal_behind_its_database_proves_nothing_after_a_snapshot_from_the_leader() {
 }
 
 #[test]
-fn changed_value_is_outvoted_by_two_databases_and_refused_with_one() {
+fn changed_value_is_found_by_its_checksum_or_outvoted_by_two_databases() {
     let entries = log(&[(2, 20)]);
     let [a, b, c] = [("a", 18), ("b", 12), ("c", 11)]
         .map(|(name, applied)| Old::new(name, &entries, 20, applied));
     a.flip("snap", &value(2, 10));
+    let (recovery, values) = recover(&[&a, &b]);
+    assert_eq!((values, recovery.database), (values_of(&entries), Some(1)));
+
+    // A database from etcd has no digest.
+    for meta in [0, 4096] {
+        dirs(&a.disk)
+            .snap
+            .open("db", OpenMode::ReadWrite)
+            .unwrap()
+            .write_at(&[0; 24], meta + 80)
+            .unwrap();
+    }
     let (recovery, values) = recover(&[&a, &b, &c]);
     assert_eq!((values, recovery.database), (values_of(&entries), Some(1)));
     assert!(refusal(&[&a, &b]).starts_with("the databases of a and b differ at revision 8:"));

@@ -130,8 +130,11 @@ fn lag(cluster: &Cluster, out: &mut Diagnosis) {
         .known()
         .map(|(_, facts)| facts.commit_index)
         .fold(cluster.committed_before, u64::max);
-    let lags =
-        |facts: &Facts| facts.applied_index < cluster.committed_before && !facts.is_withdrawn();
+    let lags = |facts: &Facts| {
+        facts.applied_index < cluster.committed_before
+            && !facts.is_withdrawn()
+            && !super::damage::has(facts, "quarantine")
+    };
     for (member, facts) in cluster.known().filter(|(_, facts)| lags(facts)) {
         let behind = committed - facts.applied_index;
         out.found(

@@ -1,27 +1,34 @@
 //! The check of damaged data. A hash that differs does not tell which member is wrong, so it never leads to a replacement.
 
-use super::Severity::Critical;
+use super::Severity::{Critical, Warning};
 use super::{Check, Cluster, Diagnosis, Member, labels};
 use crate::facts::Facts;
 
 /// The check that compares members with each other.
 const HASH: &str = "hash";
 
-const REPLACED_BY_HAND: &str = ". If you have replaced its database with a good copy since the finding, only delete member/digest and any member/QUARANTINED, and restart it";
+pub(super) fn has(facts: &Facts, check: &str) -> bool {
+    facts.damage.iter().any(|failed| failed == check)
+}
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
-    let has = |facts: &Facts, name: &str| facts.damage.iter().any(|check| check == name);
     for (member, facts) in cluster.known().filter(|(_, facts)| is_damaged(facts)) {
         out.found(
             (Check::Damage, Critical),
             Some(member),
             format!("scrubbing has found damage on {}", member.label()),
-            format!(
-                "failed checks: {}{}",
-                facts.damage.join(", "),
-                if has(facts, "digest") { REPLACED_BY_HAND } else { "" }
-            ),
+            format!("failed checks: {}", facts.damage.join(", ")),
             fix(cluster, member, facts),
+        );
+    }
+    for (member, _) in cluster.known().filter(|(_, facts)| facts.was_repaired && !is_damaged(facts))
+    {
+        out.found(
+            (Check::Damage, Warning),
+            Some(member),
+            format!("the database of {} was damaged, and has been repaired", member.label()),
+            "its log has the finding".to_owned(),
+            ("Check its disk, and restart it: a member is repaired only once per start. Then check again", cluster.recheck()),
         );
     }
     let is_explained =
@@ -29,15 +36,11 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     let reporters: Vec<&Member> =
         cluster.known().filter(|(_, facts)| has(facts, HASH)).map(|(member, _)| member).collect();
     if !reporters.is_empty() && !is_explained {
-        let suspects = cluster.known().filter(|(_, facts)| facts.is_suspect);
-        let suspects: String = suspects
-            .map(|(member, _)| format!("; {} is the most likely to be wrong", member.label()))
-            .collect();
         out.found(
             (Check::Damage, Critical),
             None,
             "the members had different data at the last comparison".to_owned(),
-            format!("reported by {}, whose own data may be right{suspects}", labels(reporters)),
+            format!("reported by {}, whose own data may be right", labels(reporters)),
             (
                 "Find out which data is right before you replace a member: a majority can be copies of one damaged member. To compare them",
                 cluster.hash_command(),
@@ -54,26 +57,34 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
     let is_source =
         |other: &Member| !other.info.is_learner && !other.facts.as_ref().is_some_and(is_damaged);
     if !cluster.members.iter().any(is_source) {
-        return (
-            "No voter has intact files. Check the disks, and restore a backup with etcdutl snapshot restore. To save the current keys first",
-            cluster.etcdctl_at(member, &["get", "", "--prefix", "--write-out=json"])
-                + " >keys.json",
-        );
+        return match cluster.known().find(|(_, facts)| !is_damaged(facts)) {
+            Some((learner, _)) => (
+                "Only a learner has intact files. Check the disks, and promote it, so that it repairs the voters",
+                cluster.etcdctl_at(member, &["member", "promote", &learner.info.id]),
+            ),
+            None => (
+                "No voter has intact files. Check the disks, and restore a backup with etcdutl snapshot restore. Without a backup, stop one \
+                 member, and accept its data with etcdutl defrag --accept-damage. Then check again",
+                cluster.recheck(),
+            ),
+        };
     }
     // A damaged leader hands over as soon as a healthy voter has caught up.
-    let is_needed = facts.is_leader && facts.damage.iter().any(|check| check == "digest");
+    let has_healthy_leader =
+        cluster.known().any(|(other, facts)| facts.is_leader && is_source(other));
+    let is_needed = has(facts, "digest") && (facts.is_leader || !has_healthy_leader);
     if is_needed || !cluster.known().any(|(other, _)| is_source(other)) {
         return (
             "Do not replace it yet: it may have the only current data. It sends no snapshot, so writes stop if the quorum needs a member \
-             that is far behind. Start the members that are down. If they are lost, restore a backup, or accept its data: delete \
-             member/digest and restart it. To see which members have caught up",
+             that is far behind. Start the members that are down. If they are lost, restore a backup, or accept its data: stop \
+             it, and run etcdutl defrag --accept-damage. To see which members have caught up",
             cluster.etcdctl_at(member, &["endpoint", "status", "--cluster"]),
         );
     }
     let advice = match facts.wants_repair {
         true => {
-            "It has asked the leader for a new database (--auto-repair). Check its disk. If none arrives, read the leader's log first: \
-             if users, roles or leases differ, move the leadership to a member that is right. Only then replace this one, and start it with the settings that this prints"
+            "It has asked the leader for a new database, and serves again when that has arrived. Check its disk. A leader that runs etcd \
+             sends none: use etcdctl move-leader. Only if none arrives, replace it, and start it with the settings that this prints"
         }
         false => "Check its disk. Replace it, and start it with the settings that this prints",
     };

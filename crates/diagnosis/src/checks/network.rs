@@ -11,7 +11,9 @@ const CLOCK_DRIFT_SECONDS: f64 = 1.0;
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     links(cluster, out);
-    for member in running_except(cluster, |facts| facts.refuses_clients) {
+    for member in running_except(cluster, |facts| {
+        facts.refuses_clients || super::damage::has(facts, "quarantine")
+    }) {
         let Some(evidence) = member.client_url_error.clone() else { continue };
         out.found(
             (Check::ClientPort, Warning),

@@ -250,6 +250,7 @@ fn each_member_applies_the_compaction_before_it_defragments() {
 fn only_a_member_with_evidence_against_itself_is_to_be_replaced() {
     let replaced = |checks: [&str; 3]| {
         let mut cluster = healthy();
+        cluster.members[0].facts.as_mut().unwrap().is_leader = true;
         for (member, check) in cluster.members.iter_mut().zip(checks) {
             member.facts.as_mut().unwrap().damage = vec![check.to_owned()];
         }

@@ -386,7 +386,8 @@ pub(super) fn build(
         backup: operations::backup(&get, notices)?,
         backup_options: operations::backup_options(&get)?,
         scrub_interval: operations::optional_interval(&get, "scrub-interval")?,
-        auto_repair: operations::auto_repair(&get)?,
+        auto_repair: get.is_given("auto-repair") && get.boolean("auto-repair")?,
+        repairs_on_checksum: get.boolean("auto-repair")?,
         auto_join_replace_interval: operations::optional_interval(
             &get,
             "auto-join-replace-interval",

@@ -31,14 +31,6 @@ pub(super) fn optional_interval(get: &Lookup<'_>, name: &str) -> Result<Option<D
     }
 }
 
-pub(super) fn auto_repair(get: &Lookup<'_>) -> Result<bool, String> {
-    let is_on = get.boolean("auto-repair")?;
-    if is_on && optional_interval(get, "scrub-interval")?.is_none() {
-        return Err("--auto-repair needs --scrub-interval".to_owned());
-    }
-    Ok(is_on)
-}
-
 /// Returns the backup settings, or `None` without `--backup-url`.
 ///
 /// In that case other `ETCD_BACKUP_*` variables are ignored, as etcd ignores them: they may belong to a backup script.

@@ -491,7 +491,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("backup-s3-region", Text, "", Full, "Region of the S3 bucket.").retcd_only(),
     flag("backup-s3-instance-credentials", Bool, "false", Full, "Get S3 credentials from the cloud's metadata service or a web identity token.").retcd_only(),
     flag("scrub-interval", Text, "0", Full, "Time between two background checks of the database and the WAL for damage, such as 24h (0: never).").retcd_only(),
-    flag("auto-repair", Bool, "false", Full, "Replace a database that scrubbing has found damaged with a verified copy from the leader.").retcd_only(),
+    flag("auto-repair", Bool, "true", Full, "Replace a database that fails its checksums with a copy from the leader. If set explicitly, also one whose data differs from that of the majority.").retcd_only(),
     flag("enable-status-page", Bool, "false", Full, "Serve a read-only status page at /retcd/ui/ on the client URLs.").retcd_only(),
     flag("audit-log-outputs", List, "", Full, "Outputs of the audit log: any of stderr, stdout and files. Empty: no audit log.").retcd_only(),
     flag("audit-log-reads", Bool, "false", Full, "Also record reads and new watches in the audit log.").retcd_only(),

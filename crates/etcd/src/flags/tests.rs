@@ -630,7 +630,6 @@ fn operator_features_are_off_by_default_and_take_readable_values() {
     assert_eq!(backup.log_interval, Some(Duration::from_secs(10)));
     assert_eq!(on.auto_defrag.unwrap().min_bytes, 1 << 30);
     assert_eq!(on.scrub_interval, Some(Duration::from_secs(86_400)));
-    assert!(refused(&["--auto-repair"]).contains("--auto-repair needs --scrub-interval"));
     assert!(refused(&["--auto-join-replace-interval=1d"]).contains("such as 30s"));
     assert!(refused(&["--backup-log"]).contains("--backup-log needs --backup-url"));
     assert!(refused(&["--backup-url=/b", "--backup-retention=0"]).contains("at least 1"));

@@ -245,6 +245,13 @@ pub(super) fn compact(invocation: &Invocation<'_>, out: &mut Output) -> Outcome 
 }
 
 fn copy_compact(tx: &ReadTx, source: &[u8], target: &Path) -> Outcome {
+    // The copy would have valid checksums.
+    if let Some(mismatch) = tx.scanner(&[]).finish(&mut |_, _| {}).mismatch {
+        return Err(Failure::error(format!(
+            "the database is damaged: {mismatch}. {}",
+            backend::accept_advice(Path::new(""))
+        )));
+    }
     let (dir, name) = place_of(target, source)?;
     // Without room to grow, so that the file is as small as possible.
     let options = Options { page_size: tx.page_size(), grow_bytes: 0, ..Options::default() };

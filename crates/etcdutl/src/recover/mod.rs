@@ -110,11 +110,12 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
         let dirs = check::open(&data, &wal)
             .map_err(|(path, error)| failure("open", path.display(), &error))?;
         let member = data.join("member");
-        // etcd and earlier releases have no digest.
-        let digest = vfs::real::RealDir::open(&member)
-            .and_then(|dir| dir.open(backend::DIGEST_FILE, vfs::OpenMode::Read));
-        let is_quarantined = member.join(quorum_loss::QUARANTINE_MARKER).exists()
-            || digest.is_ok_and(|file| backend::records_damage(&*file));
+        let recorded =
+            vfs::real::RealDir::open(&member).and_then(|dir| backend::Damage::load(&*dir));
+        let is_quarantined = member.exists()
+            && recorded
+                .map_err(|error| failure("read the markers in", member.display(), &error))?
+                .is_some();
         sources.push(Source { path: data, dirs, is_quarantined });
     }
     log::info(CALLER, "checking databases and WALs", &[("directories", sources.len().to_string())]);

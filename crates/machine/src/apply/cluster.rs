@@ -9,6 +9,7 @@ use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::raftpb;
 
 use super::Entry;
+use crate::committed::{DecodedRequest, decode_request};
 use crate::membership::changes::{Change, ConfChangeRules};
 use crate::membership::recorded::RecordedMembership;
 use crate::membership::{conf_state, document};
@@ -238,7 +239,11 @@ impl Machine {
         self.report_peer_change(peer_change, applied);
         if entry.is_new {
             meta::put_conf_state(&mut self.writer, &self.conf_state.clone().into());
-            self.membership.repair_rows(&mut self.writer)?;
+            match self.membership.repair_rows(&mut self.writer) {
+                // The change cannot be applied a second time, and raft must get it. The backend has recorded the damage.
+                Err(error) if error.is_damage() => {}
+                repaired => repaired?,
+            }
             let members = Response::Members(self.membership.to_messages());
             applied.outcome = Some(Ok(Answer { revision: 0, response: members }));
         }
@@ -304,6 +309,26 @@ pub enum StorageMigration {
     Waiting,
     /// The storage version was set to this one. It is durable after the next commit.
     Done(Version),
+}
+
+/// Returns the cluster version that an entry with this data sets, in either form.
+#[must_use]
+pub fn version_set_by(data: &bytes::Bytes) -> Option<Version> {
+    let of_v2 = |request: &V2Request| {
+        let sets_version =
+            matches!(MemberRequest::of(request), Some(MemberRequest::ClusterVersion));
+        Version::parse(&request.val).filter(|_| sets_version)
+    };
+    match decode_request(0, data.clone()).ok()? {
+        DecodedRequest::V2(request) => of_v2(&request),
+        DecodedRequest::Request(request) => {
+            if let Some(Op::V2(request)) = &request.request {
+                return of_v2(request);
+            }
+            let Some(Op::ClusterVersionSet(request)) = &request.request else { return None };
+            Version::parse(&request.ver)
+        }
+    }
 }
 
 /// Returns the target version of an enabled downgrade.

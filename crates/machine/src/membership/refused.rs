@@ -19,7 +19,7 @@ use crate::RequestError;
 const REFUSED_LEARNERS_MAX: usize = 100;
 
 /// Refused learners, the oldest first.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RefusedLearners(VecDeque<Member>);
 
 impl RefusedLearners {

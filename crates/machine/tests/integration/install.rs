@@ -67,7 +67,7 @@ fn install_uses_the_pass_of_the_download_only_for_the_same_file() {
         let mut content = vec![0; usize::try_from(stream.len_bytes()).unwrap()];
         stream.read(&mut content).unwrap();
         download.write(&content).unwrap();
-        let rows = machine::check_download(&download, None).unwrap();
+        let rows = machine::check_download(&download).unwrap();
         download.keep().unwrap();
         rows
     };

@@ -185,7 +185,7 @@ impl Hub {
     /// wait: about half a microsecond for each row.
     ///
     /// # Errors
-    /// If `history` cannot be read. Fatal.
+    /// If `history` cannot be read. The streams with lagging watchers must be [closed](Hub::close_streams) then.
     pub fn catch_up(&mut self, history: &dyn History, rows: usize) -> Result<bool, StorageError> {
         self.end_compacted_watchers(history.compact_revision());
         self.adjust_queue_limit();

@@ -260,6 +260,24 @@ impl Hub {
         self.stats.streams -= 1;
     }
 
+    /// Closes all streams, or those with a lagging watcher, after history could not be read. Returns them.
+    pub fn close_streams(&mut self, only_lagging: bool) -> Vec<StreamId> {
+        let is_affected = |stream: &Stream| !only_lagging || !stream.lagging.is_empty();
+        let slots = (0..)
+            .zip(&self.streams)
+            .filter(|(_, entry)| entry.stream.as_ref().is_some_and(is_affected));
+        let ids: Vec<StreamId> =
+            slots.map(|(slot, entry)| StreamId { slot, serial: entry.serial }).collect();
+        ids.iter().for_each(|id| self.close_stream(*id));
+        ids
+    }
+
+    /// Whether the stream is open.
+    #[must_use]
+    pub fn is_open(&self, id: StreamId) -> bool {
+        self.stream(id).is_some()
+    }
+
     /// Whether the stream's queue is below its limits. Answers to the client's own requests are queued in any case, so
     /// stop reading requests from a stream without room.
     #[must_use]
@@ -442,8 +460,8 @@ impl Hub {
     /// watchers catch up from history.
     ///
     /// # Errors
-    /// If `history` cannot be read. Fatal: some watchers got the events and others did not. After that, the hub can only
-    /// be used to close streams.
+    /// If `history` cannot be read. Some watchers got the events and others did not, so all streams must be
+    /// [closed](Hub::close_streams).
     pub fn publish(
         &mut self,
         batch: &EventBatch,

@@ -278,6 +278,7 @@ impl GrpcProxy {
         let routes = routes(decoded, client, web_of_all, &memory, options.logs_calls);
         let connections = ConnectionOptions {
             accepts_http1: true,
+            accepts_http2: true,
             max_streams: options.max_concurrent_streams,
             keepalive_interval: options.keepalive_interval,
             keepalive_timeout: options.keepalive_timeout,

@@ -1,6 +1,6 @@
-//! Repair: replaces the damaged state machine of a follower that lacks no entries.
+//! Repair: replaces the damaged state machine of a follower that runs release 0.1.0, and lacks no entries.
 //!
-//! A follower installs only a snapshot that is ahead of its log. So the leader stops sending it entries, commits an empty entry with the
+//! Such a follower installs only a snapshot that is ahead of its log. So the leader stops sending it entries, commits an empty entry with the
 //! other members, and then sends an ordinary snapshot. To the follower, this looks like lost appends: it keeps its term and its vote, and
 //! gives up no entry that the snapshot does not cover.
 //!

@@ -97,6 +97,7 @@ impl Config {
             backup_options: super::BackupOptions::default(),
             scrub_interval: None,
             auto_repair: false,
+            repairs_on_checksum: true,
             auto_join_replace_interval: Some(Duration::from_secs(60)),
             auth_token_fallback: String::new(),
             enable_status_page: false,

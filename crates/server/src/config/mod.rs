@@ -269,8 +269,10 @@ pub struct Config {
     pub backup_options: BackupOptions,
     /// Time between two scrubs of the database and the WAL; `None` if scrubbing is off.
     pub scrub_interval: Option<Duration>,
-    /// Whether a damaged database is replaced with the leader's. It has no effect without scrubbing.
+    /// Whether a database is replaced with the leader's on any finding, including that a majority has other data: `--auto-repair=true`.
     pub auto_repair: bool,
+    /// Whether a database that fails its checksums is replaced without `auto_repair`. Only `--auto-repair=false` turns it off.
+    pub repairs_on_checksum: bool,
     /// Time for which this member, after it has replaced itself, keeps further voters from doing so; `None` for no limit.
     pub auto_join_replace_interval: Option<Duration>,
     /// Whether the status page is served.

@@ -44,6 +44,7 @@ pub(crate) struct MemberEnvironment {
     pub(crate) runtime: Arc<RuntimeConfig>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) raft_status: Arc<RaftStatus>,
+    pub(crate) quarantine: Arc<crate::pipeline::quarantine::Quarantine>,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) access: Arc<Access>,
     pub(crate) peers: Arc<Peers>,
@@ -164,7 +165,7 @@ impl MemberEnvironment {
     /// Shows the services the applied index, the members and the alarms.
     fn share_progress(&self, machine: &Machine) {
         self.cluster.update(machine);
-        self.raft_status.set_applied(LogIndex(machine.applied()));
+        self.raft_status.set_applied(LogIndex(machine.visible()));
     }
 
     fn notify_v2_watchers(&self) {
@@ -319,7 +320,7 @@ impl Environment for MemberEnvironment {
         // In this order: an archived entry beyond the applied index means that the member has lost data.
         self.share_progress(machine);
         if let Some(archive) = &mut self.archive {
-            archive.batch_applied();
+            archive.batch_applied(machine);
         }
     }
 
@@ -474,6 +475,15 @@ impl Environment for MemberEnvironment {
         self.share_progress(machine);
         self.metrics.applying.installing.set(0);
         tracing::info!(applied_index = machine.applied(), "applied snapshot");
+    }
+
+    fn quarantine_changed(&mut self, is_quarantined: bool) {
+        if is_quarantined { self.quarantine.begin() } else { self.quarantine.end() }
+    }
+
+    fn resumed(&mut self, machine: &Machine) {
+        self.peers.replace(machine.membership());
+        self.share_progress(machine);
     }
 
     fn committed(&mut self, stats: &backend::CommitStats, took: Duration) {

@@ -283,6 +283,7 @@ impl State {
     fn take_woken(&mut self) -> Vec<Waker> {
         let mut ready = Vec::new();
         self.stage.hub.take_ready(&mut ready);
+        ready.append(&mut self.stage.closed);
         ready.iter().filter_map(|id| self.wakers.remove(id)).collect()
     }
 }
@@ -376,9 +377,13 @@ impl OpenStream {
         self.watching.inbox.send_all([Work::Look]);
     }
 
-    /// Takes the queued messages, up to [`POLL_MESSAGES`]. If there are none, the waker is called when one arrives.
-    pub(crate) fn poll(&self, into: &mut VecDeque<Message>, waker: &Waker) {
+    /// Takes the queued messages, up to [`POLL_MESSAGES`]. If there are none, the waker is called when one arrives. Returns false if
+    /// the stage has closed the stream.
+    pub(crate) fn poll(&self, into: &mut VecDeque<Message>, waker: &Waker) -> bool {
         let mut state = self.watching.lock();
+        if !state.stage.hub.is_open(self.id) {
+            return false;
+        }
         let needed_catch_up = state.stage.hub.needs_catch_up();
         while into.len() < POLL_MESSAGES {
             let Some(message) = state.stage.hub.poll(self.id) else { break };
@@ -394,6 +399,7 @@ impl OpenStream {
             // There is room again for events that did not fit into the queue.
             self.watching.inbox.send_all([Work::Look]);
         }
+        true
     }
 }
 

@@ -29,8 +29,9 @@ use crate::observe::log_format;
 use crate::observe::metrics::calls::CLIENT_API_VERSION;
 use crate::observe::traffic::Client;
 use crate::ops::alarms;
+use crate::pipeline::quarantine;
+use crate::state::Server;
 use crate::state::rate_limits::range_has_prefix;
-use crate::state::{Server, quarantine};
 
 /// A transaction with more compares and operations than this takes over half a megabyte when it is decoded.
 const MANY_ELEMENTS: usize = 2048;
@@ -147,10 +148,6 @@ fn check_member(
 ) -> Result<(), Status> {
     let server = call.server();
     if server.quarantine.is_active() && !call.method().in_quarantine {
-        // `etcdctl snapshot save` has one endpoint and no timeout, and would retry `Unavailable` silently for ever.
-        if call.method().path == "/etcdserverpb.Maintenance/Snapshot" {
-            return Err(Status::failed_precondition(quarantine::MESSAGE));
-        }
         return Err(Status::unavailable(quarantine::MESSAGE));
     }
     let learner_serves = || match call.method().learner {

@@ -24,7 +24,8 @@ use crate::ops::downgrade::{self, DowngradeError};
 use crate::ops::snapshot::{Chunk, Snapshot};
 use crate::ops::{alarms, maintenance};
 use crate::pipeline::pacer::Pacer;
-use crate::state::{Server, quarantine};
+use crate::pipeline::quarantine;
+use crate::state::Server;
 
 /// Snapshot chunks that are read ahead of the client.
 const CHUNKS_AHEAD: usize = 4;
@@ -40,7 +41,7 @@ pub(super) async fn status(call: &Call, _: StatusRequest) -> Result<StatusRespon
     let mut status = maintenance::status(call.server());
     if call.server().quarantine.is_active() {
         status.errors.push(quarantine::MESSAGE.to_owned());
-    } else if call.server().storage.backend.integrity().is_damaged {
+    } else if call.server().storage.has_wrong_checksum() {
         status.errors.push(automation::reconfigure::DAMAGED.to_owned());
     }
     Ok(status)

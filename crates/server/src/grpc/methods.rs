@@ -30,7 +30,7 @@ pub(super) struct Method {
     pub(super) exists_in: fn(Version) -> bool,
     /// Whether the peer port serves the method, if it serves gRPC at all.
     pub(super) is_on_peer_port: bool,
-    /// Whether a quarantined member serves the method. It serves those that an operator needs to examine and remove it.
+    /// Whether a quarantined member serves the method. Its users and roles may be wrong, so it only reports its state.
     pub(super) in_quarantine: bool,
     /// The audit class of a call, unless its request says that it only reads.
     pub(super) class: Class,
@@ -208,22 +208,22 @@ pub(super) static METHODS: &[Method] = methods! {
     "etcdserverpb.Cluster" {
         MemberList           Unary         Never         User           cluster::member_list, in_quarantine: true, class: Class::Read;
         MemberAdd            Unary         Never         Root           cluster::member_add;
-        MemberRemove         Unary         Never         Root           cluster::member_remove, in_quarantine: true;
+        MemberRemove         Unary         Never         Root           cluster::member_remove;
         MemberUpdate         Unary         Never         Root           cluster::member_update;
         MemberPromote        Unary         Never         Root           cluster::member_promote;
     }
     "etcdserverpb.Maintenance" {
         Status               Unary         Always        User           maintenance::status, in_quarantine: true, class: Class::Routine;
-        Alarm                Unary         ReadOnly      RootToChange   maintenance::alarm, in_quarantine: true;
+        Alarm                Unary         ReadOnly      RootToChange   maintenance::alarm;
         Defragment           Unary         Never         RootRawErrors  maintenance::defragment;
-        Hash                 Unary         Never         RootRawErrors  maintenance::hash, in_quarantine: true, class: Class::Read;
-        HashKV               Unary         Never         RootRawErrors  maintenance::hash_kv, in_quarantine: true, class: Class::Read;
+        Hash                 Unary         Never         RootRawErrors  maintenance::hash, class: Class::Read;
+        HashKV               Unary         Never         RootRawErrors  maintenance::hash_kv, class: Class::Read;
         Snapshot             ServerStream  Always        RootRawErrors  maintenance::snapshot;
         MoveLeader           Unary         Never         Root           maintenance::move_leader;
         Downgrade            Unary         Never         Root           maintenance::downgrade;
     }
     "etcdserverpb.Auth" {
-        Authenticate         Unary         WithFlag      Anyone         auth::authenticate, in_quarantine: true;
+        Authenticate         Unary         WithFlag      Anyone         auth::authenticate;
         AuthEnable           Unary         Never         OnApply        auth::auth_enable;
         AuthDisable          Unary         Never         OnApply        auth::auth_disable;
         AuthStatus           Unary         Never         OnApply        auth::auth_status, class: Class::Read;
@@ -254,11 +254,11 @@ pub(super) static METHODS: &[Method] = methods! {
         Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false, class: Class::Read;
     }
     "retcd.v1.Operations" {
-        Facts                Unary         Always        Operator       operations::facts, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
-        PeerFacts            Unary         Always        Operator       operations::peer_facts, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
-        Usage                Unary         Always        Operator       operations::usage, is_on_peer_port: false, in_quarantine: true, class: Class::Routine;
-        Settings             Unary         Always        Operator       operations::settings, is_on_peer_port: false, in_quarantine: true, class: Class::Read;
-        Reload               Unary         Always        Operator       operations::reload, is_on_peer_port: false, in_quarantine: true;
+        Facts                Unary         Always        Operator       operations::facts, is_on_peer_port: false, class: Class::Routine;
+        PeerFacts            Unary         Always        Operator       operations::peer_facts, is_on_peer_port: false, class: Class::Routine;
+        Usage                Unary         Always        Operator       operations::usage, is_on_peer_port: false, class: Class::Routine;
+        Settings             Unary         Always        Operator       operations::settings, is_on_peer_port: false, class: Class::Read;
+        Reload               Unary         Always        Operator       operations::reload, is_on_peer_port: false;
         Backup               Unary         Always        Operator       operations::backup, is_on_peer_port: false;
     }
     "grpc.health.v1.Health" {

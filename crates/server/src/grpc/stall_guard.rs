@@ -1,4 +1,4 @@
-//! Ends streams while the disk is stalled, and when the member is quarantined. `tasks::stall` and `tasks::scrub` detect that.
+//! Ends streams while the disk is stalled, and when the member is quarantined. `tasks::stall` and the apply stage detect that.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::state::{Server, quarantine};
+use crate::pipeline::quarantine;
+use crate::state::Server;
 
 /// Ends a watch or keep-alive stream while the disk is stalled, so that its client moves to another member.
 ///

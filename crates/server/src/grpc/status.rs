@@ -23,6 +23,7 @@ pub(crate) fn of(refusal: &Refusal) -> Status {
         Refusal::TooLarge => Error::RequestTooLarge.into(),
         // In etcd the context of the proposal expires here, and the client gets Go's text for it.
         Refusal::NoLeaderInTime => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
+        Refusal::Quarantined => Status::unavailable(crate::pipeline::quarantine::MESSAGE),
         Refusal::Dropped => Status::new(Code::Unknown, "raft proposal dropped"),
         Refusal::Timeout(ProposalTimeout::LeaderFailure) => Error::TimeoutDueToLeaderFail.into(),
         Refusal::Timeout(ProposalTimeout::ConnectionLoss) => {
@@ -135,7 +136,11 @@ pub(crate) fn of_read(error: &mvcc::Error) -> Status {
         mvcc::Error::Request(error) => of_store(error).into(),
         mvcc::Error::Storage(error) => {
             tracing::error!(error = %error, "cannot read the store");
-            Status::new(Code::Internal, error.to_string())
+            // Clients repeat an unavailable read on another member.
+            Status::new(
+                if error.is_damage() { Code::Unavailable } else { Code::Internal },
+                error.to_string(),
+            )
         }
     }
 }

@@ -407,7 +407,9 @@ impl Responses {
             if let Some(status) = self.end(context) {
                 return Some(status);
             }
-            self.stream.poll(&mut self.messages, context.waker());
+            if !self.stream.poll(&mut self.messages, context.waker()) {
+                return Some(Status::unavailable(automation::reconfigure::DAMAGED));
+            }
             // Permissions that changed before the waker was registered would not wake this task.
             if self.messages.is_empty() && !self.must_check() {
                 break;
@@ -434,6 +436,9 @@ impl Responses {
             Ok(chunk) => return Ok(Frame::data(chunk)),
             Err(RereadError::Compacted) => {
                 tracing::warn!(reason = EVENTS_LOST, "ending a watch stream");
+            }
+            Err(RereadError::Storage(error)) if error.is_damage() => {
+                tracing::warn!(%error, "ending a watch stream")
             }
             Err(RereadError::Storage(error)) => self.stream.fail_stage(error),
         }

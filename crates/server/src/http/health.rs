@@ -25,7 +25,8 @@ use super::{error, method_not_allowed, not_found};
 use crate::grpc;
 use crate::ops::alarms;
 use crate::pipeline::address_wait;
-use crate::state::{Server, quarantine};
+use crate::pipeline::quarantine;
+use crate::state::Server;
 
 /// A condition for this member to be healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -33,8 +33,8 @@ use crate::observe::audit::Class;
 use crate::ops::facts;
 use crate::ops::leases::{self, LeaseError, LeaseLookup};
 use crate::ops::maintenance::{self, MaintenanceError};
-use crate::state::{Server, quarantine};
-use crate::tasks::scrub;
+use crate::pipeline::quarantine;
+use crate::state::Server;
 
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -73,7 +73,6 @@ pub(crate) fn routes(server: &Arc<Server>) -> Router {
         .route("/downgrade/enabled", any(downgrade_enabled))
         .route_layer(from_fn_with_state(Arc::clone(server), refuse_while_full))
         .route(automation::STATUS_PATH, any(job_status))
-        .route(scrub::fingerprint::PATH, any(fingerprint))
         .route(facts::PATH, any(member_facts))
         .fallback(async || not_found())
         .with_state(Arc::clone(server))
@@ -92,18 +91,6 @@ async fn refuse_while_full(
         );
     }
     next.run(request).await
-}
-
-async fn fingerprint(State(server): State<Arc<Server>>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
-    match scrub::fingerprint::own(&server).await {
-        Ok(own) => Response::new(
-            json!((server.local.cluster_id, server.local.member_id, own)).to_string().into(),
-        ),
-        Err(reason) => error(StatusCode::SERVICE_UNAVAILABLE, &reason),
-    }
 }
 
 async fn version(State(server): State<Arc<Server>>, method: Method) -> Response {
@@ -186,7 +173,6 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
     if given.is_some_and(|id| id != format!("{:x}", server.local.cluster_id)) {
         return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
     }
-    let checks_digest = request.headers().contains_key(scrub::CHECK_DIGEST);
     let Ok(body) = to_bytes(request.into_body(), BODY_BYTES_MAX).await else {
         return error(StatusCode::BAD_REQUEST, "error reading body");
     };
@@ -212,9 +198,6 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
         }
         Err(failed) => return error(StatusCode::INTERNAL_SERVER_ERROR, &failed.to_string()),
     };
-    if checks_digest {
-        scrub::check_digest(&server).await;
-    }
     let mut answer = json!({
         "header": { "revision": hash.current_revision },
         "hash": hash.hashed.hash,

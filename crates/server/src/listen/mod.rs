@@ -123,6 +123,8 @@ pub(crate) struct GrpcOptions {
     pub(crate) admission: Admission,
     /// Whether the client ports must be closed now.
     pub(crate) refusing: watch::Receiver<bool>,
+    /// Whether they serve only HTTP/1.1 now. The member then looks stopped to gRPC clients, and keeps its probes and metrics.
+    pub(crate) quarantined: watch::Receiver<bool>,
 }
 
 impl GrpcOptions {
@@ -131,6 +133,7 @@ impl GrpcOptions {
             memory: memory.clone(),
             admission: Admission::Unreserved,
             refusing: watch::channel(false).1,
+            quarantined: watch::channel(false).1,
             max_concurrent_streams: config.max_concurrent_streams,
             keepalive_interval: Some(config.keepalive_interval)
                 .filter(|interval| !interval.is_zero()),
@@ -143,6 +146,7 @@ impl GrpcOptions {
     fn of_connection(&self, accepts_http1: bool, limits_pings: bool) -> ConnectionOptions {
         ConnectionOptions {
             accepts_http1,
+            accepts_http2: !*self.quarantined.borrow(),
             max_streams: self.max_concurrent_streams,
             keepalive_interval: self.keepalive_interval,
             keepalive_timeout: self.keepalive_timeout,
@@ -224,6 +228,7 @@ pub(crate) async fn serve(
 ) {
     if traffic == Traffic::Metrics {
         options.refusing = watch::channel(false).1;
+        options.quarantined = options.refusing.clone();
     }
     let address = port.address.as_str();
     match (traffic, port.security) {
@@ -269,11 +274,13 @@ async fn serve_connections(
     mut incoming: Incoming,
     call_router: &CallRouter,
     options: impl Fn(&tls::Stream) -> ConnectionOptions,
-    GrpcOptions { memory, refusing, .. }: &GrpcOptions,
+    GrpcOptions { memory, refusing, quarantined, .. }: &GrpcOptions,
     mut stopping: watch::Receiver<bool>,
 ) {
     let (mut connections, mut refusing) = (JoinSet::new(), refusing.clone());
+    let mut quarantined = quarantined.clone();
     loop {
+        let is_quarantined = *quarantined.borrow();
         let is_refusing = *refusing.borrow_and_update();
         if is_refusing {
             connections.abort_all();
@@ -283,7 +290,13 @@ async fn serve_connections(
             _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
             Ok(()) = refusing.changed() => continue,
-            Some(admitted) = incoming.next(is_refusing) => admitted,
+            Ok(()) = quarantined.changed() => {
+                if *quarantined.borrow() {
+                    connections.abort_all();
+                }
+                continue;
+            }
+            Some(admitted) = incoming.next(is_refusing, is_quarantined) => admitted,
             else => break,
         };
         let (options, memory, stopping) = (options(&stream), memory.clone(), stopping.clone());
@@ -325,7 +338,11 @@ enum Incoming {
 
 impl Incoming {
     /// Returns the next connection; `None` if there will be no more. Dropping this future loses no connection.
-    async fn next(&mut self, is_refusing: bool) -> Option<(tls::Stream, Ticket)> {
+    async fn next(
+        &mut self,
+        is_refusing: bool,
+        prefers_http1: bool,
+    ) -> Option<(tls::Stream, Ticket)> {
         match self {
             Self::PeerPorts(clients) => loop {
                 let socket = clients.recv().await?;
@@ -353,7 +370,9 @@ impl Incoming {
                 let Some(acceptor) = tls.as_ref() else {
                     return Some((tls::Stream::Plain(socket), ticket));
                 };
-                let (acceptor, is_mixed) = (acceptor.clone(), port.security == Security::Mixed);
+                let acceptor =
+                    if prefers_http1 { acceptor.preferring_http1() } else { acceptor.clone() };
+                let is_mixed = port.security == Security::Mixed;
                 handshakes.spawn(async move {
                     let stream = tokio::select! {
                         stream = secure(acceptor, socket, is_mixed) => stream,

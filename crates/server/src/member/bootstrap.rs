@@ -144,9 +144,10 @@ pub(crate) fn open(
 ) -> Result<Member, StartError> {
     let options = options(config, joining, seed);
     let begun = Instant::now();
-    let prepared = check_joining(joining, &options)
-        .and_then(|()| open_dirs(config))
-        .and_then(|dirs| prepare_when_unlocked(&dirs, &options, is_cancelled));
+    let prepared =
+        check_joining(joining, &options).and_then(|()| open_dirs(config)).and_then(|dirs| {
+            prepare_when_unlocked(&dirs, &member_dir(config)?, &options, is_cancelled)
+        });
     let asked = options.asked_version.unwrap_or(options.machine.version);
     // The version of an existing directory is only known after it is open.
     let version = prepared.as_ref().map_or(asked, Prepared::version);
@@ -165,7 +166,13 @@ pub(crate) fn open(
             |source| StartError::System { what: "record the initial cluster version", source };
         initial_version::record(config, version).map_err(failed)?;
     }
-    keep_digest(config, &mut member)?;
+    if member.backend.damage().is_none() {
+        let failed = |source| StartError::System {
+            what: "delete the records of an earlier database",
+            source,
+        };
+        backend::Damage::clear(&*member_dir(config)?).map_err(failed)?;
+    }
     if config.unsafe_no_fsync {
         tracing::warn!(
             "--unsafe-no-fsync: fsync is disabled; acknowledged writes are lost if the machine stops"
@@ -181,24 +188,20 @@ pub(crate) fn open(
     Ok(member)
 }
 
-/// Turns the digest of the database on. A member must start on a full volume, so it can do without the file.
-fn keep_digest(config: &Config, member: &mut Member) -> Result<(), ::bootstrap::Error> {
-    let file = RealDir::open(config.member_dir())
-        .and_then(|dir| dir.open(backend::DIGEST_FILE, vfs::OpenMode::Create))
-        .inspect_err(|error| {
-            tracing::warn!(%error, "failed to open member/digest; damage from before this start may go unnoticed");
-        });
-    Ok(member.machine.writer().keep_digest(file.ok())?)
+pub(super) fn member_dir(config: &Config) -> Result<Arc<dyn Dir>, StartError> {
+    RealDir::open(config.member_dir())
+        .map_err(|source| StartError::Directory { path: config.member_dir(), source })
 }
 
 /// Reads and checks the member's files. Waits while another process has locked the database: a tool that reads it, or the previous member.
 fn prepare_when_unlocked(
     dirs: &Dirs,
+    member_dir: &Arc<dyn Dir>,
     options: &Options,
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Prepared, StartError> {
     loop {
-        match ::bootstrap::prepare(dirs.clone(), options) {
+        match ::bootstrap::prepare_to_run(dirs, member_dir, options) {
             Err(error) if error.is_database_locked() && !is_cancelled() => {
                 std::thread::sleep(LOCK_PAUSE)
             }
@@ -242,7 +245,7 @@ pub(crate) fn open_on(config: &Config, replace: impl FnOnce(Dirs) -> Dirs) -> Me
 
 /// Defragments the database if that frees at least `--bootstrap-defrag-threshold-megabytes`.
 fn defragment(config: &Config, member: &mut Member) -> Result<(), StartError> {
-    if config.bootstrap_defrag_threshold_mib == 0 {
+    if config.bootstrap_defrag_threshold_mib == 0 || member.backend.damage().is_some() {
         return Ok(());
     }
     let threshold = config.bootstrap_defrag_threshold_mib.saturating_mul(1024 * 1024);

@@ -6,24 +6,26 @@
 
 use std::io;
 
+use backend::OwnFile;
 use machine::Version;
-use vfs::OpenMode;
 use vfs::real::RealDir;
 
 use crate::config::Config;
 use crate::version::{NEW_CLUSTER, parse_emulated};
 
-const FILE: &str = "INITIAL_VERSION";
+const FILE: OwnFile = OwnFile::InitialVersion;
 
 /// Returns the version to emulate while the cluster has none. Without a readable record, that is the lowest, which upgrades nothing.
 pub(super) fn choose(config: &Config) -> Version {
     if !config.has_log() {
         return config.initial_cluster_version;
     }
-    let path = config.member_dir().join(FILE);
-    let recorded = match std::fs::read_to_string(&path) {
-        Ok(text) => parse_emulated(text.trim()).map_err(|error| error.to_string()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(NEW_CLUSTER),
+    let path = config.member_dir().join(FILE.name());
+    let recorded = match RealDir::open(config.member_dir()).and_then(|dir| FILE.read(&*dir)) {
+        Ok(Some(text)) => {
+            parse_emulated(String::from_utf8_lossy(&text).trim()).map_err(|error| error.to_string())
+        }
+        Ok(None) => Ok(NEW_CLUSTER),
         Err(error) => Err(error.to_string()),
     };
     recorded.unwrap_or_else(|error| {
@@ -34,19 +36,12 @@ pub(super) fn choose(config: &Config) -> Version {
 
 /// Records the version of a member that has just bootstrapped, unless that is the default or `--emulated-version` has set it.
 pub(super) fn record(config: &Config, version: Version) -> io::Result<()> {
+    let dir = RealDir::open(config.member_dir())?;
     if version == NEW_CLUSTER || config.emulated_version.is_some() {
         // An earlier cluster in this directory may have left a record.
-        return match std::fs::remove_file(config.member_dir().join(FILE)) {
-            Ok(()) => RealDir::open(config.member_dir())?.sync(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error),
-        };
+        return FILE.remove(&*dir);
     }
-    let dir = RealDir::open(config.member_dir())?;
-    let file = dir.open(FILE, OpenMode::Truncate)?;
-    file.write_at(version.major_minor().as_bytes(), 0)?;
-    file.sync_all()?;
-    dir.sync()
+    FILE.replace(&*dir, version.major_minor().as_bytes())
 }
 
 #[cfg(test)]
@@ -59,8 +54,8 @@ mod tests {
         let config = crate::member::unconnected::config(dir.path());
         std::fs::create_dir_all(config.member_dir()).unwrap();
         record(&config, parse_emulated("3.7").unwrap()).unwrap();
-        assert!(config.member_dir().join(FILE).exists());
+        assert!(config.member_dir().join(FILE.name()).exists());
         record(&config, NEW_CLUSTER).unwrap();
-        assert!(!config.member_dir().join(FILE).exists());
+        assert!(!config.member_dir().join(FILE.name()).exists());
     }
 }

@@ -11,7 +11,6 @@
 
 pub(crate) mod ask_peers;
 pub(crate) mod auto_join;
-mod auto_repair;
 pub(crate) mod bootstrap;
 #[cfg(test)]
 pub(crate) mod faulty;

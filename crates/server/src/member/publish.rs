@@ -1,6 +1,7 @@
 //! Publishes the member's name and client URLs to the cluster, at each start.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::etcdserverpb::internal_raft_request::Request as Op;
@@ -49,6 +50,13 @@ pub(crate) async fn publish(server: &Server) {
         publish_timeout = gotext::format_duration(server.config.request_timeout()),
         "published local member to cluster through raft"
     );
+}
+
+/// Publishes the attributes when the member is no longer quarantined.
+pub(crate) async fn after_quarantine(server: Arc<Server>) {
+    // Fails only if the sender is dropped, but `server` owns it.
+    let _ = server.quarantine.changes().wait_for(|is_active| !is_active).await;
+    publish(&server).await;
 }
 
 /// Proposes a request until it is applied. Returns false if the member stops first.

@@ -77,6 +77,7 @@ impl Member {
     }
 
     /// Publishes the member's name and URLs to its cluster, and then starts to serve clients. Without a quorum, this waits for ever.
+    /// A quarantined member serves its probes at once, and publishes after its repair.
     ///
     /// Returns false if the member fails or is removed first. [`Member::stopped`] then returns at once.
     pub async fn ready(&mut self) -> bool {
@@ -100,6 +101,10 @@ impl Member {
                     return false;
                 }
                 () = &mut published => break,
+                () = server.quarantine.begun() => {
+                    self.tasks.spawn(publish::after_quarantine(Arc::clone(&server)));
+                    break;
+                }
                 Ok(()) = refusing.changed() => {}
             }
         }
@@ -196,6 +201,7 @@ impl Member {
     pub(crate) fn connection_options(&self) -> listen::GrpcOptions {
         let mut options = listen::GrpcOptions::of(&self.server.config, &self.server.memory);
         options.refusing = self.server.refuses_clients.subscribe();
+        options.quarantined = self.server.quarantine.changes();
         options
     }
 }

@@ -54,7 +54,7 @@ use crate::tasks::lease_expiry;
 use crate::tasks::old_patch_versions;
 use crate::tasks::stall;
 use crate::tasks::v2_expiry;
-use crate::tasks::{auto_defrag, history, scrub, space, supervisor};
+use crate::tasks::{auto_defrag, history, repair, scrub, space, supervisor};
 
 /// Interval between two searches for unneeded files, as in etcd. Until then they stay, which helps
 /// backups that copy the directory.
@@ -93,8 +93,7 @@ impl Member {
         backup::history_file::prepare(&config, &origin).map_err(|source| {
             StartError::Directory { path: backup::history_file::path(&config), source }
         })?;
-        let member_dir = vfs::real::RealDir::open(config.member_dir())
-            .map_err(|source| StartError::Directory { path: config.member_dir(), source })?;
+        let member_dir = super::bootstrap::member_dir(&config)?;
         let config = Arc::new(config);
         let limits = memory::Limits::new(config.memory_limit);
         let inbox_bytes = usize::try_from(limits.log_needed_bytes).unwrap_or(usize::MAX);
@@ -121,11 +120,17 @@ impl Member {
         let peers = Arc::new(Peers::new(member_id, node_sender.clone(), dialler.clone()));
         let version = machine.version();
         tokens.check_version(version)?;
+        // A member that starts without its database does not know who has access.
+        let rights = if machine.is_suspended() {
+            &Arc::new(auth::Snapshot::closed())
+        } else {
+            machine.auth()
+        };
         let access = Arc::new(Access::new(
             tokens,
             Passwords::new(config.bcrypt_cost),
             config.client_tls.client_cert_auth,
-            machine.auth(),
+            rights,
             Arc::clone(&raft_status),
             config.request_timeout(),
         ));
@@ -145,6 +150,7 @@ impl Member {
             cluster: Arc::clone(&cluster),
             peers: Arc::clone(&peers),
             pacer: Arc::clone(&pacer),
+            quarantine: Arc::default(),
         };
         let compacted = watch::channel(finished_compaction).0;
         let server = Arc::new(Server {
@@ -168,6 +174,7 @@ impl Member {
                 defragmentations: watch::channel(0).0,
             },
             leases: Leases::new(machine.lessor(), epoch),
+            quarantine: Arc::clone(&pipeline.quarantine),
             pipeline,
             memory,
             metrics: Arc::clone(&metrics),
@@ -181,7 +188,6 @@ impl Member {
                 ..MemberStatus::default()
             }),
             leaving: Default::default(),
-            quarantine: Default::default(),
             is_withdrawn: watch::Sender::new(false),
             refuses_clients: watch::Sender::new(false),
             websocket_tasks: Arc::default(),
@@ -197,15 +203,12 @@ impl Member {
         // Before the stages start, so that the first sample has no events.
         server.history.push(facts::sample(&server));
         let config = &server.config;
-        scrub::quarantine::resume(&server, &mut replica).map_err(|source| {
-            StartError::Directory { path: scrub::quarantine::marker_path(config), source }
-        })?;
         let wal_scrubber = config.scrub_interval.map(|_| wal.scrubber());
         let watching = Arc::new(Watching::new(&server, epoch, watch_sender.clone()));
 
         let (failures, failed) = Failures::channel(node_sender.clone());
         let preallocator = wal.preallocator();
-        let (reader, wal_bytes) = (WalReader::new(&wal), wal.unreleased_bytes());
+        let reader = WalReader::new(&wal);
         let feed = backup::feed(config, &limits);
         let env = MemberEnvironment {
             epoch,
@@ -215,6 +218,7 @@ impl Member {
             runtime: Arc::clone(&server.runtime),
             metrics: Arc::clone(&metrics),
             raft_status,
+            quarantine: Arc::clone(&server.quarantine),
             cluster: Arc::clone(&cluster),
             access,
             peers: Arc::clone(&peers),
@@ -295,12 +299,14 @@ impl Member {
         log_limits.proposed_bytes =
             log_limits.proposed_bytes.min(volumes.space().reserve_bytes() / 2);
         let now = epoch.elapsed();
-        let log = LogWriter::new(wal, log_files, now);
         let files = (volumes.clone(), member_dir);
-        let mut apply =
-            ApplyStage::new(machine, policy, files, (snapshot_index, wal_bytes), compaction);
-        // Before a peer can ask: a member that restarts must not seem to have room.
+        let mut apply = ApplyStage::new(machine, policy, files, (snapshot_index, &wal), compaction);
+        // Before a peer can ask: a member that restarts must not seem to have room, or an intact database.
         apply.check_space(&mut env.clone());
+        let mut output = stages::apply::Output::default();
+        apply.check_damage(&mut env.clone(), &mut output).map_err(::bootstrap::Error::from)?;
+        output.inputs.into_iter().for_each(|input| replica.handle(input, &mut Vec::new()));
+        let log = LogWriter::new(wal, log_files, now);
         let mut node = NodeLoop::new(replica, log, apply, (config.heartbeat, config.election), now);
         node.set_limits(log_limits);
         node.set_batch_interval(config.replication_batch_interval);
@@ -370,6 +376,7 @@ impl Member {
         tasks.spawn(auto_defrag::run(Arc::clone(&server)));
         tasks.spawn(supervisor::run(Arc::clone(&server)));
         tasks.spawn(scrub::run(Arc::clone(&server), wal_scrubber));
+        tasks.spawn(repair::run(Arc::clone(&server)));
         tasks.spawn(history::run(Arc::clone(&server)));
         tasks.spawn(descriptors::watch());
         tasks.spawn(v2_expiry::run(Arc::clone(&server)));

@@ -7,7 +7,7 @@ use super::bootstrap::{self, StartError};
 use super::probes::Probes;
 use super::serve::Listeners;
 use super::tls_setup::MemberTls;
-use super::{Member, auto_join, auto_repair, joining, wal_damage};
+use super::{Member, auto_join, joining, wal_damage};
 use crate::access::Tokens;
 use crate::config::AuditOutputs;
 use crate::config::{ClusterState, Config, Url};
@@ -123,10 +123,7 @@ impl BoundMember {
                         .await?;
                 open(&config, &tls.dialler, &listeners.peer, probes, Some(joined)).await?
             }
-            Err(failure) => {
-                auto_repair::run(failure, &config, &tls, &mut listeners, probes).await?;
-                open(&config, &tls.dialler, &listeners.peer, probes, None).await?
-            }
+            Err(failure) => return Err(failure),
         };
         let (mut member, watching) =
             Member::start_stages(config, memory, (&tls.dialler, tokens), parts, joining, unix_ms)?;
@@ -202,7 +199,7 @@ async fn open_files(
     });
     let opened = bootstrap::log_if_slow(opening, &config.db_path(), bootstrap::SLOW_OPEN).await;
     let (parts, joining) = opened?;
-    if has_begun && config.initial_corrupt_check {
+    if has_begun && config.initial_corrupt_check && parts.backend.damage().is_none() {
         let checked = corruption::check_at_start(config, &parts, dialler).await;
         checked.inspect_err(|error| tracing::error!(%error, "checkInitialHashKV failed"))?;
     }

@@ -41,12 +41,12 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     let alarms = alarms.iter().map(|alarm| {
         (format!("{:x}", alarm.member_id), machine::alarm_name(alarm.alarm).to_string())
     });
-    let damaged =
-        server.metrics.scrubbing.checks().into_iter().filter(|(name, check)| match *name {
-            // Backups and snapshots check it too.
-            "digest" => server.storage.backend.integrity().is_damaged,
-            _ => check.is_damaged.get() > 0,
-        });
+    let damaged = server
+        .metrics
+        .scrubbing
+        .checks()
+        .into_iter()
+        .filter(|(_, check)| check.is_damaged.get() > 0);
     let quarantined = server.quarantine.is_active().then_some("quarantine");
     let uptime = server.leases.now().as_secs_f64();
     let backup = server.metrics.backup.status();
@@ -79,8 +79,8 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         db_in_use_bytes: Some(server.storage.backend.live_bytes()),
         alarms: Some(alarms.collect()),
         damage: damaged.map(|(name, _)| name).chain(quarantined).map(str::to_owned).collect(),
-        is_suspect: server.status().is_suspect,
         wants_repair: jobs.wants_repair,
+        was_repaired: server.metrics.scrubbing.repairs.get() > 0,
         stalled: raft.stalled().map(|stage| stage.name().to_owned()),
         wal_fsync: server.history.latency(&now, |sample| &sample.fsyncs, SLOW_FSYNC_SECONDS),
         backend_commit: server.history.latency(&now, |sample| &sample.commits, SLOW_COMMIT_SECONDS),

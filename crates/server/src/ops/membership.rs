@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use automation::MemberStatus;
 use machine::{ConfChangeContext, RequestError, ids};
 use proto::etcdserverpb::Member;
 use raft::ConfChangeKind;
@@ -24,7 +25,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::forward::{self, ForwardError};
-use super::{ApplyTimeout, wait_for_apply};
+use super::{ApplyTimeout, peer_status, wait_for_apply};
 use crate::config::Url;
 use crate::state::{Refusal, Server};
 use checks::{HEALTHY_AFTER, ReconfigView, check_caught_up};
@@ -113,6 +114,9 @@ pub(crate) async fn add(
     let id = ids::added_member_id(&peer_urls, now);
     let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
     let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
+    if !is_learner && server.storage.has_wrong_checksum() {
+        check_source(server).await?;
+    }
     let context = ConfChangeContext { member, is_promote: false };
     let prepare = || {
         check_reconfig(server, |view| view.check_add(is_learner))?;
@@ -125,7 +129,28 @@ pub(crate) async fn add(
 /// Removes a member.
 pub(crate) async fn remove(server: &Arc<Server>, id: u64) -> Result<Vec<Member>, MembershipError> {
     let prepare = || check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new());
+    // Only the intact member serves while the others are quarantined, so it gets the request for its own removal.
+    if id == server.local.member_id && !server.storage.has_wrong_checksum() {
+        prepare()?;
+        check_source(server).await?;
+    }
     propose(server, ConfChangeKind::RemoveNode, id, prepare).await
+}
+
+/// Fails if all other voters report wrong data. This member is leaving or damaged, so no voter could send a database afterwards.
+async fn check_source(server: &Arc<Server>) -> Result<(), MembershipError> {
+    if !server.config.strict_reconfig_check {
+        return Ok(());
+    }
+    let statuses = peer_status::fetch(server).await;
+    let mut voters = statuses.iter().filter(|(id, _)| !is_learner(server, *id));
+    if voters.all(|(_, status)| status.known().is_some_and(MemberStatus::has_wrong_data)) {
+        tracing::warn!(
+            "rejecting a membership change, because no voter with an intact database would remain"
+        );
+        return Err(MembershipError::Unhealthy);
+    }
+    Ok(())
 }
 
 /// Replaces the peer URLs of a member.

@@ -34,12 +34,12 @@ impl Snapshot {
     /// Takes a snapshot that contains everything that is applied by now.
     pub(crate) async fn take(server: &Server) -> Result<Self, MaintenanceError> {
         server.raft.commit().await?;
-        let commit = server.storage.backend.digest_check();
+        let commit = server.storage.backend.view().committed();
         let storage_version = match server.local.version.has_storage_version() {
-            true => meta::storage_version(commit.view())?.filter(|version| !version.is_empty()),
+            true => meta::storage_version(&commit)?.filter(|version| !version.is_empty()),
             false => None,
         };
-        Ok(Self { database: commit.into_snapshot(), storage_version, hash: Some(Sha256::new()) })
+        Ok(Self { database: commit.checked_snapshot(), storage_version, hash: Some(Sha256::new()) })
     }
 
     /// Returns the size of the database file, without the checksum.
@@ -69,7 +69,7 @@ impl Iterator for Snapshot {
                 Ok(Chunk::Data { bytes: buffer.into(), remaining_bytes })
             }
             // Damaged data gets no checksum, so that the client keeps its previous backup.
-            Err(error) => Err(self.database.diagnose(error).into()),
+            Err(error) => Err(error.into()),
         })
     }
 }

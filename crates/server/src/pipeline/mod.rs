@@ -9,6 +9,7 @@ pub(crate) mod mailbox;
 pub(crate) mod pacer;
 pub(crate) mod peers;
 pub(crate) mod proposals;
+pub(crate) mod quarantine;
 pub(crate) mod raft_status;
 pub(crate) mod reads;
 pub(crate) mod waking;
@@ -40,6 +41,7 @@ pub(crate) struct Pipeline {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) pacer: Arc<Pacer>,
+    pub(crate) quarantine: Arc<quarantine::Quarantine>,
 }
 
 /// A caller who waits for a commit or a defragmentation. Only a defragmentation can report an error.

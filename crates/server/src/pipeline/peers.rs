@@ -2,7 +2,6 @@
 //!
 //! The stages send through [`Peers`]. Without a transport (in some tests) all messages are lost, as on a network that is down.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -28,8 +27,6 @@ pub(crate) struct Peers {
     client: Arc<PeerClient>,
     /// Set when this member no longer belongs to the cluster.
     removed: watch::Sender<bool>,
-    /// See [`Peers::set_suspect`]. Relaxed: it guards no other data.
-    is_suspect: Arc<AtomicBool>,
     pub(crate) address_wait: AddressWait,
 }
 
@@ -49,7 +46,6 @@ impl Peers {
             transport: OnceLock::new(),
             client,
             removed: watch::channel(false).0,
-            is_suspect: Arc::default(),
             address_wait: AddressWait::new(Instant::now()),
         }
     }
@@ -88,11 +84,6 @@ impl Peers {
                 self.node.send_all([sent.into()]);
             }
         }
-    }
-
-    /// Stops or resumes snapshots. The copy of a suspect's database would agree with it, and so clear the suspicion.
-    pub(crate) fn set_suspect(&self, is_suspect: bool) {
-        self.is_suspect.store(is_suspect, Ordering::Relaxed);
     }
 
     /// Tells the transport about a membership change.
@@ -138,7 +129,6 @@ impl Peers {
             cluster,
             pacer,
             removed: self.removed.clone(),
-            is_suspect: Arc::clone(&self.is_suspect),
         })
     }
 
@@ -155,7 +145,6 @@ struct TransportHost {
     cluster: Arc<ClusterView>,
     pacer: Arc<Pacer>,
     removed: watch::Sender<bool>,
-    is_suspect: Arc<AtomicBool>,
 }
 
 impl Host for TransportHost {
@@ -185,13 +174,6 @@ impl Host for TransportHost {
 
     fn pause_after(&self, took: Duration) -> Duration {
         self.pacer.pause_after(took)
-    }
-
-    fn snapshot_obstacle(&self) -> Option<&'static str> {
-        self.is_suspect.load(Ordering::Relaxed).then_some(
-            "this member's data differs from that of another member, which is more likely to be right. Start the members that are down. \
-             To copy this member's data anyway, restart it without --scrub-interval and --auto-repair",
-        )
     }
 
     fn is_removed(&self, id: u64) -> bool {

@@ -10,7 +10,6 @@ pub(crate) mod inspection;
 pub(crate) mod leases;
 pub(crate) mod leaving;
 pub(crate) mod proposal_timeout;
-pub(crate) mod quarantine;
 mod raft_node;
 pub(crate) mod rate_limits;
 mod refusal;
@@ -40,6 +39,7 @@ use crate::observe::traffic::Traffic;
 use crate::pipeline::Pipeline;
 use crate::pipeline::cluster_view::ClusterView;
 use crate::pipeline::peers::Peers;
+use crate::pipeline::quarantine::Quarantine;
 use leases::Leases;
 use v2::V2State;
 use websocket_tasks::WebSocketTasks;
@@ -66,6 +66,12 @@ pub(crate) struct Storage {
     pub(crate) compacted: watch::Sender<i64>,
     /// Number of defragmentations in progress during which the health service reports `NOT_SERVING`.
     pub(crate) defragmentations: watch::Sender<usize>,
+}
+
+impl Storage {
+    pub(crate) fn has_wrong_checksum(&self) -> bool {
+        self.backend.damage().is_some_and(|damage| damage.cause == backend::Cause::Checksum)
+    }
 }
 
 /// The state of a running member.
@@ -99,7 +105,7 @@ pub(crate) struct Server {
     pub(crate) leaving: leaving::Leaving,
     pub(crate) backup_requests: backup_requests::BackupRequests,
     pub(crate) certificates: Arc<certificates::Certificates>,
-    pub(crate) quarantine: quarantine::Quarantine,
+    pub(crate) quarantine: Arc<Quarantine>,
     /// Whether the member has withdrawn from the cluster, because its volume is full. `tasks::space` decides that.
     pub(crate) is_withdrawn: watch::Sender<bool>,
     /// Whether the client ports are closed: while it is withdrawn, and then until it has caught up.
@@ -110,7 +116,7 @@ pub(crate) struct Server {
 impl Server {
     /// Returns the status that peers get from `/retcd/status`.
     pub(crate) fn status(&self) -> MemberStatus {
-        let (id, integrity) = (self.local.member_id, self.storage.backend.integrity());
+        let id = self.local.member_id;
         let is_connected = |other: &u64| {
             *other == id
                 || self.peers.transport().and_then(|all| all.active_since(*other)).is_some()
@@ -140,9 +146,8 @@ impl Server {
             is_short_of_space: space.is_short,
             fits_in_files: space.fits_in_files,
             is_out_of_space: space.is_out_of_space(self.pipeline.backlog.is_full()),
-            is_damaged: integrity.is_damaged,
-            has_damaged_pages: self.metrics.scrubbing.database.is_damaged.get() > 0,
-            provenance: integrity.provenance,
+            is_damaged: self.storage.has_wrong_checksum(),
+            is_quarantined: self.quarantine.is_active(),
             connected_members: members().filter(is_connected).collect(),
             stable_members: members().filter(is_stable).collect(),
             flapping_members: members().filter(is_flapping).collect(),

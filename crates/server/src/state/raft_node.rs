@@ -112,6 +112,7 @@ impl RaftNode {
 
     /// Waits until this member's applied state is new enough for a linearizable read.
     pub(crate) async fn linearizable(&self) -> Result<(), Refusal> {
+        self.check_quarantine()?;
         let confirmed =
             self.pipeline.reads.linearizable(&self.status, self.config.request_timeout()).await;
         match confirmed {
@@ -129,6 +130,7 @@ impl RaftNode {
     pub(crate) async fn propose(&self, mut proposal: Proposal<'_>) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let answer = async {
+            self.check_quarantine()?;
             self.check_gap(&proposal.op)?;
             let identity = match proposal.proposer {
                 Proposer::Client(_) if proposal.identity.is_some() => proposal.identity.take(),
@@ -156,6 +158,11 @@ impl RaftNode {
             Err(refusal) => traces::not_applied(span, refusal),
         }
         answer
+    }
+
+    /// Keeps the tasks of a quarantined member from acting on its database.
+    fn check_quarantine(&self) -> Result<(), Refusal> {
+        if self.pipeline.quarantine.is_active() { Err(Refusal::Quarantined) } else { Ok(()) }
     }
 
     /// Refuses a request if too many committed entries are not applied yet.

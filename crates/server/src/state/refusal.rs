@@ -38,6 +38,9 @@ pub(crate) enum Refusal {
     /// The leadership transfer did not complete in time.
     #[error("leader transfer timed out")]
     TransferTimeout,
+    /// The member is quarantined.
+    #[error("{}", crate::pipeline::quarantine::MESSAGE)]
+    Quarantined,
     /// The member stops.
     #[error("stopped")]
     Stopped,

@@ -300,13 +300,11 @@ fn standing(server: &Server) -> Standing {
     }
 }
 
-/// Returns true if this member is quarantined or a suspect, its digest has failed, or a corruption check has raised an alarm for it.
+/// Returns true if this member is quarantined, its database is damaged, or a corruption check has raised an alarm for it.
 fn is_damaged(server: &Server) -> bool {
     let alarms = server.cluster.get().alarms.list(AlarmType::Corrupt.into());
     let status = server.status();
-    status.has_wrong_data()
-        || status.is_suspect
-        || alarms.iter().any(|alarm| alarm.member_id == server.local.member_id)
+    status.has_wrong_data() || alarms.iter().any(|alarm| alarm.member_id == server.local.member_id)
 }
 
 /// Shows the status to the peers and on the metrics page.

@@ -16,6 +16,7 @@ pub(crate) mod lease_expiry;
 pub(crate) mod old_patch_versions;
 mod peer_versions;
 pub(crate) mod pre_3_5_members;
+pub(crate) mod repair;
 pub(crate) mod scrub;
 pub(crate) mod space;
 pub(crate) mod stall;

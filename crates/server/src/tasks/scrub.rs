@@ -2,32 +2,24 @@
 //!
 //! | Check | Finds |
 //! | --- | --- |
-//! | [`files`] | database pages and WAL records that are malformed or unreadable on disk |
-//! | [`check_digest`] | keys and values that are not the ones that this member wrote |
+//! | [`files`] | database pages and WAL records that are damaged or unreadable on disk |
 //! | [`hashes`] | members whose keys and values differ |
 //!
-//! [`automation::scrub`] decides on a [`quarantine`] and a [`repair`]. Scrubbing proposes nothing, and never raises the CORRUPT alarm,
-//! which would stop writes on all members.
+//! The backend records a finding about the database, and [`super::repair`] follows it up. Scrubbing never raises the CORRUPT alarm, which
+//! would stop writes on all members.
 
 mod files;
-pub(crate) mod fingerprint;
 mod hashes;
-pub(crate) mod quarantine;
-pub(crate) mod repair;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use automation::scrub::{Action, SOON, Scrubber, Settings, Verdict, names};
-use http::HeaderName;
-use tokio::task::spawn_blocking;
+use automation::scrub::{Comparison, SOON, Verdict, names};
+use backend::{Cause, Damage};
 use tokio::time::sleep;
 
 use crate::state::Server;
-
-/// A member that gets this header with a request for its hash also checks its digest.
-pub(crate) const CHECK_DIGEST: HeaderName = HeaderName::from_static("x-retcd-check-digest");
 
 /// Scrubs until the member stops. `wal` is `None` if scrubbing is off.
 pub(crate) async fn run(server: Arc<Server>, wal: Option<wal::Scrubber>) {
@@ -46,112 +38,49 @@ pub(crate) async fn run(server: Arc<Server>, wal: Option<wal::Scrubber>) {
     }
 }
 
-async fn compare(server: &Arc<Server>, interval: Duration, delay: Duration) -> Infallible {
-    let (election, repairs) = (server.config.election, server.config.auto_repair);
-    let mut scrubber = Scrubber::new(
-        Settings { interval, election, repairs },
-        server.quarantine.is_active(),
-        delay,
-    );
-    if server.jobs.borrow().is_suspect {
-        scrubber.resume_suspicion();
-    }
-    let (backend, pages) = (&server.storage.backend, &server.metrics.scrubbing.database.is_damaged);
-    let (epoch, mut generation, mut request) = (Instant::now(), 0, repair::Request::default());
+async fn compare(server: &Arc<Server>, interval: Duration, mut pause: Duration) -> Infallible {
     loop {
-        sleep(interval.min(election / 2)).await;
-        let own = backend.integrity();
-        if std::mem::replace(&mut generation, own.generation) != own.generation {
-            pages.set(0);
-        } else if pages.get() > 0 {
-            scrubber.found_damaged_pages(own);
-        }
-        request.update(server, scrubber.wants_repair(own)).await;
-        if !scrubber.is_due(own, epoch.elapsed()) {
-            continue;
-        }
-        if scrubber.checks_own_digest(own) {
-            check_digest(server).await;
-        }
-        let own = backend.integrity();
+        sleep(pause).await;
+        pause = interval.min(SOON);
         if hashes::is_only_voter(server) {
             server.metrics.scrubbing.hash.is_damaged.set(0);
-            scrubber.skip_round(own, epoch.elapsed());
-        } else {
-            let round =
-                hashes::round(server, own.generation, scrubber.checks_other_digests()).await;
-            for action in scrubber.conclude(own, round, epoch.elapsed()) {
-                carry_out(server, action).await;
+        } else if server.storage.backend.damage().is_none() && compare_once(server).await {
+            pause = interval;
+        }
+    }
+}
+
+/// Returns whether all hashes were equal.
+async fn compare_once(server: &Arc<Server>) -> bool {
+    let (generation, mut comparison) = (server.storage.backend.generation(), Comparison::default());
+    let (verdict, revision) = loop {
+        let round = hashes::round(server, generation).await;
+        match comparison.add(round.as_ref().map_err(String::as_str)) {
+            None => sleep(server.config.election).await,
+            Some(Ok(verdict)) => break (verdict, round.map_or(0, |round| round.hashed.current)),
+            Some(Err(reason)) => {
+                tracing::info!(reason, "scrubbing could not compare hashes; it is repeated later");
+                return false;
             }
         }
-        quarantine::set_suspect(server, scrubber.is_suspect()).await;
-    }
-}
-
-/// Checks the rows against their digest. The result is in [`backend::Reader::integrity`].
-pub(crate) async fn check_digest(server: &Server) {
-    let check = server.storage.backend.digest_check();
-    let pacer = Arc::clone(&server.pipeline.pacer);
-    let checking = spawn_blocking(move || check.run(&mut pacer.between_steps()));
-    // The task fails only when the runtime shuts down.
-    let Ok(result) = checking.await else { return };
-    server.metrics.scrubbing.digest.complete(result.is_err());
-    match result {
-        Ok(()) => tracing::info!(check = "digest", "scrubbing found no damage"),
-        Err(error) => {
-            tracing::error!(%error, "scrubbing found damaged keys or values; this member sends no snapshots and takes no backups")
-        }
-    }
-}
-
-async fn carry_out(server: &Arc<Server>, action: Action) {
-    match action {
-        Action::Report(verdict, revision) => {
-            server.metrics.scrubbing.hash.complete(verdict != Verdict::Equal);
-            report(&verdict, revision);
-        }
-        Action::Inconclusive(reason) => {
-            tracing::info!(reason, "scrubbing could not compare hashes; it is repeated later");
-        }
-        Action::ConfirmRows(seen) => {
-            let backend = server.storage.backend.clone();
-            // The task fails only when the runtime shuts down.
-            let _ = spawn_blocking(move || backend.confirm_rows(seen)).await;
-        }
-        Action::Quarantine(evidence) => quarantine::impose(server, &evidence).await,
-        Action::Repaired => {
-            quarantine::lift(server).await;
-            repair::log_success(&server.config);
-        }
-        Action::RepairFailed => tracing::error!(
-            advice = quarantine::replacement_advice(server),
-            "auto-repair: the new database is wrong too; giving up"
-        ),
-    }
-}
-
-fn report(verdict: &Verdict, revision: i64) {
-    let (ids, message, advice) = match verdict {
-        Verdict::Unknown | Verdict::Equal => {
-            return tracing::info!(check = "hash", revision, "scrubbing found no damage");
-        }
-        // The quarantine has its own message.
-        Verdict::Outvoted(_) => return,
-        Verdict::OthersDiffer(ids) => (
-            ids,
-            "scrubbing found members whose data differs from that of the majority",
-            "Run `etcdctl doctor` to see which member is damaged. They keep serving unless they run retcd with --scrub-interval",
-        ),
-        Verdict::NoMajority(ids) => (
-            ids,
-            "scrubbing found members whose data differs from this member's, and no majority",
-            "All members keep serving. Start any that are down, and run `etcdctl doctor`",
-        ),
-        Verdict::Disputed(ids) => (
-            ids,
-            "scrubbing found a majority whose data differs from this member's, and cannot tell which is right",
-            "This member keeps serving, because the others may be copies of one damaged member. Run `etcdctl doctor`",
-        ),
     };
-    tracing::error!(revision, members = names(ids), advice, "{message}");
+    server.metrics.scrubbing.hash.complete(verdict != Verdict::Equal);
+    match &verdict {
+        Verdict::Equal => tracing::info!(check = "hash", revision, "scrubbing found no damage"),
+        Verdict::Differ(ids) => tracing::error!(
+            revision,
+            members = names(ids),
+            advice = "This member keeps serving. Start any members that are down, and run `etcdctl doctor`",
+            "scrubbing found members whose data differs from this member's"
+        ),
+        Verdict::Outvoted(ids) => {
+            let evidence =
+                format!("at revision {revision}, the members {} agree on other data", names(ids));
+            server
+                .storage
+                .backend
+                .mark_damaged(generation, &Damage { cause: Cause::Majority, evidence });
+        }
+    }
+    verdict == Verdict::Equal
 }

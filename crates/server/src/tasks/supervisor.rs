@@ -107,16 +107,9 @@ async fn carry_out(
                 tracing::warn!(%member_id, %error, ?pause, "failed to transfer leadership to a member with a higher priority");
             }
         }
-        Action::Yield(to, reason) => {
-            tracing::warn!(member_id = %NodeId(to), reason, "transferring leadership, because this member is not fit to lead");
-            tell_raft(Input::TransferLeader(NodeId(to)));
-        }
-        Action::Repair(id) => {
-            if let Err(reason) = super::scrub::fingerprint::check(server, id).await {
-                return tracing::warn!(member_id = %NodeId(id), reason, "this leader cannot repair a damaged member");
-            }
+        Action::Repair(id, keeps_log) => {
             tracing::info!(member_id = %NodeId(id), "repairing a damaged member with a database snapshot");
-            tell_raft(Input::Repair(NodeId(id)));
+            tell_raft(Input::Repair { to: NodeId(id), keeps_log });
         }
         Action::Withheld(action, id, reason) => {
             let message = match action {

@@ -96,6 +96,8 @@ const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 pub struct ConnectionOptions {
     /// Whether HTTP/1.1 is served too.
     pub accepts_http1: bool,
+    /// If not, an HTTP/2 connection is closed before its handshake, so a gRPC client sends no request on it.
+    pub accepts_http2: bool,
     /// Requests at the same time on an HTTP/2 connection.
     pub max_streams: u32,
     /// Time without a sign of life after which the client is pinged; `None` if it never is.
@@ -189,6 +191,9 @@ where
         if !begin.starts_with(HTTP2_BEGIN) {
             return http1::serve(socket, begin, handler, budget, stopping).await;
         }
+    }
+    if !options.accepts_http2 {
+        return Ok(());
     }
     Lending::new(|lender| Http2Task::new(socket, begin, handler, options, budget, stopping, lender))
         .await

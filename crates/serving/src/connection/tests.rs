@@ -13,6 +13,7 @@ use super::*;
 
 const OPTIONS: ConnectionOptions = ConnectionOptions {
     accepts_http1: true,
+    accepts_http2: true,
     max_streams: 1000,
     keepalive_interval: None,
     keepalive_timeout: Duration::from_secs(20),

@@ -338,13 +338,13 @@ fn copy_that_would_use_the_disk_reserve_is_refused() {
     let mut world = World::new(1, |_| ());
     let settings = world.members[0].settings.clone();
     let disk = SimDisk::new();
-    let (manifest, _) = Capture::new(world.commit(), Time(0), 1)
+    let (manifest, _) = Capture::new(&world.commit(), Time(0), 1)
         .unwrap()
         .spool(&settings, &disk.dir(), &mut || true)
         .unwrap();
     let disk = SimDisk::new();
     disk.set_capacity(Some(manifest.size_bytes * 3 / 2));
-    let error = Capture::new(world.commit(), Time(0), 1)
+    let error = Capture::new(&world.commit(), Time(0), 1)
         .unwrap()
         .spool(&settings, &disk.dir(), &mut || true)
         .unwrap_err();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use automation::scrub::Comparison;
 use bytes::{Buf as _, Bytes};
 use raft::{Body, ConfChange, Entry, EntryKind, Message, NodeId, Role, Snapshot, SnapshotMetadata};
 use replica::{Effect, Input, Proposal};
@@ -57,7 +58,7 @@ impl World {
             member.replica.flush(&mut effects);
             if let Some(term) = member.replica.leader_term().filter(|_| role != Role::Leader) {
                 self.note(at, "elected", term.0);
-                if self.volume(at).is_quarantined {
+                if self.volume(at).finding.is_some() {
                     self.mark(at, Mark::QuarantinedLed);
                 }
             }
@@ -70,7 +71,8 @@ impl World {
     fn carry_out(&mut self, at: usize, effect: Effect, inputs: &mut Vec<Input>) -> Checked {
         match effect {
             Effect::Send(mut messages) => {
-                if self.has_bug(PlantedBug::QuarantinedNeverLeads) && self.volume(at).is_quarantined
+                if self.has_bug(PlantedBug::QuarantinedNeverLeads)
+                    && self.volume(at).finding.is_some()
                 {
                     messages.retain(|message| !matches!(message.body, Body::PreVote(_)));
                 }
@@ -81,9 +83,8 @@ impl World {
                 self.note(at, "install", snapshot.metadata.index.0);
                 let store =
                     dereference(&self.copies, snapshot.data).expect("a snapshot has a copy");
-                let (_, volume) = self.parts(at);
-                volume.store = store;
-                volume.restart_digest();
+                self.parts(at).1.store = store;
+                inputs.push(self.database_replaced(at));
             }
             Effect::Persist(append) => self.parts(at).0.unwritten.push(append),
             Effect::Apply(batch) => {
@@ -145,10 +146,7 @@ impl World {
 
     fn send_snapshot(&mut self, at: usize, message: Message) -> Input {
         let to = message.to;
-        if !self.hosts[at].is_go {
-            self.parts(at).1.check_digest();
-        }
-        if self.volume(at).integrity.is_damaged || self.parts(at).0.scrubber.is_suspect() {
+        if self.volume(at).finding.is_some() || self.has_wrong_checksum(at) {
             return Input::SnapshotSent { to, is_taken: false };
         }
         let snapshot = self.snapshot_of(self.volume(at).store.clone());
@@ -162,6 +160,29 @@ impl World {
         Input::SnapshotMade { to, index }
     }
 
+    fn database_replaced(&mut self, at: usize) -> Input {
+        let (member, volume) = self.parts(at);
+        (volume.adopted, member.comparison, member.has_mismatch) =
+            (volume.store.flaw, Comparison::default(), false);
+        if volume.finding.take().is_some() {
+            member.was_repaired = true;
+            self.mark(at, Mark::Repaired);
+        }
+        Input::EndQuarantine
+    }
+
+    /// Installs a database beneath the log of a quarantined member. After the replay, only its deviations remain.
+    fn offer(&mut self, at: usize, message: &Message) -> Checked {
+        let (Body::Snapshot(snapshot), Some(_)) = (&message.body, self.volume(at).finding) else {
+            return Ok(());
+        };
+        let copy = dereference(&self.copies, snapshot.data.clone()).expect("a snapshot has a copy");
+        let store = &mut self.parts(at).1.store;
+        (store.flaw, store.lost) = (copy.flaw, copy.lost);
+        let input = self.database_replaced(at);
+        self.input(at, input)
+    }
+
     pub(super) fn deliver(&mut self) -> Checked {
         for _ in 0..self.random.between((2, HOPS_MAX)) {
             let due: Vec<_> =
@@ -173,6 +194,7 @@ impl World {
                 let target = self.host_of(to.0).filter(|at| !self.cut.contains(&(from, *at)));
                 let target = target.filter(|at| !self.volume(*at).store.removed.contains(&sender));
                 if let Some(at) = target {
+                    self.offer(at, &message)?;
                     self.input(at, Input::Received(message))?;
                 }
                 if is_snapshot && is_running {

@@ -24,8 +24,8 @@ pub(super) enum Fault {
     /// Two members have the same flipped byte.
     FlippedTwice,
     FlippedBesideReader,
-    /// The leader has a flipped byte that its digest does not know, and another member needs a database.
-    OldDamageOnLeader,
+    /// A member has a flipped byte from before its file had checksums.
+    OldDamage,
     LostWrites,
 }
 
@@ -39,7 +39,7 @@ const FAULTS: &[Fault] = &[
     Fault::FlippedByte,
     Fault::FlippedTwice,
     Fault::FlippedBesideReader,
-    Fault::OldDamageOnLeader,
+    Fault::OldDamage,
     Fault::LostWrites,
 ];
 
@@ -49,7 +49,7 @@ pub(super) enum Disturbance {
     None,
     /// The leader is killed after its last entries have reached only the victim.
     KillLeader,
-    /// The victim restarts, and loses the record of its digest, unless that has a finding.
+    /// The victim restarts.
     PowerCut,
     OneWayLink,
     IsolateVictim,
@@ -135,11 +135,9 @@ impl World {
                 self.add_learner(Host { serves_reads: true, ..Host::new("reader") }, other)?;
                 self.flip(victim);
             }
-            Fault::OldDamageOnLeader => {
-                let leader = self.leader().filter(|at| *at != victim).unwrap_or(other);
-                self.flip(leader);
-                self.parts(leader).1.restart_digest();
-                self.take_volume(victim);
+            Fault::OldDamage => {
+                self.flip(victim);
+                self.parts(victim).1.adopted = 1;
             }
             // The model's hashes do not show lost writes, and etcd reports no revision with its applied index.
             Fault::LostWrites => {
@@ -185,14 +183,7 @@ impl World {
                 self.hosts[leader].kill();
                 self.cut.clear();
             }
-            Disturbance::PowerCut => {
-                self.hosts[victim]
-                    .volume
-                    .iter_mut()
-                    .filter(|volume| !volume.integrity.is_damaged)
-                    .for_each(Volume::restart_digest);
-                self.start(victim);
-            }
+            Disturbance::PowerCut => self.start(victim),
             Disturbance::OneWayLink => {
                 let from = self.pick_host(usize::MAX);
                 let to = self.pick_host(from);

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use automation::scrub::{self, Scrubber};
+use automation::scrub::Comparison;
 use automation::supervisor::{self, Supervisor};
-use backend::Integrity;
+use backend::Cause;
 use raft::{Append, Entry, HardState, NodeId, Snapshot};
 use replica::{Replica, Setup};
 
@@ -19,7 +19,7 @@ pub(super) struct Host {
     pub(super) url: String,
     /// `--initial-cluster`.
     pub(super) list: Vec<(String, String)>,
-    /// It runs etcd, so it has no status, digest or automatic feature.
+    /// It runs etcd, so it has no status, checksums or automatic feature.
     pub(super) is_go: bool,
     pub(super) serves_reads: bool,
     pub(super) priority: u32,
@@ -40,26 +40,15 @@ pub(super) struct Volume {
     pub(super) snapshot: Snapshot,
     pub(super) entries: Vec<Entry>,
     pub(super) store: Store,
-    /// The flaw that the database had when its digest began.
-    pub(super) digest: u32,
-    pub(super) integrity: Integrity,
-    pub(super) is_quarantined: bool,
+    /// The flaw that the database had when it got its checksums.
+    pub(super) adopted: u32,
+    /// A member with a finding is quarantined.
+    pub(super) finding: Option<Cause>,
     /// The member has added itself, and is not promoted yet.
     pub(super) promotes_itself: bool,
 }
 
 impl Volume {
-    pub(super) fn check_digest(&mut self) {
-        self.integrity.is_damaged = self.digest != self.store.flaw;
-    }
-
-    /// Computes the digest from the database as it is.
-    pub(super) fn restart_digest(&mut self) {
-        self.digest = self.store.flaw;
-        self.integrity =
-            Integrity { generation: self.integrity.generation + 1, ..Integrity::default() };
-    }
-
     pub(super) fn write(&mut self, append: &Append) {
         self.hard_state = append.hard_state.unwrap_or(self.hard_state);
         if let Some(snapshot) = &append.snapshot {
@@ -77,7 +66,9 @@ pub(super) struct Running {
     /// Writes that wait for a stalled disk.
     pub(super) unwritten: Vec<Append>,
     pub(super) supervisor: Supervisor,
-    pub(super) scrubber: Scrubber,
+    pub(super) comparison: Comparison,
+    pub(super) next_scrub: Duration,
+    pub(super) was_repaired: bool,
     pub(super) offers_to_lead: bool,
     /// Whether the last comparison found a difference.
     pub(super) has_mismatch: bool,
@@ -97,13 +88,12 @@ impl Host {
         (self.member, self.newcomer) = (None, None);
     }
 
-    pub(super) fn start(&mut self, scrubbing: scrub::Settings, seed: u64, now: Duration) {
+    pub(super) fn start(&mut self, seed: u64, now: Duration) {
         self.kill();
         let Some(volume) = &mut self.volume else {
             self.newcomer = (!self.is_go).then(|| Newcomer::new(self, seed, now));
             return;
         };
-        volume.integrity.generation = 0;
         let mut snapshot = volume.snapshot.clone();
         snapshot.metadata.conf_state = volume.store.conf_state();
         let setup = Setup {
@@ -121,7 +111,7 @@ impl Host {
             trace: Arc::new(raft::Silent),
         };
         let mut replica = Replica::new(setup).expect("a volume is consistent");
-        if volume.is_quarantined {
+        if volume.finding.is_some() {
             replica.handle(replica::Input::Quarantine, &mut Vec::new());
         }
         self.member = Some(Running {
@@ -133,7 +123,9 @@ impl Host {
                 leader_priority: self.priority,
                 promotes_learners: true,
             }),
-            scrubber: Scrubber::new(scrubbing, volume.is_quarantined, now + scrubbing.interval),
+            comparison: Comparison::default(),
+            next_scrub: now,
+            was_repaired: false,
             offers_to_lead: false,
             has_mismatch: false,
             is_replacement_until: Duration::ZERO,

@@ -1,6 +1,6 @@
 //! Level L3 of the simulator: runs the automatic features through faults and an operator's mistakes.
 //!
-//! Each host runs the server's [`replica`] and [`automation`], and the operator follows [`diagnosis`]. The database and its digest are
+//! Each host runs the server's [`replica`] and [`automation`], and the operator follows [`diagnosis`]. The database and its checksums are
 //! a model, and requests between members take no time. A run is a series of episodes: a fault, often a second one, and then a recovery
 //! in which the operator does only what the product advises.
 //!
@@ -33,8 +33,7 @@ crate::marks::marks! {
     Quarantined: "a member was quarantined",
     QuarantinedLed: "a quarantined member was elected",
     Repaired: "a member was repaired",
-    Disputed: "a majority of possible copies quarantined no member",
-    Yielded: "a leader with doubtful data transferred leadership",
+    Outvoted: "a majority contradicted a member",
     Preferred: "leadership went to a higher priority",
     Promoted: "a leader promoted a learner",
     Disarmed: "the alarm of a removed member was cleared",
@@ -58,8 +57,6 @@ pub enum PlantedBug {
     ReporterIsBlamed,
     /// The first member does not warn about its incomplete list.
     ShortListIsSilent,
-    /// A copy counts as an independent witness.
-    CopyIsWitness,
     /// A quarantined member never campaigns.
     QuarantinedNeverLeads,
     /// `member replace` ignores the limit on learners.
@@ -78,7 +75,6 @@ impl PlantedBug {
         Self::OwnUrlIsProof,
         Self::ReporterIsBlamed,
         Self::ShortListIsSilent,
-        Self::CopyIsWitness,
         Self::QuarantinedNeverLeads,
         Self::LearnerLimitIgnored,
         Self::RevisionsNotCompared,

@@ -88,8 +88,8 @@ impl World {
         let volume = self.volume(at);
         let checks = [
             (member.has_mismatch, hash),
-            (volume.integrity.is_damaged, "digest"),
-            (volume.is_quarantined, "quarantine"),
+            (volume.finding == Some(backend::Cause::Checksum), "digest"),
+            (volume.finding.is_some(), "quarantine"),
         ];
         checks
             .iter()
@@ -117,7 +117,7 @@ impl World {
             self.hosts[*at].volume.as_ref().is_some_and(|volume| volume.store.is_right())
         };
         let named = finding.as_ref().and_then(|found| found.member.as_ref()?.parse::<usize>().ok());
-        if let Some(at) = named.filter(|at| is_right(at) && !self.volume(*at).is_quarantined) {
+        if let Some(at) = named.filter(|at| is_right(at) && self.volume(*at).finding.is_none()) {
             return broken("no healthy member is removed", format!("doctor names host {at}"));
         }
         // If `doctor` cannot tell which data is right, the operator finds out.
@@ -197,8 +197,7 @@ impl World {
         let store = &self.volume(leader).store;
         let member = |row: &machine::Member| {
             let volume = self.host_of(row.id).map(|at| self.volume(at));
-            let is_only_damaged =
-                volume.is_some_and(|volume| volume.is_quarantined || volume.integrity.is_damaged);
+            let is_only_damaged = volume.is_some_and(|volume| volume.finding.is_some());
             reconfigure::Member {
                 is_only_damaged,
                 id: row.id,

@@ -1,10 +1,10 @@
 //! The tasks of a running member: they collect facts for [`automation`], and check and carry out its actions.
 
 use automation::fitness::Duty;
-use automation::scrub::{self, Hash, Revisions, Round, Verdict, Witness};
+use automation::scrub::{Comparison, Hash, Revisions, Round, Verdict, Witness};
 use automation::supervisor::{Action, Facts};
-use automation::{MemberStatus, PeerStatus};
-use backend::Provenance;
+use automation::{MemberStatus, PeerStatus, repair};
+use backend::Cause;
 use proto::etcdserverpb::{AlarmMember, AlarmType};
 use raft::NodeId;
 use replica::Input;
@@ -53,15 +53,14 @@ impl World {
             member_id: Some(volume.member_id),
             applied: Some((volume.store.applied.index.0, volume.store.revision())),
             is_stalled: host.stalled_since.is_some_and(|since| self.now > since + 2 * ELECTION),
-            is_damaged: volume.integrity.is_damaged,
-            is_suspect: member.scrubber.is_suspect(),
-            provenance: match self.has_bug(PlantedBug::CopyIsWitness) {
-                true => Provenance::Log,
-                false => volume.integrity.provenance,
-            },
-            wants_repair: member.scrubber.wants_repair(volume.integrity),
+            is_damaged: volume.finding == Some(Cause::Checksum),
+            wants_repair: volume.finding.is_some_and(|cause| {
+                repair::objection(cause, self.auto_repair, member.was_repaired).is_none()
+            }),
+            // The others ask as release 0.1.0 does.
+            keeps_log: at != 1,
             is_recent_replacement: self.now < member.is_replacement_until,
-            is_quarantined: volume.is_quarantined,
+            is_quarantined: volume.finding.is_some(),
             learner_serves_reads: host.serves_reads,
             leader_priority: host.priority,
             is_fit_to_lead: member.offers_to_lead,
@@ -148,108 +147,81 @@ impl World {
                 self.mark(at, Mark::Promoted);
                 self.propose(at, Command::Promote(id))?;
             }
-            Action::Prefer(to, _) | Action::Yield(to, _) => {
-                self.mark(
-                    at,
-                    if matches!(action, Action::Yield(..)) {
-                        Mark::Yielded
-                    } else {
-                        Mark::Preferred
-                    },
-                );
+            Action::Prefer(to, _) => {
+                self.mark(at, Mark::Preferred);
                 self.input(at, Input::TransferLeader(NodeId(to)))?;
             }
-            Action::Repair(id) => {
+            Action::Repair(id, keeps_log) => {
                 self.note(at, "repair", id);
-                self.input(at, Input::Repair(NodeId(id)))?;
+                self.input(at, Input::Repair { to: NodeId(id), keeps_log })?;
             }
             Action::Withheld(_, id, reason) => self.note(at, reason, id),
         }
         Ok(())
     }
 
+    pub(super) fn has_wrong_checksum(&self, at: usize) -> bool {
+        !self.hosts[at].is_go && self.volume(at).adopted != self.volume(at).store.flaw
+    }
+
+    fn quarantine(&mut self, at: usize, cause: Cause) -> Checked {
+        if self.volume(at).store.is_right() {
+            return broken("no healthy member is quarantined", format!("host {at}"));
+        }
+        self.parts(at).1.finding = Some(cause);
+        self.mark(at, Mark::Quarantined);
+        self.input(at, Input::Quarantine)
+    }
+
     fn scrub(&mut self, at: usize) -> Checked {
-        let now = self.now;
-        let (member, volume) = self.parts(at);
-        if !member.scrubber.is_due(volume.integrity, now) {
+        let (now, interval) = (self.now, self.scrub_interval);
+        if self.volume(at).finding.is_some() || now < self.parts(at).0.next_scrub {
             return Ok(());
         }
-        if member.scrubber.checks_own_digest(volume.integrity) {
-            volume.check_digest();
-        }
-        let (own, checks_digests) = (volume.integrity, member.scrubber.checks_other_digests());
-        let round = if self.is_current(at) {
-            Ok(self.round(at, checks_digests))
-        } else {
-            Err(String::new())
-        };
-        for action in self.parts(at).0.scrubber.conclude(own, round, now) {
-            let (member, volume) = self.parts(at);
-            match action {
-                scrub::Action::Report(verdict, _) => {
-                    member.has_mismatch = verdict != Verdict::Equal;
-                    if matches!(verdict, Verdict::Disputed(_)) {
-                        self.mark(at, Mark::Disputed);
-                    }
-                }
-                scrub::Action::Inconclusive(_) | scrub::Action::RepairFailed => {}
-                scrub::Action::ConfirmRows(_) | scrub::Action::Repaired
-                    if volume.store.flaw != 0 && volume.digest != 0 =>
-                {
-                    return broken("damage is never confirmed", format!("host {at}"));
-                }
-                scrub::Action::ConfirmRows(_) => {
-                    volume.integrity.provenance = own.provenance.max(Provenance::Confirmed);
-                }
-                scrub::Action::Quarantine(evidence) if volume.store.is_right() => {
-                    return broken(
-                        "no healthy member is quarantined",
-                        format!("host {at}: {evidence}"),
-                    );
-                }
-                scrub::Action::Quarantine(_) => {
-                    volume.is_quarantined = true;
-                    self.mark(at, Mark::Quarantined);
-                    self.input(at, Input::Quarantine)?;
-                }
-                scrub::Action::Repaired => {
-                    volume.is_quarantined = false;
-                    self.mark(at, Mark::Repaired);
-                    self.input(at, Input::EndQuarantine)?;
-                }
+        // A hash reads all pages.
+        let members = self.volume(at).store.members.iter().filter_map(|row| self.peer(at, row.id));
+        for peer in members.collect::<Vec<_>>() {
+            if self.has_wrong_checksum(peer) && self.volume(peer).finding.is_none() {
+                return self.quarantine(peer, Cause::Checksum);
             }
+        }
+        let round = self.is_current(at).then(|| self.round(at));
+        let member = self.parts(at).0;
+        member.next_scrub = now + ELECTION;
+        let Some(result) = member.comparison.add(round.as_ref().ok_or("")) else { return Ok(()) };
+        (member.comparison, member.next_scrub) = (Comparison::default(), now + interval);
+        let Ok(verdict) = result else { return Ok(()) };
+        member.has_mismatch = verdict != Verdict::Equal;
+        if matches!(verdict, Verdict::Outvoted(_)) {
+            self.mark(at, Mark::Outvoted);
+            self.quarantine(at, Cause::Majority)?;
         }
         Ok(())
     }
 
-    fn round(&mut self, at: usize, checks_digests: bool) -> Round {
-        let (id, store) = (self.volume(at).member_id, self.volume(at).store.clone());
-        for row in &store.members {
-            let checks = |peer: &usize| checks_digests && *peer != at && !self.hosts[*peer].is_go;
-            if let Some(peer) = self.peer(at, row.id).filter(checks) {
-                self.parts(peer).1.check_digest();
-            }
-        }
+    fn round(&self, at: usize) -> Round {
+        let (id, store) = (self.volume(at).member_id, &self.volume(at).store);
         let hashed = Revisions { current: store.revision(), compacted: -1 };
         let is_voter = |id| store.voters().any(|voter| voter == id);
         let witness = |(id, status)| {
             let volume = self.peer(at, id).map(|peer| self.volume(peer));
             let hash = volume
                 .filter(|volume| {
-                    !volume.is_quarantined && volume.store.revision() >= hashed.current
+                    volume.finding.is_none() && volume.store.revision() >= hashed.current
                 })
                 .map(|volume| Hash {
                     value: volume.store.flaw,
                     of: hashed,
                     newest: volume.store.revision(),
                 });
-            Witness { id, is_voter: is_voter(id), hash, status }
+            Witness { id, hash, status }
         };
         let after = match self.has_bug(PlantedBug::RevisionsNotCompared) {
             true => (u64::MAX, Revisions { current: i64::MAX, ..hashed }),
             false => (store.applied.index.0, hashed),
         };
-        let witnesses = self.statuses(at).into_iter().map(witness).collect();
+        let witnesses =
+            self.statuses(at).into_iter().filter(|(id, _)| is_voter(*id)).map(witness).collect();
         Round {
             hashed,
             own: Ok(store.flaw),

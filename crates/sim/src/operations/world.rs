@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use automation::scrub;
-use backend::Provenance;
 use machine::Member;
 use raft::{EntryId, HardState, LogIndex, Message, Term};
 use replica::Input;
@@ -44,7 +42,8 @@ pub(super) struct World {
     pub(super) puts: i64,
     /// The last time at which a put was applied, or at which no cluster could have done so.
     pub(super) served_at: Duration,
-    pub(super) scrubbing: scrub::Settings,
+    pub(super) scrub_interval: Duration,
+    pub(super) auto_repair: Option<bool>,
     pub(super) episodes: Vec<(Fault, Disturbance)>,
     pub(super) now: Duration,
     pub(super) random: Stream,
@@ -80,11 +79,8 @@ impl World {
             committed: BTreeMap::new(),
             puts: 0,
             served_at: Duration::ZERO,
-            scrubbing: scrub::Settings {
-                interval,
-                election: ELECTION,
-                repairs: random.percent(80),
-            },
+            scrub_interval: interval,
+            auto_repair: random.pick(&[None, None, Some(true), Some(false)]).flatten(),
             episodes: Vec::new(),
             now: Duration::ZERO,
             random,
@@ -106,7 +102,7 @@ impl World {
             store.members.push(Member { id: self.new_id(), name, peer_urls, ..Member::default() });
         }
         for (&at, member) in hosts.iter().zip(&store.members) {
-            let mut volume = Volume {
+            let volume = Volume {
                 cluster_id,
                 member_id: member.id,
                 hard_state: HardState {
@@ -118,7 +114,6 @@ impl World {
                 store: store.clone(),
                 ..Volume::default()
             };
-            volume.integrity.provenance = Provenance::Log;
             self.hosts[at].volume = Some(volume);
             self.start(at);
         }
@@ -131,7 +126,7 @@ impl World {
 
     pub(super) fn start(&mut self, at: usize) {
         self.note(at, "start", self.hosts[at].volume.as_ref().map_or(0, |volume| volume.member_id));
-        self.hosts[at].start(self.scrubbing, self.random.bits(), self.now);
+        self.hosts[at].start(self.random.bits(), self.now);
     }
 
     /// Starts a member that was added, on an empty volume.
@@ -157,7 +152,7 @@ impl World {
         }
         let at = self.ticks % self.size;
         if self.random.percent(50)
-            && self.hosts[at].volume.as_ref().is_some_and(|volume| !volume.is_quarantined)
+            && self.hosts[at].volume.as_ref().is_some_and(|volume| volume.finding.is_none())
         {
             self.propose(at, Command::Put)?;
         }
@@ -165,7 +160,7 @@ impl World {
         self.check_availability()
     }
 
-    /// A quorum that is up and connected must accept writes, whatever its members think of their data.
+    /// A quorum that is up and connected must accept writes, if one of its members is not quarantined.
     fn check_availability(&mut self) -> Checked {
         let works =
             |id: &u64| self.host_of(*id).is_some_and(|at| self.hosts[at].stalled_since.is_none());
@@ -174,8 +169,11 @@ impl World {
             let store = &self.volume(at).store;
             store.voters().filter(works).count() > store.voters().count() / 2
         };
-        let mut running = (0..self.size).filter(|at| self.hosts[*at].member.is_some()).peekable();
-        if !self.cut.is_empty() || running.peek().is_none() || !running.all(has_quorum) {
+        let mut running = (0..self.size).filter(|at| self.hosts[*at].member.is_some());
+        if !self.cut.is_empty()
+            || !running.clone().any(|at| self.volume(at).finding.is_none())
+            || !running.all(has_quorum)
+        {
             self.served_at = self.now;
         }
         if self.now > self.served_at + OUTAGE_MAX {

@@ -129,7 +129,12 @@ impl World {
     /// Delivers a client's request to a member.
     pub(super) fn arrive(&mut self, client: usize, number: u64, at: u64, op: Op) -> Step {
         let env = &mut self.env;
-        match self.nodes.get_mut(&at).and_then(|node| node.live.as_mut()) {
+        match self
+            .nodes
+            .get_mut(&at)
+            .and_then(|node| node.live.as_mut())
+            .filter(|live| !live.is_quarantined())
+        {
             Some(live) => live.serve(client, number, op, env),
             None => {
                 let answer = Box::new(Answer::Unavailable);

@@ -98,6 +98,7 @@ pub(super) enum Event {
     FreeDisk(u64),
     Disarm,
     CheckSpace,
+    Damage,
     CheckProgress,
     CheckRecovery,
 }
@@ -188,7 +189,8 @@ pub(super) struct Env {
 
 impl Env {
     pub(super) fn new(seed: u64, options: Options) -> Self {
-        let Options { plant, keep_trace, only_pauses_leaders, only_degrades, only_fills } = options;
+        let Options { plant, keep_trace, only_pauses_leaders, only_degrades, only_fills, damages } =
+            options;
         let mut swarm = Swarm::draw(seed);
         if plant == PlantedBug::ReceivedGoesEarly {
             swarm = swarm.with_databases_sent_twice();
@@ -200,6 +202,8 @@ impl Env {
         let is_drawn = |kind| may_degrade && Stream::new(seed, kind).percent(SPECIAL_PERCENT);
         if let Some(placement) = only_fills {
             swarm = swarm.with_full_volumes(placement);
+        } else if damages {
+            swarm = swarm.with_damage(seed);
         } else if only_degrades
             || matches!(plant, PlantedBug::StallNotReported | PlantedBug::QueueingCountsAsStall)
             || (may_degrade && Stream::new(seed, "degraded").percent(DEGRADED_PERCENT))
@@ -218,6 +222,8 @@ impl Env {
         } else if plant == PlantedBug::ShortageStopsCluster || is_drawn("full volumes") {
             let placement = Stream::new(seed, "placement").pick(&Placement::ALL);
             swarm = swarm.with_full_volumes(placement.unwrap_or(Placement::All));
+        } else if is_drawn("damaged disks") {
+            swarm = swarm.with_damage(seed);
         }
         Self {
             queue: Queue::default(),

@@ -116,6 +116,9 @@ impl Live {
         if !matches!(env.plant, PlantedBug::AuthorityNeverEnds | PlantedBug::DeposedLeaderRevokes) {
             lock(&self.machine().lessor()).tick(self.local(env));
         }
+        if self.is_quarantined() {
+            return;
+        }
         if self.status.role == Role::Leader || env.plant == PlantedBug::DeposedLeaderRevokes {
             let term = self.authority.term;
             let lessor = self.machine().lessor();

@@ -10,7 +10,7 @@ use machine::{Machine, Version};
 use proto::walpb;
 use raft::Role;
 use replica::Status;
-use stages::apply::{Order, Policy};
+use stages::apply::{Order, Output, Policy};
 use stages::commit::Job;
 use stages::log::{LogFiles, LogWork};
 use stages::node::Input;
@@ -29,7 +29,7 @@ use super::leases::PendingRenewal;
 use super::marks::Mark;
 use super::plant::PlantedBug;
 use super::reads::PendingRead;
-use super::surroundings::{Durable, Seen};
+use super::surroundings::{Durable, Seen, Surroundings};
 use super::swarm::Flags;
 use super::watching;
 use super::witness::HEARTBEAT;
@@ -83,6 +83,8 @@ pub(super) struct Node {
     pub(super) has_bad_disk: bool,
     /// Whether it has acknowledged a write since all faults were healed.
     pub(super) is_probed: bool,
+    /// Whether its database has had all founders. Before that, it takes itself for the only voter.
+    pub(super) has_run_in_cluster: bool,
     pub(super) live: Option<Box<Live>>,
 }
 
@@ -171,6 +173,7 @@ impl Node {
             is_armed: false,
             has_bad_disk: false,
             is_probed: false,
+            has_run_in_cluster: false,
             live: None,
         }
     }
@@ -192,7 +195,10 @@ impl Node {
         let dirs = Dirs { snap, wal_parent: root, wal_name: "wal".to_owned() };
         let received = databases(&dirs.snap)?;
         let flags = env.swarm.next_flags(&mut env.flags);
-        let member = bootstrap::open(dirs, &self.options(&flags, env))?;
+        let member =
+            bootstrap::prepare_to_run(&dirs, &self.disk.dir(), &self.options(&flags, env))?
+                .finish()?;
+        env.check_finding(self.id, &member.backend)?;
         self.lives += 1;
         self.state = State::Up;
         let life = Life { node: self.id, number: self.lives };
@@ -215,11 +221,15 @@ impl Node {
             env.mark(Mark::CompactionResumed);
         }
         let reader = machine.reader();
-        env.witness.holds(self.id, held, &reader, &lock(&machine.lessor()))?;
+        if machine.is_suspended() {
+            env.mark(Mark::StartedWithoutDatabase);
+        } else if member.backend.damage().is_none() {
+            env.witness.holds(self.id, held, &reader, &lock(&machine.lessor()))?;
+        }
         let founded_alone = matches!(&self.beginning, Beginning::Found(options) if options.members.len() == 1)
             && machine.membership().members().len() <= 1;
         let preallocator = member.wal.preallocator();
-        let (wal_reader, wal_bytes) = (WalReader::new(&member.wal), member.wal.unreleased_bytes());
+        let wal_reader = WalReader::new(&member.wal);
         let volumes = Volumes::new(Arc::clone(&dirs.snap), &member.wal, member.backend.clone());
         let files = LogFiles {
             // Simulated transfers are often slower than the writes.
@@ -233,13 +243,15 @@ impl Node {
             purge_interval: Duration::ZERO,
         };
         let election = HEARTBEAT * env.swarm.election_ticks;
+        // If the only intact member needed a snapshot, its copy would be incomplete.
+        let keeps_log = env.swarm.damaged_members > 1;
         let policy = Policy {
             commit_interval: Duration::from_micros(flags.commit_interval_us),
             commit_ops: WITHOUT_LIMIT,
             commit_bytes: WITHOUT_LIMIT,
             backlog_bytes: env.swarm.backlog_bytes,
-            snapshot_count: flags.snapshot_count,
-            snapshot_bytes: 3 * env.swarm.segment_bytes,
+            snapshot_count: if keeps_log { WITHOUT_LIMIT } else { flags.snapshot_count },
+            snapshot_bytes: if keeps_log { WITHOUT_LIMIT } else { 3 * env.swarm.segment_bytes },
             compaction_batch: env.swarm.compaction_batch,
             compaction_pause: COMPACTION_PAUSE,
             lease_extension: election,
@@ -249,7 +261,7 @@ impl Node {
             machine,
             policy,
             (volumes.clone(), self.disk.dir()),
-            (snapshot_index, wal_bytes),
+            (snapshot_index, &member.wal),
             member.compaction,
         );
         apply.set_defrag_policy(DEFRAG_POLICY);
@@ -317,6 +329,13 @@ impl Node {
             outgoing: Vec::new(),
             stale: None,
         };
+        let (mut around, mut output) =
+            (Surroundings::new(life, Duration::ZERO, &mut live.seen, env), Output::default());
+        live.node
+            .apply_stage_mut()
+            .expect("the stages begin inline")
+            .check_damage(&mut around, &mut output)?;
+        live.node_in.extend(output.inputs.into_iter().map(Input::Replica));
         live.node.set_limits(env.swarm.log_limits);
         live.node.set_batch_interval(env.swarm.batch_interval);
         live.wake_at(Actor::Stall, HEARTBEAT, env);

@@ -74,7 +74,7 @@ impl Live {
 
     /// Answers the confirmed reads whose index is applied.
     pub(super) fn release_reads(&mut self, env: &mut Env) -> Step {
-        let applied = self.machine().applied();
+        let applied = self.machine().visible();
         let confirmed = mem::take(&mut self.confirmed);
         let (ready, later): (Vec<_>, Vec<_>) =
             confirmed.into_iter().partition(|(index, _)| *index <= applied);
@@ -122,6 +122,7 @@ impl Live {
                 }
                 Answer::Refused
             }
+            Err(mvcc::Error::Storage(error)) if error.is_damage() => Answer::Unavailable,
             Err(error) => return Ok(broken("everything can be read", error.to_string())?),
         };
         self.answer(client, number, answer, env);

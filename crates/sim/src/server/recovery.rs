@@ -141,6 +141,10 @@ impl World {
                     node.is_probed, live.status
                 );
             }
+            live.scrub();
+            if live.is_quarantined() || live.backend.damage().is_some() {
+                return format!("n{id} is quarantined: {:?}", live.backend.damage());
+            }
             if live.is_compacting() {
                 return format!("n{id} compacts");
             }

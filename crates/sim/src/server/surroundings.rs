@@ -92,7 +92,10 @@ impl<'a> Surroundings<'a> {
         let lessor = machine.lessor();
         let result =
             self.env.witness.holds(self.life.node, index, &machine.reader(), &lock(&lessor));
-        self.check(result);
+        // The comparison may be the first to read a damaged page.
+        if self.seen.backend.as_ref().is_none_or(|backend| backend.damage().is_none()) {
+            self.check(result);
+        }
     }
 }
 
@@ -191,13 +194,15 @@ impl Environment for Surroundings<'_> {
         &mut self,
         entry: &machine::Committed,
         applied: &machine::Applied,
-        _machine: &Machine,
+        machine: &Machine,
         _took: Duration,
     ) {
         let (id, index) = (self.life.node, entry.index);
         let is_new = index > self.seen.held;
-        let result = self.env.witness.answers(id, index, is_new, applied.outcome.as_ref());
-        self.check(result);
+        if !machine.is_suspended() {
+            let result = self.env.witness.answers(id, index, is_new, applied.outcome.as_ref());
+            self.check(result);
+        }
         if let Some(batch) = &applied.events {
             let result = self.env.witness.publishes(id, batch);
             self.check(result);
@@ -228,10 +233,18 @@ impl Environment for Surroundings<'_> {
     fn install_begins(&mut self, index: LogIndex, machine: &Machine) {
         self.trace("install", [index.0, machine.applied(), 0]);
         self.env.mark(Mark::SnapshotInstalled);
+        if index.0 < machine.applied() {
+            self.env.mark(Mark::InstalledBeneathLog);
+        }
         if self.env.plant == PlantedBug::LeasesKeptAtInstall {
             let empty = Lessor::new(lease::Config::default());
             self.seen.kept_leases = Some(std::mem::replace(&mut *lock(&machine.lessor()), empty));
         }
+    }
+
+    fn quarantine_changed(&mut self, is_quarantined: bool) {
+        self.trace("quarantine", [is_quarantined.into(), 0, 0]);
+        self.env.mark(if is_quarantined { Mark::Quarantined } else { Mark::Repaired });
     }
 
     fn install_prepared(&mut self) {
@@ -245,7 +258,7 @@ impl Environment for Surroundings<'_> {
         // A leader that still replays its log after a restart sends a database that is ahead of the snapshot.
         if let Some(reader) = &self.seen.backend {
             let held = backend::schema::meta::consistent_index(&reader.view());
-            self.seen.held = self.seen.held.max(held.expect("the database was just read"));
+            self.seen.held = held.expect("the database was just read");
         }
         self.check_state(machine);
     }

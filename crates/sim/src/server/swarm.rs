@@ -135,6 +135,8 @@ pub(super) struct Swarm {
     pub(super) volume_bytes: Option<u64>,
     /// The members whose volumes another process keeps full.
     pub(super) full_volumes: Option<Placement>,
+    /// The disks of the members up to this number damage their databases.
+    pub(super) damaged_members: u64,
 }
 
 const SECOND_US: u64 = 1_000_000;
@@ -231,6 +233,7 @@ impl Swarm {
             has_sites: false,
             volume_bytes: None,
             full_volumes: None,
+            damaged_members: 0,
         }
     }
 
@@ -380,6 +383,29 @@ impl Swarm {
             volume_bytes: None,
             full_volumes: Some(placement),
             ..self.with_small_volumes(0)
+        }
+    }
+
+    /// Returns parameters with which the database of one founder is damaged, or those of all but one. No member leaves, so an intact copy
+    /// stays.
+    pub(super) fn with_damage(mut self, seed: u64) -> Self {
+        let founders = self.founders.max(2);
+        for (fault, weight) in Fault::ALL.iter().zip(&mut self.weights) {
+            if matches!(fault, Fault::Remove | Fault::Replace | Fault::FillDisk) {
+                *weight = 0;
+            }
+        }
+        let damaged_members =
+            if Stream::new(seed, "damaged members").percent(70) { 1 } else { founders - 1 };
+        // Many short runs reach more kinds of damage than a few long ones.
+        let (chaos_us, fault_us) = (self.chaos_us / 6 + SECOND_US, self.fault_us / 2);
+        Self {
+            founders,
+            damaged_members,
+            chaos_us,
+            fault_us,
+            think_us: self.think_us.max(20_000) * 2,
+            ..self
         }
     }
 

@@ -370,6 +370,7 @@ impl Live {
                 commit::Effect::Answer((), Ok(())) => {}
                 commit::Effect::Answer((), Err(why))
                     if self.has_bad_disk
+                        || self.backend.damage().is_some()
                         || env.filled.is_some()
                         || why.contains("not enough disk space") =>
                 {

@@ -115,7 +115,8 @@ impl World {
                 && self.nodes.get(&from).is_some_and(|node| node.paused_until_us < taken.at_us)
                 // A leader that is short of space gives up the segments.
                 && self.nodes.get(&from).is_some_and(|node| !node.has_bad_disk)
-                && self.env.swarm.volume_bytes.is_none()
+                && to.node > self.env.swarm.damaged_members
+&& self.env.swarm.volume_bytes.is_none()
                 && self.env.swarm.full_volumes.is_none()
             {
                 let now = self.env.now_us();
@@ -271,7 +272,7 @@ fn sync_and_check(transfer: &Transfer) -> Result<Option<mvcc::Loader>, Violation
     if downloads.any(|download| download.sync().is_err()) {
         return Ok(None);
     }
-    let checked = match machine::check_download(&transfer.download, None) {
+    let checked = match machine::check_download(&transfer.download) {
         Err(error) if error.source().is_some_and(|source| source.is::<io::Error>()) => {
             return Ok(None);
         }

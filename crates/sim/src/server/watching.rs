@@ -204,7 +204,8 @@ impl World {
             env.mark(Mark::WatchCut);
             return Ok(());
         };
-        if !env.is_calm && (paused || env.workload.percent(env.swarm.cut_percent)) {
+        let is_ended = live.is_quarantined() || !live.watch.hub.is_open(stream);
+        if is_ended || (!env.is_calm && (paused || env.workload.percent(env.swarm.cut_percent))) {
             live.watch.close_stream(stream);
             watcher.at = None;
             watcher.fragments.clear();

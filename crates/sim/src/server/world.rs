@@ -8,6 +8,7 @@ use raft::Message;
 
 use super::Options;
 use super::client::Client;
+use super::damage::{self, Rot};
 use super::degraded::ONSET_US;
 use super::env::{Actor, Env, Event, Life, Step, Stop};
 use super::marks::Mark;
@@ -34,6 +35,7 @@ pub(super) struct World {
     /// Databases that a member has recently received from another one.
     pub(super) taken: BTreeMap<(Life, Life), Taken>,
     pub(super) operator: Operator,
+    pub(super) rot: Rot,
     /// Members that a probe of the recovery was sent to, by the number of the probe.
     pub(super) probes: BTreeMap<u64, u64>,
     pub(super) healed_us: Option<u64>,
@@ -80,6 +82,7 @@ impl World {
         env.after(1_500_000, Event::Operate);
         env.after(DISARM_US, Event::Disarm);
         env.after(DISARM_US, Event::CheckSpace);
+        env.after(damage::ROUND_US, Event::Damage);
         env.after(ONSET_US, Event::CheckProgress);
         env.after(env.swarm.chaos_us, Event::CheckRecovery);
         let mut world = Self {
@@ -92,6 +95,7 @@ impl World {
             taken: BTreeMap::new(),
             probes: BTreeMap::new(),
             healed_us: None,
+            rot: Rot::new(seed),
             partition: 0,
             has_ended: false,
         };
@@ -160,6 +164,7 @@ impl World {
             Event::Operate => self.operate(),
             Event::FreeDisk(id) => self.free_disk(id),
             Event::Disarm => return self.disarm(),
+            Event::Damage => return self.damage_and_repair(),
             Event::CheckSpace => return self.check_space(),
             Event::CheckProgress => return self.check_progress(),
             Event::CheckRecovery => return self.check_recovery(),
@@ -334,7 +339,10 @@ impl World {
     /// Returns a random member that runs and is not paused.
     pub(super) fn pick_serving(&mut self) -> Option<u64> {
         let now = self.env.now_us();
-        let serves = |node: &&Node| node.live.is_some() && node.paused_until_us <= now;
+        let serves = |node: &&Node| {
+            node.live.as_ref().is_some_and(|live| !live.is_quarantined())
+                && node.paused_until_us <= now
+        };
         let ids: Vec<u64> = self.nodes.values().filter(serves).map(|node| node.id).collect();
         self.env.workload.pick(&ids)
     }

@@ -37,7 +37,6 @@ fn each_planted_bug_is_found_by_its_check() {
                 "no healthy member is removed"
             }
             PlantedBug::ShortListIsSilent => "there is one cluster",
-            PlantedBug::CopyIsWitness => "no healthy member is quarantined",
             PlantedBug::QuarantinedNeverLeads => "a quorum serves",
             PlantedBug::LearnerLimitIgnored => "an advised command succeeds",
             PlantedBug::StalledLearnerCounts => "only a working learner is promoted",

@@ -163,6 +163,20 @@ fn full_volumes_cost_at_most_their_members_and_service_returns_with_the_space() 
     }
 }
 
+/// `SIM_DAMAGE_SEEDS` sets the number of seeds.
+#[test]
+fn damaged_databases_give_no_wrong_response_and_are_repaired() {
+    let mut all = Marks::default();
+    for seed in 1..=testenv::count("SIM_DAMAGE_SEEDS", 30, 300) {
+        let run = server::run(seed, Options { damages: true, ..Options::default() });
+        assert!(run.violation.is_none(), "{run}\ndrawn: {}", run.drawn);
+        all.add(&run.marks);
+    }
+    for mark in [Mark::StartedWithoutDatabase, Mark::InstalledBeneathLog, Mark::Repaired] {
+        assert!(all.count(mark) > 0, "never happened: {}", mark.text());
+    }
+}
+
 /// Returns the checks that may find a planted bug.
 fn expected(plant: PlantedBug) -> &'static [&'static str] {
     match plant {
@@ -189,7 +203,13 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
         | PlantedBug::RevokeOutlivesTerm => &["leases last their time"],
         PlantedBug::AppliedTwice => {
             // The member refuses to start if its database was at the raft snapshot.
-            &["the index stands for the data", "equal leases", "equal hashes", "no stage fails"]
+            &[
+                "the index stands for the data",
+                "equal leases",
+                "equal hashes",
+                "no stage fails",
+                "no false finding",
+            ]
         }
         PlantedBug::CompactionTakesLive => {
             &["everything can be read", "no stage fails", "equal hashes", "reads equal the model"]
@@ -197,7 +217,9 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
         PlantedBug::ReadWithoutRound => &["linearizable reads"],
         PlantedBug::SnapshotDataStale => &["received databases pass their check", "no stage fails"],
         // Members refuse to start or to go on if their database does not fit their log.
-        PlantedBug::SnapshotBeforeCommit | PlantedBug::ReceivedGoesEarly => &["no stage fails"],
+        PlantedBug::SnapshotBeforeCommit | PlantedBug::ReceivedGoesEarly => {
+            &["no stage fails", "no false finding"]
+        }
         PlantedBug::LeasesKeptAtInstall => &["equal leases", "all answer what the model answers"],
         PlantedBug::DivergentApply => {
             &["events are the model's", "all answer what the model answers", "equal hashes"]

@@ -66,6 +66,10 @@ impl DiskSpace {
         }
     }
 
+    pub(super) fn is_short(&self) -> bool {
+        self.status.is_short
+    }
+
     pub(super) fn count_entry(&mut self, data_bytes: usize) {
         let bytes = RECORD_BYTES + data_bytes as u64;
         self.wal_bytes += bytes;
@@ -115,8 +119,13 @@ impl<W> ApplyStage<W> {
     pub(super) fn want_snapshot_if_due(&mut self, last: u64) {
         let disk = &self.disk_space;
         let is_due = last.saturating_sub(self.last_snapshot) > self.policy.snapshot_count
-            || disk.wal_bytes >= disk.space.snapshot_bytes(self.policy.snapshot_bytes);
+            || self.is_wal_large();
         self.is_snapshot_wanted |= is_due && disk.snapshot_retry_at.is_none();
+    }
+
+    pub(super) fn is_wal_large(&self) -> bool {
+        self.disk_space.wal_bytes
+            >= self.disk_space.space.snapshot_bytes(self.policy.snapshot_bytes)
     }
 
     pub(super) fn check_space_if_due(&mut self, now: Duration, env: &mut impl Environment) {
@@ -157,10 +166,15 @@ impl<W> ApplyStage<W> {
         }
     }
 
-    /// Takes back a commit that has found no space, with the work that waited for it.
-    pub(super) fn commit_refused(&mut self, refused: Refused<W>, env: &mut impl Environment) {
-        let Refused { job, then, took } = refused;
-        self.machine.writer().take_back(job);
+    /// Takes back a commit that has found no space or a damaged page, with the work that waited for it.
+    pub(super) fn commit_refused(
+        &mut self,
+        refused: Refused<W>,
+        env: &mut impl Environment,
+    ) -> Result<(), machine::Fatal> {
+        let Refused { mut job, then, took } = refused;
+        let damage = job.take_damage();
+        self.machine.busy_writer().expect("a job keeps its writer busy").take_back(job);
         for after in then {
             match after {
                 AfterCommit::SaveSnapshot(_) => self.is_snapshot_wanted = true,
@@ -170,10 +184,14 @@ impl<W> ApplyStage<W> {
         }
         self.defrag.commit_refused();
         self.compactions.commit_refused();
+        if let Some(error) = damage {
+            return self.repair.tolerate(error.into());
+        }
         let pause = took.saturating_mul(PAUSE_FACTOR).clamp(RETRY, LONG_RETRY);
         self.set_commit_retry(Some(env.now() + pause), env);
         // A stop that was passed over may overtake now.
         self.waiting_orders = 0;
+        Ok(())
     }
 
     /// Sets when a commit that waits for space is tried again; `None` after a successful one.

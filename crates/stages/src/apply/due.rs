@@ -28,8 +28,8 @@ impl<W> ApplyStage<W> {
         }
         self.check_space_if_due(env.now(), env);
         self.defrag.advance(self.compactions.revisions());
-        if self.is_migration_due {
-            self.migrate_storage(env)?;
+        if self.is_migration_due && !self.machine.is_suspended() {
+            self.migrate_storage(env).or_else(|error| self.repair.tolerate(error))?;
         }
         self.look_after_alarm(env, output);
         self.start_job(env, output)?;
@@ -83,8 +83,9 @@ impl<W> ApplyStage<W> {
             true => paced,
             false => paced.max(self.compaction_step_size().1.saturating_sub(stepped.took)),
         };
+        let done = self.compactions.step_ended(stepped, self.machine.database(), pause, env);
         if let Some(done) =
-            self.compactions.step_ended(stepped, self.machine.writer(), pause, env)?
+            done.or_else(|error| self.repair.tolerate(error.into()).map(|()| None))?
         {
             self.is_commit_wanted = true;
             // A commit that waits for space may be smaller now.
@@ -112,7 +113,7 @@ impl<W> ApplyStage<W> {
 
     /// Returns a step of a defragmentation or a compaction, if one is due.
     fn take_step(&mut self, is_commit_due: bool, now: Duration) -> Option<Job<W>> {
-        if let Some(step) = self.defrag.take_step(self.machine.writer(), is_commit_due, now) {
+        if let Some(step) = self.defrag.take_step(self.machine.database(), is_commit_due, now) {
             return Some(Job::Defragment(Box::new(step)));
         }
         let allowance = self.compaction_allowance()?;
@@ -137,6 +138,9 @@ impl<W> ApplyStage<W> {
         }
         if self.has_job() {
             return Ok(());
+        }
+        if self.is_snapshot_wanted && self.machine.is_suspended() {
+            self.is_snapshot_wanted = self.may_drop_skipped();
         }
         let is_due =
             self.pending_since.is_some_and(|since| now >= since + self.policy.commit_interval)
@@ -163,7 +167,7 @@ impl<W> ApplyStage<W> {
     fn commit(&mut self, env: &mut impl Environment) -> Result<Option<Job<W>>, backend::Error> {
         self.check_space(env);
         // raft has ignored that snapshot.
-        self.download.take_if(|(index, _)| index.0 < self.machine.applied());
+        self.download.take_if(|(index, _)| index.0 < self.machine.visible());
         self.disk_space.alarms.record(self.machine.writer().consistent().index);
         let takes_snapshot = self.is_snapshot_wanted && self.disk_space.commit_retry_at.is_none();
         // Before the job is taken: it is the state of the commit.
@@ -207,8 +211,12 @@ impl<W> ApplyStage<W> {
         let Some(job) = self.machine.writer().take_commit() else {
             return Ok(self.backend.check_health()?);
         };
-        if let Err(job) = self.disk_space.volumes.commit(job, &|| Duration::ZERO)? {
+        if let Err(mut job) = self.disk_space.volumes.commit(job, &|| Duration::ZERO)? {
+            let damage = job.take_damage();
             self.machine.writer().take_back(job);
+            if let Some(error) = damage {
+                return Err(error.into());
+            }
             tracing::warn!(
                 "no space for the last commit of the database; the next start restores its writes from the WAL, so do not copy the database file alone"
             );

@@ -17,13 +17,33 @@ impl<W> ApplyStage<W> {
         output: &mut Output<W>,
     ) -> Result<(), machine::Fatal> {
         let index = snapshot.metadata.index;
-        self.defrag.cancel(Cancellation::Snapshot, env);
         env.install_begins(index, &self.machine);
+        let received = self.receive(snapshot)?;
+        (self.last_snapshot, self.saved_snapshot) = (index.0, index.0);
+        self.disk_space.snapshot_taken(snapshot.data.len());
+        self.take_over(received, env, output)
+    }
+
+    /// Opens and reads the database that came with a snapshot.
+    pub(super) fn receive(
+        &mut self,
+        snapshot: &raft::Snapshot,
+    ) -> Result<machine::Received, machine::OpenError> {
         // Without them, because another snapshot has arrived meanwhile, the database is read again.
-        let rows = self.download.take_if(|(downloaded, _)| *downloaded == index);
+        let rows = self.download.take_if(|(downloaded, _)| *downloaded == snapshot.metadata.index);
         let rows = rows.map(|(_, rows)| *rows).unwrap_or_default();
-        let received =
-            self.machine.receive_with(&raft::codec::snapshot_to_proto(snapshot), rows)?;
+        self.machine.receive_with(&raft::codec::snapshot_to_proto(snapshot), rows)
+    }
+
+    /// Puts a received state in the place of the present one.
+    pub(super) fn take_over(
+        &mut self,
+        received: machine::Received,
+        env: &mut impl Environment,
+        output: &mut Output<W>,
+    ) -> Result<(), machine::Fatal> {
+        self.defrag.cancel(Cancellation::Snapshot, env);
+        let was_damaged = self.backend.damage().is_some();
         env.install_prepared();
         env.permissions_received(received.auth());
         let mut replaced =
@@ -31,16 +51,16 @@ impl<W> ApplyStage<W> {
         // The compactions of the old content are obsolete.
         self.compactions = compaction::Scheduler::new(replaced.take_compaction());
         self.pending_since = None;
-        self.last_snapshot = index.0;
-        self.saved_snapshot = index.0;
-        self.disk_space.snapshot_taken(snapshot.data.len());
+        if was_damaged {
+            self.repair.database_replaced();
+        }
         self.disk_space.alarms.forget();
         self.set_download_waits(false, env);
         self.disk_space.report(env);
         self.is_migration_due = true;
         self.is_snapshot_wanted = false;
         self.is_commit_wanted = true;
-        self.after_commit.push(AfterCommit::Installed(index));
+        self.after_commit.push(AfterCommit::Installed(raft::LogIndex(self.machine.applied())));
         env.installed(&self.machine);
         self.release_over_quota(output);
         output.reloaded = Some(self.machine.revision());

@@ -4,7 +4,7 @@
 //! etcd ignores it. So every member that applies the entry knows the cause, and can clear the alarm while its proposer is down. An alarm
 //! stops counting when any other request raises or clears it, and when entries may have been missed.
 //!
-//! [`FILE`] carries this over a restart. While there is such an alarm, it is written before each commit, in big-endian 64-bit words:
+//! [`OwnFile::SpaceAlarms`] carries this over a restart. While there is such an alarm, it is written before each commit, in big-endian 64-bit words:
 //!
 //! ```text
 //! last applied entry | number of alarms | member ID ... | start of the SHA-256 of the rest
@@ -14,25 +14,19 @@
 //! ignored, and so is a torn one. The alarm stays, as in etcd.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 
+use backend::OwnFile;
 use bytes::Bytes;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use proto::nested::Nested as _;
 use sha256::Sha256;
-use vfs::{Dir, OpenMode};
+use vfs::Dir;
 
 /// The user name in a request that raises an alarm for disk space. A real user's request also has an auth revision.
 pub(super) const PROPOSER: &str = "retcd: disk space";
-
-/// Name of the file in the member's directory.
-const FILE: &str = "SPACE_ALARMS";
-
-/// More than the file of any cluster has.
-const FILE_BYTES_MAX: usize = 4096;
 
 /// The members whose NOSPACE alarms were raised for disk space only.
 #[derive(Debug)]
@@ -51,12 +45,10 @@ impl SpaceAlarms {
     /// Reads the file in `dir`, for a database that contains the entries up to `consistent_index`. Creates it if there is none, because
     /// the volume may have no block left when it is needed.
     pub(super) fn load(dir: Arc<dyn Dir>, consistent_index: u64) -> Self {
-        let mut bytes = vec![0; FILE_BYTES_MAX];
-        let read = dir.open(FILE, OpenMode::Read).and_then(|file| file.read_at(&mut bytes, 0));
-        if !read.is_ok_and(|len| len > 0) && dir.free_bytes().is_ok_and(|free| free.is_some()) {
+        let bytes = OwnFile::SpaceAlarms.read(&*dir).ok().flatten().unwrap_or_default();
+        if bytes.is_empty() && dir.free_bytes().is_ok_and(|free| free.is_some()) {
             // If this fails, the first record tries again.
-            let empty = encode(0, &BTreeSet::new());
-            let _ = dir.open(FILE, OpenMode::Create).and_then(|file| file.write_at(&empty, 0));
+            let _ = OwnFile::SpaceAlarms.overwrite(&*dir, &encode(0, &BTreeSet::new()));
         }
         let recorded = decode(&bytes).filter(|(index, _)| *index >= consistent_index);
         let (known_until, members) = recorded.unwrap_or_default();
@@ -101,20 +93,13 @@ impl SpaceAlarms {
         if self.members.is_empty() && !self.is_recorded {
             return;
         }
-        let result = self.write(index.max(self.known_until));
+        self.is_recorded = !self.members.is_empty();
+        let result = OwnFile::SpaceAlarms
+            .overwrite(&*self.dir, &encode(index.max(self.known_until), &self.members));
         let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
         if let (Err(error), false) = (result, was_failing) {
-            tracing::warn!(%error, "failed to update member/{FILE}; after a restart, this member may not clear the NOSPACE alarm");
+            tracing::warn!(%error, "failed to update member/SPACE_ALARMS; after a restart, this member may not clear the NOSPACE alarm");
         }
-    }
-
-    fn write(&mut self, index: u64) -> io::Result<()> {
-        let file = self.dir.open(FILE, OpenMode::Create)?;
-        let is_new = !std::mem::replace(&mut self.is_recorded, !self.members.is_empty());
-        // In place, so that it needs no space.
-        file.write_at(&encode(index, &self.members), 0)?;
-        file.sync_data()?;
-        if is_new || self.is_failing { self.dir.sync() } else { Ok(()) }
     }
 }
 
@@ -191,7 +176,7 @@ mod tests {
         let mut replaying = SpaceAlarms::load(disk.dir(), 5);
         replaying.applied(6, entry(AlarmAction::Deactivate, "", 0), ACTIVE);
         assert_eq!(replaying.members(), [7]);
-        disk.flip_bit(FILE, 60).unwrap();
+        disk.flip_bit(OwnFile::SpaceAlarms.name(), 60).unwrap();
         assert!(SpaceAlarms::load(disk.dir(), 5).members().is_empty());
     }
 }

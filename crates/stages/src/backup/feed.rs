@@ -119,9 +119,12 @@ impl Tap {
         }
     }
 
-    /// Queues the batch.
-    pub fn batch_applied(&mut self) {
-        if !self.batch.is_empty() {
+    /// Queues the batch, unless the machine has skipped entries of it.
+    pub fn batch_applied(&mut self, machine: &Machine) {
+        if machine.is_suspended() && self.feed.is_open() {
+            self.batch.clear();
+            self.feed.lock().interruption.get_or_insert("the database is damaged");
+        } else if !self.batch.is_empty() {
             self.feed.push(&mut self.batch);
         }
     }

@@ -71,16 +71,11 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Captures a commit. Read `time` after taking it.
+    /// Captures a [committed](backend::View::committed) view. Read `time` after taking it.
     ///
     /// # Errors
     /// The database cannot be read.
-    pub fn new(
-        commit: backend::DigestCheck,
-        time: Time,
-        random: u64,
-    ) -> Result<Self, backend::Error> {
-        let view = commit.view();
+    pub fn new(view: &backend::View, time: Time, random: u64) -> Result<Self, backend::Error> {
         let last_row = view.last_tree_row()?.map(|row| row.revision.main);
         // A compaction can remove the last row, and a restore can mark later revisions as compacted.
         let revisions =
@@ -93,7 +88,7 @@ impl Capture {
             history_ids: HistoryIds::default(),
             origin: Origin::default(),
             term: meta::term(view)?,
-            database: commit.into_snapshot(),
+            database: view.checked_snapshot(),
         })
     }
 
@@ -155,7 +150,7 @@ fn copy(
         }
         check_space(dir, database.remaining_bytes(), database.len_bytes())?;
         let offset = database.len_bytes() - database.remaining_bytes();
-        let len = database.read(&mut chunk).map_err(|error| database.diagnose(error))?;
+        let len = database.read(&mut chunk)?;
         hash.update(&chunk[..len]);
         file.write_at(&chunk[..len], offset)?;
         file.sync_data()?;

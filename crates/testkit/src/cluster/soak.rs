@@ -40,13 +40,11 @@ const FEATURES: &[(&str, &str)] = &[
 /// Longer than a learner's probation of ten election timeouts.
 const STALL: Duration = Duration::from_secs(8);
 
-/// The key whose value gets damaged. The clients do not read it: a member serves wrong data until scrubbing notices.
+/// The key whose value gets damaged.
 const VICTIM: &str = "victim";
 const VALUE: &str = "the value that gets damaged";
 
-const QUARANTINED: &str =
-    "member is quarantined because its data differs from that of the majority";
-const REPAIR_REQUESTED: &str = "auto-repair: asking the leader for a copy of the database";
+const DAMAGED: &str = "the database is damaged";
 const REPAIRED: &str =
     "auto-repair: replaced the database; check the disk, and delete any damaged file";
 
@@ -163,12 +161,12 @@ async fn cycle(trial: &mut Trial, fault: Fault, node: usize) -> Result<()> {
     trial.compact(HISTORY).await
 }
 
-/// Returns each member's ID, and its numbers of quarantines and repairs.
+/// Returns each member's ID, and its numbers of findings and repairs.
 fn interventions(cluster: &Cluster) -> Result<Vec<(u64, usize, usize)>> {
     let of = |node: usize| {
         Ok((
             cluster.nodes()[node].id,
-            cluster.logged(node, QUARANTINED)?,
+            cluster.logged(node, DAMAGED)?,
             cluster.logged(node, REPAIRED)?,
         ))
     };
@@ -257,13 +255,12 @@ async fn recover(cluster: &mut Cluster) -> Result<()> {
 /// Damages [`VALUE`], and waits for the repair.
 async fn flip_byte(cluster: &mut Cluster, node: usize) -> Result<()> {
     let path = cluster.nodes()[node].data_dir().join("member/snap/db");
-    let (requests, repairs) =
-        (cluster.logged(node, REPAIR_REQUESTED)?, cluster.logged(node, REPAIRED)?);
+    let (findings, repairs) = (cluster.logged(node, DAMAGED)?, cluster.logged(node, REPAIRED)?);
     let deadline = Instant::now() + 2 * HEALTHY_TIMEOUT;
     while cluster.logged(node, REPAIRED)? == repairs {
         ensure!(Instant::now() < deadline, "no repair:\n{}", cluster.nodes()[node].log_tail());
         // Repeated, because a commit or a defragmentation may have copied the row already.
-        if cluster.logged(node, REPAIR_REQUESTED)? == requests {
+        if cluster.logged(node, DAMAGED)? == findings {
             // Otherwise a free page with an old copy could get other content between the read and the write.
             cluster.pause_node(node)?;
             sleep(Duration::from_millis(50)).await;

@@ -62,6 +62,10 @@ async fn cluster_with_corrupt_member(folder: &Path, kind: &str, checks: &[&str])
     for at in corrupted {
         bytes[at] ^= 1;
     }
+    // Without the digest in the meta pages, only a comparison of the members finds the change.
+    for meta in [0, 4096] {
+        bytes[meta + 80..][..24].fill(0);
+    }
     std::fs::write(&path, bytes).unwrap();
     cluster
 }

@@ -1,4 +1,4 @@
-//! Background scrubbing, with real processes whose files are damaged while they run.
+//! Scrubbing, quarantine and repair, with real processes whose databases are damaged.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -18,13 +18,14 @@ use crate::http::get;
 const ELECTION_TIMEOUT: &str = "--election-timeout=2000";
 const SCRUB: &str = "--scrub-interval=100ms";
 const VALUE: &[u8] = b"the value that gets damaged";
-const QUARANTINED: &str =
-    "member is quarantined because its data differs from that of the majority";
-const OTHERS_DIFFER: &str = "scrubbing found members whose data differs from that of the majority";
-const NO_MAJORITY: &str =
-    "scrubbing found members whose data differs from this member's, and no majority";
-const DIGEST_FAILED: &str =
-    "scrubbing found damaged keys or values; this member sends no snapshots and takes no backups";
+const DAMAGED: &str = "the database is damaged";
+const OTHERS_DIFFER: &str = "scrubbing found members whose data differs from this member's";
+const LAST_COPY: &str =
+    "no voter has an intact database; this member keeps serving, and takes no backups";
+const NO_SOURCE: &str =
+    "rejecting a membership change, because no voter with an intact database would remain";
+const REPAIRED: &str =
+    "auto-repair: replaced the database; check the disk, and delete any damaged file";
 
 fn flags(scrubs: bool) -> Vec<String> {
     [ELECTION_TIMEOUT].into_iter().chain(scrubs.then_some(SCRUB)).map(str::to_owned).collect()
@@ -170,79 +171,124 @@ async fn damage_database(cluster: &Cluster, node: usize, place: fn(usize) -> usi
     Ok(())
 }
 
+/// Maps the offset of a value to the first byte of its page, which is the page's number.
+fn page_number(value: usize) -> usize {
+    value - value % rustix::param::page_size()
+}
+
+/// Stops a member that has applied everything, and flips a bit in its database.
+async fn stop_and_damage(
+    cluster: &mut Cluster,
+    node: usize,
+    place: fn(usize) -> usize,
+) -> Result<()> {
+    cluster.wait_revision(node, 10).await?;
+    cluster.stop_node(node).await?;
+    flip(&file(cluster, node, "snap/db"), place);
+    Ok(())
+}
+
+/// Runs `etcdutl defrag`, and returns whether it has succeeded.
+fn defrag(cluster: &Cluster, node: usize, flags: &[&str]) -> bool {
+    let mut etcdutl =
+        std::process::Command::new(testkit::programs::ours().unwrap().etcdutl.unwrap());
+    etcdutl.args(["defrag", "--data-dir"]).arg(cluster.nodes()[node].data_dir()).args(flags);
+    etcdutl.timed_output().unwrap().status.success()
+}
+
 /// Waits for the quarantine of the first member, and checks what clients and operators see.
 async fn check_quarantine(cluster: &Cluster) -> Result<()> {
     until("the marker", async || file(cluster, 0, "QUARANTINED").exists()).await?;
-    until("a status", async || api(cluster, 0).status().await.is_ok()).await?;
-    let refusal = api(cluster, 0).range(read_victim()).await.unwrap_err();
-    assert_eq!(refusal.code, tonic::Code::Unavailable);
-    assert!(refusal.message.contains("quarantined"), "{refusal:?}");
-    assert!(api(cluster, 0).status().await.unwrap().errors.contains(&refusal.message));
-    assert_eq!(api(cluster, 0).member_list(false).await.unwrap().len(), 3);
+    let advice = format!("etcdctl member remove {:x}", cluster.nodes()[0].id);
+    let log = || std::fs::read_to_string(cluster.nodes()[0].log_path()).unwrap();
+    let address = cluster.nodes()[0].client_url.strip_prefix("http://").unwrap();
+    until("the advice", async || {
+        log().contains(&advice) && std::net::TcpStream::connect(address).is_ok()
+    })
+    .await?;
+    assert!(api(cluster, 0).status().await.is_err(), "gRPC is not served");
     let codes = ["/livez", "/readyz", "/health"].map(|path| http(cluster, 0, path).0);
     assert_eq!(codes, [200, 503, 503]);
     assert_eq!(metric(cluster, 0, "retcd_scrub_quarantined"), Some(1.0));
-    let advice = format!("etcdctl member remove {:x}", cluster.nodes()[0].id);
-    let log = || std::fs::read_to_string(cluster.nodes()[0].log_path()).unwrap();
-    until("the advice", async || log().contains(&advice)).await?;
-    until("another leader", async || cluster.leader().await.is_some_and(|node| node != 0)).await?;
+    until("another leader", async || metric(cluster, 0, "etcd_server_is_leader") == Some(0.0))
+        .await?;
     for node in [1, 2] {
-        let revision = put(api(cluster, node), "later", b"1").await;
-        cluster.wait_revision(0, revision).await?;
+        put(api(cluster, node), "later", b"1").await;
         assert_eq!(api(cluster, node).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
         assert_eq!(api(cluster, node).status().await.unwrap().errors, [""; 0], "no alarm");
     }
     Ok(())
 }
 
+/// Waits for a member's repair, and checks its result.
+async fn check_repair(cluster: &Cluster, node: usize) -> Result<()> {
+    until_logged(cluster, node, REPAIRED).await?;
+    put(api(cluster, node), "later", b"2").await;
+    assert_eq!(cluster.logged(node, LAST_COPY)?, 0);
+    assert_eq!(api(cluster, node).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
+    assert!(
+        file(cluster, node, "db.damaged").exists() && !file(cluster, node, "QUARANTINED").exists()
+    );
+    Ok(())
+}
+
 #[test]
-fn follower_with_a_flipped_byte_stops_serving_and_backing_up_until_its_marker_is_deleted() {
+fn damaged_member_only_votes_and_is_repaired_while_the_quorum_needs_it() {
     with_cluster(&["ours"; 3], async |cluster| {
+        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "false");
         for node in [0, 1] {
             restart_with_backups(cluster, node, true).await?;
         }
         cluster.wait_healthy(testenv::TIMEOUT).await?;
         until_backed_up(cluster, 0, 1.0).await?;
-        cluster.move_leader(1).await?;
+        cluster.move_leader(0).await?;
         let key = "idle".into();
         let watch = api(cluster, 0).watch(pb::WatchCreateRequest { key, ..Default::default() });
         let mut watch = watch.await.unwrap();
         damage_database(cluster, 0, |value| value).await?;
-        assert!(watch.next().await.unwrap_err().message.contains("quarantined"));
+        assert!(watch.next().await.is_err());
         check_quarantine(cluster).await?;
         check_no_backups(cluster).await?;
 
         restart_with_backups(cluster, 0, false).await?;
         check_quarantine(cluster).await?;
         check_no_backups(cluster).await?;
-        // The quorum now needs the quarantined member, as a voter and not as the leader.
         cluster.kill_node(1)?;
         cluster.wait_writes_accepted(&[2], testenv::TIMEOUT).await?;
-        assert_eq!(cluster.leader().await, Some(2));
 
-        std::fs::remove_file(file(cluster, 0, "QUARANTINED"))?;
+        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "true");
         restart(cluster, 0, false).await?;
-        cluster.wait_healthy(testenv::TIMEOUT).await?;
-        assert_ne!(api(cluster, 0).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
-        assert_eq!(metric(cluster, 0, "retcd_scrub_quarantined"), None);
-        assert_eq!(metric(cluster, 0, "retcd_scrub_damage_found{check=\"digest\"}"), Some(1.0));
-        Ok(())
+        // The writes during the transfer are replayed from the WAL.
+        until("the repair", async || {
+            put(api(cluster, 2), "meanwhile", b"1").await;
+            cluster.logged(0, REPAIRED).unwrap() > 0
+        })
+        .await?;
+        check_repair(cluster, 0).await?;
+        cluster.equal_hashes().await.map(drop)
     });
 }
 
 #[test]
-fn leader_with_a_flipped_byte_hands_over_also_when_its_last_revision_is_compacted() {
+fn two_members_that_cannot_open_their_databases_are_repaired_by_default() {
     with_cluster(&["ours"; 3], async |cluster| {
-        cluster.move_leader(0).await?;
-        let compact = pb::CompactionRequest { revision: cluster.revision().await?, physical: true };
-        api(cluster, 0).call(Request::Compact(compact)).await.unwrap();
-        damage_database(cluster, 0, |value| value).await?;
-        check_quarantine(cluster).await
+        cluster.set_flags(flags(false));
+        for node in [0, 1] {
+            stop_and_damage(cluster, node, page_number).await?;
+        }
+        restart(cluster, 2, false).await?;
+        for node in [0, 1] {
+            cluster.start_node(node)?;
+        }
+        for node in [0, 1] {
+            check_repair(cluster, node).await?;
+        }
+        cluster.equal_hashes().await.map(drop)
     });
 }
 
 #[test]
-fn leader_with_a_flipped_byte_is_outvoted_by_etcd_which_ignores_the_marker() {
+fn damaged_member_among_etcd_members_is_quarantined_and_etcd_ignores_the_marker() {
     if !embed::are_there_or_skip() {
         return;
     }
@@ -269,54 +315,68 @@ fn leader_with_a_flipped_byte_is_outvoted_by_etcd_which_ignores_the_marker() {
 }
 
 #[test]
-fn member_with_a_damaged_page_of_keys_is_quarantined() {
+fn member_with_valid_checksums_is_outvoted_and_repaired_only_on_request() {
     with_cluster(&["ours"; 3], async |cluster| {
-        // The first byte of a page is its number.
-        damage_database(cluster, 0, |value| value - value % rustix::param::page_size()).await?;
-        check_quarantine(cluster).await
+        // Members cache the hash of a compacted revision.
+        let compact = pb::CompactionRequest { revision: cluster.revision().await?, physical: true };
+        api(cluster, 0).call(Request::Compact(compact)).await.unwrap();
+        stop_and_damage(cluster, 0, |value| value).await?;
+        assert!(defrag(cluster, 0, &["--accept-damage"]));
+        cluster.start_node(0)?;
+        check_quarantine(cluster).await?;
+        assert!(
+            std::fs::read_to_string(cluster.nodes()[0].log_path())?.contains("--auto-repair=true")
+        );
+        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "true");
+        restart(cluster, 0, true).await?;
+        check_repair(cluster, 0).await
     });
 }
 
 #[test]
-fn leader_with_a_damaged_branch_page_hands_over() {
-    with_cluster(&["ours"; 3], async |cluster| {
-        cluster.move_leader(0).await?;
-        api(cluster, 0).defragment().await.unwrap();
-        // A page has its flags at offset 8, and elements of 16 bytes from offset 16. Each begins with the distance to its key.
-        let (path, page_bytes) = (file(cluster, 0, "snap/db"), rustix::param::page_size());
-        let content = std::fs::read(&path)?;
-        let database = std::fs::File::options().write(true).open(path)?;
-        for (number, page) in content.chunks(page_bytes).enumerate() {
-            if page[8..10] == [1, 0] {
-                let key = 32 + u32::from_le_bytes(page[32..36].try_into()?) as usize;
-                database.write_all_at(&[1], (number * page_bytes + key) as u64)?;
-            }
-        }
-        until_logged(cluster, 0, "scrubbing found damage in the database").await?;
-        until_logged(cluster, 0, "transferring leadership, because this member is not fit to lead")
-            .await?;
-        until("another leader", async || metric(cluster, 0, "etcd_server_is_leader") == Some(0.0))
-            .await
-    });
-}
-
-#[test]
-fn damage_without_a_majority_is_only_reported() {
+fn voters_that_are_all_damaged_serve_their_other_keys() {
     with_cluster(&["ours"; 2], async |cluster| {
+        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "false");
+        restart(cluster, 0, true).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
         damage_database(cluster, 0, |value| value).await?;
-        flip(&file(cluster, 0, "wal/0000000000000000-0000000000000000.wal"), |value| value);
-        until_logged(cluster, 0, "scrubbing found damage in the WAL").await?;
-        until_logged(cluster, 0, NO_MAJORITY).await?;
-        until_logged(cluster, 1, NO_MAJORITY).await?;
-        damage_database(cluster, 1, |value| value - value % rustix::param::page_size()).await?;
-        until_logged(cluster, 1, "scrubbing found damage in the database").await?;
-        let found = |node, check| {
-            metric(cluster, node, &format!("retcd_scrub_damage_found{{check=\"{check}\"}}"))
-                .unwrap()
+        until("the marker", async || file(cluster, 0, "QUARANTINED").exists()).await?;
+        put(api(cluster, 1), "skipped", b"1").await;
+        until("the refusal to remove the intact member", async || {
+            assert!(api(cluster, 1).member_remove(cluster.nodes()[1].id).await.is_err());
+            cluster.logged(1, NO_SOURCE).unwrap() > 0
+        })
+        .await?;
+        api(cluster, 1).defragment().await.unwrap();
+        flip(&file(cluster, 1, "snap/db"), |value| value);
+        for node in [0, 1] {
+            until_logged(cluster, node, LAST_COPY).await?;
+            put(api(cluster, node), "later", b"1").await;
+            let skipped = pb::RangeRequest { key: "skipped".into(), ..read_victim() };
+            assert_eq!(api(cluster, node).range(skipped).await.unwrap().kvs.len(), 1);
+            until("a failed read", async || api(cluster, node).range(read_victim()).await.is_err())
+                .await?;
+        }
+        // The voters could decide this differently.
+        let compare = vec![pb::Compare {
+            key: "victim".into(),
+            target: pb::compare::CompareTarget::Value.into(),
+            ..Default::default()
+        }];
+        let request = Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+            key: "lock".into(),
+            ..Default::default()
+        }));
+        let txn = pb::TxnRequest {
+            compare,
+            success: vec![pb::RequestOp { request }],
+            failure: Vec::new(),
         };
-        assert_eq!(["database", "hash", "wal"].map(|check| found(0, check)), [0.0, 1.0, 1.0]);
-        assert_eq!(["database", "hash", "wal"].map(|check| found(1, check)), [1.0, 1.0, 0.0]);
-        cluster.wait_healthy(testenv::TIMEOUT).await.map(drop)
+        assert!(api(cluster, 1).call(Request::Txn(txn)).await.is_err());
+        until("the quarantine", async || {
+            (0..2).all(|node| file(cluster, node, "QUARANTINED").exists())
+        })
+        .await
     });
 }
 
@@ -373,9 +433,7 @@ fn healthy_cluster_has_no_finding_during_writes_compactions_defragmentations_and
         }
         cluster.wait_logged(2, "applied snapshot").await?;
         for node in 0..3 {
-            let suspicions = ["scrubbing reads a file again after an error", QUARANTINED];
-            for message in suspicions.into_iter().chain([OTHERS_DIFFER, NO_MAJORITY, DIGEST_FAILED])
-            {
+            for message in ["scrubbing reads a file again after an error", DAMAGED, OTHERS_DIFFER] {
                 assert_eq!(cluster.logged(node, message)?, 0, "{message}");
             }
         }
@@ -394,37 +452,23 @@ fn single_member_finds_a_byte_that_flipped_while_it_was_down_and_saves_no_snapsh
         };
         cluster.stop_node(0).await?;
         flip(&file(cluster, 0, "snap/db"), |value| value);
+        assert!(!defrag(cluster, 0, &[]));
+        let mut etcdutl = std::process::Command::new(testkit::programs::ours()?.etcdutl.unwrap());
+        let hashed = etcdutl.arg("hashkv").arg(file(cluster, 0, "snap/db")).timed_output().unwrap();
+        assert!(String::from_utf8_lossy(&hashed.stderr).contains("checksum"));
         cluster.start_node(0)?;
-        until_logged(cluster, 0, DIGEST_FAILED).await?;
+        until_logged(cluster, 0, LAST_COPY).await?;
         cluster.wait_healthy(testenv::TIMEOUT).await?;
-        assert!(String::from_utf8_lossy(&save(cluster).stderr).contains("delete member/digest"));
+        assert!(String::from_utf8_lossy(&save(cluster).stderr).contains("--accept-damage"));
         assert!(!cluster.folder().join("backup.db").exists());
+        assert!(api(cluster, 0).member_add("http://127.0.0.1:1", false).await.is_err());
 
-        std::fs::remove_file(file(cluster, 0, "digest"))?;
-        restart(cluster, 0, true).await?;
+        cluster.stop_node(0).await?;
+        assert!(defrag(cluster, 0, &["--accept-damage"]));
+        cluster.start_node(0)?;
         cluster.wait_healthy(testenv::TIMEOUT).await?;
         assert!(save(cluster).status.success());
         Ok(())
-    });
-}
-
-#[test]
-fn quarantined_member_is_repaired_under_its_own_id_and_keeps_the_damaged_file() {
-    with_cluster(&["ours"; 3], async |cluster| {
-        let id = cluster.nodes()[0].id;
-        damage_database(cluster, 0, |value| value).await?;
-        check_quarantine(cluster).await?;
-        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "true");
-        for _ in 0..2 {
-            restart(cluster, 0, true).await?;
-            cluster.wait_healthy(testenv::TIMEOUT).await?;
-            assert_eq!(api(cluster, 0).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
-        }
-        assert_eq!(cluster.nodes()[0].id, id);
-        assert!(
-            file(cluster, 0, "db.damaged").exists() && !file(cluster, 0, "QUARANTINED").exists()
-        );
-        cluster.equal_hashes().await.map(drop)
     });
 }
 
@@ -449,34 +493,6 @@ fn alarms_of_a_removed_member_are_cleared() {
         until("one alarm", async || {
             matches!(&api(cluster, 0).status().await.unwrap().errors[..], [only] if only.starts_with(&kept))
         })
-        .await
-    });
-}
-
-#[test]
-fn member_that_cannot_open_its_database_is_repaired_unless_its_wal_is_damaged_too() {
-    with_cluster(&["ours"; 3], async |cluster| {
-        let id = cluster.nodes()[0].id;
-        let page_number = |value| value - value % rustix::param::page_size();
-        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "true");
-        cluster.stop_node(0).await?;
-        flip(&file(cluster, 0, "snap/db"), page_number);
-        cluster.start_node(0)?;
-        cluster.wait_healthy(testenv::TIMEOUT).await?;
-        assert_eq!(cluster.nodes()[0].id, id);
-        assert!(file(cluster, 0, "db.damaged").exists());
-        cluster.equal_hashes().await?;
-
-        cluster.stop_node(0).await?;
-        flip(&file(cluster, 0, "snap/db"), page_number);
-        flip(&file(cluster, 0, "wal/0000000000000000-0000000000000000.wal"), |value| value);
-        cluster.start_node(0)?;
-        assert!(cluster.wait_ended(0, testenv::TIMEOUT).await?.is_some_and(|exit| !exit.success()));
-        until_logged(
-            cluster,
-            0,
-            "auto-repair: this member cannot be repaired; replace it with `etcdctl member replace`",
-        )
         .await
     });
 }

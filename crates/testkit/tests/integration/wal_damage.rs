@@ -81,3 +81,27 @@ fn running_member_heals_its_wal_and_etcd_continues_it() {
     site.start(0, &[]);
     site.wait_for_value(0, "v");
 }
+
+#[test]
+fn running_member_replaces_a_damaged_snap_file() {
+    let mut site = Site::running(1, &[]);
+    site.stop(0);
+    site.start(0, &["--scrub-interval=100ms"]);
+    site.wait_for_log(0, "ready to serve client requests");
+    // After this, the WAL begins at the only snapshot.
+    make_hole(&site, 0);
+    site.wait_for_log(0, "healed the WAL");
+    let dir = site.data(0).join("member/snap");
+    let snaps = || {
+        fs::read_dir(&dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.extension().is_some_and(|end| end == "snap"))
+    };
+    let damaged = snaps().max().unwrap();
+    fs::write(&damaged, "damaged").unwrap();
+    site.wait_until(0, "a new snapshot", || snaps().any(|path| path > damaged));
+    site.stop(0);
+    site.start(0, &[]);
+    site.wait_for_value(0, "v");
+}

@@ -124,6 +124,10 @@ async fn connection_error(globals: &Globals, endpoint: &str, error: &client::Err
     {
         return if error.message().contains("Error while dialing") {
             Error::Unreachable(reason)
+        } else if error.message().contains("server preface") && !error.message().contains("tls:") {
+            Error::Failed(format!(
+                "{reason}; the endpoint may need TLS, or its member may be quarantined, which its /health shows"
+            ))
         } else {
             Error::Failed(reason)
         };

@@ -15,6 +15,8 @@ use rpc::errors::Error as Etcd;
 
 use crate::globals::Globals;
 
+const CORRUPT: &str = "its data is corrupt";
+
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Error {
@@ -121,13 +123,35 @@ impl<'g> Cluster<'g> {
                 is_learner: listed.is_learner,
             }
         });
-        let members: Vec<Member> = members.collect();
+        let mut members: Vec<Member> = members.collect();
+        for member in
+            members.iter_mut().filter(|member| !member.is_reachable && !member.name.is_empty())
+        {
+            if self.is_quarantined(leader, member.id).await {
+                (member.is_only_damaged, member.is_reachable, member.problem) =
+                    (true, true, Some(CORRUPT.to_owned()));
+            }
+        }
         let latest = statuses().max_by_key(|status| status.raft_applied_index);
         let errors = latest.iter().flat_map(|status| &status.errors);
         let alarmed = errors.filter_map(|error| alarmed_member(error)).collect();
         let has_learner = members.iter().any(|member| member.is_learner);
         let learners_max = if has_learner { self.learners_max().await } else { None };
         Ok(View { members, has_quorum, leader, learners_max, alarmed })
+    }
+
+    /// Asks a member that responds, preferably the leader, whether another one is quarantined. That one votes, but serves no gRPC.
+    async fn is_quarantined(&self, leader: u64, id: u64) -> bool {
+        let Some(probe) = self.responder(leader).or(self.responders.values().next()) else {
+            return false;
+        };
+        let Ok(facts) = probe.client.peer_facts(id).await else { return false };
+        serde_json::from_str::<diagnosis::PeerFacts>(&facts)
+            .ok()
+            .and_then(|peer| peer.facts)
+            .is_some_and(|facts| {
+                facts.has_leader && facts.damage.iter().any(|check| check == "quarantine")
+            })
     }
 
     /// Returns the number of learners that the cluster allows, if a member tells it.
@@ -279,13 +303,13 @@ fn problem(
         }));
     };
     if is_corrupt(member.id, &probe.status.errors) {
-        return Some("its data is corrupt".to_owned());
+        return Some(CORRUPT.to_owned());
     }
     let failure = probe.members.as_ref().err().filter(|_| !member.is_learner);
     failure.map(|error| error.text().to_owned())
 }
 
-/// Looks for a failed digest, a quarantine or a CORRUPT alarm of this member in the errors of its status, which has the alarms of all members.
+/// Looks for a damaged database, a quarantine or a CORRUPT alarm of this member in the errors of its status, which has the alarms of all members.
 fn is_corrupt(id: u64, errors: &[String]) -> bool {
     errors.iter().any(|error| {
         error == DAMAGED

@@ -123,13 +123,13 @@ async fn permission_column_refuses_callers_before_the_handler_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quarantine_ends_streams_and_leaves_only_the_methods_for_operators() {
+async fn quarantine_ends_streams_and_leaves_only_the_methods_that_report_its_state() {
     use proto::etcdserverpb::{LeaseKeepAliveRequest, WatchRequest};
     use rpc::etcdserverpb::{lease_client::LeaseClient, watch_client::WatchClient};
     use rpc::health::health_check_response::ServingStatus;
     use rpc::health::{HealthCheckRequest, health_client::HealthClient};
 
-    use crate::state::quarantine::MESSAGE;
+    use crate::pipeline::quarantine::MESSAGE;
 
     let dir = tempfile::tempdir().unwrap();
     let (member, router) = unconnected::start(config(dir.path())).await;
@@ -156,10 +156,7 @@ async fn quarantine_ends_streams_and_leaves_only_the_methods_for_operators() {
             served.extend(method.path.rsplit('/').next());
         }
     }
-    let expected = "MemberList MemberRemove Status Alarm Hash HashKV Authenticate Facts PeerFacts Usage Settings Reload Check List Watch";
+    let expected = "MemberList Status Check List Watch";
     assert_eq!(served.join(" "), expected);
-    let snapshot = "/etcdserverpb.Maintenance/Snapshot";
-    let refused = refusal(router.services().unwrap(), snapshot, &[], b"").await.unwrap();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
     member.stop().await;
 }

@@ -13,7 +13,7 @@ pub(super) const SCRUBBING: &[Metric] = &[
         Gauge,
         "retcd_scrub_quarantined",
         &[],
-        "1 if the member has stopped serving because its data differs from that of a majority.",
+        "1 if the member has stopped serving because its database is damaged.",
         |s, out| {
             let is_active = s.server.quarantine.is_active();
             if is_on(s) || is_active {
@@ -26,15 +26,16 @@ pub(super) const SCRUBBING: &[Metric] = &[
         Gauge,
         "retcd_scrub_damage_found",
         &["check"],
-        "1 if the last check of the database, its digest or the WAL found damage, or if members had different hashes.",
+        "1 if the database (also as `digest`) or the WAL is damaged, or if members had different hashes.",
         |s, out| {
-            each_check(s, out, |check| check.is_damaged.get() as f64);
-            if !is_on(s) && s.server.storage.backend.integrity().is_damaged {
-                out.value(&["digest"], 1.0);
+            for (name, check) in s.metrics.scrubbing.checks() {
+                if is_on(s) || check.is_damaged.get() > 0 {
+                    out.value(&[name], check.is_damaged.get() as f64);
+                }
             }
         },
     )
-    .appears(&["with `--scrub-interval`, or while the digest fails"]),
+    .appears(&["with `--scrub-interval`, or while the database is damaged"]),
     family(
         Counter,
         "retcd_scrub_checks_total",
@@ -63,6 +64,13 @@ pub(super) const SCRUBBING: &[Metric] = &[
         },
     )
     .appears(SCRUBBING_ON),
+    family(Counter, "retcd_scrub_repairs_total", &[], "Damaged databases that were replaced since the member started.", |s, out| {
+        let repairs = s.metrics.scrubbing.repairs.get();
+        if is_on(s) || repairs > 0 {
+            out.value(&[], repairs as f64);
+        }
+    })
+    .appears(&["with `--scrub-interval`, or after a repair"]),
 ];
 
 fn is_on(scrape: &Scrape<'_>) -> bool {

@@ -42,9 +42,10 @@ use super::audit::Audited;
 use super::{error, not_found};
 use crate::grpc;
 use crate::observe::audit::Class;
+use crate::pipeline::quarantine;
+use crate::state::Server;
 use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
-use crate::state::{Server, quarantine};
 use body::BodyError;
 pub(super) use over_v3::OverV3;
 
@@ -135,7 +136,7 @@ async fn route(api: Api<'_>, path: &str, request: Request) -> Response {
     let under = |prefix: &str| {
         path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    if server.quarantine.is_active() && under("/v2/keys").or_else(|| under("/v2/auth")).is_some() {
+    if server.quarantine.is_active() && under("/v2/stats").is_none() {
         Failure::Message(StatusCode::SERVICE_UNAVAILABLE, quarantine::MESSAGE.to_owned())
             .into_response()
     } else if let Some(key) = under("/v2/keys") {

@@ -501,7 +501,7 @@ async fn quarantine_ends_v2_watches_and_refuses_keys_and_users() {
         ("GET", "/keys/a", "", "", 503),
         ("PUT", "/keys/a", "value=1", "", 503),
         ("GET", "/auth/users", "", "", 503),
-        ("GET", "/members", "", "", 200),
+        ("GET", "/members", "", "", 503),
     ];
     check(&routes, &requests).await;
     member.stop().await;

@@ -3,10 +3,12 @@
 //! The record is inside `member`, so it is moved and deleted together with the data that it describes. etcd ignores it.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use backend::OwnFile;
 use serde::{Deserialize, Serialize};
+use vfs::real::RealDir;
 
 use crate::config::Config;
 use crate::member::bootstrap::{self, StartError};
@@ -29,7 +31,7 @@ pub(super) enum Record {
 }
 
 fn path(config: &Config) -> PathBuf {
-    config.member_dir().join("auto-join")
+    config.member_dir().join(OwnFile::AutoJoin.name())
 }
 
 /// Returns the data directory to which the data of a removed member is moved.
@@ -39,7 +41,9 @@ pub(super) fn old_data_dir(config: &Config) -> PathBuf {
 
 pub(super) fn read(config: &Config) -> Result<Option<Record>, StartError> {
     let path = path(config);
-    let read = fs::read(&path).and_then(|bytes| Ok(Some(serde_json::from_slice(&bytes)?)));
+    let content = RealDir::open(config.member_dir()).and_then(|dir| OwnFile::AutoJoin.read(&*dir));
+    let read = content
+        .and_then(|content| Ok(content.map(|bytes| serde_json::from_slice(&bytes)).transpose()?));
     allow_missing(read).map_err(failed("read the state of --auto-join", &path))
 }
 
@@ -47,18 +51,16 @@ pub(super) fn read(config: &Config) -> Result<Option<Record>, StartError> {
 pub(super) fn write(config: &Config, record: &Record) -> Result<(), StartError> {
     let path = path(config);
     let write = || {
-        let temporary = path.with_extension("tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(record)?)?;
-        file.sync_all()?;
-        rename(&temporary, &path)
+        OwnFile::AutoJoin
+            .replace(&*RealDir::open(config.member_dir())?, &serde_json::to_vec(record)?)
     };
     write().map_err(failed("write the state of --auto-join", &path))
 }
 
 pub(super) fn clear(config: &Config) -> Result<(), StartError> {
     let path = path(config);
-    let removed = fs::remove_file(&path).and_then(|()| sync_parent(&path));
+    let removed =
+        RealDir::open(config.member_dir()).and_then(|dir| OwnFile::AutoJoin.remove(&*dir));
     allow_missing(removed).map_err(failed("delete the state of --auto-join", &path))
 }
 
@@ -70,8 +72,7 @@ pub(super) fn move_data_aside(config: &Config) -> Result<(), StartError> {
         moved.map_err(failed("move the old data aside; move it away yourself", from))
     };
     let old = old_data_dir(config);
-    vfs::real::RealDir::create(&old)
-        .map_err(failed("create a directory for the old data", &old))?;
+    RealDir::create(&old).map_err(failed("create a directory for the old data", &old))?;
     if config.has_dedicated_wal_dir() && config.has_log() {
         let wal = config.wal_path();
         let mut name = wal.file_name().unwrap_or_default().to_owned();

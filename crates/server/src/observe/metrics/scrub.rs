@@ -6,18 +6,18 @@ use metrics::{Counter, Gauge};
 #[derive(Debug, Default)]
 pub(crate) struct Scrubbing {
     pub(crate) database: Check,
-    pub(crate) digest: Check,
     pub(crate) wal: Check,
     pub(crate) hash: Check,
     pub(crate) read_bytes: Counter,
+    pub(crate) repairs: Counter,
 }
 
 impl Scrubbing {
-    /// Returns the checks with their labels.
+    /// Returns the checks with their labels. The check of the database includes its digest.
     pub(crate) fn checks(&self) -> [(&'static str, &Check); 4] {
         [
             ("database", &self.database),
-            ("digest", &self.digest),
+            ("digest", &self.database),
             ("hash", &self.hash),
             ("wal", &self.wal),
         ]

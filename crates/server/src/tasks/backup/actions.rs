@@ -160,8 +160,8 @@ impl Actions {
     async fn capture(&self) -> Result<Box<Capture>, Error> {
         self.confirm_state().await?;
         self.server.raft.commit().await?;
-        let commit = self.server.storage.backend.digest_check();
-        Ok(Box::new(Capture::new(commit, time_of_day(), rand::random())?))
+        let commit = self.server.storage.backend.view().committed();
+        Ok(Box::new(Capture::new(&commit, time_of_day(), rand::random())?))
     }
 
     async fn publish(
@@ -186,8 +186,7 @@ impl Actions {
         if marker.is_none() {
             store.put(&StoreId::from(manifest.chain).to_string(), StoreId::NOTICE.into()).await?;
         }
-        let mut jobs = self.server.jobs.subscribe();
-        let quarantined = async { jobs.wait_for(|jobs| jobs.is_quarantined).await.is_ok() };
+        let quarantined = self.server.quarantine.begun();
         if !is_damaged(&self.server) {
             tokio::select! {
                 published = store.publish(&manifest, spool.clone()) => manifest = published?,

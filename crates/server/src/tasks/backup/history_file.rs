@@ -5,22 +5,20 @@
 //! the data that they describe.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use archive::{HistoryIds, MemberState};
+use backend::OwnFile::{self, BackupHistory, BackupState};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use vfs::OpenMode;
 use vfs::real::RealDir;
 
 use crate::config::Config;
 
-const NAME: &str = "backup-history.json";
-
 /// Returns the path of the file with the ids.
 pub(crate) fn path(config: &Config) -> PathBuf {
-    config.member_dir().join(NAME)
+    config.member_dir().join(BackupHistory.name())
 }
 
 /// Starts a new timeline if this start does not continue the old one. Call it before the member's threads start.
@@ -38,14 +36,8 @@ pub(crate) fn prepare(config: &Config, origin: &bootstrap::Origin) -> io::Result
 
 /// Removes the files, which remain if only the WAL and the database were deleted.
 fn remove(config: &Config) -> io::Result<()> {
-    for name in [NAME, MemberState::FILE] {
-        if config.member_dir().join(name).try_exists()? {
-            let dir = RealDir::open(config.member_dir())?;
-            dir.remove(name)?;
-            dir.sync()?;
-        }
-    }
-    Ok(())
+    let dir = RealDir::open(config.member_dir())?;
+    [BackupHistory, BackupState].into_iter().try_for_each(|file| file.remove(&*dir))
 }
 
 pub(super) struct HistoryFiles {
@@ -60,8 +52,7 @@ impl HistoryFiles {
     /// Reads the files. A data directory without ids gets a new one. Blocks.
     pub(super) fn load(config: &Config) -> Self {
         let dir = config.member_dir();
-        let saved: (HistoryIds, MemberState) =
-            (read(dir.join(NAME)), read(dir.join(MemberState::FILE)));
+        let saved: (HistoryIds, MemberState) = (read(&dir, BackupHistory), read(&dir, BackupState));
         let ids =
             if saved.0.is_empty() { HistoryIds::new(rand::random()) } else { saved.0.clone() };
         Self { dir, content: watch::Sender::new((ids, saved.1.clone())), saved: Mutex::new(saved) }
@@ -88,34 +79,28 @@ impl HistoryFiles {
         let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
         let (ids, state) = self.content.borrow().clone();
         if ids != saved.0 {
-            self.write(NAME, serde_json::json!(ids).to_string().as_bytes())?;
+            self.write(BackupHistory, serde_json::json!(ids).to_string().as_bytes())?;
         }
         if state != saved.1 {
-            self.write(MemberState::FILE, &state.encode())?;
+            self.write(BackupState, &state.encode())?;
         }
         *saved = (ids, state);
         Ok(())
     }
 
-    fn write(&self, name: &str, content: &[u8]) -> Result<(), String> {
-        let write = || -> io::Result<()> {
-            let (dir, temporary) = (RealDir::open(&self.dir)?, format!("{name}.tmp"));
-            let file = dir.open(&temporary, OpenMode::Truncate)?;
-            file.write_at(content, 0)?;
-            file.sync_all()?;
-            dir.rename(&temporary, name)?;
-            dir.sync()
-        };
-        write().map_err(|error| format!("write {}: {error}", self.dir.join(name).display()))
+    fn write(&self, file: OwnFile, content: &[u8]) -> Result<(), String> {
+        let written = RealDir::open(&self.dir).and_then(|dir| file.replace(&*dir, content));
+        written.map_err(|error| format!("write {}: {error}", self.dir.join(file.name()).display()))
     }
 }
 
-fn read<T: DeserializeOwned + Default>(path: PathBuf) -> T {
-    let read = || -> io::Result<T> { Ok(serde_json::from_slice(&std::fs::read(&path)?)?) };
+fn read<T: DeserializeOwned + Default>(dir: &Path, file: OwnFile) -> T {
+    let read = || -> io::Result<T> {
+        let Some(content) = file.read(&*RealDir::open(dir)?)? else { return Ok(T::default()) };
+        Ok(serde_json::from_slice(&content)?)
+    };
     read().unwrap_or_else(|error| {
-        if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(path = %path.display(), %error, "failed to read the backup history; new backups may start a new timeline");
-        }
+        tracing::warn!(path = %dir.join(file.name()).display(), %error, "failed to read the backup history; new backups may start a new timeline");
         T::default()
     })
 }

@@ -27,18 +27,27 @@ pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Durati
     let begin_database = || {
         let (backend, mut scrub) = (server.storage.backend.clone(), backend::Scrub::default());
         move || {
-            let view = backend.view();
-            let read = view.scrub(&mut scrub, STEP_BYTES);
-            if !matches!(read, Ok(Some(_))) {
-                view.release_memory();
+            // A finding lasts until the database is replaced, even if its page has been freed.
+            if let Some(damage) =
+                backend.damage().filter(|damage| damage.cause == backend::Cause::Checksum)
+            {
+                return Err(Failure::Damage(damage.evidence));
             }
-            read.map_err(|error| Failure::Damage(error.to_string()))
+            backend.scrub(&mut scrub, STEP_BYTES).map_err(|error| {
+                (if error.is_damage() { Failure::Damage } else { Failure::Other })(
+                    error.to_string(),
+                )
+            })
         }
     };
     let begin_wal = || {
-        let mut scrub = wal.begin();
+        let (mut scrub, snap_dir) = (wal.begin(), server.storage.backend.dir());
         move || {
-            scrub.step(STEP_BYTES).map_err(|error| {
+            let read = match scrub.step(STEP_BYTES) {
+                Ok(None) => wal::snap::check_newest(&snap_dir).map(|()| None),
+                read => read,
+            };
+            read.map_err(|error| {
                 let is_damage = matches!(error, wal::Error::Corrupt { .. });
                 (if is_damage { Failure::Damage } else { Failure::Other })(error.to_string())
             })
@@ -48,7 +57,7 @@ pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Durati
         let started = Instant::now();
         let database = check(server, "database", &metrics.database, begin_database).await;
         if let Err(Failure::Damage(error)) = &database {
-            tracing::error!(error, advice = ADVICE, "scrubbing found damage in the database");
+            tracing::error!(error, "scrubbing found damage in the database");
         }
         if let Err(Failure::Damage(error)) = check(server, "wal", &metrics.wal, begin_wal).await {
             tracing::error!(error, "scrubbing found damage in the WAL");

@@ -19,14 +19,13 @@ use std::time::Duration;
 use automation::PeerStatus;
 use automation::scrub::{Hash, Revisions, Round, Witness};
 use futures_util::future::join_all;
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use machine::Member;
 use peer::answers;
 use proto::etcdserverpb::RangeRequest;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::CHECK_DIGEST;
 use crate::ops::peer_status;
 use crate::state::Server;
 use crate::tasks::corruption::{CLUSTER_ID, hash_request};
@@ -56,20 +55,14 @@ async fn catch_up(server: &Server) -> Result<(u64, Revisions), String> {
 }
 
 /// Collects the hashes of the current revision, for the database of this generation.
-pub(super) async fn round(
-    server: &Arc<Server>,
-    generation: u64,
-    checks_digests: bool,
-) -> Result<Round, String> {
+pub(super) async fn round(server: &Arc<Server>, generation: u64) -> Result<Round, String> {
     let (_, at) = catch_up(server).await?;
     let (store, before) = (server.storage.store.clone(), members(server));
     // For the revision of a compaction, members return the hash that they cached then. Revision 0, the newest, makes them read.
     let asked = if at.current == at.compacted { 0 } else { at.current };
     let own_id = server.local.member_id;
-    // A learner that has not started has no data.
-    let has_data = |member: &&Member| !member.is_learner || !member.name.is_empty();
-    let others = || before.iter().filter(has_data).filter(|member| member.id != own_id);
-    let requests = others().map(|member| ask(server, &member.peer_urls, asked, checks_digests));
+    let others = || before.iter().filter(|member| !member.is_learner && member.id != own_id);
+    let requests = others().map(|member| ask(server, &member.peer_urls, asked));
     let hashing = spawn_blocking(move || (may_have_keys(&store, at.current), store.hash_kv(asked)));
     let (own, hashes) = tokio::join!(hashing, join_all(requests));
     let (has_keys, own) = own.map_err(|error| error.to_string())?;
@@ -86,13 +79,13 @@ pub(super) async fn round(
     };
     let after = catch_up(server).await?;
     let statuses = peer_status::fetch(server).await;
-    if members(server) != before || server.storage.backend.integrity().generation != generation {
+    if members(server) != before || server.storage.backend.generation() != generation {
         return Err("the membership changed, or a snapshot was installed".to_owned());
     }
     let witness = |(member, hash): (&Member, _)| {
         let found = statuses.iter().find(|(id, _)| *id == member.id);
         let status = found.map_or(PeerStatus::Unreachable, |(_, status)| status.clone());
-        Witness { id: member.id, is_voter: !member.is_learner, hash, status }
+        Witness { id: member.id, hash, status }
     };
     let is_voter = before.iter().any(|member| member.id == own_id && !member.is_learner);
     let witnesses = others().zip(hashes).map(witness).collect();
@@ -108,19 +101,11 @@ fn may_have_keys(store: &mvcc::Reader, revision: i64) -> bool {
 }
 
 /// Returns a member's hash; `None` if it has none, or is not in this cluster.
-async fn ask(
-    server: &Server,
-    urls: &[String],
-    mut revision: i64,
-    checks_digest: bool,
-) -> Option<Hash> {
+async fn ask(server: &Server, urls: &[String], mut revision: i64) -> Option<Hash> {
     let cluster_id = format!("{:x}", server.local.cluster_id);
     for url in urls {
         for _ in 0..REQUESTS_MAX {
-            let mut request = hash_request(server.local.cluster_id, revision)?;
-            if checks_digest {
-                request = request.with_header(CHECK_DIGEST, HeaderValue::from_static("1"));
-            }
+            let request = hash_request(server.local.cluster_id, revision)?;
             let bytes = server.storage.backend.view().size().in_use_bytes;
             let timeout = HASH_TIMEOUT + peer::time_to_read(bytes);
             let response = match server.peers.client().call(url, request, timeout).await {
@@ -167,16 +152,16 @@ mod tests {
         let (server, mut kv) = (unconnected::server(&member), KvClient::new(routes));
         kv.put(PutRequest { key: "a".into(), ..Default::default() }).await.unwrap();
         kv.compact(CompactionRequest { revision: 2, physical: true }).await.unwrap();
-        let compacted = round(server, 0, false).await.unwrap();
+        let compacted = round(server, 0).await.unwrap();
         assert_eq!(
             (compacted.hashed, compacted.has_keys),
             (Revisions { current: 2, compacted: 2 }, true)
         );
-        assert!(round(server, 1, false).await.is_err());
+        assert!(round(server, 1).await.is_err());
         kv.delete_range(DeleteRangeRequest { key: "a".into(), ..Default::default() })
             .await
             .unwrap();
-        assert!(!round(server, 0, false).await.unwrap().has_keys);
+        assert!(!round(server, 0).await.unwrap().has_keys);
         member.stop().await;
     }
 
@@ -201,7 +186,7 @@ mod tests {
                 socket
             };
             let urls = [url];
-            let (hash, _socket) = tokio::join!(ask(server, &urls, 2, false), peer);
+            let (hash, _socket) = tokio::join!(ask(server, &urls, 2), peer);
             assert_eq!(hash.map(|hash| hash.value), expected);
         }
         member.stop().await;

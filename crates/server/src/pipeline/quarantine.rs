@@ -1,6 +1,4 @@
-//! Whether this member is quarantined, because its data differs from that of a majority. `tasks::scrub` decides that.
-//!
-//! A quarantine lasts until a repair, and a marker file carries it over to the next start.
+//! Whether this member is out of service, because its database is damaged. The apply stage decides that.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

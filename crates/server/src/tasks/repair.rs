@@ -1,0 +1,206 @@
+//! Follows up a finding about the database: reports it, asks the other members for their state, and requests a repair.
+//!
+//! The request is a field of the member's status. The leader sends its database to the member's peer URL, so no request can fetch it. The
+//! apply stage quarantines the member and installs the database.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use automation::{PeerStatus, repair};
+use backend::{Cause, Damage, OwnFile};
+use stages::apply::Request;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use vfs::real::RealDir;
+
+use crate::config::Config;
+use crate::ops::peer_status;
+use crate::state::Server;
+
+/// Interval between two looks at the backend's finding.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time for which reads trust a page that was verified.
+const VERIFIED_TIME: Duration = Duration::from_secs(1);
+
+/// Interval between two log lines about damage that lasts.
+const REMINDER: Duration = Duration::from_secs(60);
+
+const NO_RESPONSE: &str = "no database has arrived yet. The leader must be a healthy member that runs retcd: start the members that are down, \
+                           read the leader's log, or use `etcdctl move-leader`";
+
+/// Runs as long as the member.
+pub(crate) async fn run(server: Arc<Server>) {
+    let forget = async {
+        loop {
+            sleep(VERIFIED_TIME).await;
+            server.storage.backend.forget_verified();
+        }
+    };
+    tokio::join!(forget, watch(&server));
+}
+
+async fn watch(server: &Arc<Server>) {
+    let (backend, metrics) = (&server.storage.backend, &server.metrics.scrubbing);
+    loop {
+        let generation = backend.generation();
+        metrics.database.is_damaged.set(server.storage.has_wrong_checksum().into());
+        let Some(damage) = backend.damage() else {
+            sleep(INTERVAL).await;
+            continue;
+        };
+        server.pipeline.node.send_all([Request::CheckDamage.into()]);
+        tracing::error!(evidence = damage.evidence, "the database is damaged");
+        // Not after the next round: a silent member delays that, and the leader would send the database again.
+        let replaced = async {
+            while backend.generation() == generation {
+                sleep(INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = replaced => {}
+            () = follow_up(server, &damage, metrics.repairs.get() > 0) => {}
+        }
+        server.jobs.send_modify(|jobs| jobs.wants_repair = false);
+        server.pipeline.node.send_all([Request::AllDamaged(false).into()]);
+        metrics.hash.is_damaged.set(0);
+        metrics.repairs.count();
+        tracing::warn!(
+            damaged_file = %server.config.member_dir().join(OwnFile::DamagedDatabase.name()).display(),
+            "auto-repair: replaced the database; check the disk, and delete any damaged file"
+        );
+    }
+}
+
+/// Runs until it is dropped.
+async fn follow_up(server: &Arc<Server>, damage: &Damage, was_repaired: bool) {
+    let config = &server.config;
+    let auto_repair =
+        config.auto_repair.then_some(true).or((!config.repairs_on_checksum).then_some(false));
+    let objection = repair::objection(damage.cause, auto_repair, was_repaired).map(str::to_owned);
+    // Even without a request: the leader also sends a database to a member that lags behind.
+    let own_config = Arc::clone(config);
+    if let Ok(Err(error)) = spawn_blocking(move || keep_damaged_file(&own_config)).await {
+        tracing::warn!(%error, "failed to keep the damaged database as member/db.damaged");
+    }
+    let mut logged: Option<(Instant, bool)> = None;
+    loop {
+        let (statuses, known) = (peer_status::fetch(server).await, server.cluster.get());
+        let is_voter =
+            |id: u64| known.membership.member(id).is_some_and(|member| !member.is_learner);
+        let voters: Vec<_> =
+            statuses.iter().filter(|(id, _)| is_voter(*id)).map(|(_, status)| status).collect();
+        // Until then, the members may be those of an early entry.
+        let is_current = server.raft.status.leader() != raft::NodeId::NONE && !voters.is_empty();
+        let are_all_damaged = repair::are_all_damaged(voters);
+        if let Some(are_all_damaged) = are_all_damaged.filter(|are_all| is_current || !are_all) {
+            server.pipeline.node.send_all([Request::AllDamaged(are_all_damaged).into()]);
+        }
+        sleep(INTERVAL).await;
+        let (is_quarantined, has_asked) =
+            (server.quarantine.is_active(), server.jobs.borrow().wants_repair);
+        // A transfer that has begun takes space itself.
+        let obstacle =
+            objection.clone().or_else(|| lack_of_space(server, &statuses).filter(|_| !has_asked));
+        let asks = is_quarantined
+            && obstacle.is_none()
+            && (has_asked || statuses.iter().any(|(_, status)| is_source(status)));
+        if asks != has_asked {
+            server.jobs.send_modify(|jobs| (jobs.wants_repair, jobs.keeps_log) = (asks, true));
+        }
+        let is_due = logged.is_none_or(|(at, was_quarantined)| {
+            at.elapsed() >= REMINDER || was_quarantined != is_quarantined
+        });
+        // A member also serves just before its quarantine, and just after its repair.
+        if is_due
+            && (is_quarantined || are_all_damaged != Some(false))
+            && server.storage.backend.damage().is_some()
+        {
+            logged = Some((Instant::now(), is_quarantined));
+            report(
+                server,
+                damage.cause,
+                is_quarantined.then(|| obstacle.as_deref().unwrap_or(NO_RESPONSE)),
+            );
+        }
+        if asks && !has_asked {
+            tracing::warn!("auto-repair: asking the leader for a copy of the database");
+        }
+    }
+}
+
+fn is_source(status: &PeerStatus) -> bool {
+    status.known().is_some_and(|status| !status.has_wrong_data())
+}
+
+/// Says how much space the largest database of another member needs, if the volume has less.
+fn lack_of_space(server: &Server, statuses: &[(u64, PeerStatus)]) -> Option<String> {
+    let copy_bytes =
+        statuses.iter().filter_map(|(_, status)| Some(status.known()?.db_bytes)).max()?;
+    let free_bytes = server.storage.volumes.space().db_free_bytes;
+    let needed_bytes = stages::Space::needed_for_copy(copy_bytes, free_bytes);
+    (free_bytes < needed_bytes).then(|| {
+        format!("a second database needs {} of free disk space", gotext::format_bytes(needed_bytes))
+    })
+}
+
+/// Gives the database a second name, so that it outlives the repair.
+fn keep_damaged_file(config: &Config) -> io::Result<()> {
+    if config.db_path().try_exists()? {
+        OwnFile::DamagedDatabase.remove(&*RealDir::open(config.member_dir())?)?;
+        std::fs::hard_link(
+            config.db_path(),
+            config.member_dir().join(OwnFile::DamagedDatabase.name()),
+        )?;
+    }
+    Ok(())
+}
+
+/// Logs the member's state. `waiting` is the reason why it is still quarantined.
+fn report(server: &Server, cause: Cause, waiting: Option<&str>) {
+    let accept = backend::accept_advice(&server.config.member_dir().join("snap"));
+    let Some(reason) = waiting else {
+        return tracing::error!(
+            advice = format!(
+                "Check the disk. If a learner is intact, promote it: it then repairs this member. Otherwise restore a backup with `etcdutl \
+                 snapshot restore`. {accept}"
+            ),
+            "no voter has an intact database; this member keeps serving, and takes no backups"
+        );
+    };
+    let advice = format!("{} {accept}", replacement_steps(&server.config, server.local.member_id));
+    match cause {
+        Cause::Checksum => {
+            tracing::error!(reason, advice, "member is quarantined because its database is damaged")
+        }
+        Cause::Majority => tracing::error!(
+            reason,
+            advice,
+            "member is quarantined because its data differs from that of the majority"
+        ),
+    }
+}
+
+pub(crate) fn replacement_steps(config: &Config, member_id: u64) -> String {
+    let urls: Vec<_> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
+    let wal_dir =
+        config.has_dedicated_wal_dir().then(|| format!(" and {}", config.wal_path().display()));
+    let start = match config.auto_join {
+        Some(_) => "and start it; --auto-join does the rest".to_owned(),
+        None => format!(
+            "run `etcdctl member add {} --learner --peer-urls={}`, and start it with the settings that this prints. If it is to vote, \
+             then run `etcdctl member promote` with its new ID",
+            gotext::shell_quote(&config.name),
+            gotext::shell_quote(&urls.join(",")),
+        ),
+    };
+    format!(
+        "To replace it while the other members are healthy, with ETCDCTL_ENDPOINTS set to one of them: \
+         check its disk, run `etcdctl member remove {member_id:x}`, stop it, move {}{} \
+         away, {start}.",
+        config.member_dir().display(),
+        wal_dir.unwrap_or_default(),
+    )
+}
