@@ -19,16 +19,23 @@ pub(crate) struct Crl {
 }
 
 impl Crl {
-    /// Reads one list in DER, or several in PEM.
+    /// Reads all lists of a file in DER or PEM. A list that cannot be read is an error, because its certificates would be accepted.
     pub(crate) fn read_all(path: &Path) -> Result<Vec<Self>, Error> {
-        let bytes = pem::read(path)?;
-        let blocks = pem::blocks(&bytes).into_iter().filter(|block| block.label.ends_with("CRL"));
-        let mut ders: Vec<_> = blocks.map(|block| block.der).collect();
-        if ders.is_empty() {
-            ders.push(bytes);
+        Self::parse(&pem::read(path)?).map_err(|cause| {
+            Error::content(path, format!("it is not a certificate revocation list (CRL): {cause}"))
+        })
+    }
+
+    fn parse(bytes: &[u8]) -> Result<Vec<Self>, &'static str> {
+        let (mut lists, mut rest) = (Vec::new(), bytes);
+        while let Some((list, after)) = Self::decode(rest) {
+            lists.push(list);
+            rest = after;
         }
-        let lists: Option<_> = ders.iter().map(|der| Self::decode(der)).collect();
-        lists.ok_or_else(|| Error::content(path, "it is not a certificate revocation list (CRL)"))
+        for (_, der) in pem::all_blocks(rest)?.iter().filter(|(label, _)| label.ends_with("CRL")) {
+            lists.push(Self::decode(der).ok_or("a PEM block has other content")?.0);
+        }
+        if lists.is_empty() { Err("it contains none") } else { Ok(lists) }
     }
 
     pub(crate) fn revokes(&self, certificate: &Certificate, compares_issuer: bool) -> bool {
@@ -46,10 +53,11 @@ impl Crl {
         })
     }
 
-    fn decode(der: &[u8]) -> Option<Self> {
-        let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+    /// Also returns the bytes after the list.
+    fn decode(der: &[u8]) -> Option<(Self, &[u8])> {
+        let (rest, list) = CertificateRevocationList::from_der(der).ok()?;
         let not_before = list.last_update().timestamp();
-        Some(Self {
+        let decoded = Self {
             issuer: list.issuer().to_string(),
             serials: list
                 .iter_revoked_certificates()
@@ -58,6 +66,57 @@ impl Crl {
             validity: list
                 .next_update()
                 .map(|next| Validity { not_before, not_after: next.timestamp() }),
-        })
+        };
+        Some((decoded, rest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        CertificateParams, CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair,
+        date_time_ymd,
+    };
+
+    use super::*;
+
+    #[test]
+    fn joined_lists_are_all_read_or_the_file_is_refused() {
+        let params = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(2021, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: Vec::new(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = params
+            .signed_by(&Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap()))
+            .unwrap();
+        let (der, text) = (list.der().to_vec(), list.pem().unwrap());
+        let count = |first: &[u8], second: &[u8]| {
+            Crl::parse(&[first, second].concat()).map(|lists| lists.len())
+        };
+        let forms = [
+            text.clone(),
+            format!("\u{feff}{text}"),
+            text.trim_end().to_owned(),
+            text.replace('\n', "\n  "),
+            text.replace('\n', "\r\n"),
+            text.replace('\n', "\r"),
+        ];
+        for (first, second) in
+            forms.iter().flat_map(|first| forms.iter().map(move |second| (first, second)))
+        {
+            assert_eq!(count(first.as_bytes(), second.as_bytes()), Ok(2), "{first:?} {second:?}");
+        }
+        assert_eq!([count(&der, &der), count(&der, text.as_bytes())], [Ok(2); 2]);
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for broken in [&text.as_bytes()[..100], &text.as_bytes()[100..], &utf16, &der[..100]] {
+            assert!(
+                count(text.as_bytes(), broken).is_err() && count(&der, broken).is_err(),
+                "{broken:?}"
+            );
+        }
     }
 }

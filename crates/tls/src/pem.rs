@@ -65,6 +65,26 @@ pub fn blocks(pem: &[u8]) -> Vec<Block> {
     found
 }
 
+/// Returns the label and content of every block, for a file in which a skipped block would give access. A block may begin anywhere: after a
+/// BOM, an indentation, or the end of the block before it.
+pub(crate) fn all_blocks(pem: &[u8]) -> Result<Vec<(String, Vec<u8>)>, &'static str> {
+    if pem.iter().any(|byte| *byte < b'\t') {
+        return Err(
+            "it is neither DER nor PEM: it may be UTF-16, cut off, or a mix of both formats",
+        );
+    }
+    let text = String::from_utf8_lossy(pem).replace('\r', "\n");
+    let text = text.replace("-----BEGIN ", "\n-----BEGIN ").replace("-----END ", "\n-----END ");
+    let found = blocks(text.as_bytes());
+    if ["-BEGIN", "-END"]
+        .iter()
+        .any(|marker| text.matches(&format!("--{marker}")).count() != found.len())
+    {
+        return Err("a PEM block is cut off or malformed");
+    }
+    Ok(found.into_iter().map(|block| (block.label, block.der)).collect())
+}
+
 /// Reads a file of limited size.
 ///
 /// # Errors
