@@ -99,6 +99,8 @@ pub(super) enum Event {
     Disarm,
     CheckSpace,
     Damage,
+    /// The member with this raft ID has refused to start with its WAL.
+    Replace(u64),
     CheckProgress,
     CheckRecovery,
 }

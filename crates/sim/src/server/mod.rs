@@ -20,7 +20,7 @@
 //! | `world`, `env` | the event loop; time, future events and other shared state |
 //! | `faults`, `operator`, `recovery` | faults, membership changes, and the recovery at the end |
 //! | `degraded` | runs in which one condition lasts, and the checks of progress meanwhile |
-//! | `damage` | runs with damaged databases, and their repair |
+//! | `damage` | runs with damaged files, and their repair |
 //! | `sites` | runs with latency between sites, and the check of round trips |
 //! | `volumes` | volumes that fill up, the members' reactions, and the checks of progress meanwhile |
 //! | `node` | a member: its disk, and its state while it runs |
@@ -90,7 +90,7 @@ pub struct Options {
     pub only_degrades: bool,
     /// The members whose volumes another process keeps full, if that is the only fault, whatever the seed says.
     pub only_fills: Option<Placement>,
-    /// Whether disks damage databases, whatever the seed says.
+    /// Whether disks damage files, whatever the seed says.
     pub damages: bool,
 }
 

@@ -104,6 +104,7 @@ pub(super) struct Live {
     pub(super) connection: Connection,
     pub(super) committer: Committer,
     pub(super) wal_reader: WalReader,
+    pub(super) wal_scrubber: wal::Scrubber,
     pub(super) watch: WatchStage,
     pub(super) preallocator: wal::Preallocator,
     pub(super) reader: mvcc::Reader,
@@ -195,9 +196,15 @@ impl Node {
         let dirs = Dirs { snap, wal_parent: root, wal_name: "wal".to_owned() };
         let received = databases(&dirs.snap)?;
         let flags = env.swarm.next_flags(&mut env.flags);
-        let member =
-            bootstrap::prepare_to_run(&dirs, &self.disk.dir(), &self.options(&flags, env))?
-                .finish()?;
+        let mut member =
+            match bootstrap::prepare_to_run(&dirs, &self.disk.dir(), &self.options(&flags, env)) {
+                Err(error) if error.is_wal_damaged() && env.swarm.damages_wal_of(self.id) => {
+                    self.state = State::Gone;
+                    env.after(0, Event::Replace(self.raft_id));
+                    return Ok(());
+                }
+                prepared => prepared?.finish()?,
+            };
         env.check_finding(self.id, &member.backend)?;
         self.lives += 1;
         self.state = State::Up;
@@ -229,7 +236,7 @@ impl Node {
         let founded_alone = matches!(&self.beginning, Beginning::Found(options) if options.members.len() == 1)
             && machine.membership().members().len() <= 1;
         let preallocator = member.wal.preallocator();
-        let wal_reader = WalReader::new(&member.wal);
+        let (wal_reader, wal_scrubber) = (WalReader::new(&member.wal), member.wal.scrubber());
         let volumes = Volumes::new(Arc::clone(&dirs.snap), &member.wal, member.backend.clone());
         let files = LogFiles {
             // Simulated transfers are often slower than the writes.
@@ -287,6 +294,7 @@ impl Node {
                 flags.catch_up,
             ),
             wal_reader,
+            wal_scrubber,
             watch: watching::stage(&reader, env),
             preallocator,
             reader,
@@ -572,7 +580,7 @@ fn databases(snap: &Arc<dyn Dir>) -> Result<Vec<String>, Stop> {
 
 /// Returns what the log on disk contains.
 fn durable(dirs: &Dirs, snapshot_index: u64) -> Result<Durable, Stop> {
-    let valid = wal::valid_snapshots(&dirs.wal_parent, &dirs.wal_name)?;
+    let (valid, _) = wal::scan_snapshots(&dirs.wal_parent, &dirs.wal_name)?;
     let start = valid.into_iter().find(|snapshot| snapshot.index == snapshot_index);
     let start = start.unwrap_or(walpb::Snapshot { index: snapshot_index, ..Default::default() });
     let recovered = wal::read_only(&dirs.wal_parent, &dirs.wal_name, &start)?;

@@ -127,12 +127,16 @@ impl World {
                     node.state = State::Gone;
                     self.env.trace(number, "wiped", [0; 3]);
                 }
-                self.operator.tasks.push_back(Task::Remove(id));
-                self.operator.is_replacing = true;
-                self.plan_addition();
+                self.plan_replacement(id);
             }
             _ => {}
         }
+    }
+
+    pub(super) fn plan_replacement(&mut self, raft_id: u64) {
+        self.operator.tasks.push_back(Task::Remove(raft_id));
+        self.operator.is_replacing = true;
+        self.plan_addition();
     }
 
     /// Plans the addition of two learners at the same time. The limit is raised before, and lowered again afterwards.

@@ -145,6 +145,9 @@ impl World {
             if live.is_quarantined() || live.backend.damage().is_some() {
                 return format!("n{id} is quarantined: {:?}", live.backend.damage());
             }
+            if let Err(error) = live.scrub_wal() {
+                return format!("n{id} has not healed its WAL: {error}");
+            }
             if live.is_compacting() {
                 return format!("n{id} compacts");
             }

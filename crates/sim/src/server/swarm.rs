@@ -137,6 +137,8 @@ pub(super) struct Swarm {
     pub(super) full_volumes: Option<Placement>,
     /// The disks of the members up to this number damage their databases.
     pub(super) damaged_members: u64,
+    /// Whether they also damage WAL segments and `.snap` files.
+    pub(super) damages_wal: bool,
 }
 
 const SECOND_US: u64 = 1_000_000;
@@ -234,6 +236,7 @@ impl Swarm {
             volume_bytes: None,
             full_volumes: None,
             damaged_members: 0,
+            damages_wal: false,
         }
     }
 
@@ -390,18 +393,23 @@ impl Swarm {
     /// stays.
     pub(super) fn with_damage(mut self, seed: u64) -> Self {
         let founders = self.founders.max(2);
+        let random = &mut Stream::new(seed, "damaged members");
+        let damaged_members = if random.percent(70) { 1 } else { founders - 1 };
+        // A member with a damaged WAL may have to be replaced, and that needs a quorum of the others.
+        let damages_wal = founders >= 3 && damaged_members == 1 && random.percent(60);
         for (fault, weight) in Fault::ALL.iter().zip(&mut self.weights) {
-            if matches!(fault, Fault::Remove | Fault::Replace | Fault::FillDisk) {
+            if matches!(fault, Fault::Remove | Fault::Replace | Fault::FillDisk)
+                || (damages_wal && *fault == Fault::AddLearner)
+            {
                 *weight = 0;
             }
         }
-        let damaged_members =
-            if Stream::new(seed, "damaged members").percent(70) { 1 } else { founders - 1 };
         // Many short runs reach more kinds of damage than a few long ones.
         let (chaos_us, fault_us) = (self.chaos_us / 6 + SECOND_US, self.fault_us / 2);
         Self {
             founders,
             damaged_members,
+            damages_wal,
             chaos_us,
             fault_us,
             think_us: self.think_us.max(20_000) * 2,
@@ -441,6 +449,10 @@ impl Swarm {
             commit_interval_us: pick(rng, &[100_000, 1_000_000, 5_000_000]),
             checkpoint_interval: rng.pick(&[None, Some(Duration::from_secs(1))]).flatten(),
         }
+    }
+
+    pub(super) fn damages_wal_of(&self, id: u64) -> bool {
+        self.damages_wal && id <= self.damaged_members
     }
 
     pub(super) fn quality(&self) -> Quality {

@@ -165,6 +165,7 @@ impl World {
             Event::FreeDisk(id) => self.free_disk(id),
             Event::Disarm => return self.disarm(),
             Event::Damage => return self.damage_and_repair(),
+            Event::Replace(id) => self.plan_replacement(id),
             Event::CheckSpace => return self.check_space(),
             Event::CheckProgress => return self.check_progress(),
             Event::CheckRecovery => return self.check_recovery(),
@@ -272,7 +273,10 @@ impl World {
             }
             step => return step,
         };
-        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.has_bad_disk) else {
+        // A member whose database was repaired cannot replay a damaged WAL.
+        let is_wal_lost = self.env.swarm.damages_wal_of(id) && why.contains("read it from the WAL");
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.has_bad_disk || is_wal_lost)
+        else {
             return Err(Stop::Failed(format!("n{id}: {why}")));
         };
         self.env.trace(id, "failed", [0; 3]);

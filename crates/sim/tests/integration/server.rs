@@ -165,14 +165,19 @@ fn full_volumes_cost_at_most_their_members_and_service_returns_with_the_space() 
 
 /// `SIM_DAMAGE_SEEDS` sets the number of seeds.
 #[test]
-fn damaged_databases_give_no_wrong_response_and_are_repaired() {
+fn damaged_files_give_no_wrong_response_and_are_repaired() {
     let mut all = Marks::default();
     for seed in 1..=testenv::count("SIM_DAMAGE_SEEDS", 30, 300) {
         let run = server::run(seed, Options { damages: true, ..Options::default() });
         assert!(run.violation.is_none(), "{run}\ndrawn: {}", run.drawn);
         all.add(&run.marks);
     }
-    for mark in [Mark::StartedWithoutDatabase, Mark::InstalledBeneathLog, Mark::Repaired] {
+    for mark in [
+        Mark::StartedWithoutDatabase,
+        Mark::InstalledBeneathLog,
+        Mark::Repaired,
+        Mark::MemberReplaced,
+    ] {
         assert!(all.count(mark) > 0, "never happened: {}", mark.text());
     }
 }
