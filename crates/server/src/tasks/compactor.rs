@@ -20,6 +20,9 @@ use crate::state::{Refusal, Server};
 /// Interval at which revision mode checks the number of revisions.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
+/// A retention from which revision mode warns. It is what `1s` means there, and more revisions than a database holds.
+const UNREACHABLE_RETENTION: i64 = 1_000_000_000;
+
 /// Revisions recorded in a period, or in an hour if the period is longer.
 const RECORDS_PER_PERIOD: u32 = 10;
 
@@ -61,6 +64,14 @@ async fn periodic(server: &Server, period: Duration) {
 }
 
 async fn by_revision(server: &Server, retention: i64) {
+    if retention >= UNREACHABLE_RETENTION {
+        tracing::warn!(
+            revision_compaction_retention = retention,
+            advice = "In revision mode, each nanosecond of a duration counts as one revision. Set --auto-compaction-retention to a number of \
+                      revisions, or use --auto-compaction-mode=periodic",
+            "auto-compaction keeps so many revisions that the database will fill up"
+        );
+    }
     let mut compacted = 0;
     loop {
         tokio::time::sleep(REVISION_INTERVAL).await;
@@ -250,6 +261,19 @@ mod tests {
             .unwrap();
         compact_by_retention(server, 10, &mut compacted).await;
         assert_eq!((begun(), compacted), (2, 7));
+        member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn duration_in_revision_mode_gets_a_warning() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
+        let (lines, _told) = Lines::gather();
+        for (retention, warnings) in [(10_000_000, 0), (2_000_000_000, 1)] {
+            let running = by_revision(unconnected::server(&member), retention);
+            tokio::time::timeout(Duration::ZERO, running).await.unwrap_err();
+            assert_eq!(lines.with(&["WARN", "--auto-compaction-mode=periodic"]), warnings);
+        }
         member.stop().await;
     }
 

@@ -81,3 +81,11 @@ async fn single_member_exports_metrics_under_their_documented_conditions() {
         server.stop().await;
     }
 }
+
+/// etcd-mixin's alert divides by the quota, and would fire for 0.
+#[tokio::test(flavor = "multi_thread")]
+async fn disabled_quota_is_exported_as_negative() {
+    let server = TestServer::start(|config| config.quota_backend_bytes = -1).await;
+    server.until_metrics(|page| page.contains("\netcd_server_quota_backend_bytes -1\n")).await;
+    server.stop().await;
+}

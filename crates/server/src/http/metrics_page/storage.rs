@@ -73,8 +73,8 @@ pub(super) const DATABASE: &[Metric] = &[
         "Size of the database without its free pages.",
         |s| s.size.in_use_bytes as f64,
     ),
-    gauge("etcd_server_quota_backend_bytes", "The database's quota; 0 if there is none.", |s| {
-        s.server.runtime.get().quota_bytes().unwrap_or(0) as f64
+    gauge("etcd_server_quota_backend_bytes", "The database's quota; -1 if there is none.", |s| {
+        s.server.runtime.get().quota_bytes().map_or(-1.0, |bytes| bytes as f64)
     }),
     gauge(
         "etcd_mvcc_db_open_read_transactions",
