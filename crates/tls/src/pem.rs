@@ -4,9 +4,13 @@
 //! settings follow the certificate. Bundles in this form also contain certificates that are not trusted, so `authorities`
 //! leaves them out.
 
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::Read as _;
 use std::ops::Range;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -85,14 +89,31 @@ pub(crate) fn all_blocks(pem: &[u8]) -> Result<Vec<(String, Vec<u8>)>, &'static 
     Ok(found.into_iter().map(|block| (block.label, block.der)).collect())
 }
 
-/// Reads a file of limited size.
+/// The last content of each pipe, by its inode. A pipe such as `<(command)` gives its content only once, and each client reads its files.
+static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
+
+/// Reads a file of limited size. A pipe that is empty gives its last content again.
 ///
 /// # Errors
 /// The file cannot be read, or is too large.
 pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    let file = File::open(path).map_err(|source| Error::file(path, source))?;
+    let Some(pipe) = file.metadata().ok().filter(|metadata| metadata.file_type().is_fifo()) else {
+        return read_limited(file, path);
+    };
+    // Under the lock, so that two readers do not each get a part.
+    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    let (bytes, last) =
+        (read_limited(file, path)?, pipes.entry((pipe.dev(), pipe.ino())).or_default());
+    if !bytes.is_empty() {
+        *last = bytes;
+    }
+    Ok(last.clone())
+}
+
+fn read_limited(file: File, path: &Path) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    let read = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
     if read.map_err(|source| Error::file(path, source))? as u64 == FILE_BYTES_MAX {
         return Err(Error::content(path, "the file is too large"));
     }
@@ -231,4 +252,23 @@ pub fn public_key(pem: &[u8]) -> Option<Vec<u8>> {
     let (certificate, _) = parse_certificates(pem).into_iter().next()?;
     let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
     Some(parsed.public_key().raw.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
+    use super::*;
+
+    #[test]
+    fn pipe_can_be_read_twice() {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(b"content").unwrap();
+        drop(writer);
+        let path = format!("/dev/fd/{}", reader.as_raw_fd());
+        for _ in 0..2 {
+            assert_eq!(read(Path::new(&path)).unwrap(), b"content");
+        }
+    }
 }
