@@ -4,6 +4,7 @@ use backend::Cause;
 
 use crate::PeerStatus;
 use crate::fitness::first;
+use crate::scrub::Hash;
 
 /// Returns whether these other voters all report a wrong checksum. Returns `None` if that depends on one that has not responded; the
 /// member then keeps its last decision.
@@ -17,6 +18,15 @@ pub fn are_all_damaged<'a>(voters: impl IntoIterator<Item = &'a PeerStatus>) -> 
         }
     }
     result
+}
+
+/// Returns whether these hashes of healthy voters differ; `None` if no two can be compared. If they differ, either voter may be wrong, and a
+/// copy of the wrong one would outvote the right one.
+#[must_use]
+pub fn do_sources_differ(hashes: &[Hash]) -> Option<bool> {
+    let pairs =
+        hashes.iter().enumerate().flat_map(|(at, a)| hashes[..at].iter().map(move |b| (a, b)));
+    pairs.filter(|(a, b)| a.of == b.of).map(|(a, b)| a.value != b.value).max()
 }
 
 /// Returns why a quarantined member does not ask for a database. `auto_repair` is `None` if `--auto-repair` is not set.
@@ -54,6 +64,18 @@ mod tests {
             are_all_damaged([&PeerStatus::Unreachable, &PeerStatus::Unsupported]),
             Some(false)
         );
+    }
+
+    #[test]
+    fn only_hashes_of_the_same_revisions_differ() {
+        let hash = |value, compacted| Hash {
+            value,
+            of: crate::scrub::Revisions { current: 9, compacted },
+            newest: 9,
+        };
+        assert_eq!(do_sources_differ(&[hash(1, 2), hash(2, 3)]), None);
+        assert_eq!(do_sources_differ(&[hash(1, 2), hash(2, 3), hash(1, 2)]), Some(false));
+        assert_eq!(do_sources_differ(&[hash(1, 2), hash(1, 2), hash(2, 2)]), Some(true));
     }
 
     #[test]

@@ -103,6 +103,12 @@ impl Reader {
         self.shared.lock().tree.set_last_copy(is_last_copy);
     }
 
+    /// Returns the value of [`Self::set_last_copy`].
+    #[must_use]
+    pub fn is_last_copy(&self) -> bool {
+        self.shared.lock().tree.is_last_copy()
+    }
+
     /// Returns whether the writer has read a damaged page of the last copy since the last call.
     #[must_use]
     pub fn take_damaged_read(&self) -> bool {

@@ -3,13 +3,14 @@
 //! Upstream: `etcdutl/etcdutl/backup_command.go` (3.5.36). Differs: the backup directory must have no `member` directory, even an
 //! empty one, and the requests that `--with-v3=false` leaves out are logged as one number.
 
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bootstrap::BackupOptions;
 use machine::EntrySubject;
 use pflag::Failure;
 
-use crate::files::{check_database, member_dirs};
+use crate::files::{check_database, member_dirs, recorded_damage};
 use crate::places::Places;
 use crate::{Invocation, Outcome, log};
 
@@ -47,6 +48,13 @@ pub(crate) fn backup(invocation: &Invocation<'_>) -> Outcome {
 pub fn copy_member(paths: &BackupPaths, with_database: bool) -> Result<(), Failure> {
     check_database(&paths.data)?;
     let source = member_dirs(&paths.data, &paths.wal)?;
+    let data = Path::new(&paths.data);
+    if with_database && let Some(backend::Damage { evidence, .. }) = recorded_damage(data)? {
+        return Err(Failure::error(backend::Error::Damaged {
+            evidence,
+            advice: backend::accept_advice(&data.join("member/snap")),
+        }));
+    }
     // As in etcd, the id comes from the time. The old cluster has random ones, and the new one replaces it at its first start.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let options = BackupOptions {

@@ -96,7 +96,13 @@ pub(crate) fn data(invocation: &Invocation<'_>) -> Outcome {
     let place = Path::new(OsStr::from_bytes(path));
     let is_dir = fs::metadata(place).is_ok_and(|found| found.is_dir());
     let report = if is_dir {
-        check_dir(place, &flags.text("wal-dir"), &options)
+        let report = check_dir(place, &flags.text("wal-dir"), &options);
+        let recorded = if report.starts() { crate::files::recorded_damage(place)? } else { None };
+        report.with(recorded.map(|damage| Finding {
+            kind: Kind::Database,
+            prevents_start: false,
+            what: format!("the database is damaged: {}", damage.evidence),
+        }))
     } else {
         match Input::open(path, "stat")?.locate() {
             Ok(file) => check_database(&file.dir, &file.name, &options),

@@ -43,6 +43,16 @@ pub(crate) fn check_database(data: &str) -> Result<(), Failure> {
     Input::open(path.as_os_str().as_bytes(), "stat").map(drop)
 }
 
+/// Returns the finding that a member has recorded about its database. The file's checksums may be valid or missing.
+pub(crate) fn recorded_damage(data: &Path) -> Result<Option<backend::Damage>, Failure> {
+    let member = data.join("member");
+    if !member.is_dir() {
+        return Ok(None);
+    }
+    let recorded = RealDir::open(&member).and_then(|dir| backend::Damage::load(&*dir));
+    recorded.map_err(|error| failure("read the markers in", member.display(), &error))
+}
+
 /// Returns the directory that has this file or directory.
 pub(crate) fn parent_of(path: &Path) -> &Path {
     match path.parent() {

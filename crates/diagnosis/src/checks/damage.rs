@@ -64,7 +64,7 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
             ),
             None => (
                 "No voter has intact files. Check the disks, and restore a backup with etcdutl snapshot restore. Without a backup, stop one \
-                 member, and accept its data with etcdutl defrag --accept-damage. Then check again",
+                 member, if possible one that still serves, and accept its data with etcdutl defrag --accept-damage. Then check again",
                 cluster.recheck(),
             ),
         };
@@ -86,7 +86,13 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
             "It has asked the leader for a new database, and serves again when that has arrived. Check its disk. A leader that runs etcd \
              sends none: use etcdctl move-leader. Only if none arrives, replace it, and start it with the settings that this prints"
         }
-        false => "Check its disk. Replace it, and start it with the settings that this prints",
+        false if !has(facts, "digest") && has(facts, "quarantine") => {
+            "Its checksums are valid, so compare the keys first: a majority can be copies of one damaged member. If the others are right, \
+             replace it, and start it with the settings that this prints"
+        }
+        false => {
+            "Check its disk, and read in its log why it is not repaired. Replace it, and start it with the settings that this prints"
+        }
     };
     (advice, cluster.replace_command(member))
 }

@@ -109,13 +109,7 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
         lock::wait_for(flags, &data.join("member/snap").join(backend::DB_FILE));
         let dirs = check::open(&data, &wal)
             .map_err(|(path, error)| failure("open", path.display(), &error))?;
-        let member = data.join("member");
-        let recorded =
-            vfs::real::RealDir::open(&member).and_then(|dir| backend::Damage::load(&*dir));
-        let is_quarantined = member.exists()
-            && recorded
-                .map_err(|error| failure("read the markers in", member.display(), &error))?
-                .is_some();
+        let is_quarantined = crate::files::recorded_damage(&data)?.is_some();
         sources.push(Source { path: data, dirs, is_quarantined });
     }
     log::info(CALLER, "checking databases and WALs", &[("directories", sources.len().to_string())]);

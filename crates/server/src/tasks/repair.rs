@@ -3,6 +3,8 @@
 //! The request is a field of the member's status. The leader sends its database to the member's peer URL, so no request can fetch it. The
 //! apply stage quarantines the member and installs the database.
 
+mod sources;
+
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -85,15 +87,17 @@ async fn follow_up(server: &Arc<Server>, damage: &Damage, was_repaired: bool) {
     if let Ok(Err(error)) = spawn_blocking(move || keep_damaged_file(&own_config)).await {
         tracing::warn!(%error, "failed to keep the damaged database as member/db.damaged");
     }
-    let mut logged: Option<(Instant, bool)> = None;
+    let mut logged: Option<(Instant, (bool, bool))> = None;
+    let mut sources = sources::Sources::default();
     loop {
+        let has_leader = server.raft.status.leader() != raft::NodeId::NONE;
         let (statuses, known) = (peer_status::fetch(server).await, server.cluster.get());
         let is_voter =
             |id: u64| known.membership.member(id).is_some_and(|member| !member.is_learner);
         let voters: Vec<_> =
             statuses.iter().filter(|(id, _)| is_voter(*id)).map(|(_, status)| status).collect();
         // Until then, the members may be those of an early entry.
-        let is_current = server.raft.status.leader() != raft::NodeId::NONE && !voters.is_empty();
+        let is_current = has_leader && !voters.is_empty();
         let are_all_damaged = repair::are_all_damaged(voters);
         if let Some(are_all_damaged) = are_all_damaged.filter(|are_all| is_current || !are_all) {
             server.pipeline.node.send_all([Request::AllDamaged(are_all_damaged).into()]);
@@ -102,23 +106,26 @@ async fn follow_up(server: &Arc<Server>, damage: &Damage, was_repaired: bool) {
         let (is_quarantined, has_asked) =
             (server.quarantine.is_active(), server.jobs.borrow().wants_repair);
         // A transfer that has begun takes space itself.
-        let obstacle =
+        let mut obstacle =
             objection.clone().or_else(|| lack_of_space(server, &statuses).filter(|_| !has_asked));
+        if is_quarantined && obstacle.is_none() && !has_asked {
+            obstacle = sources.objection(server, &statuses).await;
+        }
+        // Before it has a leader, the member may not know all voters.
         let asks = is_quarantined
             && obstacle.is_none()
-            && (has_asked || statuses.iter().any(|(_, status)| is_source(status)));
+            && (has_asked || (has_leader && statuses.iter().any(|(_, status)| is_source(status))));
         if asks != has_asked {
             server.jobs.send_modify(|jobs| (jobs.wants_repair, jobs.keeps_log) = (asks, true));
         }
-        let is_due = logged.is_none_or(|(at, was_quarantined)| {
-            at.elapsed() >= REMINDER || was_quarantined != is_quarantined
-        });
+        let state = (is_quarantined, is_quarantined && obstacle.is_some());
+        let is_due = logged.is_none_or(|(at, last)| at.elapsed() >= REMINDER || last != state);
         // A member also serves just before its quarantine, and just after its repair.
         if is_due
             && (is_quarantined || are_all_damaged != Some(false))
             && server.storage.backend.damage().is_some()
         {
-            logged = Some((Instant::now(), is_quarantined));
+            logged = Some((Instant::now(), state));
             report(
                 server,
                 damage.cause,
@@ -164,13 +171,16 @@ fn report(server: &Server, cause: Cause, waiting: Option<&str>) {
     let Some(reason) = waiting else {
         return tracing::error!(
             advice = format!(
-                "Check the disk. If a learner is intact, promote it: it then repairs this member. Otherwise restore a backup with `etcdutl \
-                 snapshot restore`. {accept}"
+                "Check the disk. If a learner is intact, promote it: its data then replaces this member's, including writes that \
+                 depended on damaged keys. Otherwise restore a backup with `etcdutl snapshot restore`. {accept}"
             ),
             "no voter has an intact database; this member keeps serving, and takes no backups"
         );
     };
-    let advice = format!("{} {accept}", replacement_steps(&server.config, server.local.member_id));
+    let advice = format!(
+        "{} {accept}. If another damaged member still serves, accept its data instead: it has applied more writes",
+        replacement_steps(&server.config, server.local.member_id)
+    );
     match cause {
         Cause::Checksum => {
             tracing::error!(reason, advice, "member is quarantined because its database is damaged")

@@ -9,7 +9,7 @@
 //! would stop writes on all members.
 
 mod files;
-mod hashes;
+pub(super) mod hashes;
 
 use std::convert::Infallible;
 use std::sync::Arc;

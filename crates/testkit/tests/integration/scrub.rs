@@ -327,8 +327,41 @@ fn member_with_valid_checksums_is_outvoted_and_repaired_only_on_request() {
         assert!(
             std::fs::read_to_string(cluster.nodes()[0].log_path())?.contains("--auto-repair=true")
         );
+        cluster.stop_node(0).await?;
+        let copy = format!("--backup-dir={}", cluster.folder().join("copy").display());
+        for command in [&["check", "data"][..], &["backup", "--with-v3", &copy, "--data-dir"]] {
+            let mut etcdutl =
+                std::process::Command::new(testkit::programs::ours()?.etcdutl.unwrap());
+            let output =
+                etcdutl.args(command).arg(cluster.nodes()[0].data_dir()).timed_output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+            assert!(!output.status.success() && text.contains("QUARANTINED"), "{text}");
+        }
         cluster.set_variable(0, "ETCD_AUTO_REPAIR", "true");
-        restart(cluster, 0, true).await?;
+        cluster.start_node(0)?;
+        check_repair(cluster, 0).await
+    });
+}
+
+#[test]
+fn damaged_member_copies_no_voter_while_they_differ() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        cluster.set_flags(flags(false));
+        for node in [0, 1] {
+            stop_and_damage(cluster, node, |value| value).await?;
+        }
+        assert!(defrag(cluster, 1, &["--accept-damage"]));
+        cluster.start_node(1)?;
+        cluster.wait_writes_accepted(&[1], testenv::TIMEOUT).await?;
+        cluster.start_node(0)?;
+        let log = || std::fs::read_to_string(cluster.nodes()[0].log_path()).unwrap();
+        until("the refusal", async || log().contains("the other voters have different data"))
+            .await?;
+        cluster.stop_node(1).await?;
+        until("the removal", async || {
+            api(cluster, 2).member_remove(cluster.nodes()[1].id).await.is_ok()
+        })
+        .await?;
         check_repair(cluster, 0).await
     });
 }
@@ -357,6 +390,10 @@ fn voters_that_are_all_damaged_serve_their_other_keys() {
             until("a failed read", async || api(cluster, node).range(read_victim()).await.is_err())
                 .await?;
         }
+        let from_start =
+            pb::WatchCreateRequest { key: "later".into(), start_revision: 2, ..Default::default() };
+        let watched = async { api(cluster, 1).watch(from_start).await?.next().await }.await;
+        assert!(format!("{:?}", watched.err()).contains("a watch has missed events"));
         // The voters could decide this differently.
         let compare = vec![pb::Compare {
             key: "victim".into(),
