@@ -57,10 +57,6 @@ impl Meta {
             return None;
         }
         let freelist = u64_at(bytes, 32)?;
-        let digest = || {
-            let digest = Digest { keys: u64_at(bytes, 64)?, others: u64_at(bytes, 72)? };
-            (u64_at(bytes, 80)? == fnv1a(bytes.get(..80)?)).then_some(digest)
-        };
         Some(Self {
             page_size,
             root: PageId(u64_at(bytes, 16)?),
@@ -68,7 +64,7 @@ impl Meta {
             freelist: (freelist != NO_FREELIST).then_some(PageId(freelist)),
             high_water: PageId(u64_at(bytes, 40)?),
             tx: TxId(u64_at(bytes, 48)?),
-            digest: digest(),
+            digest: parse_digest(bytes),
         })
     }
 
@@ -106,6 +102,21 @@ impl Meta {
         let next = self.tx.0 + 1;
         TxId(if next % 2 == place { next + 1 } else { next })
     }
+}
+
+/// Reads the digest after a meta. It corrects one flipped bit, because a file without a digest is trusted as it is.
+fn parse_digest(meta: &[u8]) -> Option<Digest> {
+    let stored: [u8; META_BYTES + DIGEST_BYTES] = *meta.first_chunk()?;
+    let corrections = (8 * META_BYTES..8 * stored.len()).map(|bit| {
+        let mut bytes = stored;
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        bytes
+    });
+    let bytes = [stored]
+        .into_iter()
+        .chain(corrections)
+        .find(|bytes| u64_at(bytes, 80) == Some(fnv1a(&bytes[..80])))?;
+    Some(Digest { keys: u64_at(&bytes, 64)?, others: u64_at(&bytes, 72)? })
 }
 
 pub(crate) fn is_page_size(page_size: u32) -> bool {
@@ -148,10 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn damaged_digest_counts_as_missing() {
+    fn digest_survives_a_flipped_bit_and_counts_as_missing_after_more() {
         for bit in 0..DIGEST_BYTES * 8 {
             let mut page = meta().encode_page(1);
             page[PAGE_HEADER_BYTES + META_BYTES + bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Meta::parse(&page), Some(meta()), "bit {bit}");
+            page[PAGE_HEADER_BYTES + META_BYTES + bit / 8] ^= 0xff;
             assert_eq!(Meta::parse(&page), Some(Meta { digest: None, ..meta() }), "bit {bit}");
         }
     }

@@ -248,7 +248,10 @@ impl World {
         };
         // All members must judge a conf change in the same way. A member that restarts replays the changes that its database
         // lacks, and would judge them by the new limit. So wait until all databases contain the last change.
-        if lives.iter().any(|live| live.seen.committed < self.operator.changed) {
+        if lives
+            .iter()
+            .any(|live| live.is_quarantined() || live.seen.committed < self.operator.changed)
+        {
             return;
         }
         let other = lives.iter().find(|live| live.flags.learners_max != max).map(|live| live.id());

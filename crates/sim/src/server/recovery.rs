@@ -142,6 +142,10 @@ impl World {
                 );
             }
             live.scrub();
+            // Only a read finds that free pages are cut off. `check_end` judges the result.
+            if id <= self.env.swarm.damaged_members {
+                drop(live.check_state(&self.env));
+            }
             if live.is_quarantined() || live.backend.damage().is_some() {
                 return format!("n{id} is quarantined: {:?}", live.backend.damage());
             }

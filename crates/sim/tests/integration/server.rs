@@ -167,7 +167,8 @@ fn full_volumes_cost_at_most_their_members_and_service_returns_with_the_space() 
 #[test]
 fn damaged_files_give_no_wrong_response_and_are_repaired() {
     let mut all = Marks::default();
-    for seed in 1..=testenv::count("SIM_DAMAGE_SEEDS", 30, 300) {
+    // 3223 damages the digest and a value, and 8062 the database while the WAL is healed.
+    for seed in (1..=testenv::count("SIM_DAMAGE_SEEDS", 30, 300)).chain([3223, 8062]) {
         let run = server::run(seed, Options { damages: true, ..Options::default() });
         assert!(run.violation.is_none(), "{run}\ndrawn: {}", run.drawn);
         all.add(&run.marks);

@@ -185,6 +185,8 @@ impl<W> ApplyStage<W> {
         self.defrag.commit_refused();
         self.compactions.commit_refused();
         if let Some(error) = damage {
+            // A suspended machine does not repeat the raft snapshot that has waited for this commit.
+            self.last_snapshot = self.saved_snapshot;
             return self.repair.tolerate(error.into());
         }
         let pause = took.saturating_mul(PAUSE_FACTOR).clamp(RETRY, LONG_RETRY);
