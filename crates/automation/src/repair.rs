@@ -20,13 +20,14 @@ pub fn are_all_damaged<'a>(voters: impl IntoIterator<Item = &'a PeerStatus>) -> 
     result
 }
 
-/// Returns whether these hashes of healthy voters differ; `None` if no two can be compared. If they differ, either voter may be wrong, and a
-/// copy of the wrong one would outvote the right one.
+/// Returns whether these hashes of healthy voters differ from the leader's, which is among them; `None` if no other can be compared with it.
+/// Either may then be wrong, and a copy of the wrong one would outvote the right one. A leader that a majority of the voters confirms is right.
 #[must_use]
-pub fn do_sources_differ(hashes: &[Hash]) -> Option<bool> {
-    let pairs =
-        hashes.iter().enumerate().flat_map(|(at, a)| hashes[..at].iter().map(move |b| (a, b)));
-    pairs.filter(|(a, b)| a.of == b.of).map(|(a, b)| a.value != b.value).max()
+pub fn do_sources_differ(leader: Hash, hashes: &[Hash], voters: usize) -> Option<bool> {
+    let comparable = || hashes.iter().filter(|hash| hash.of == leader.of);
+    let (all, equal) =
+        (comparable().count(), comparable().filter(|hash| hash.value == leader.value).count());
+    (all > 1).then_some(equal < all && equal <= voters / 2)
 }
 
 /// Returns why a quarantined member does not ask for a database. `auto_repair` is `None` if `--auto-repair` is not set.
@@ -73,9 +74,14 @@ mod tests {
             of: crate::scrub::Revisions { current: 9, compacted },
             newest: 9,
         };
-        assert_eq!(do_sources_differ(&[hash(1, 2), hash(2, 3)]), None);
-        assert_eq!(do_sources_differ(&[hash(1, 2), hash(2, 3), hash(1, 2)]), Some(false));
-        assert_eq!(do_sources_differ(&[hash(1, 2), hash(1, 2), hash(2, 2)]), Some(true));
+        let (a, b, later) = (hash(1, 2), hash(2, 2), hash(2, 3));
+        assert_eq!(do_sources_differ(a, &[a, later], 3), None);
+        assert_eq!(do_sources_differ(a, &[a, later, a], 5), Some(false));
+        assert_eq!(do_sources_differ(a, &[a, b], 3), Some(true));
+        assert_eq!(
+            [a, b].map(|leader| do_sources_differ(leader, &[a, a, a, b], 5)),
+            [Some(false), Some(true)]
+        );
     }
 
     #[test]

@@ -81,6 +81,13 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
             cluster.etcdctl_at(member, &["endpoint", "status", "--cluster"]),
         );
     }
+    if has(facts, "digest") && has(facts, HASH) && !facts.wants_repair {
+        return (
+            "Do not replace it yet: the other voters may differ too, and a copy of the wrong one would outvote the right one. If they differ, \
+             remove the wrong one. To compare them",
+            cluster.hash_command(),
+        );
+    }
     let advice = match facts.wants_repair {
         true => {
             "It has asked the leader for a new database, and serves again when that has arrived. Check its disk. A leader that runs etcd \
