@@ -27,13 +27,14 @@ impl Crl {
     }
 
     fn parse(bytes: &[u8]) -> Result<Vec<Self>, &'static str> {
-        let (mut lists, mut rest) = (Vec::new(), bytes);
-        while let Some((list, after)) = Self::decode(rest) {
-            lists.push(list);
-            rest = after;
-        }
+        let mut lists = Vec::new();
+        let rest = Self::decode_all(bytes, &mut lists);
         for (_, der) in pem::all_blocks(rest)?.iter().filter(|(label, _)| label.ends_with("CRL")) {
-            lists.push(Self::decode(der).ok_or("a PEM block has other content")?.0);
+            let before = lists.len();
+            Self::decode_all(der, &mut lists);
+            if lists.len() == before {
+                return Err("a PEM block has other content");
+            }
         }
         if lists.is_empty() { Err("it contains none") } else { Ok(lists) }
     }
@@ -51,6 +52,15 @@ impl Crl {
             serial: String::new(),
             validity: self.validity?,
         })
+    }
+
+    /// Appends the lists at the start of `der`, and returns the rest.
+    fn decode_all<'a>(mut der: &'a [u8], lists: &mut Vec<Self>) -> &'a [u8] {
+        while let Some((list, rest)) = Self::decode(der) {
+            lists.push(list);
+            der = rest;
+        }
+        der
     }
 
     /// Also returns the bytes after the list.
@@ -111,6 +121,19 @@ mod tests {
             assert_eq!(count(first.as_bytes(), second.as_bytes()), Ok(2), "{first:?} {second:?}");
         }
         assert_eq!([count(&der, &der), count(&der, text.as_bytes())], [Ok(2); 2]);
+        assert_eq!(
+            [count(text.as_bytes(), b"\0"), count(text.as_bytes(), b"# ---END of list---")],
+            [Ok(1); 2]
+        );
+        let both =
+            base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der.repeat(2));
+        assert_eq!(
+            count(
+                format!("-----BEGIN X509 CRL-----\n{both}\n").as_bytes(),
+                b"-----END X509 CRL-----"
+            ),
+            Ok(2)
+        );
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for broken in [&text.as_bytes()[..100], &text.as_bytes()[100..], &utf16, &der[..100]] {
             assert!(

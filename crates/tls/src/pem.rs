@@ -72,6 +72,8 @@ pub fn blocks(pem: &[u8]) -> Vec<Block> {
 /// Returns the label and content of every block, for a file in which a skipped block would give access. A block may begin anywhere: after a
 /// BOM, an indentation, or the end of the block before it.
 pub(crate) fn all_blocks(pem: &[u8]) -> Result<Vec<(String, Vec<u8>)>, &'static str> {
+    // Some C programs write the end of their string.
+    let pem = pem.strip_suffix(&[0]).unwrap_or(pem);
     if pem.iter().any(|byte| *byte < b'\t') {
         return Err(
             "it is neither DER nor PEM: it may be UTF-16, cut off, or a mix of both formats",
@@ -82,7 +84,7 @@ pub(crate) fn all_blocks(pem: &[u8]) -> Result<Vec<(String, Vec<u8>)>, &'static 
     let found = blocks(text.as_bytes());
     if ["-BEGIN", "-END"]
         .iter()
-        .any(|marker| text.matches(&format!("--{marker}")).count() != found.len())
+        .any(|marker| text.matches(&format!("---{marker}")).count() != found.len())
     {
         return Err("a PEM block is cut off or malformed");
     }
