@@ -266,7 +266,7 @@ def never_compacted(cluster):
 # Damage
 
 
-@fault(["plain", "secure", "balancer", "http-port", "mixed"], {"scrub-interval": "1s", "auto-repair": "false"})
+@fault(["plain", "secure", "balancer", "http-port", "mixed"], {"scrub-interval": "1s", "auto-repair": False})
 def flipped_byte(cluster):
     value = b"the value that gets damaged"
     cluster.ctl("put", "key", value.decode())
