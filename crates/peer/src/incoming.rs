@@ -91,16 +91,15 @@ impl Incoming {
                     self.shared.host.removed_from_cluster(self.peer.0);
                     return;
                 }
-                // The peer is reachable, but only supports POST.
-                Err(AskError::NoStreams) => {}
-                Err(error @ AskError::NotAdmitted) => {
-                    not_admitted += 1;
-                    if not_admitted >= ADMISSION_TRIES && refusals.is_due().is_some() {
-                        tracing::warn!(remote_peer_id = %self.peer, %error, "ignored stream of remote peer");
-                    }
-                }
                 Err(error) => {
-                    if let (AskError::Incompatible(_), Some(count)) = (&error, refusals.is_due()) {
+                    if let AskError::NotAdmitted = error {
+                        not_admitted += 1;
+                        if not_admitted >= ADMISSION_TRIES && refusals.is_due().is_some() {
+                            tracing::warn!(remote_peer_id = %self.peer, %error, "ignored stream of remote peer");
+                        }
+                    } else if let AskError::Incompatible(_) = error
+                        && let Some(count) = refusals.is_due()
+                    {
                         tracing::warn!(
                             remote_peer_id = %self.peer,
                             error = %error,
@@ -108,6 +107,7 @@ impl Incoming {
                             "request sent was ignored by remote peer"
                         );
                     }
+                    // Any response without a stream counts: it may come from another process at the peer's address.
                     self.status.failed(&channel, "dial", &error);
                 }
             }

@@ -262,6 +262,30 @@ async fn peer_that_cannot_be_dialled_is_active_when_it_posts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peer_becomes_inactive_when_another_server_responds_at_its_address() {
+    use tokio::io::AsyncWriteExt as _;
+    let (first, second) = (Member::start(1).await, Member::start(2).await);
+    let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    first.transport.add_peer(2, &[format!("http://{}", other.local_addr().unwrap())]);
+    let responses = async {
+        let mut streams = Vec::new();
+        loop {
+            let (mut stream, _) = other.accept().await.unwrap();
+            // The client may have given up in the meantime; it then dials again.
+            let _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").await;
+            streams.push(stream);
+        }
+    };
+    assert_eq!(post(&second, &first, &heartbeat(2, 1, 1)).await.status, 204);
+    let is_inactive =
+        || first.transport.peer(2).unwrap().status.figures().is_active() == Some(false);
+    tokio::select! {
+        () = until("inactive", is_inactive) => {}
+        () = responses => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_urls_are_tried_in_turn_and_can_be_updated() {
     let first = Member::start(1).await;
     let mut second = Member::start(2).await;
