@@ -484,7 +484,7 @@ impl File for RealFile {
 
 impl RealFile {
     fn new(path: PathBuf, file: fs::File, syncs: Syncs) -> Self {
-        Self { path, file, syncs, cache: PageCache::new(), was_locked: AtomicBool::new(false) }
+        Self { path, cache: PageCache::new(&file), file, syncs, was_locked: AtomicBool::new(false) }
     }
 
     /// Sets or clears an open-file-description lock on the whole file. Returns false if another description holds it.

@@ -24,7 +24,9 @@ fn aged_database() -> (tempfile::TempDir, Db) {
         tx.commit().unwrap();
     }
     db.sync().unwrap();
-    (folder, db)
+    // Only a file that has pages when it is opened begins cold.
+    drop(db);
+    (folder, Db::open(&dir, "db", &options).unwrap())
 }
 
 fn is_cached(tx: &ReadTx, key: u64) -> bool {

@@ -23,6 +23,9 @@ const CALLS_PER_SAMPLE: u32 = 256;
 /// Cached pages in a row after which a file is no longer cold.
 const HITS_UNTIL_WARM: u32 = 32_768;
 
+/// The usual size of a page.
+const PAGE_BYTES: u64 = 4096;
+
 /// Bytes at the start of a range that are read to see whether it is cached. Of the rest, only the last byte is.
 const PROBE_BYTES: usize = 16 << 10;
 
@@ -31,7 +34,8 @@ thread_local! {
     static SAMPLE: Cell<(u32, libc::c_long)> = const { Cell::new((0, 0)) };
 }
 
-/// The recent experience with one open file. It begins cold.
+/// The recent experience with one open file. It begins cold, for at most as many hits as it has pages: later pages come from writes, which
+/// leave them cached.
 #[derive(Debug)]
 pub(super) struct PageCache {
     /// Relaxed, and lost updates do no harm: it is only an estimate.
@@ -39,8 +43,12 @@ pub(super) struct PageCache {
 }
 
 impl PageCache {
-    pub(super) fn new() -> Self {
-        Self { hits_until_warm: AtomicU32::new(HITS_UNTIL_WARM) }
+    pub(super) fn new(file: &fs::File) -> Self {
+        let pages = file
+            .metadata()
+            .ok()
+            .and_then(|metadata| u32::try_from(metadata.len() / PAGE_BYTES).ok());
+        Self { hits_until_warm: AtomicU32::new(pages.unwrap_or(u32::MAX).min(HITS_UNTIL_WARM)) }
     }
 
     /// Returns whether pages were missing recently.
