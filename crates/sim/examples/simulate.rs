@@ -1,14 +1,14 @@
 //! Runs many seeds of a simulator, or replays a single seed and prints its trace.
 //!
 //! ```text
-//! cargo run --profile test -p sim --example simulate -- [--level 2] --seeds 1000000 --from 1 [--seconds N] [--degraded | --damage]
+//! cargo run --profile test -p sim --example simulate -- [--level 2] --seeds 1000000 --from 1 [--seconds N] [--degraded | --damage | --crashes]
 //! cargo run --profile test -p sim --example simulate -- [--level 2] --replay SEED [--plant NAME] [--outcomes]
 //! ```
 //!
 //! Level 1, the default, is [`sim::cluster`]: groups of replicas. Level 2 is [`sim::server`]: complete members. With
 //! `--outcomes`, level 1 does not compare sent messages with the sender's disk, and checks only their consequences. With
 //! `--degraded`, all runs of level 2 have slow or hung disks, or lack a member, and check progress meanwhile. With `--damage`, all have
-//! damaged databases. Level 3 is [`sim::operations`]: the automatic features.
+//! damaged databases, and with `--crashes` only crashes. Level 3 is [`sim::operations`]: the automatic features.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stdout,
@@ -33,6 +33,7 @@ struct Arguments {
     only_outcomes: bool,
     only_degrades: bool,
     damages: bool,
+    only_crashes: bool,
 }
 
 fn arguments() -> Result<Arguments, String> {
@@ -46,19 +47,19 @@ fn arguments() -> Result<Arguments, String> {
         only_outcomes: false,
         only_degrades: false,
         damages: false,
+        only_crashes: false,
     };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
-        if word == "--outcomes" {
-            arguments.only_outcomes = true;
-            continue;
-        }
-        if word == "--degraded" {
-            arguments.only_degrades = true;
-            continue;
-        }
-        if word == "--damage" {
-            arguments.damages = true;
+        let switch = match word.as_str() {
+            "--outcomes" => Some(&mut arguments.only_outcomes),
+            "--degraded" => Some(&mut arguments.only_degrades),
+            "--damage" => Some(&mut arguments.damages),
+            "--crashes" => Some(&mut arguments.only_crashes),
+            _ => None,
+        };
+        if let Some(switch) = switch {
+            *switch = true;
             continue;
         }
         let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;
@@ -139,6 +140,7 @@ impl Level {
                     keep_trace,
                     only_degrades: arguments.only_degrades,
                     damages: arguments.damages,
+                    only_crashes: arguments.only_crashes,
                     ..server::Options::default()
                 };
                 Ok(Self::Servers(options, server::Marks::default()))

@@ -191,8 +191,15 @@ pub(super) struct Env {
 
 impl Env {
     pub(super) fn new(seed: u64, options: Options) -> Self {
-        let Options { plant, keep_trace, only_pauses_leaders, only_degrades, only_fills, damages } =
-            options;
+        let Options {
+            plant,
+            keep_trace,
+            only_pauses_leaders,
+            only_degrades,
+            only_fills,
+            damages,
+            only_crashes,
+        } = options;
         let mut swarm = Swarm::draw(seed);
         if plant == PlantedBug::ReceivedGoesEarly {
             swarm = swarm.with_databases_sent_twice();
@@ -204,6 +211,8 @@ impl Env {
         let is_drawn = |kind| may_degrade && Stream::new(seed, kind).percent(SPECIAL_PERCENT);
         if let Some(placement) = only_fills {
             swarm = swarm.with_full_volumes(placement);
+        } else if only_crashes {
+            swarm = swarm.with_only_crashes();
         } else if damages {
             swarm = swarm.with_damage(seed);
         } else if only_degrades

@@ -92,6 +92,8 @@ pub struct Options {
     pub only_fills: Option<Placement>,
     /// Whether disks damage files, whatever the seed says.
     pub damages: bool,
+    /// Whether the only faults are crashes, whatever the seed says. They must never look like damage.
+    pub only_crashes: bool,
 }
 
 impl Default for Options {
@@ -103,6 +105,7 @@ impl Default for Options {
             only_degrades: false,
             only_fills: None,
             damages: false,
+            only_crashes: false,
         }
     }
 }

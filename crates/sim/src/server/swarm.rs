@@ -404,14 +404,31 @@ impl Swarm {
                 *weight = 0;
             }
         }
-        // Many short runs reach more kinds of damage than a few long ones.
-        let (chaos_us, fault_us) = (self.chaos_us / 6 + SECOND_US, self.fault_us / 2);
+        Self { founders, damaged_members, damages_wal, ..self.shortened() }
+    }
+
+    /// Returns parameters with which members crash often, and nothing else fails.
+    pub(super) fn with_only_crashes(self) -> Self {
+        use Fault::{CrashAll, CrashAny, CrashLeader, CrashTorn, Defragment, Kill};
+        let weight = |fault: &Fault| {
+            u64::from(matches!(
+                fault,
+                CrashAny | CrashLeader | CrashTorn | CrashAll | Kill | Defragment
+            ))
+        };
         Self {
-            founders,
-            damaged_members,
-            damages_wal,
-            chaos_us,
-            fault_us,
+            weights: Fault::ALL.iter().map(weight).collect(),
+            fault_us: SECOND_US,
+            downtime_us: SECOND_US / 4,
+            ..self.shortened()
+        }
+    }
+
+    /// Many short runs reach more states of the files than a few long ones.
+    fn shortened(self) -> Self {
+        Self {
+            chaos_us: self.chaos_us / 6 + SECOND_US,
+            fault_us: self.fault_us / 2,
             think_us: self.think_us.max(20_000) * 2,
             ..self
         }
