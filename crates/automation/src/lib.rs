@@ -31,4 +31,4 @@ pub mod space;
 mod status;
 pub mod supervisor;
 
-pub use status::{MemberStatus, PeerStatus, STATUS_PATH};
+pub use status::{MemberStatus, PeerStatus, Provenance, STATUS_PATH};

@@ -1,10 +1,11 @@
 //! Decides whether a member with a damaged database has the last copy, and whether it asks the leader for a new one.
 
+use std::time::Duration;
+
 use backend::Cause;
 
 use crate::PeerStatus;
 use crate::fitness::first;
-use crate::scrub::Hash;
 
 /// Returns whether these other voters all report a wrong checksum. Returns `None` if that depends on one that has not responded; the
 /// member then keeps its last decision.
@@ -20,14 +21,11 @@ pub fn are_all_damaged<'a>(voters: impl IntoIterator<Item = &'a PeerStatus>) -> 
     result
 }
 
-/// Returns whether these hashes of healthy voters differ from the leader's, which is among them; `None` if no other can be compared with it.
-/// Either may then be wrong, and a copy of the wrong one would outvote the right one. A leader that a majority of the voters confirms is right.
+/// Returns the least time between a member's last repair and its next one. It doubles with each repair since the start, so a disk that keeps
+/// failing costs the leader few transfers.
 #[must_use]
-pub fn do_sources_differ(leader: Hash, hashes: &[Hash], voters: usize) -> Option<bool> {
-    let comparable = || hashes.iter().filter(|hash| hash.of == leader.of);
-    let (all, equal) =
-        (comparable().count(), comparable().filter(|hash| hash.value == leader.value).count());
-    (all > 1).then_some(equal < all && equal <= voters / 2)
+pub fn backoff(repairs: u32, election: Duration) -> Duration {
+    (5 * election).saturating_mul(2_u32.saturating_pow(repairs))
 }
 
 /// Returns why a quarantined member does not ask for a database. `auto_repair` is `None` if `--auto-repair` is not set.
@@ -35,7 +33,7 @@ pub fn do_sources_differ(leader: Hash, hashes: &[Hash], voters: usize) -> Option
 pub fn objection(
     cause: Cause,
     auto_repair: Option<bool>,
-    was_repaired: bool,
+    is_backing_off: bool,
 ) -> Option<&'static str> {
     first([
         (auto_repair == Some(false), "--auto-repair is false"),
@@ -44,8 +42,8 @@ pub fn objection(
             "this member's checksums are valid, so its data may be the right one. If the data of the others is right, restart it with --auto-repair=true",
         ),
         (
-            was_repaired,
-            "this member was already repaired since its start. Check its disk; a restart allows another repair",
+            is_backing_off,
+            "this member was repaired recently, and each further repair waits twice as long. Check its disk; a restart ends the wait",
         ),
     ])
 }
@@ -68,20 +66,10 @@ mod tests {
     }
 
     #[test]
-    fn only_hashes_of_the_same_revisions_differ() {
-        let hash = |value, compacted| Hash {
-            value,
-            of: crate::scrub::Revisions { current: 9, compacted },
-            newest: 9,
-        };
-        let (a, b, later) = (hash(1, 2), hash(2, 2), hash(2, 3));
-        assert_eq!(do_sources_differ(a, &[a, later], 3), None);
-        assert_eq!(do_sources_differ(a, &[a, later, a], 5), Some(false));
-        assert_eq!(do_sources_differ(a, &[a, b], 3), Some(true));
-        assert_eq!(
-            [a, b].map(|leader| do_sources_differ(leader, &[a, a, a, b], 5)),
-            [Some(false), Some(true)]
-        );
+    fn backoff_doubles_and_does_not_overflow() {
+        let seconds = |repairs| backoff(repairs, Duration::from_secs(1)).as_secs();
+        assert_eq!([1, 2, 3].map(seconds), [10, 20, 40]);
+        assert!(seconds(u32::MAX) > seconds(20));
     }
 
     #[test]

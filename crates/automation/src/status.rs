@@ -33,6 +33,8 @@ pub struct MemberStatus {
     pub is_out_of_space: bool,
     /// Its database does not match its checksums.
     pub is_damaged: bool,
+    /// Whether its hash counts against other members.
+    pub provenance: Provenance,
     /// Its database has malformed pages. Only release 0.1.0 sets this and the next field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_damaged_pages: bool,
@@ -94,6 +96,26 @@ pub struct MemberStatus {
     /// The member's pod was deleted. It stops as soon as [the quorum allows](crate::pre_stop).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,
+}
+
+/// Whether a database is independent of those of the other members. The names are those that release 0.1.0 reads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Provenance {
+    /// It is an [unconfirmed copy](backend::Reader::is_unconfirmed_copy), or the member's release does not tell.
+    #[default]
+    Unverified,
+    /// It is not a copy, or all voters have had its hash since.
+    #[serde(alias = "log")]
+    Confirmed,
+}
+
+impl Provenance {
+    /// Returns the provenance of a database.
+    #[must_use]
+    pub fn of(is_unconfirmed_copy: bool) -> Self {
+        if is_unconfirmed_copy { Self::Unverified } else { Self::Confirmed }
+    }
 }
 
 /// The response of another member to a status request.

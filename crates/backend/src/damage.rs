@@ -44,7 +44,7 @@ impl Damage {
                 dir.path().join(file.name()).display()
             ),
         };
-        if OwnFile::OldDigest.read(dir)?.is_some_and(|record| is_old_finding(&record)) {
+        if OldDigest::read(dir)?.is_some_and(|digest| digest.is_damaged) {
             return Ok(Some(found(Cause::Checksum, OwnFile::OldDigest)));
         }
         Ok(OwnFile::Quarantined.read(dir)?.map(|text| {
@@ -96,6 +96,32 @@ impl Reader {
             state.cause = damage.cause;
             state.tree.mark_damaged(&damage.evidence);
         }
+    }
+
+    /// Returns whether the database came from another member, and the voters have not all had its hash since. If its source was wrong, it
+    /// agrees with that source, so its hash is no evidence against a third member.
+    #[must_use]
+    pub fn is_unconfirmed_copy(&self) -> bool {
+        self.shared.lock().is_unconfirmed_copy
+    }
+
+    /// Sets [`Self::is_unconfirmed_copy`], and records it in the `member` directory.
+    pub fn set_unconfirmed_copy(&self, dir: &dyn Dir, is_unconfirmed: bool) -> io::Result<()> {
+        self.shared.lock().is_unconfirmed_copy = is_unconfirmed;
+        if is_unconfirmed {
+            OwnFile::Copied.overwrite(dir, &[])
+        } else {
+            OwnFile::Copied.remove(dir)
+        }
+    }
+
+    /// Restores [`Self::is_unconfirmed_copy`] at a start, which may itself have completed the installation of a copy.
+    pub fn load_unconfirmed_copy(&self, dir: &dyn Dir) -> io::Result<()> {
+        let is_unconfirmed = self.is_unconfirmed_copy()
+            || OwnFile::Copied.read(dir)?.is_some()
+            || OwnFile::OldSuspect.read(dir)?.is_some()
+            || OldDigest::read(dir)?.is_some_and(|digest| digest.is_unverified);
+        self.set_unconfirmed_copy(dir, is_unconfirmed)
     }
 
     /// Says whether no other member can have a better database. Writes, commits and compactions then go on after a wrong checksum.
@@ -176,13 +202,25 @@ impl Writer {
     }
 }
 
-/// Returns whether the file `member/digest` of release 0.1.0 says that the database is damaged. It has nine big-endian words: the format,
-/// six that no longer matter, the finding, and a CRC-32C of the rest.
-fn is_old_finding(record: &[u8]) -> bool {
-    let Some((content, checksum)) = record.split_at_checked(64) else { return false };
-    content[..8] == 1_u64.to_be_bytes()
-        && content[56..] != [0; 8]
-        && checksum == u64::from(crc32c::crc32c(content)).to_be_bytes()
+/// The file `member/digest` of release 0.1.0. It has nine big-endian words: the format, five that no longer matter, the provenance, the
+/// finding, and a CRC-32C of the rest.
+struct OldDigest {
+    is_unverified: bool,
+    is_damaged: bool,
+}
+
+impl OldDigest {
+    /// Returns `None` if the file is missing or invalid.
+    fn read(dir: &dyn Dir) -> io::Result<Option<Self>> {
+        let record = OwnFile::OldDigest.read(dir)?.unwrap_or_default();
+        let Some((content, checksum)) = record.split_at_checked(64) else { return Ok(None) };
+        let is_valid = content[..8] == 1_u64.to_be_bytes()
+            && checksum == u64::from(crc32c::crc32c(content)).to_be_bytes();
+        Ok(is_valid.then(|| Self {
+            is_unverified: content[48..56] == [0; 8],
+            is_damaged: content[56..] != [0; 8],
+        }))
+    }
 }
 
 #[cfg(test)]

@@ -19,13 +19,15 @@ pub enum OwnFile {
     BackupHistory,
     /// The timeline of its backups.
     BackupState,
+    /// The marker of an [unconfirmed copy](crate::Reader::is_unconfirmed_copy).
+    Copied,
     /// A hard link that keeps a damaged database beyond its repair.
     DamagedDatabase,
     /// The version that the member has bootstrapped its cluster with.
     InitialVersion,
-    /// The digest of release 0.1.0. Only its finding is still read.
+    /// The digest of release 0.1.0. Only its finding and its provenance are still read.
     OldDigest,
-    /// A marker of release 0.1.0. It is only deleted.
+    /// A marker of release 0.1.0. It becomes [`Self::Copied`].
     OldSuspect,
     /// The marker of a member that is out of service. See [`crate::Damage::store`].
     Quarantined,
@@ -41,6 +43,7 @@ impl OwnFile {
             Self::AutoJoin => "auto-join",
             Self::BackupHistory => "backup-history.json",
             Self::BackupState => "backup-state.json",
+            Self::Copied => "COPIED",
             Self::DamagedDatabase => "db.damaged",
             Self::InitialVersion => "INITIAL_VERSION",
             Self::OldDigest => "digest",

@@ -1,15 +1,19 @@
 use super::Verdict::{Differ, Equal, Outvoted};
 use super::*;
-use crate::{MemberStatus, PeerStatus};
+use crate::{MemberStatus, PeerStatus, Provenance};
 
 const AT: Revisions = Revisions { current: 10, compacted: 5 };
+
+fn healthy() -> MemberStatus {
+    MemberStatus { provenance: Provenance::Confirmed, ..MemberStatus::default() }
+}
 
 /// Returns the round of a voter with the hash 1. The other voters have the IDs 2, 3 and so on; hash 0 means no response.
 fn round(hashes: &[u32]) -> Round {
     let witness = |(id, &value)| Witness {
         id,
         hash: (value != 0).then_some(Hash { value, of: AT, newest: 10 }),
-        status: PeerStatus::Known(MemberStatus::default()),
+        status: PeerStatus::Known(healthy()),
     };
     let witnesses = (2..).zip(hashes).map(witness).collect();
     Round { hashed: AT, own: Ok(1), has_keys: true, is_voter: true, after: (20, AT), witnesses }
@@ -58,7 +62,7 @@ fn member_with_unreadable_rows_differs_from_every_hash() {
 
 #[test]
 fn voter_without_valid_checksums_outvotes_nobody() {
-    let damaged = PeerStatus::Known(MemberStatus { is_damaged: true, ..MemberStatus::default() });
+    let damaged = PeerStatus::Known(MemberStatus { is_damaged: true, ..healthy() });
     for status in [damaged, PeerStatus::Unsupported, PeerStatus::Unreachable] {
         let mut round = round(&[7, 7]);
         round.witnesses[1].status = status;
@@ -89,4 +93,16 @@ fn mismatch_counts_after_three_rounds_in_a_row() {
     assert_eq!(result(&[[7, 7], [0, 0], [7, 7], [7, 7]]), Some(Ok(Outvoted(vec![2, 3]))));
     assert_eq!(result(&[[7, 7], [7, 7], [7, 1], [7, 7]]), None);
     assert!(result(&[[0, 0]; ROUNDS_MAX]).unwrap().is_err());
+}
+
+#[test]
+fn copy_outvotes_nobody_until_all_voters_have_had_its_hash() {
+    let mut with_copy = round(&[7, 7]);
+    with_copy.witnesses[1].status =
+        PeerStatus::Known(MemberStatus { provenance: Provenance::Unverified, ..healthy() });
+    assert_eq!(with_copy.verdict(), Some(Differ(vec![2, 3])));
+    assert_eq!(
+        [[1, 1], [1, 7], [1, 0]].map(|hashes| round(&hashes).is_unanimous()),
+        [true, false, false]
+    );
 }

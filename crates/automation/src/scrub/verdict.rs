@@ -1,11 +1,11 @@
 //! Decides what the hashes of the members prove.
 //!
 //! A member judges only itself. It is wrong if a majority of the voters has valid checksums, and agrees on other data. Members that run etcd
-//! have no checksums, so their hashes are only reported.
+//! have no checksums, and an unconfirmed copy may have the damage of its source, so their hashes are only reported.
 
 use std::collections::BTreeMap;
 
-use crate::PeerStatus;
+use crate::{MemberStatus, PeerStatus, Provenance};
 
 /// The revisions of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,6 +102,16 @@ impl Round {
         }
     }
 
+    /// Returns whether each other voter has this member's hash, or knows that its own data is wrong. That confirms a copy. A silent voter
+    /// may be the only one that is right.
+    #[must_use]
+    pub fn is_unanimous(&self) -> bool {
+        self.witnesses.iter().all(|witness| {
+            self.testimony(witness) == Some(Testimony::Same)
+                || witness.status.known().is_some_and(MemberStatus::has_wrong_data)
+        })
+    }
+
     /// Returns `None` if no other voter has a hash that can be compared.
     pub(super) fn verdict(&self) -> Option<Verdict> {
         let testimonies: Vec<_> = self
@@ -114,7 +124,9 @@ impl Round {
             testimonies.iter().filter(|(_, testimony)| *testimony != Testimony::Same)
         {
             differing.push(witness.id);
-            if witness.status.known().is_some_and(|status| status.data_objection().is_none()) {
+            if witness.status.known().is_some_and(|status| {
+                status.data_objection().is_none() && status.provenance == Provenance::Confirmed
+            }) {
                 healthy.entry(*testimony).or_default().push(witness.id);
             }
         }

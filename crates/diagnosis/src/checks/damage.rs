@@ -28,7 +28,10 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
             Some(member),
             format!("the database of {} was damaged, and has been repaired", member.label()),
             "its log has the finding".to_owned(),
-            ("Check its disk, and restart it: a member is repaired only once per start. Then check again", cluster.recheck()),
+            (
+                "Check its disk. A restart of the member clears this warning. Then check again",
+                cluster.recheck(),
+            ),
         );
     }
     let is_explained =
@@ -79,13 +82,6 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
              that is far behind. Start the members that are down. If they are lost, restore a backup, or accept its data: stop \
              it, and run etcdutl defrag --accept-damage. To see which members have caught up",
             cluster.etcdctl_at(member, &["endpoint", "status", "--cluster"]),
-        );
-    }
-    if has(facts, "digest") && has(facts, HASH) && !facts.wants_repair {
-        return (
-            "Do not replace it yet: the other voters may differ too, and a copy of the wrong one would outvote the right one. If they differ, \
-             remove the wrong one. To compare them",
-            cluster.hash_command(),
         );
     }
     let advice = match facts.wants_repair {

@@ -252,7 +252,7 @@ fn only_a_member_with_evidence_against_itself_is_to_be_replaced() {
         let mut cluster = healthy();
         cluster.members[0].facts.as_mut().unwrap().is_leader = true;
         for (member, check) in cluster.members.iter_mut().zip(checks) {
-            member.facts.as_mut().unwrap().damage = check.split(' ').map(str::to_owned).collect();
+            member.facts.as_mut().unwrap().damage = vec![check.to_owned()];
         }
         let findings = diagnose(&cluster).findings;
         assert!(!findings.is_empty());
@@ -261,7 +261,6 @@ fn only_a_member_with_evidence_against_itself_is_to_be_replaced() {
     };
     assert_eq!(replaced(["hash"; 3]), NONE);
     assert_eq!(replaced(["hash", "digest", "hash"]), ["b"]);
-    assert_eq!(replaced(["hash", "digest hash", "hash"]), NONE);
     assert_eq!(replaced(["digest"; 3]), NONE);
 }
 

@@ -166,6 +166,9 @@ pub(crate) fn open(
             |source| StartError::System { what: "record the initial cluster version", source };
         initial_version::record(config, version).map_err(failed)?;
     }
+    if let Err(error) = member.backend.load_unconfirmed_copy(&*member_dir(config)?) {
+        tracing::warn!(%error, "failed to update member/COPIED");
+    }
     if member.backend.damage().is_none() {
         let failed = |source| StartError::System {
             what: "delete the records of an earlier database",

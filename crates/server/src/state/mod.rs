@@ -147,6 +147,7 @@ impl Server {
             fits_in_files: space.fits_in_files,
             is_out_of_space: space.is_out_of_space(self.pipeline.backlog.is_full()),
             is_damaged: self.storage.has_wrong_checksum(),
+            provenance: automation::Provenance::of(self.storage.backend.is_unconfirmed_copy()),
             is_quarantined: self.quarantine.is_active(),
             connected_members: members().filter(is_connected).collect(),
             stable_members: members().filter(is_stable).collect(),

@@ -3,8 +3,6 @@
 //! The request is a field of the member's status. The leader sends its database to the member's peer URL, so no request can fetch it. The
 //! apply stage quarantines the member and installs the database.
 
-mod sources;
-
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -45,6 +43,7 @@ pub(crate) async fn run(server: Arc<Server>) {
 
 async fn watch(server: &Arc<Server>) {
     let (backend, metrics) = (&server.storage.backend, &server.metrics.scrubbing);
+    let (mut repairs, mut next_repair) = (0, Instant::now());
     loop {
         let generation = backend.generation();
         metrics.database.is_damaged.set(server.storage.has_wrong_checksum().into());
@@ -63,12 +62,14 @@ async fn watch(server: &Arc<Server>) {
         tokio::select! {
             biased;
             () = replaced => {}
-            () = follow_up(server, &damage, metrics.repairs.get() > 0) => {}
+            () = follow_up(server, &damage, next_repair) => {}
         }
         server.jobs.send_modify(|jobs| jobs.wants_repair = false);
         server.pipeline.node.send_all([Request::AllDamaged(false).into()]);
         metrics.hash.is_damaged.set(0);
         metrics.repairs.count();
+        repairs += 1;
+        next_repair = Instant::now() + repair::backoff(repairs, server.config.election);
         tracing::warn!(
             damaged_file = %server.config.member_dir().join(OwnFile::DamagedDatabase.name()).display(),
             "auto-repair: replaced the database; check the disk, and delete any damaged file"
@@ -76,19 +77,17 @@ async fn watch(server: &Arc<Server>) {
     }
 }
 
-/// Runs until it is dropped.
-async fn follow_up(server: &Arc<Server>, damage: &Damage, was_repaired: bool) {
+/// Runs until it is dropped. It asks for no database before `next_repair`.
+async fn follow_up(server: &Arc<Server>, damage: &Damage, next_repair: Instant) {
     let config = &server.config;
     let auto_repair =
         config.auto_repair.then_some(true).or((!config.repairs_on_checksum).then_some(false));
-    let objection = repair::objection(damage.cause, auto_repair, was_repaired).map(str::to_owned);
     // Even without a request: the leader also sends a database to a member that lags behind.
     let own_config = Arc::clone(config);
     if let Ok(Err(error)) = spawn_blocking(move || keep_damaged_file(&own_config)).await {
         tracing::warn!(%error, "failed to keep the damaged database as member/db.damaged");
     }
     let mut logged: Option<(Instant, (bool, bool))> = None;
-    let mut sources = sources::Sources::default();
     loop {
         let has_leader = server.raft.status.leader() != raft::NodeId::NONE;
         let (statuses, known) = (peer_status::fetch(server).await, server.cluster.get());
@@ -105,12 +104,11 @@ async fn follow_up(server: &Arc<Server>, damage: &Damage, was_repaired: bool) {
         sleep(INTERVAL).await;
         let (is_quarantined, has_asked) =
             (server.quarantine.is_active(), server.jobs.borrow().wants_repair);
+        let objection = repair::objection(damage.cause, auto_repair, Instant::now() < next_repair);
         // A transfer that has begun takes space itself.
-        let mut obstacle =
-            objection.clone().or_else(|| lack_of_space(server, &statuses).filter(|_| !has_asked));
-        if is_quarantined && obstacle.is_none() && !has_asked {
-            obstacle = sources.objection(server, &statuses).await;
-        }
+        let obstacle = objection
+            .map(str::to_owned)
+            .or_else(|| lack_of_space(server, &statuses).filter(|_| !has_asked));
         // Before it has a leader, the member may not know all voters.
         let asks = is_quarantined
             && obstacle.is_none()

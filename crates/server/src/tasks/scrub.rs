@@ -9,7 +9,7 @@
 //! would stop writes on all members.
 
 mod files;
-pub(super) mod hashes;
+mod hashes;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use automation::scrub::{Comparison, SOON, Verdict, names};
 use backend::{Cause, Damage};
-use tokio::time::sleep;
+use stages::apply::Request;
+use tokio::time::{Instant, sleep};
 
 use crate::state::Server;
 
@@ -38,32 +39,45 @@ pub(crate) async fn run(server: Arc<Server>, wal: Option<wal::Scrubber>) {
     }
 }
 
-async fn compare(server: &Arc<Server>, interval: Duration, mut pause: Duration) -> Infallible {
+/// Compares once per interval. After a mismatch, a failure or the installation of a copy, it compares again soon.
+async fn compare(server: &Arc<Server>, interval: Duration, delay: Duration) -> Infallible {
+    let backend = &server.storage.backend;
+    sleep(delay).await;
     loop {
-        sleep(pause).await;
-        pause = interval.min(SOON);
+        let (generation, mut pause) = (backend.generation(), interval.min(SOON));
         if hashes::is_only_voter(server) {
             server.metrics.scrubbing.hash.is_damaged.set(0);
-        } else if server.storage.backend.damage().is_none() && compare_once(server).await {
+        } else if backend.damage().is_none() && compare_once(server, generation).await {
             pause = interval;
+        }
+        let compared = Instant::now();
+        while let Some(left) = pause.checked_sub(compared.elapsed())
+            && backend.generation() == generation
+        {
+            sleep(left.min(SOON)).await;
         }
     }
 }
 
 /// Returns whether all hashes were equal.
-async fn compare_once(server: &Arc<Server>) -> bool {
-    let (generation, mut comparison) = (server.storage.backend.generation(), Comparison::default());
-    let (verdict, revision) = loop {
+async fn compare_once(server: &Arc<Server>, generation: u64) -> bool {
+    let mut comparison = Comparison::default();
+    let (verdict, round) = loop {
         let round = hashes::round(server, generation).await;
         match comparison.add(round.as_ref().map_err(String::as_str)) {
             None => sleep(server.config.election).await,
-            Some(Ok(verdict)) => break (verdict, round.map_or(0, |round| round.hashed.current)),
+            Some(Ok(verdict)) => break (verdict, round),
             Some(Err(reason)) => {
                 tracing::info!(reason, "scrubbing could not compare hashes; it is repeated later");
                 return false;
             }
         }
     };
+    let revision = round.as_ref().map_or(0, |round| round.hashed.current);
+    if server.storage.backend.is_unconfirmed_copy() && round.is_ok_and(|round| round.is_unanimous())
+    {
+        server.pipeline.node.send_all([Request::ConfirmCopy(generation).into()]);
+    }
     server.metrics.scrubbing.hash.complete(verdict != Verdict::Equal);
     match &verdict {
         Verdict::Equal => tracing::info!(check = "hash", revision, "scrubbing found no damage"),

@@ -161,11 +161,15 @@ impl World {
     }
 
     fn database_replaced(&mut self, at: usize) -> Input {
+        let now = self.now;
         let (member, volume) = self.parts(at);
+        volume.is_unconfirmed_copy = true;
         (volume.adopted, member.comparison, member.has_mismatch) =
             (volume.store.flaw, Comparison::default(), false);
         if volume.finding.take().is_some() {
-            member.was_repaired = true;
+            member.repairs += 1;
+            member.next_repair =
+                now + automation::repair::backoff(member.repairs, super::world::ELECTION);
             self.mark(at, Mark::Repaired);
         }
         Input::EndQuarantine

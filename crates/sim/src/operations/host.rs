@@ -42,6 +42,7 @@ pub(super) struct Volume {
     pub(super) store: Store,
     /// The flaw that the database had when it got its checksums.
     pub(super) adopted: u32,
+    pub(super) is_unconfirmed_copy: bool,
     /// A member with a finding is quarantined.
     pub(super) finding: Option<Cause>,
     /// The member has added itself, and is not promoted yet.
@@ -68,7 +69,8 @@ pub(super) struct Running {
     pub(super) supervisor: Supervisor,
     pub(super) comparison: Comparison,
     pub(super) next_scrub: Duration,
-    pub(super) was_repaired: bool,
+    pub(super) repairs: u32,
+    pub(super) next_repair: Duration,
     pub(super) offers_to_lead: bool,
     /// Whether the last comparison found a difference.
     pub(super) has_mismatch: bool,
@@ -125,7 +127,8 @@ impl Host {
             }),
             comparison: Comparison::default(),
             next_scrub: now,
-            was_repaired: false,
+            repairs: 0,
+            next_repair: Duration::ZERO,
             offers_to_lead: false,
             has_mismatch: false,
             is_replacement_until: Duration::ZERO,

@@ -54,8 +54,9 @@ impl World {
             applied: Some((volume.store.applied.index.0, volume.store.revision())),
             is_stalled: host.stalled_since.is_some_and(|since| self.now > since + 2 * ELECTION),
             is_damaged: volume.finding == Some(Cause::Checksum),
+            provenance: automation::Provenance::of(volume.is_unconfirmed_copy),
             wants_repair: volume.finding.is_some_and(|cause| {
-                repair::objection(cause, self.auto_repair, member.was_repaired).is_none()
+                repair::objection(cause, self.auto_repair, self.now < member.next_repair).is_none()
             }),
             // The others ask as release 0.1.0 does.
             keeps_log: at != 1,
@@ -192,6 +193,7 @@ impl World {
         (member.comparison, member.next_scrub) = (Comparison::default(), now + interval);
         let Ok(verdict) = result else { return Ok(()) };
         member.has_mismatch = verdict != Verdict::Equal;
+        self.parts(at).1.is_unconfirmed_copy &= !round.is_some_and(|round| round.is_unanimous());
         if matches!(verdict, Verdict::Outvoted(_)) {
             self.mark(at, Mark::Outvoted);
             self.quarantine(at, Cause::Majority)?;

@@ -344,25 +344,41 @@ fn member_with_valid_checksums_is_outvoted_and_repaired_only_on_request() {
 }
 
 #[test]
-fn damaged_member_copies_no_voter_while_they_differ() {
+fn copy_of_a_wrong_leader_does_not_outvote_the_right_member() {
     with_cluster(&["ours"; 3], async |cluster| {
-        cluster.set_flags(flags(false));
+        for node in 0..3 {
+            cluster.wait_revision(node, 10).await?;
+        }
+        cluster.stop_node(2).await?;
         for node in [0, 1] {
             stop_and_damage(cluster, node, |value| value).await?;
         }
         assert!(defrag(cluster, 1, &["--accept-damage"]));
         cluster.start_node(1)?;
-        cluster.wait_writes_accepted(&[1], testenv::TIMEOUT).await?;
         cluster.start_node(0)?;
-        let log = || std::fs::read_to_string(cluster.nodes()[0].log_path()).unwrap();
-        until("the refusal", async || log().contains("the other voters have different data"))
+        until_logged(cluster, 0, REPAIRED).await?;
+        restart(cluster, 0, true).await?;
+        cluster.set_variable(2, "ETCD_AUTO_REPAIR", "true");
+        cluster.start_node(2)?;
+        until_logged(cluster, 0, OTHERS_DIFFER).await?;
+        let before = cluster.logged(2, OTHERS_DIFFER)?;
+        until("two comparisons", async || cluster.logged(2, OTHERS_DIFFER).unwrap() > before + 1)
             .await?;
-        cluster.stop_node(1).await?;
-        until("the removal", async || {
-            api(cluster, 2).member_remove(cluster.nodes()[1].id).await.is_ok()
-        })
-        .await?;
-        check_repair(cluster, 0).await
+        assert_eq!(api(cluster, 2).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
+        Ok(())
+    });
+}
+
+#[test]
+fn member_is_repaired_twice_without_a_restart() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        for repairs in [1, 2] {
+            damage_database(cluster, 0, |value| value).await?;
+            until("the repair", async || cluster.logged(0, REPAIRED).unwrap() == repairs).await?;
+            check_repair(cluster, 0).await?;
+            until("the confirmation", async || !file(cluster, 0, "COPIED").exists()).await?;
+        }
+        Ok(())
     });
 }
 

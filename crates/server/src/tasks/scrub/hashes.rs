@@ -101,11 +101,7 @@ fn may_have_keys(store: &mvcc::Reader, revision: i64) -> bool {
 }
 
 /// Returns a member's hash; `None` if it has none, or is not in this cluster.
-pub(in crate::tasks) async fn ask(
-    server: &Server,
-    urls: &[String],
-    mut revision: i64,
-) -> Option<Hash> {
+async fn ask(server: &Server, urls: &[String], mut revision: i64) -> Option<Hash> {
     let cluster_id = format!("{:x}", server.local.cluster_id);
     for url in urls {
         for _ in 0..REQUESTS_MAX {
