@@ -82,7 +82,9 @@ const LAYERS: &[Layer] = &[
     // The memory limit and its pools. Pure crates get their caps as plain numbers.
     Layer { name: "memory", uses: &[], kind: Kind::Shell },
     // TLS connections for servers and clients.
-    Layer { name: "tls", uses: &["dial", "gotext"], kind: Kind::Shell },
+    Layer { name: "tls", uses: &["textfile", "dial", "gotext"], kind: Kind::Shell },
+    // Reads the files that people provide.
+    Layer { name: "textfile", uses: &[], kind: Kind::Shell },
     // Issues, renews and checks the certificates of a cluster.
     Layer { name: "pki", uses: &["address", "tls", "gotext"], kind: Kind::Shell },
     // The HTTP/1.1 client. It does not know gRPC or the server, so that every binary can use it.
@@ -92,7 +94,7 @@ const LAYERS: &[Layer] = &[
     // Keeps an archive in a folder or in S3.
     Layer {
         name: "archive-store",
-        uses: &["sha256", "archive", "httpclient", "dial", "tls", "vfs", "gotext"],
+        uses: &["textfile", "sha256", "archive", "httpclient", "dial", "tls", "vfs", "gotext"],
         kind: Kind::Shell,
     },
     // The documents and checks for operators, which the server and etcdctl share. It uses `machine` for the table of versions.
@@ -132,6 +134,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "server",
         uses: &[
+            "textfile",
             "sha256",
             "automation",
             "diagnosis",
@@ -196,6 +199,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcd",
         uses: &[
+            "textfile",
             "buildinfo",
             "diagnosis",
             "archive",

@@ -6,7 +6,7 @@
 )]
 
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::sync::mpsc;
 
 use age::stream::StreamWriter;
@@ -148,9 +148,15 @@ impl Identities {
             )
         };
         let count = self.0.len();
-        for line in BufReader::new(file.take(IDENTITY_FILE_BYTES_MAX)).split(b'\n') {
-            let line = String::from_utf8(line?).map_err(|_| invalid())?;
-            if !line.trim().is_empty() && !line.starts_with('#') {
+        let mut bytes = Vec::new();
+        file.take(IDENTITY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        for line in textfile::decode(&bytes)
+            .map_err(|cause| io::Error::other(format!("{}: {cause}", invalid())))?
+            .lines()
+        {
+            // A comment may follow a key, if two files were joined without a line end.
+            let line = line.split('#').next().unwrap_or_default();
+            if !line.trim().is_empty() {
                 self.0.push(line.trim().parse().map_err(|_| invalid())?);
             }
         }

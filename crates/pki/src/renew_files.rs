@@ -8,7 +8,6 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
 use rcgen::{CertificateParams, KeyPair, SigningKey as _};
 use tempfile::NamedTempFile;
 use tls::{Certificate, der_elements, pem};
@@ -163,7 +162,5 @@ fn der_time(seconds: i64) -> Vec<u8> {
 }
 
 fn to_pem(der: &[u8]) -> Vec<u8> {
-    let lines: String =
-        der.chunks(48).map(|chunk| base64::prelude::BASE64_STANDARD.encode(chunk) + "\n").collect();
-    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n").into_bytes()
+    pem::encode("CERTIFICATE", der).into_bytes()
 }

@@ -29,7 +29,9 @@ impl Crl {
     fn parse(bytes: &[u8]) -> Result<Vec<Self>, &'static str> {
         let mut lists = Vec::new();
         let rest = Self::decode_all(bytes, &mut lists);
-        for (_, der) in pem::all_blocks(rest)?.iter().filter(|(label, _)| label.ends_with("CRL")) {
+        let pem::Blocks { found, problem } = pem::parse(rest);
+        problem.map_or(Ok(()), Err)?;
+        for pem::Block { der, .. } in found.iter().filter(|block| block.label.ends_with("CRL")) {
             let before = lists.len();
             Self::decode_all(der, &mut lists);
             if lists.len() == before {

@@ -80,7 +80,10 @@ impl Files {
         };
         let ca = settings.trusted_ca.clone();
         let trusted = verifies.then(|| {
-            FileBacked::new(Vec::from_iter(ca.clone()), move |_| read_trusted(ca.as_deref(), other))
+            FileBacked::new(Vec::from_iter(ca.clone()), move |_| {
+                read_trusted(ca.as_deref(), other)
+                    .inspect(|_| ca.iter().for_each(|path| pem::warn_if_skipped(path)))
+            })
         });
         let files = Self {
             settings: settings.clone(),
@@ -157,7 +160,37 @@ impl Files {
 
 pub(crate) fn read_trusted(file: Option<&Path>, purpose: Purpose) -> Result<Trusted, Error> {
     let Some(path) = file else { return Ok(Trusted::system()?) };
-    let certificates =
-        pem::authorities(path, purpose)?.into_iter().map(|der| Certificate::parse_in(path, &der));
-    Ok(Trusted::new(certificates.collect::<Result<_, _>>()?))
+    pem::load(|selection| {
+        let certificates = pem::authorities(path, purpose, selection)?
+            .into_iter()
+            .map(|der| Certificate::parse_in(path, &der));
+        Ok(Trusted::new(certificates.collect::<Result<_, _>>()?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bundle_has_all_its_cas_however_it_is_saved() {
+        let [a, b] = ["a", "b"]
+            .map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap().cert.pem());
+        let invalid = pem::encode("CERTIFICATE", b"etcd skips this after a space");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let bundles: [Vec<u8>; 5] = [
+            format!("\u{feff}{a}\u{feff}{b}").into(),
+            format!("{}{b}", a.trim_end()).into(),
+            format!("{a}{b}").replace('\n', "\r").into(),
+            format!("\u{feff}{a}{b}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            format!("{a} {invalid}{b}").into(),
+        ];
+        for bundle in bundles {
+            std::fs::write(&file, bundle).unwrap();
+            assert_eq!(
+                read_trusted(Some(file.path()), Purpose::Client).unwrap().certificates.len(),
+                2
+            );
+        }
+    }
 }

@@ -17,10 +17,21 @@ pub(crate) struct LoadedPair {
 impl LoadedPair {
     /// A certificate that is not valid yet does not replace one that is.
     pub(crate) fn load(pair: &Pair, previous: Option<&Self>) -> Result<Self, Error> {
-        let ders = pem::certificates(&pair.certificate)?;
+        pem::load(|selection| Self::load_blocks(pair, previous, selection))
+            .inspect(|_| pem::warn_if_skipped(&pair.certificate))
+    }
+
+    fn load_blocks(
+        pair: &Pair,
+        previous: Option<&Self>,
+        selection: pem::Selection,
+    ) -> Result<Self, Error> {
+        let ders = pem::selected_certificates(&pair.certificate, selection)?;
         let leaf = Certificate::parse_in(&pair.certificate, &ders[0])?;
         let of_pair = |source| Error::Pair { pair: pair.clone(), source };
-        let key = provider().key_provider.load_private_key(pem::private_key(&pair.key)?);
+        let key = provider()
+            .key_provider
+            .load_private_key(pem::selected_private_key(&pair.key, selection)?);
         let key = key.map_err(|error| match leaf.differences().first() {
             Some(difference) => Error::content(&pair.certificate, difference),
             None => of_pair(error),

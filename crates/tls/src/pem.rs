@@ -4,21 +4,17 @@
 //! settings follow the certificate. Bundles in this form also contain certificates that are not trusted, so `authorities`
 //! leaves them out.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read as _;
-use std::ops::Range;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
-use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+mod blocks;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
+use std::borrow::Cow;
+use std::path::Path;
+
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::asn1_rs::{Any, Class, Tag, oid};
 use x509_parser::oid_registry::Oid;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+pub use self::blocks::{Block, Blocks, encode, parse};
 use crate::Error;
 use crate::x509::Purpose;
 
@@ -29,97 +25,56 @@ pub const ENCRYPTED_KEY: &str = "the private key is encrypted, which is not supp
 /// Largest file. CRLs of large CAs have tens of megabytes.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A block of a PEM file.
-#[derive(Debug)]
-pub struct Block {
-    /// The text after `BEGIN`.
-    pub label: String,
-    /// The decoded content.
-    pub der: Vec<u8>,
-    /// Its lines in the file.
-    pub place: Range<usize>,
+/// The blocks of a file that count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Selection {
+    All,
+    /// See [`Block::is_regular`].
+    Regular,
 }
 
-/// Returns the well-formed blocks of a PEM text. Like Go, it skips all other text.
+/// Loads files with all their blocks. If that fails, it uses only those that etcd reads, so that whatever starts with etcd starts here.
+pub(crate) fn load<T>(load: impl Fn(Selection) -> Result<T, Error>) -> Result<T, Error> {
+    load(Selection::All).or_else(|error| {
+        let Ok(loaded) = load(Selection::Regular) else { return Err(error) };
+        tracing::warn!(%error, "skipped the PEM blocks that do not begin at the start of a line, as etcd does");
+        Ok(loaded)
+    })
+}
+
+/// Returns the well-formed blocks of a PEM text.
 #[must_use]
 pub fn blocks(pem: &[u8]) -> Vec<Block> {
-    let (mut found, mut open, mut body, mut end) = (Vec::new(), None, Vec::new(), 0);
-    for line in pem.split_inclusive(|byte| *byte == b'\n') {
-        let start = end;
-        end += line.len();
-        let label =
-            |prefix: &[u8]| line.trim_ascii_end().strip_prefix(prefix)?.strip_suffix(b"-----");
-        if let Some(label) = label(b"-----BEGIN ") {
-            (open, body) = (Some((label, start)), Vec::new());
-        } else if let Some(rest) = line.strip_prefix(b"-----END ") {
-            if let (Some((label, start)), Ok(der)) =
-                (open.take(), STANDARD_NO_PAD.decode(std::mem::take(&mut body)))
-                && rest.strip_prefix(label).is_some_and(|rest| rest.starts_with(b"-----"))
-            {
-                found.push(Block {
-                    label: String::from_utf8_lossy(label).into_owned(),
-                    der,
-                    place: start..end,
-                });
-            }
-        } else if !line.contains(&b':') {
-            body.extend(line.iter().filter(|byte| !byte.is_ascii_whitespace() && **byte != b'='));
-        }
-    }
-    found
+    parse(pem).found
 }
 
-/// Returns the label and content of every block, for a file in which a skipped block would give access. A block may begin anywhere: after a
-/// BOM, an indentation, or the end of the block before it.
-pub(crate) fn all_blocks(pem: &[u8]) -> Result<Vec<(String, Vec<u8>)>, &'static str> {
-    // Some C programs write the end of their string.
-    let pem = pem.strip_suffix(&[0]).unwrap_or(pem);
-    if pem.iter().any(|byte| *byte < b'\t') {
-        return Err(
-            "it is neither DER nor PEM: it may be UTF-16, cut off, or a mix of both formats",
-        );
-    }
-    let text = String::from_utf8_lossy(pem).replace('\r', "\n");
-    let text = text.replace("-----BEGIN ", "\n-----BEGIN ").replace("-----END ", "\n-----END ");
-    let found = blocks(text.as_bytes());
-    if ["-BEGIN", "-END"]
-        .iter()
-        .any(|marker| text.matches(&format!("---{marker}")).count() != found.len())
-    {
-        return Err("a PEM block is cut off or malformed");
-    }
-    Ok(found.into_iter().map(|block| (block.label, block.der)).collect())
-}
-
-/// The last content of each pipe, by its inode. A pipe such as `<(command)` gives its content only once, and each client reads its files.
-static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
-
-/// Reads a file of limited size. A pipe that is empty gives its last content again.
+/// Reads a file in PEM or DER, and converts UTF-16. If that is invalid, [`parse`] reports it.
 ///
 /// # Errors
 /// The file cannot be read, or is too large.
 pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    let file = File::open(path).map_err(|source| Error::file(path, source))?;
-    let Some(pipe) = file.metadata().ok().filter(|metadata| metadata.file_type().is_fifo()) else {
-        return read_limited(file, path);
-    };
-    // Under the lock, so that two readers do not each get a part.
-    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
-    let (bytes, last) =
-        (read_limited(file, path)?, pipes.entry((pipe.dev(), pipe.ino())).or_default());
-    if !bytes.is_empty() {
-        *last = bytes;
-    }
-    Ok(last.clone())
+    let bytes =
+        textfile::read_bytes(path, FILE_BYTES_MAX).map_err(|source| Error::file(path, source))?;
+    Ok(if let Ok(Cow::Owned(converted)) = textfile::to_utf8(&bytes) { converted } else { bytes })
 }
 
-fn read_limited(file: File, path: &Path) -> Result<Vec<u8>, Error> {
-    let mut bytes = Vec::new();
-    let read = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
-    if read.map_err(|source| Error::file(path, source))? as u64 == FILE_BYTES_MAX {
-        return Err(Error::content(path, "the file is too large"));
+/// Logs why a part of a file that is in use was skipped, if one was.
+pub(crate) fn warn_if_skipped(path: &Path) {
+    // Opening a named pipe again would wait for a writer.
+    if path.is_file()
+        && let Some(reason) = read(path).ok().and_then(|bytes| parse(&bytes).problem)
+    {
+        tracing::warn!(path = %path.display(), reason, "skipped a part of a PEM file");
     }
-    Ok(bytes)
+}
+
+fn select(blocks: Vec<Block>, selection: Selection) -> impl Iterator<Item = Block> {
+    blocks.into_iter().filter(move |block| selection == Selection::All || block.is_regular)
+}
+
+fn missing(path: &Path, what: &str, problem: Option<&str>) -> Error {
+    let cause = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+    Error::content(path, format!("it contains no PEM {what}{cause}"))
 }
 
 /// Returns true if another block begins after the last complete one.
@@ -136,7 +91,17 @@ type WithSettings = (CertificateDer<'static>, Vec<u8>);
 
 /// Returns all certificates of a PEM file. There is at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    Ok(certificates_with_settings(path)?.into_iter().map(|(certificate, _)| certificate).collect())
+    selected_certificates(path, Selection::All)
+}
+
+pub(crate) fn selected_certificates(
+    path: &Path,
+    selection: Selection,
+) -> Result<Vec<CertificateDer<'static>>, Error> {
+    Ok(certificates_with_settings(path, selection)?
+        .into_iter()
+        .map(|(certificate, _)| certificate)
+        .collect())
 }
 
 /// Returns the certificates of a PEM file that are trusted to sign, or to be, certificates for this purpose. There is at
@@ -144,9 +109,10 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 pub(crate) fn authorities(
     path: &Path,
     purpose: Purpose,
+    selection: Selection,
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
     let mut trusted = Vec::new();
-    for (certificate, settings) in certificates_with_settings(path)? {
+    for (certificate, settings) in certificates_with_settings(path, selection)? {
         let damaged = || Error::content(path, "a certificate is followed by unknown data");
         if settings.is_empty() || is_trusted(&settings, purpose).ok_or_else(damaged)? {
             trusted.push(certificate);
@@ -165,15 +131,16 @@ pub(crate) fn authorities(
     }
 }
 
-fn certificates_with_settings(path: &Path) -> Result<Vec<WithSettings>, Error> {
-    let all = parse_certificates(&read(path)?);
-    match all.is_empty() {
-        true => Err(Error::content(path, "it contains no PEM certificate")),
-        false => Ok(all),
-    }
+fn certificates_with_settings(
+    path: &Path,
+    selection: Selection,
+) -> Result<Vec<WithSettings>, Error> {
+    let Blocks { found, problem } = parse(&read(path)?);
+    let all = parse_certificates(select(found, selection));
+    if all.is_empty() { Err(missing(path, "certificate", problem)) } else { Ok(all) }
 }
 
-fn parse_certificates(pem: &[u8]) -> Vec<WithSettings> {
+fn parse_certificates(blocks: impl IntoIterator<Item = Block>) -> Vec<WithSettings> {
     let split = |Block { der: whole, .. }| {
         // Damaged data stay together: whoever parses the certificate reports them.
         let len = Any::from_der(&whole).map_or(whole.len(), |(rest, _)| whole.len() - rest.len());
@@ -183,7 +150,7 @@ fn parse_certificates(pem: &[u8]) -> Vec<WithSettings> {
     let is_certificate = |block: &Block| {
         ["CERTIFICATE", "TRUSTED CERTIFICATE", "X509 CERTIFICATE"].contains(&block.label.as_str())
     };
-    blocks(pem).into_iter().filter(is_certificate).map(split).collect()
+    blocks.into_iter().filter(is_certificate).map(split).collect()
 }
 
 /// Whether OpenSSL's trust settings allow a purpose; `None` if they are damaged.
@@ -227,12 +194,20 @@ fn contains(mut usages: &[u8], purpose: Purpose) -> Option<bool> {
 /// # Errors
 /// The file cannot be read, or has no unencrypted key.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    selected_private_key(path, Selection::All)
+}
+
+pub(crate) fn selected_private_key(
+    path: &Path,
+    selection: Selection,
+) -> Result<PrivateKeyDer<'static>, Error> {
     let bytes = read(path)?;
-    let mut keys = blocks(&bytes).into_iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
+    let Blocks { found, problem } = parse(&bytes);
+    let mut keys = select(found, selection).filter(|block| block.label.ends_with("PRIVATE KEY"));
     keys.find_map(|block| PrivateKeyDer::try_from(block.der).ok()).ok_or_else(|| {
         match is_encrypted_key(&bytes) {
             true => Error::content(path, ENCRYPTED_KEY),
-            false => Error::content(path, "it contains no PEM block of the expected type"),
+            false => missing(path, "block of the expected type", problem),
         }
     })
 }
@@ -242,7 +217,7 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
 #[must_use]
 pub fn is_encrypted_key(pem: &[u8]) -> bool {
     pem.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).any(|line| {
-        line == b"-----BEGIN ENCRYPTED PRIVATE KEY-----"
+        line.ends_with(b"-----BEGIN ENCRYPTED PRIVATE KEY-----")
             || (line.starts_with(b"Proc-Type:") && line.ends_with(b"ENCRYPTED"))
     })
 }
@@ -251,26 +226,7 @@ pub fn is_encrypted_key(pem: &[u8]) -> bool {
 /// certificate.
 #[must_use]
 pub fn public_key(pem: &[u8]) -> Option<Vec<u8>> {
-    let (certificate, _) = parse_certificates(pem).into_iter().next()?;
+    let (certificate, _) = parse_certificates(blocks(pem)).into_iter().next()?;
     let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
     Some(parsed.public_key().raw.to_vec())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Write as _;
-    use std::os::fd::AsRawFd as _;
-
-    use super::*;
-
-    #[test]
-    fn pipe_can_be_read_twice() {
-        let (reader, mut writer) = std::io::pipe().unwrap();
-        writer.write_all(b"content").unwrap();
-        drop(writer);
-        let path = format!("/dev/fd/{}", reader.as_raw_fd());
-        for _ in 0..2 {
-            assert_eq!(read(Path::new(&path)).unwrap(), b"content");
-        }
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! `object_store` falls back to the metadata address whenever it has no credentials, so it always gets a provider from here.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,6 @@ use object_store::aws::{
 use super::{BoxFuture, checked_url, invalid_settings, to_io};
 use crate::worker::Worker;
 use crate::{Environment, Error};
-
-/// Largest credentials file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Time to read the credentials file again.
 const FILE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,8 +86,7 @@ fn from_file(env: Environment<'_>) -> Result<Option<Source>, Error> {
 
 fn read_file(path: &Path, profile: &str) -> io::Result<AwsCredential> {
     let read = || {
-        let mut text = String::new();
-        fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
+        let text = textfile::read(path)?;
         let credential = parse_profile(&text, profile).ok_or_else(|| {
             let keys = "aws_access_key_id and aws_secret_access_key";
             io::Error::new(io::ErrorKind::NotFound, format!("no section [{profile}] with {keys}"))

@@ -5,8 +5,6 @@
 //! is no error; here it gets a warning. A key that the emulated version does not have takes effect all the same, unless its
 //! value is invalid or may contradict another key: then it is treated as unknown. `go_fields` has the keys that belong to no flag.
 
-use std::borrow::Cow;
-
 use server::version::Version;
 
 use super::go_fields::Field;
@@ -23,9 +21,9 @@ pub(super) fn read(
     bytes: &[u8],
     version: Option<Version>,
 ) -> Result<(Values, Vec<Notice>), String> {
-    let text =
-        decode(bytes).map_err(|why| format!("error converting YAML to JSON: yaml: {why}"))?;
-    let (root, has_more) = yaml::parse(text.trim_start_matches('\u{feff}'))?;
+    let text = textfile::decode(bytes)
+        .map_err(|why| format!("error converting YAML to JSON: yaml: {why}"))?;
+    let (root, has_more) = yaml::parse(&text)?;
     let version = own_version(&root).or(version);
     let mut reader =
         Reader { version, values: Values::new(), fields: Vec::new(), notices: Vec::new() };
@@ -51,33 +49,6 @@ pub(super) fn read(
         ));
     }
     Ok((reader.values, reader.notices))
-}
-
-/// Decodes the file's text: UTF-8, or UTF-16 with a byte-order mark, which some editors write.
-pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = rest.chunks(2).map(|pair| match pair {
-            [first, second] => unit([*first, *second]),
-            // Half a character: half a surrogate pair is refused too.
-            _ => 0xD800,
-        });
-        let text = char::decode_utf16(units).collect::<Result<String, _>>();
-        text.map(Cow::Owned).map_err(|_| "the text begins as UTF-16, but is not valid".to_owned())
-    };
-    let text = match bytes {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        _ => std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-            let valid = bytes.get(..error.valid_up_to()).unwrap_or_default();
-            let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-            format!("line {line}: the text is not valid UTF-8; save the file as UTF-8")
-        })?,
-    };
-    // Zeros are the sign of UTF-16 without a byte-order mark.
-    match text.contains('\0') {
-        true => Err("control characters are not allowed; save the file as UTF-8".to_owned()),
-        false => Ok(text),
-    }
 }
 
 /// Returns the version to emulate if the file has one. An invalid one is refused later.

@@ -202,7 +202,7 @@ fn read_as(
     if let Some(path) = path.filter(|path| !path.is_empty()) {
         let path = paths::correct("config-file", &path, &mut notices);
         let ignored = ignored_by_config_file(&values, environment);
-        let bytes = std::fs::read(&path).map_err(|error| {
+        let bytes = textfile::read_bytes(path.as_ref(), textfile::BYTES_MAX).map_err(|error| {
             let meant = table::find("config-file").map(|flag| suggest::in_place_of(flag, &path));
             let why = gotext::system_error(&error);
             Stop::refused(format!("open {path}: {why}{}", meant.unwrap_or_default()))

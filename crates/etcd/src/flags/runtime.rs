@@ -3,7 +3,6 @@
 //! The file has the keys of the configuration file, and overrides flags, variables and that file. Unlike there, an unknown key is an error, and
 //! an empty value counts. A key that is removed gets the value of the other sources again.
 
-use std::io::Read as _;
 use std::sync::Arc;
 
 use server::config::{Reloaded, Reloader};
@@ -54,13 +53,9 @@ fn build_with_file(
 }
 
 fn read(path: &str) -> Result<Values, String> {
-    let mut bytes = Vec::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| gotext::system_error(&error))? as u64 > FILE_BYTES_MAX {
-        return Err(format!("it is larger than {FILE_BYTES_MAX} bytes"));
-    }
-    let entries = match yaml::parse(file::decode(&bytes)?.trim_start_matches('\u{feff}'))? {
+    let bytes = textfile::read_bytes(path.as_ref(), FILE_BYTES_MAX)
+        .map_err(|error| gotext::system_error(&error))?;
+    let entries = match yaml::parse(&textfile::decode(&bytes)?)? {
         (_, true) => return Err("it has more than one document".to_owned()),
         (Node::Mapping(entries), _) => entries,
         (root, _) if root.resolve() == Some(Scalar::Null) => Vec::new(),

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use base64::Engine as _;
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
@@ -82,7 +81,9 @@ impl JwtOptions {
             None => TTL_DEFAULT,
         };
         let read = |name: &str| match given(name) {
-            Some(path) => std::fs::read(path)
+            Some(path) => textfile::read_bytes(path.as_ref(), textfile::BYTES_MAX)
+                // The key of HMAC is the bytes of its file.
+                .map(|key| if method.starts_with("HS") { key } else { clean_pem(key) })
                 .map(|key| Some(key).filter(|key| !key.is_empty()))
                 .map_err(|source| TokenOptionsError::KeyFile { path: path.into(), source }),
             None => Ok(None),
@@ -166,21 +167,26 @@ pub(super) fn whole_revision(revision: f64) -> u64 {
 fn public_key(pem: Vec<u8>) -> Vec<u8> {
     let has_key = pem.windows(KEY_MARK.len()).any(|bytes| bytes == KEY_MARK);
     match tls::public_key(&pem).filter(|_| !has_key) {
-        Some(key) => {
-            let body = base64::engine::general_purpose::STANDARD.encode(key);
-            format!("-----BEGIN PUBLIC KEY-----\n{body}\n-----END PUBLIC KEY-----\n").into_bytes()
-        }
+        Some(key) => tls::pem::encode("PUBLIC KEY", &key).into_bytes(),
         None => pem,
     }
 }
 
 /// Returns the decoded content of the first PEM block with this name.
 pub(super) fn pem_block(pem: &[u8], name: &str) -> Option<Vec<u8>> {
-    let text = std::str::from_utf8(pem).ok()?;
-    let (_, rest) = text.split_once(&format!("-----BEGIN {name}-----"))?;
-    let (body, _) = rest.split_once(&format!("-----END {name}-----"))?;
-    let body: String = body.split_whitespace().collect();
-    base64::engine::general_purpose::STANDARD.decode(body).ok()
+    tls::pem::blocks(pem).into_iter().find(|block| block.label == name).map(|block| block.der)
+}
+
+/// Encodes the blocks of a key file again, because the JWT library has a PEM parser of its own. An encrypted key keeps its headers.
+fn clean_pem(file: Vec<u8>) -> Vec<u8> {
+    let blocks = textfile::to_utf8(&file).map(|text| tls::pem::blocks(&text)).unwrap_or_default();
+    if blocks.is_empty() || tls::pem::is_encrypted_key(&file) {
+        return file;
+    }
+    blocks
+        .iter()
+        .flat_map(|block| tls::pem::encode(&block.label, &block.der).into_bytes())
+        .collect()
 }
 
 type Keys = (Option<EncodingKey>, DecodingKey);

@@ -1,3 +1,4 @@
+use base64::Engine as _;
 use rcgen::KeyPair;
 
 use super::*;

@@ -1,0 +1,160 @@
+//! Reads the files that people provide: configuration, units, certificates, keys and credentials.
+//!
+//! Editors add a BOM, write UTF-16 or use other line ends, and shells pass pipes. Each of these gives the same text as a clean file, or an
+//! error that names the cause. No error quotes the content, which may be secret.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+/// The byte-order mark.
+pub const BOM: &str = "\u{feff}";
+
+/// A size limit for files that people write by hand.
+pub const BYTES_MAX: u64 = 16 << 20;
+
+/// Length of a run of ASCII lines that does not occur in UTF-16. It comes from another file that was appended.
+const ASCII_RUN: usize = 24;
+
+/// The last content of each pipe, by its inode. A pipe such as `<(command)` gives its content only once.
+static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
+
+/// Reads and [decodes](decode) a file.
+///
+/// # Errors
+/// The file cannot be read, is too large, or is not text.
+pub fn read(path: &Path) -> io::Result<String> {
+    decode(&read_bytes(path, BYTES_MAX)?)
+        .map_err(|cause| io::Error::new(io::ErrorKind::InvalidData, cause))
+}
+
+/// Reads a file as it is. A pipe that is empty gives its last content again.
+///
+/// # Errors
+/// The file cannot be read, or is too large.
+pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    let Some(pipe) = file.metadata().ok().filter(|metadata| metadata.file_type().is_fifo()) else {
+        return read_limited(file, bytes_max);
+    };
+    // Under the lock, so that two readers do not each get a part.
+    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    let (bytes, last) =
+        (read_limited(file, bytes_max)?, pipes.entry((pipe.dev(), pipe.ino())).or_default());
+    if !bytes.is_empty() {
+        *last = bytes;
+    }
+    Ok(last.clone())
+}
+
+fn read_limited(file: File, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if file.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        return Err(io::Error::other(format!("it is larger than {bytes_max} bytes")));
+    }
+    Ok(bytes)
+}
+
+/// Returns the text with `\n` as its line end. Files that were joined may each have a BOM, so it is removed from the start of every line.
+///
+/// # Errors
+/// The bytes are neither UTF-8, nor UTF-16 with a BOM.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    let bytes = to_utf8(bytes)?;
+    let text = std::str::from_utf8(&bytes).map_err(|error| {
+        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+        format!("line {line}: the text is not valid UTF-8; save the file as UTF-8")
+    })?;
+    // Zeros are the sign of UTF-16 without a BOM.
+    if text.contains('\0') {
+        return Err("control characters are not allowed; save the file as UTF-8".to_owned());
+    }
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    Ok(text.split_inclusive('\n').map(|line| line.trim_start_matches(BOM)).collect())
+}
+
+/// Converts UTF-16 that begins with a BOM, and leaves any other content as it is.
+///
+/// # Errors
+/// The content begins as UTF-16, but is cut off or goes on in another encoding.
+pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, &'static str> {
+    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
+        [0xFF, 0xFE, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => (rest, u16::from_be_bytes),
+        _ => return Ok(Cow::Borrowed(bytes)),
+    };
+    let (units, odd) = rest.as_chunks();
+    // Japanese kana look like ASCII too, but have no byte of a line end.
+    let has_ascii = rest
+        .split(|byte| !(b'\t'..=b'~').contains(byte))
+        .any(|run| run.len() >= ASCII_RUN && run[1..run.len() - 1].contains(&b'\n'));
+    let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
+    // U+FFFE is the BOM of the other byte order.
+    text.ok()
+        .filter(|text| {
+            odd.is_empty()
+                && !has_ascii
+                && !text.contains('\u{fffe}')
+                && !text.ends_with(|last| is_ascii_line_end(last, unit))
+        })
+        .map(|text| Cow::Owned(text.into_bytes()))
+        .ok_or("the text begins as UTF-16, but is not valid")
+}
+
+/// Returns whether a character is what the last two bytes of a line in ASCII decode to.
+fn is_ascii_line_end(character: char, unit: fn([u8; 2]) -> u16) -> bool {
+    (b'\n'..=b'~').any(|before| u32::from(unit([before, b'\n'])) == u32::from(character))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
+    use super::*;
+
+    fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        format!("{BOM}{text}").encode_utf16().flat_map(unit).collect()
+    }
+
+    #[test]
+    fn joined_files_give_the_clean_text_or_an_error() {
+        for text in ["a: 1\nb: 2\n", "log-level: debug\nmax-txn-ops: 1000\n"] {
+            let forms = [
+                text.into(),
+                format!("{BOM}{text}").into(),
+                text.replace('\n', "\r\n").into(),
+                utf16(text, u16::to_le_bytes),
+                utf16(text, u16::to_be_bytes),
+            ];
+            for first in &forms {
+                assert_eq!(decode(&first.repeat(2)), Ok(text.repeat(2)));
+                for second in &forms {
+                    let joined = decode(&[&first[..], second].concat());
+                    assert!(joined.is_err() || joined == Ok(text.repeat(2)), "{joined:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn utf_16_may_have_any_script() {
+        let text = "# あいうえおかきくけこさしすせそたちつてと\nname: é\n";
+        assert_eq!(decode(&utf16(text, u16::to_le_bytes)).unwrap(), text);
+    }
+
+    #[test]
+    fn pipe_can_be_read_twice() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(b"content").unwrap();
+        drop(writer);
+        let path = format!("/dev/fd/{}", reader.as_raw_fd());
+        for _ in 0..2 {
+            assert_eq!(read(Path::new(&path)).unwrap(), "content");
+        }
+    }
+}
