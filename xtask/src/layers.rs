@@ -82,9 +82,32 @@ const LAYERS: &[Layer] = &[
     // The memory limit and its pools. Pure crates get their caps as plain numbers.
     Layer { name: "memory", uses: &[], kind: Kind::Shell },
     // TLS connections for servers and clients.
-    Layer { name: "tls", uses: &["textfile", "dial", "gotext"], kind: Kind::Shell },
+    Layer { name: "tls", uses: &["sha256", "textfile", "dial", "gotext"], kind: Kind::Shell },
     // Reads the files that people provide.
     Layer { name: "textfile", uses: &[], kind: Kind::Shell },
+    // Declares the settings of a member. The library uses it without `flags`.
+    Layer {
+        name: "config",
+        uses: &[
+            "address",
+            "archive-store",
+            "diagnosis",
+            "dial",
+            "gotext",
+            "machine",
+            "memory",
+            "tls",
+        ],
+        kind: Kind::Shell,
+    },
+    // The log of the `etcd` binary, and the outputs of the audit log.
+    Layer { name: "logging", uses: &["config", "gotext"], kind: Kind::Shell },
+    // Reads and validates the settings, for `etcd` and for `etcdutl pki check`.
+    Layer {
+        name: "flags",
+        uses: &["config", "diagnosis", "gotext", "logging", "memory", "pflag", "textfile", "tls"],
+        kind: Kind::Shell,
+    },
     // Issues, renews and checks the certificates of a cluster.
     Layer { name: "pki", uses: &["address", "tls", "gotext"], kind: Kind::Shell },
     // The HTTP/1.1 client. It does not know gRPC or the server, so that every binary can use it.
@@ -134,6 +157,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "server",
         uses: &[
+            "config",
             "textfile",
             "sha256",
             "automation",
@@ -199,7 +223,9 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "etcd",
         uses: &[
-            "textfile",
+            "config",
+            "flags",
+            "logging",
             "buildinfo",
             "diagnosis",
             "archive",

@@ -30,6 +30,7 @@ mod resolver;
 pub mod socket;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 
 pub use connect::{DialError, connect, connect_from};
 pub use proxy::{
@@ -37,3 +38,4 @@ pub use proxy::{
     on_proxy_warning, request_tunnel,
 };
 pub use resolver::{LookupError, Service, names, resolve, resolve_blocking, services};
+pub use timeouts::Timeouts;

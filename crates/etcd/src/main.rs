@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use etcd_program::discovery::Discovery;
-use etcd_program::flags::{self, Notice, Parsed, Stop};
 use etcd_program::log::print_stderr;
 use etcd_program::{descriptors, discovery, gateway, grpc_proxy, log, memory, os_text};
+use flags::{Notice, Parsed, Stop};
 use server::signal::StopSignals;
 use server::{BoundMember, V2ProxyOptions, systemd, version};
 use tokio::signal::unix::{SignalKind, signal};
@@ -424,10 +424,6 @@ fn log_arguments(args: &[String]) {
     tracing::info!(args = ?without_secrets(args), "Running: ");
 }
 
-/// Flags whose value is a password, or may be written as `user:password`.
-const SECRET_FLAGS: [&str; 4] =
-    ["discovery-password", "discovery-user", "auto-join-password", "auto-join-user"];
-
 /// Returns the command line without passwords.
 fn without_secrets(args: &[String]) -> Vec<String> {
     let mut is_secret = false;
@@ -444,9 +440,9 @@ fn without_secrets(args: &[String]) -> Vec<String> {
                 Some((name, value)) if flags::without_store_credentials(name, value) != value => {
                     format!("--{name}=***")
                 }
-                Some((name, _)) if SECRET_FLAGS.contains(&name) => format!("--{name}=***"),
+                Some((name, _)) if flags::may_have_password(name) => format!("--{name}=***"),
                 _ => {
-                    is_secret = arg.starts_with('-') && SECRET_FLAGS.contains(&bare);
+                    is_secret = arg.starts_with('-') && flags::may_have_password(bare);
                     log::without_passwords(arg)
                 }
             }

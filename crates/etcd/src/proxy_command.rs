@@ -10,8 +10,8 @@ use std::process::ExitCode;
 
 use pflag::{Error, Flag, Flags, Kind, Strconv, flag};
 
-use crate::flags::go;
 use crate::log::print_stderr;
+use config::go;
 
 /// Exit code for all errors, also for a command line that does not parse.
 pub(crate) const FAILED: u8 = 1;

@@ -20,7 +20,7 @@
 //! | `access` | authentication: tokens, passwords, current permissions |
 //! | `pipeline` | the queues and the status through which services and threads communicate |
 //! | `observe` | metrics, spans, log lines in etcd's form; the audit log, traffic counts and their history |
-//! | `config` | the configuration, as the command line and the file give it |
+//! | `config` | the part of the crate `config` that the library exports |
 //! | `version` | the emulated versions, and the version of this binary |
 
 mod access;
@@ -40,11 +40,11 @@ mod tasks;
 mod v2_proxy;
 pub mod version;
 
+pub use ::config::{Config, V2ProxyOptions};
 pub use access::TokenOptionsError;
-pub use config::Config;
 pub use driver::Failure;
 pub use member::ask_peers::{Verdict, ask_peers};
 pub use member::auto_join::ask_auto_join;
 pub use member::bootstrap::StartError;
 pub use member::{BoundMember, Member, ReloadHandle, RunError, signal, systemd};
-pub use v2_proxy::{V2ProxyOptions, run_v2_proxy};
+pub use v2_proxy::run_v2_proxy;

@@ -8,21 +8,7 @@
 
 use std::sync::OnceLock;
 
-pub use machine::Version;
-
-/// The version of new clusters by default. All later etcd versions can take over its data directories.
-pub const NEW_CLUSTER: Version = Version::EMULATED[0];
-
-/// Parses the value of `--emulated-version`: `3.5`, `3.6` or `3.7`.
-///
-/// # Errors
-/// The text has none of these values. The error lists them.
-pub fn parse_emulated(text: &str) -> Result<Version, String> {
-    Version::EMULATED
-        .into_iter()
-        .find(|version| text == format!("{}.{}", version.major, version.minor))
-        .ok_or_else(|| format!("--emulated-version is one of 3.5, 3.6 and 3.7, not {text:?}"))
-}
+pub use config::version::{NEW_CLUSTER, Version, parse_emulated};
 
 /// The version of this program.
 pub const OWN: &str = env!("CARGO_PKG_VERSION");

@@ -31,6 +31,7 @@ mod connector;
 mod crl;
 mod file_backed;
 mod files;
+mod fingerprint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod generated;
@@ -59,6 +60,7 @@ pub use acceptor::Acceptor;
 pub use ciphers::{Ciphers, Version, Versions};
 pub use connector::Connector;
 pub use files::{FileKind, FileStatus, InUse};
+pub use fingerprint::fingerprint;
 pub use generated::{Generated, generate};
 pub use pem::{ENCRYPTED_KEY, is_encrypted_key, public_key};
 pub use reader::Reader;

@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn table_and_tests_may_compare_version_numbers() {
-        assert!(is_checked("crates/etcd/src/flags/file.rs"));
-        for path in [TABLE, "crates/etcd/src/flags/tests.rs", "crates/mvcc/tests/model.rs"] {
+        assert!(is_checked("crates/flags/src/file.rs"));
+        for path in [TABLE, "crates/flags/src/tests.rs", "crates/mvcc/tests/model.rs"] {
             assert!(!is_checked(path), "{path}");
         }
     }

@@ -10,84 +10,10 @@ mod dns;
 mod registry;
 mod v2;
 
-use std::time::Duration;
-
+pub use flags::{Discovery, Registry, V2Discovery};
 use server::Config;
 use server::config::{ClusterState, Url, parse_initial_cluster};
 pub use v2::KeysError;
-
-/// How the other members are found.
-#[derive(Debug, Clone)]
-pub enum Discovery {
-    /// By SRV records.
-    Dns {
-        /// The domain.
-        domain: String,
-        /// The suffix of the service names; empty means none.
-        service: String,
-    },
-    /// By a registry.
-    Registry(Box<Registry>),
-    /// By a service that speaks the v2 keys API.
-    Keys(V2Discovery),
-}
-
-/// Settings of v2 discovery: a service that speaks the v2 keys API.
-#[derive(Clone)]
-pub struct V2Discovery {
-    /// URL of the cluster's directory there, as given. It is also the cluster's token.
-    pub url: String,
-    /// The HTTP proxy for requests to the service; empty means none.
-    pub proxy: String,
-    /// Whether to run a v2 proxy if the cluster is full.
-    pub falls_back_to_proxy: bool,
-    /// Whether v2 discovery is deprecated in the emulated version.
-    pub is_deprecated: bool,
-}
-
-impl std::fmt::Debug for V2Discovery {
-    /// Leaves passwords out.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KeysService")
-            .field("url", &crate::log::without_passwords(&self.url))
-            .field("proxy", &crate::log::without_passwords(&self.proxy))
-            .field("falls_back_to_proxy", &self.falls_back_to_proxy)
-            .field("is_deprecated", &self.is_deprecated)
-            .finish()
-    }
-}
-
-/// Settings of v3 discovery: a registry in another etcd.
-#[derive(Clone)]
-pub struct Registry {
-    /// The discovery token, which names the cluster in the registry.
-    pub token: String,
-    /// Endpoints of the other etcd.
-    pub endpoints: Vec<String>,
-    /// Time limit of connecting.
-    pub dial_timeout: Duration,
-    /// Time limit of a request.
-    pub request_timeout: Duration,
-    /// Idle time after which a connection is probed.
-    pub keepalive_time: Duration,
-    /// How long a probe may go unanswered.
-    pub keepalive_timeout: Duration,
-    /// TLS settings; `None` for plain connections.
-    pub tls: Option<tls::Settings>,
-    /// Name and password.
-    pub user: Option<(String, String)>,
-}
-
-impl std::fmt::Debug for Registry {
-    /// Leaves the password out.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Registry")
-            .field("token", &self.token)
-            .field("endpoints", &self.endpoints)
-            .field("user", &self.user.as_ref().map(|(name, _)| name))
-            .finish_non_exhaustive()
-    }
-}
 
 /// Why discovery failed.
 #[derive(Debug, thiserror::Error)]

@@ -92,10 +92,7 @@ pub enum StartError {
     #[error("{} before the member was open", .0.name())]
     Signal(Stop),
     /// `--enable-v2` is set, but this member does not emulate etcd 3.5.
-    #[error(
-        "--enable-v2: etcd {0} has no v2 API; only a member of a 3.5 cluster serves it (--emulated-version=3.5). Leave the flag out, and \
-         move keys of the v2 API to v3 with etcdutl migrate-v2"
-    )]
+    #[error("{}", config::version::no_v2_api(*.0))]
     NoV2(machine::Version),
     /// An operation during the start failed, for example because a thread cannot be started.
     #[error("{what}")]

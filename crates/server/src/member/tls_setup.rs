@@ -12,7 +12,7 @@ use peer::Dialler;
 use tls::{Acceptor, Connector, Names, Settings};
 
 use super::bootstrap::StartError;
-use crate::config::listeners::{CLIENT_PROTOCOLS, PEER_PROTOCOLS, client_urls};
+use crate::config::listeners::{self, CLIENT_PROTOCOLS, PEER_PROTOCOLS, client_urls};
 use crate::config::{Config, Url};
 
 /// TLS settings for all connections of a member.
@@ -49,10 +49,7 @@ impl MemberTls {
     pub(crate) fn load(config: &Config) -> Result<Self, StartError> {
         let clients = complete_settings(config, Side::Clients)?;
         let peers = complete_settings(config, Side::Peers)?;
-        let dials_securely = peers.has_pair()
-            || peers.trusted_ca.is_some()
-            || config.initial_cluster.iter().flat_map(|(_, urls)| urls).any(Url::is_secure);
-        let connector = match dials_securely {
+        let connector = match listeners::dials_securely(config) {
             true => Some(Connector::for_peers(&peers)?),
             false => None,
         };
@@ -63,14 +60,7 @@ impl MemberTls {
                  --peer-cert-allowed-hostname, as etcd requires"
             );
         }
-        if let Some(url) = config.listen_metrics_urls.iter().find(|url| url.is_secure())
-            && !config.listen_client_urls.iter().any(Url::is_secure)
-            && !clients.has_pair()
-        {
-            return Err(StartError::NoCertificate(format!(
-                "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url {url}"
-            )));
-        }
+        listeners::check_certificates(config).map_err(StartError::NoCertificate)?;
         Ok(Self {
             clients: acceptor(Side::Clients, &client_urls(config), &clients, CLIENT_PROTOCOLS)?,
             peers: acceptor(Side::Peers, &config.listen_peer_urls, &peers, PEER_PROTOCOLS)?,
@@ -111,16 +101,8 @@ fn acceptor(
             "the allowed names and the CRL for {name} certificates keep no caller out: they need an https URL and a trusted CA file"
         );
     }
-    let Some(url) = urls.iter().find(|url| url.is_secure()) else { return Ok(None) };
-    if !settings.has_pair() {
-        return Err(match side {
-            Side::Clients => StartError::NoCertificate(format!(
-                "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
-            )),
-            Side::Peers => StartError::NoCertificate(format!(
-                "cannot listen on TLS for {url}: KeyFile and CertFile are not presented (--peer-cert-file, --peer-key-file)"
-            )),
-        });
+    if !urls.iter().any(Url::is_secure) {
+        return Ok(None);
     }
     tracing::info!(tls_info = settings.summary(), "starting with {name} TLS");
     for cipher in &settings.ciphers.left_out {

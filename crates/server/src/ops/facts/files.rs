@@ -158,7 +158,10 @@ fn check_next(running: &Config, next: &Config) -> Result<(), String> {
     for path in tls_files(next).into_iter().filter(|path| !in_use.contains(path)) {
         check_access(path, Access::READ_OK)?;
     }
-    listeners::check_tls(next, tls_files(next) != in_use)?;
+    listeners::check_certificates(next)?;
+    if tls_files(next) != in_use {
+        listeners::check_files(next).map_err(|error| error.to_string())?;
+    }
     // A key from a pipe cannot be read again.
     let options = next.auth_token.split(',').chain(next.auth_token_fallback.split(','));
     let mut keys = options.filter_map(|option| Some(Path::new(option.split_once("-key=")?.1)));
