@@ -79,8 +79,11 @@ pub struct Facts {
     pub shared_ca: Option<String>,
     /// Its scheduled backups; `None` if it takes none.
     pub backups: Option<Backups>,
-    /// The settings that should be equal on all members, by flag.
+    /// The settings that should be equal on all members, by flag. For a file, the value describes its content. A remark may follow
+    /// the flag, after a space.
     pub settings: BTreeMap<String, String>,
+    /// The settings that may differ without harm.
+    pub minor_settings: BTreeMap<String, String>,
     /// Its data directory.
     pub data_dir: Option<String>,
     /// The volume of its database, and that of its WAL if it has a directory of its own. Empty if they were not measured.

@@ -219,7 +219,7 @@ fn read_as(
         let path = paths::correct("config-file", &path, &mut notices);
         let ignored = ignored_by_config_file(&values, environment);
         let bytes = textfile::read_bytes(path.as_ref(), textfile::BYTES_MAX).map_err(|error| {
-            let meant = table::find("config-file").map(|flag| suggest::in_place_of(flag, &path));
+            let meant = find("config-file").map(|flag| suggest::in_place_of(flag, &path));
             let why = gotext::system_error(&error);
             Stop::refused(format!("open {path}: {why}{}", meant.unwrap_or_default()))
         })?;
@@ -308,7 +308,7 @@ fn refuse_v2_discovery(values: &mut Values, notices: &mut Vec<Notice>) -> Result
                 return Err(Stop::Usage(why));
             }
             Source::Environment => {
-                let variable = env::variable(flag_name);
+                let variable = variable(flag_name);
                 let is_it = |notice: &Notice| matches!(notice, Notice::EnvironmentUsed { name, .. } if *name == variable);
                 notices.retain(|notice| !is_it(notice));
                 Notice::EnvironmentUnknown { name: variable }
@@ -399,6 +399,8 @@ fn ignored_by_config_file(values: &Values, environment: &[(String, String)]) -> 
     flags.chain(variables).collect()
 }
 
+#[cfg(test)]
+mod agreement_tests;
 #[cfg(test)]
 mod every_flag;
 #[cfg(test)]

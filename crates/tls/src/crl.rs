@@ -14,7 +14,7 @@ const UNIQUE_SERIAL_DIGITS: usize = 24;
 pub(crate) struct Crl {
     /// Names are compared as text, because the same name has several encodings.
     issuer: String,
-    serials: BTreeSet<String>,
+    pub(crate) serials: BTreeSet<String>,
     validity: Option<Validity>,
 }
 

@@ -1,5 +1,6 @@
 //! The files of an [`Acceptor`](crate::Acceptor) or a [`Connector`](crate::Connector), and their content in use.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::pair::LoadedPair;
 use crate::rules::Rules;
 use crate::verify::{Trusted, Verifier};
 use crate::x509::Purpose;
-use crate::{Certificate, Error, Pair, Settings, Validity, generated, pem};
+use crate::{Certificate, Error, Pair, Settings, Validity, fingerprint, generated, pem};
 
 /// The setting that names a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +35,8 @@ pub struct FileStatus {
     pub kind: FileKind,
     /// The certificates or CRLs in use. After an `error`, they are those of an earlier version of the file.
     pub in_use: Vec<InUse>,
+    /// The number and the [`fingerprint()`] of the trusted CAs or revoked serial numbers in use, if there are any.
+    pub trust: Option<String>,
     /// Why the current file is not in use.
     pub error: Option<String>,
 }
@@ -129,6 +132,7 @@ impl Files {
                 .flatten()
                 .map(|loaded| describe(&loaded.chain))
                 .unwrap_or_default(),
+            trust: None,
             error: pair.error(),
         });
         let trusted =
@@ -139,6 +143,17 @@ impl Files {
                         .get()
                         .map(|loaded| describe(&loaded.certificates))
                         .unwrap_or_default(),
+                    // A renewed CA admits the same certificates.
+                    trust: trusted.get().ok().and_then(|loaded| {
+                        summary(
+                            "trusted",
+                            loaded
+                                .certificates
+                                .iter()
+                                .map(|ca| [&ca.raw_subject, ca.public_key()].concat())
+                                .collect(),
+                        )
+                    }),
                     error: trusted.error(),
                 }
             });
@@ -156,6 +171,11 @@ impl Files {
             Some(_) | None => Ok(Some(loaded)),
         }
     }
+}
+
+/// See [`FileStatus::trust`].
+pub(crate) fn summary(what: &str, items: BTreeSet<impl AsRef<[u8]>>) -> Option<String> {
+    (!items.is_empty()).then(|| format!("{} {what} (hash {})", items.len(), fingerprint(&items)))
 }
 
 pub(crate) fn read_trusted(file: Option<&Path>, purpose: Purpose) -> Result<Trusted, Error> {

@@ -70,7 +70,10 @@ impl Rules {
             .get()
             .map(|lists| lists.iter().filter_map(Crl::in_use).collect())
             .unwrap_or_default();
-        Some(FileStatus { kind: FileKind::Crl, in_use, error: file.error() })
+        let trust = file.get().ok().and_then(|lists| {
+            crate::files::summary("revoked", lists.iter().flat_map(|list| &list.serials).collect())
+        });
+        Some(FileStatus { kind: FileKind::Crl, in_use, trust, error: file.error() })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The checks. Each finding has its evidence and the command that fixes it.
 
+mod agreement;
 mod backups;
 mod consensus;
 mod damage;
@@ -10,6 +11,7 @@ mod storage;
 
 use std::time::Duration;
 
+pub use agreement::diagnose_split;
 use gotext::escape_controls;
 use serde::Serialize;
 
@@ -148,6 +150,7 @@ impl Cluster {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "docs/doctor.md describes each check under its name")]
 pub enum Check {
+    SplitCluster,
     NoQuorum,
     MemberDown,
     NoSpareMember,
@@ -181,6 +184,7 @@ impl Check {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
+            Self::SplitCluster => "split-cluster",
             Self::NoQuorum => "no-quorum",
             Self::MemberDown => "member-down",
             Self::NoSpareMember => "no-spare-member",
@@ -278,6 +282,8 @@ pub enum Status {
 pub struct Diagnosis {
     /// The problems, most urgent first.
     pub findings: Vec<Finding>,
+    /// Differences between the members that do no harm.
+    pub notes: Vec<String>,
     /// The limits of this diagnosis.
     pub unchecked: Vec<Unchecked>,
 }
@@ -354,6 +360,7 @@ pub fn diagnose(cluster: &Cluster) -> Diagnosis {
     storage::check(cluster, &mut diagnosis);
     backups::check(cluster, &mut diagnosis);
     setup::check(cluster, &mut diagnosis);
+    agreement::check(cluster, &mut diagnosis);
     diagnosis.findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.check));
     diagnosis
 }

@@ -1,6 +1,6 @@
-//! Checks of certificates, versions and settings.
+//! Checks of certificates and versions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use machine::Version;
 
@@ -38,7 +38,6 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     }
     shared_ca(cluster, out);
     versions(cluster, out);
-    settings(cluster, out);
 }
 
 fn shared_ca(cluster: &Cluster, out: &mut Diagnosis) {
@@ -111,39 +110,5 @@ fn versions(cluster: &Cluster, out: &mut Diagnosis) {
                 ("Upgrade it, and then compare the members", cluster.hash_command()),
             );
         }
-    }
-}
-
-fn settings(cluster: &Cluster, out: &mut Diagnosis) {
-    let mut all: BTreeMap<&str, BTreeMap<&str, Vec<&Member>>> = BTreeMap::new();
-    for (member, facts) in cluster.known() {
-        for (flag, value) in &facts.settings {
-            all.entry(flag).or_default().entry(value).or_default().push(member);
-        }
-    }
-    for (flag, values) in all.into_iter().filter(|(_, values)| values.len() > 1) {
-        // etcd has no `config show`.
-        let showing = values
-            .values()
-            .flatten()
-            .filter(|member| member.facts.as_ref().is_some_and(|facts| facts.is_retcd));
-        let endpoints: Vec<String> =
-            showing.filter_map(|member| cluster.own_endpoint(member).cloned()).collect();
-        let fix = match endpoints.as_slice() {
-            [] => ("Give all members the same value. Then check again", cluster.recheck()),
-            endpoints => (
-                "Give all members the same value. To see where it comes from",
-                cluster.connection.etcdctl(endpoints, &["config", "show", flag]),
-            ),
-        };
-        let evidence =
-            values.into_iter().map(|(value, members)| format!("{value} on {}", labels(members)));
-        out.found(
-            (Check::DifferentSettings, Warning),
-            None,
-            format!("--{flag} differs between members"),
-            evidence.collect::<Vec<_>>().join("; "),
-            fix,
-        );
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn doctor(invocation: &Invocation<'_>) -> Outcome {
 
 fn render(
     cluster: &Cluster,
-    Diagnosis { findings, unchecked }: &Diagnosis,
+    Diagnosis { findings, notes, unchecked }: &Diagnosis,
     status: Status,
 ) -> String {
     let mut text = String::new();
@@ -67,6 +67,9 @@ fn render(
         let _ = writeln!(text, "  Fix: {}:\n    {}\n", found.advice, found.command);
     }
     text += &versions(cluster);
+    if !notes.is_empty() {
+        let _ = writeln!(text, "Harmless differences:\n  {}", notes.join("\n  "));
+    }
     for (number, entry) in unchecked.iter().enumerate() {
         let members = if entry.members.is_empty() {
             String::new()

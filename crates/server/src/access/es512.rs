@@ -76,6 +76,10 @@ impl Es512 {
         Ok(Self { signing, verifying, ttl: given.ttl })
     }
 
+    pub(super) fn public_identity(&self) -> Vec<u8> {
+        self.verifying.as_ref().to_vec()
+    }
+
     pub(super) fn sign(&self, user: &str, revision: u64) -> Result<String, TokenError> {
         let signing = self.signing.as_ref().ok_or(TokenError::VerifyOnly)?;
         let exp = (now() + self.ttl).as_secs();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::jwk::{Jwk, ThumbprintHash};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 
@@ -115,6 +115,15 @@ impl Jwt {
         let jwt = Self { algorithm, signing, verifying, validation, ttl };
         jwt.check_pair()?;
         Ok(jwt)
+    }
+
+    /// Identifies the method and the public key. HMAC has only a secret, and its hash would allow guessing it offline.
+    pub(super) fn public_identity(&self) -> Vec<u8> {
+        let key = Jwk::from_decoding_key(&self.verifying, None)
+            .ok()
+            .filter(|_| self.algorithm.family() != AlgorithmFamily::Hmac);
+        let thumbprint = key.and_then(|key| key.thumbprint(ThumbprintHash::SHA256).ok());
+        format!("{:?} {}", self.algorithm, thumbprint.unwrap_or_default()).into_bytes()
     }
 
     pub(super) fn is_eddsa(&self) -> bool {

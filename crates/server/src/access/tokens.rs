@@ -113,6 +113,16 @@ impl Tokens {
         matches!(self, Self::Jwt(_) | Self::Es512(_) | Self::WithFallback(_))
     }
 
+    /// Identifies each key whose tokens are accepted, without any secret.
+    pub(crate) fn public_identities(&self) -> Vec<Vec<u8>> {
+        match self {
+            Self::Simple(_) | Self::None => Vec::new(),
+            Self::Jwt(key) => vec![key.public_identity()],
+            Self::Es512(key) => vec![key.public_identity()],
+            Self::WithFallback(both) => both.iter().flat_map(Self::public_identities).collect(),
+        }
+    }
+
     /// Parses `simple`, `jwt,name=value,..` or an empty text, and reads the key files.
     pub(crate) fn of(options: &str, simple_ttl: Duration) -> Result<Self, TokenOptionsError> {
         let mut parts = options.split(',');

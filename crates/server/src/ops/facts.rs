@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
-use diagnosis::{
-    Backups, Build, Facts, MemberInfo, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
-};
+use config::flag::Agreement;
+use config::shared;
+use diagnosis::{Backups, Build, Facts, MemberInfo, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS};
 use proto::etcdserverpb::AlarmType;
 
-use crate::config::{AutoCompaction, Config};
+use crate::access::Tokens;
+use crate::config::AutoCompaction;
 use crate::observe::history::Sample;
 use crate::state::Server;
+use crate::state::certificates::TlsStatus;
 
 /// The path of the facts on the peer port.
 pub(crate) const PATH: &str = "/retcd/facts";
@@ -51,6 +53,11 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     let uptime = server.leases.now().as_secs_f64();
     let backup = server.metrics.backup.status();
     let tls = server.certificates.last().clone();
+    let mut settings = shared::settings(&config, Agreement::Expected);
+    // The files may not have been read yet if their disk hangs.
+    if files.restart_problems.is_some() {
+        settings.extend(trust(&tls, &server.access.tokens()));
+    }
     // A copy: a borrow would last to the end of the expression below, and a second one deadlocks with a waiting writer.
     let jobs = server.jobs.borrow().clone();
     Facts {
@@ -121,7 +128,8 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
                 .log_interval
                 .map(|_| server.metrics.backup.lag().as_secs_f64()),
         }),
-        settings: shared_settings(&config),
+        settings,
+        minor_settings: shared::settings(&config, Agreement::Optional),
     }
 }
 
@@ -153,33 +161,18 @@ pub(crate) fn member_info(member: &machine::Member) -> MemberInfo {
     }
 }
 
-/// Returns the settings that should be equal on all members.
-fn shared_settings(config: &Config) -> BTreeMap<String, String> {
-    let compaction = match config.auto_compaction {
-        AutoCompaction::Off => "0".to_owned(),
-        AutoCompaction::Periodic(period) => gotext::format_duration(period),
-        AutoCompaction::Revision(count) => format!("{count} revisions"),
-    };
-    let options = &config.backup_options;
-    let recipients = options.codec().map(|codec| codec.recipients().join(",")).unwrap_or_default();
-    let backups = [
-        ("backup-recipient", if recipients.is_empty() { "none".to_owned() } else { recipients }),
-        ("backup-keep-daily", options.keep_daily.to_string()),
-        ("backup-keep-weekly", options.keep_weekly.to_string()),
-    ];
-    [
-        (QUOTA_SETTING, config.quota_bytes().unwrap_or(0).to_string()),
-        ("auto-compaction-retention", compaction),
-        ("auth-token", config.auth_token.split(',').next().unwrap_or_default().to_owned()),
-        ("heartbeat-interval", config.heartbeat.as_millis().to_string()),
-        ("election-timeout", config.election.as_millis().to_string()),
-        ("pre-vote", config.pre_vote.to_string()),
-        ("max-learners", config.max_learners.to_string()),
-        ("max-request-bytes", config.max_request_bytes.to_string()),
-        ("max-txn-ops", config.max_txn_ops.to_string()),
-    ]
-    .into_iter()
-    .chain(backups.into_iter().filter(|_| config.backup.is_some()))
-    .map(|(name, value)| (name.to_owned(), value))
-    .collect()
+/// Describes the CAs, CRLs and JWT keys in use, by flag.
+fn trust(status: &TlsStatus, tokens: &Tokens) -> BTreeMap<String, String> {
+    let files = ["trusted-ca-file", "client-crl-file", "peer-trusted-ca-file", "peer-crl-file"]
+        .map(|flag| {
+            let trust = status.files.get(flag).and_then(|file| file.trust.as_deref());
+            (flag.to_owned(), trust.unwrap_or(shared::NONE).to_owned())
+        });
+    let keys = tokens.is_signed().then(|| {
+        (
+            "auth-token (methods and public keys)".to_owned(),
+            format!("hash {}", tls::fingerprint(tokens.public_identities())),
+        )
+    });
+    files.into_iter().chain(keys).collect()
 }

@@ -57,6 +57,13 @@ impl Round {
         self.0.iter().filter_map(|(endpoint, response)| Some((endpoint, response.as_ref().err()?)))
     }
 
+    fn split(&self, cluster: &Cluster) -> Option<Diagnosis> {
+        diagnosis::diagnose_split(
+            cluster,
+            &Vec::from_iter(self.responses().map(|(endpoint, found)| (endpoint, &found.facts))),
+        )
+    }
+
     /// Returns the responses of one member.
     fn of<'a>(
         &'a self,
@@ -108,6 +115,9 @@ pub(super) async fn diagnose(globals: &Globals) -> (Cluster, Diagnosis) {
     let second = Round::ask(globals, second_endpoints(&list, &first), &newest.cluster_id).await;
     if second.responses().next().is_none() {
         return without_response(cluster, &second);
+    }
+    if let Some(diagnosis) = first.split(&cluster).and(second.split(&cluster)) {
+        return (cluster, diagnosis);
     }
     let mut survey = Survey { list, first, second, relayed: BTreeMap::new() };
     survey.relayed = survey.ask_about_the_rest(globals).await;

@@ -1,0 +1,170 @@
+//! Checks that the members agree: on their settings, on what they trust, and on the membership.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gotext::escape_controls;
+
+use super::Severity::{Critical, Warning};
+use super::{Check, Cluster, Diagnosis, Member, labels};
+use crate::facts::Facts;
+
+/// The members with each value of a flag.
+type Values<'a> = BTreeMap<&'a str, Vec<&'a Member>>;
+
+pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
+    for (name, values) in differences(cluster, |facts| &facts.settings) {
+        let flag = name.split(' ').next().unwrap_or(name);
+        // etcd has no `config show`.
+        let showing = values
+            .values()
+            .flatten()
+            .filter(|member| member.facts.as_ref().is_some_and(|facts| facts.is_retcd));
+        let endpoints: Vec<String> =
+            showing.filter_map(|member| cluster.own_endpoint(member).cloned()).collect();
+        let (next, command) = match endpoints.as_slice() {
+            [] => ("Then check again", cluster.recheck()),
+            endpoints => (
+                "To see where it comes from",
+                cluster.connection.etcdctl(endpoints, &["config", "show", flag]),
+            ),
+        };
+        let advice = if flag.ends_with("-file") {
+            "Copy the current file to all members"
+        } else {
+            "Give all members the same value"
+        };
+        let (summary, advice) =
+            (format!("--{name} differs between members"), format!("{advice}. {next}"));
+        out.found(
+            (Check::DifferentSettings, Warning),
+            None,
+            summary,
+            describe(&values),
+            (&advice, command),
+        );
+    }
+    for (flag, values) in differences(cluster, |facts| &facts.minor_settings) {
+        out.notes.push(escape_controls(&format!("--{flag} is {}", describe(&values))).into_owned());
+    }
+    // Not a gap, so that an upgrade does not change the exit code.
+    for (member, _) in cluster.known().filter(|(_, facts)| {
+        facts.is_retcd && facts.minor_settings.is_empty() && facts.settings.len() > 1
+    }) {
+        out.not_applicable(
+            Some(member),
+            "CAs, CRLs and most settings: its release of retcd does not report them",
+        );
+    }
+}
+
+fn differences(
+    cluster: &Cluster,
+    settings: fn(&Facts) -> &BTreeMap<String, String>,
+) -> BTreeMap<&str, Values<'_>> {
+    let mut all: BTreeMap<&str, Values<'_>> = BTreeMap::new();
+    for (member, facts) in cluster.known() {
+        for (flag, value) in settings(facts) {
+            all.entry(flag).or_default().entry(value).or_default().push(member);
+        }
+    }
+    all.retain(|_, values| values.len() > 1);
+    all
+}
+
+fn describe(values: &Values<'_>) -> String {
+    let each = values
+        .iter()
+        .map(|(value, members)| format!("{value} on {}", labels(members.iter().copied())));
+    each.collect::<Vec<_>>().join("; ")
+}
+
+/// Returns a diagnosis if these endpoints are in separate clusters with the same ID. Other advice could then destroy data, so it has no
+/// other finding. Call it for two rounds of responses: a membership change can look the same for a moment.
+#[must_use]
+pub fn diagnose_split(cluster: &Cluster, responses: &[(&String, &Facts)]) -> Option<Diagnosis> {
+    let working = || {
+        responses.iter().filter(|(_, facts)| {
+            facts.has_leader && facts.stalled.is_none() && !facts.members.is_empty()
+        })
+    };
+    // A follower may lag, but then the other member knows it.
+    let are_separate = |a: &Facts, b: &Facts| lacks(a, b) && (a.is_leader || lacks(b, a));
+    if !working().any(|(_, a)| working().any(|(_, b)| are_separate(a, b))) {
+        return None;
+    }
+    let describe = |(endpoint, facts): &(&String, &Facts)| {
+        let members = facts
+            .members
+            .iter()
+            .map(|member| format!("{} ({})", member.name, member.client_urls.join(",")));
+        format!("{endpoint} lists {}", members.collect::<Vec<_>>().join(", "))
+    };
+    let endpoints: BTreeSet<String> = working().map(|(endpoint, _)| (*endpoint).clone()).collect();
+    let mut diagnosis = Diagnosis::default();
+    diagnosis.found(
+        (Check::SplitCluster, Critical),
+        None,
+        "the endpoints are in separate clusters with the same ID, and each accepts its own writes".to_owned(),
+        Vec::from_iter(working().map(describe).collect::<BTreeSet<_>>()).join("; "),
+        (
+            "If they should be one cluster, stop the clients, and save a snapshot of each. Then restore all members from one of these, each \
+             with --name, --initial-advertise-peer-urls and the whole --initial-cluster. To compare them",
+            cluster.connection.etcdctl(&Vec::from_iter(endpoints), &["endpoint", "status"]),
+        ),
+    );
+    diagnosis.skipped(None, "everything else: give doctor the endpoints of only one cluster");
+    Some(diagnosis)
+}
+
+/// Returns whether a member's list lacks the entry that the other member has for itself. Members that were restored with the default flags
+/// all have the same ID, so the name and the client URLs count too.
+fn lacks(member: &Facts, other: &Facts) -> bool {
+    let Some(own) =
+        other.members.iter().find(|entry| entry.id == other.id && !entry.name.is_empty())
+    else {
+        return false;
+    };
+    !member.members.iter().any(|entry| {
+        entry.id == own.id
+            && (member.id != other.id
+                || (&entry.name, &entry.client_urls) == (&own.name, &own.client_urls))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MemberInfo;
+
+    /// The first member of a list is the one that responds. Each is an ID and a name, and `!` marks a leader.
+    fn is_split(lists: [&str; 2]) -> bool {
+        let facts = lists.map(|list| {
+            let info = |word: &str| MemberInfo {
+                id: word[..1].into(),
+                name: word[1..2].into(),
+                ..MemberInfo::default()
+            };
+            let members = list.split(' ').map(info).collect();
+            Facts {
+                id: list[..1].into(),
+                members,
+                has_leader: true,
+                is_leader: list.contains('!'),
+                ..Facts::default()
+            }
+        });
+        let endpoint = String::new();
+        diagnose_split(&Cluster::default(), &facts.each_ref().map(|facts| (&endpoint, facts)))
+            .is_some()
+    }
+
+    #[test]
+    fn separate_clusters_are_told_from_a_follower_with_an_old_member_list() {
+        for split in [["1a!", "1b!"], ["1a!", "2b 1a 3c"], ["1a 2b", "3c 4d"]] {
+            assert!(is_split(split), "{split:?}");
+        }
+        for whole in [["1a!", "1a!"], ["1a 2b", "3c! 1a 2b"], ["1a 2b", "2b! 1z"]] {
+            assert!(!is_split(whole), "{whole:?}");
+        }
+    }
+}
