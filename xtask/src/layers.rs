@@ -109,7 +109,11 @@ const LAYERS: &[Layer] = &[
         kind: Kind::Shell,
     },
     // Issues, renews and checks the certificates of a cluster.
-    Layer { name: "pki", uses: &["address", "tls", "gotext"], kind: Kind::Shell },
+    Layer {
+        name: "pki",
+        uses: &["config", "flags", "textfile", "address", "tls", "gotext"],
+        kind: Kind::Shell,
+    },
     // The HTTP/1.1 client. It does not know gRPC or the server, so that every binary can use it.
     Layer { name: "httpclient", uses: &["dial", "tls", "gotext"], kind: Kind::Shell },
     // The format of the backup archive, and the decisions about its content.

@@ -116,7 +116,7 @@ pub(crate) fn check_command(name: &'static str) -> Command {
     Command {
         long: "Tries the TLS handshakes between members and clients, without the network, and reports certificates that only etcd accepts.\n\n\
                Each argument is a folder of 'etcdutl pki', a PEM file, or a file with the variables or flags of a member or of etcdctl:\n\
-               an environment file, a systemd unit or kubeadm's etcd.yaml. Flags of both can also follow --.",
+               a configuration file, an environment file, a systemd unit or kubeadm's etcd.yaml. Flags of both can also follow --.",
         ..leaf(
             name,
             " <folder or file>... [-- <flags>]",

@@ -58,9 +58,16 @@ pub fn check(parties: &[Party]) -> Result<Vec<Finding>, Error> {
         .collect::<BTreeSet<_>>()
         .iter()
         .for_each(|file| report.file(file));
-    let peers = report.roles(parties, |party| party.port("peer-"));
-    let servers = report.roles(parties, |party| party.port(""));
-    let clients = report.roles(parties, Party::client);
+    for party in parties {
+        party.notes.iter().for_each(|(outcome, reason)| report.add(*outcome, &party.label, reason));
+    }
+    let peers = roles(parties, |party| {
+        party.member.as_ref().map(|config| &config.peer_tls).filter(|port| port.has_pair())
+    });
+    let servers = roles(parties, |party| {
+        party.member.as_ref().map(|config| &config.client_tls).filter(|port| port.has_pair())
+    });
+    let clients = roles(parties, |party| party.client.as_ref());
     for (server, dialling, is_peer) in peers
         .iter()
         .map(|peer| (peer, &peers, true))
@@ -91,28 +98,29 @@ pub fn check(parties: &[Party]) -> Result<Vec<Finding>, Error> {
     Ok(report.0)
 }
 
+fn roles(parties: &[Party], settings: fn(&Party) -> Option<&Settings>) -> Vec<Role<'_>> {
+    parties
+        .iter()
+        .filter_map(|party| Some(Role { party, settings: settings(party)?.clone() }))
+        .collect()
+}
+
 impl Report {
     fn add(&mut self, outcome: Outcome, subject: impl ToString, reason: impl ToString) {
         self.0.push(Finding { outcome, subject: subject.to_string(), reason: reason.to_string() });
-    }
-
-    fn roles<'p>(
-        &mut self,
-        parties: &'p [Party],
-        read: impl Fn(&Party) -> Result<Option<Settings>, tls::Error>,
-    ) -> Vec<Role<'p>> {
-        let role = |party| {
-            let settings =
-                read(party).inspect_err(|error| self.add(Outcome::Failed, &party.label, error));
-            Some(Role { party, settings: settings.ok()?? })
-        };
-        parties.iter().filter_map(role).collect()
     }
 
     fn file(&mut self, path: &Path) {
         let certificates = Certificate::read_all(path)
             .inspect_err(|error| self.add(Outcome::Failed, path.display(), error));
         let certificates = certificates.unwrap_or_default();
+        let blocks = tls::pem::read(path).map(|bytes| tls::pem::parse(&bytes)).unwrap_or_default();
+        if let Some(problem) = blocks.problem.filter(|_| !certificates.is_empty()) {
+            self.add(Outcome::Warning, path.display(), format!("a part is skipped: {problem}"));
+        }
+        if blocks.found.iter().any(|block| !block.is_regular) {
+            self.add(Outcome::Warning, path.display(), "retcd reads a block that etcd skips, after a BOM, an indentation or a missing newline");
+        }
         let is_bundle = certificates.first().is_some_and(Certificate::is_authority);
         for certificate in &certificates {
             let (subject, validity) =
@@ -164,7 +172,15 @@ impl Report {
         if !server.settings.asks_for_certificates() {
             self.add(Outcome::Warning, &port, "it asks for no certificate");
         }
-        let mut hosts = server.party.hosts(flag);
+        let urls = server.party.member.iter().flat_map(|config| {
+            if is_peer {
+                &config.initial_advertise_peer_urls
+            } else {
+                &config.advertise_client_urls
+            }
+        });
+        let mut hosts: Vec<_> =
+            urls.filter(|url| url.is_secure()).map(|url| url.tls_name().to_owned()).collect();
         if hosts.is_empty() {
             self.add(
                 Outcome::Unchecked,

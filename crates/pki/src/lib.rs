@@ -18,6 +18,7 @@ mod check;
 mod commands;
 mod folder;
 mod issue;
+mod launch;
 mod party;
 mod renew_files;
 mod settings;

@@ -1,178 +1,198 @@
-//! Reads the TLS settings of a member or a client from variables and flags.
+//! The settings of a member or a client. Those of a member come from the reader and the validator of its start.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use address::Url;
-use tls::{Ciphers, Names, Pair, Settings, Versions};
+use config::{Config, listeners};
+use flags::Notice;
+use tls::{Pair, Settings};
 
+use crate::launch::{Launch, UNKNOWN, Words, client_variable};
 use crate::settings::HEADER;
-use crate::{Error, refuse};
-
-/// The flags that name files with certificates. The last two are etcdctl's.
-const CERTIFICATE_FLAGS: [&str; 8] = [
-    "cert-file",
-    "client-cert-file",
-    "trusted-ca-file",
-    "peer-cert-file",
-    "peer-client-cert-file",
-    "peer-trusted-ca-file",
-    "cacert",
-    "cert",
-];
+use crate::{Error, Outcome, io_error, refuse};
 
 /// A member, a client, or a single file with certificates.
 #[derive(Debug, Default)]
 pub struct Party {
     /// Its name in a report.
     pub label: String,
-    /// By flag name.
-    values: BTreeMap<String, String>,
-    /// The folder that has its files, if they are not installed yet.
-    folder: Option<PathBuf>,
+    pub(crate) member: Option<Config>,
+    /// The settings of etcdctl.
+    pub(crate) client: Option<Settings>,
+    /// Findings about its settings.
+    pub(crate) notes: Vec<(Outcome, String)>,
     /// The file itself, if it has certificates instead of settings.
     pem_file: Option<PathBuf>,
 }
 
 impl Party {
-    /// Reads a PEM file, or the variables and flags in an environment file, a systemd unit or a Pod's manifest.
+    /// Reads a PEM file, a configuration file, an environment file, a systemd unit or a Pod's manifest.
     ///
     /// # Errors
     /// The file cannot be read, or has no TLS settings.
     pub fn from_file(label: String, path: &Path) -> Result<Self, Error> {
-        let bytes = tls::pem::read(path)?;
-        if !tls::pem::blocks(&bytes).is_empty() {
+        let bytes =
+            textfile::read_bytes(path, textfile::BYTES_MAX).map_err(io_error("open", path))?;
+        if textfile::to_utf8(&bytes).is_ok_and(|text| !tls::pem::blocks(&text).is_empty()) {
             return Ok(Self { label, pem_file: Some(path.to_owned()), ..Self::default() });
         }
-        let text = String::from_utf8_lossy(&bytes);
-        let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
-        let words = lines.flat_map(str::split_whitespace).map(|word| word.replace(['"', '\''], ""));
-        let folder = path
-            .parent()
-            .filter(|folder| text.starts_with(HEADER) && folder.join("client-ca.pem").exists());
-        Ok(Self {
-            folder: folder.map(Path::to_owned),
-            ..Self::from_words(label, words.filter(|word| word != "\\"))?
-        })
+        let mut launch = Launch::of_file(path, &bytes)?;
+        // The files of a folder of `pki` may not be installed yet.
+        if bytes.starts_with(HEADER.as_bytes()) && path.with_file_name("client-ca.pem").exists() {
+            for value in launch
+                .variables
+                .values_mut()
+                .filter(|value| value.ends_with(".pem") || value.ends_with(".crl"))
+            {
+                *value = path
+                    .with_file_name(Path::new(value).file_name().unwrap_or_default())
+                    .display()
+                    .to_string();
+            }
+        }
+        Self::new(label, launch)
     }
 
-    /// Reads `--flag=value`, `--flag value`, `ETCD_FLAG=value` and `ETCDCTL_FLAG=value`, and skips all other words.
+    /// Reads flags and variables of a member and of etcdctl.
     ///
     /// # Errors
     /// There are no TLS settings.
     pub fn from_words(label: String, words: impl Iterator<Item = String>) -> Result<Self, Error> {
-        let (mut party, mut words) = (Self { label, ..Self::default() }, words.peekable());
-        while let Some(word) = words.next() {
-            // As in `Environment=ETCD_NAME=a` and `DAEMON_ARGS=--name=a`.
-            let inner = word
-                .split_once('=')
-                .map(|(_, inner)| inner)
-                .filter(|inner| inner.starts_with("--") || inner.starts_with("ETCD"));
-            let word = inner.filter(|_| !word.starts_with("--")).unwrap_or(&word);
-            let Some(setting) = ["--", "ETCD_", "ETCDCTL_"]
-                .into_iter()
-                .find_map(|prefix| word.strip_prefix(prefix))
-            else {
-                continue;
-            };
-            let (name, value) = match setting.split_once('=') {
-                Some((name, value)) => (name, value.to_owned()),
-                None => (
-                    setting,
-                    words
-                        .next_if(|next| !next.starts_with('-') && !next.contains('='))
-                        .unwrap_or("true".to_owned()),
-                ),
-            };
-            party.values.insert(
-                name.to_lowercase()
-                    .replace('_', "-")
-                    .trim_start_matches("experimental-")
-                    .to_owned(),
-                value,
-            );
-        }
-        if party.certificate_files().is_empty() || !party.text("config-file").is_empty() {
+        let mut launch = Launch::default();
+        launch.add_words(words.collect(), Words::Arguments);
+        Self::new(label, launch)
+    }
+
+    fn new(label: String, mut launch: Launch) -> Result<Self, Error> {
+        drop_unknown(&mut launch);
+        let mut party = Self { label, notes: std::mem::take(&mut launch.notes), ..Self::default() };
+        let results = [
+            party.read_member(&launch).map_err(|why| format!("the member does not start: {why}")),
+            party.read_client(&launch),
+        ];
+        party.notes.extend(
+            results.into_iter().filter_map(|result| Some((Outcome::Failed, result.err()?))),
+        );
+        if party.certificate_files().is_empty()
+            && party.notes.iter().all(|(outcome, _)| *outcome != Outcome::Failed)
+        {
+            let notes: String = party
+                .notes
+                .iter()
+                .map(|(outcome, note)| format!("\n{outcome:?}: {note}"))
+                .collect();
             return refuse(format!(
-                "{}: found no certificates in flags or variables. For a configuration file, pass its TLS settings as flags after --",
+                "{}: found no certificates in flags or variables{notes}",
                 party.label
             ));
         }
         Ok(party)
     }
 
-    pub(crate) fn certificate_files(&self) -> Vec<PathBuf> {
-        CERTIFICATE_FLAGS
-            .iter()
-            .filter_map(|flag| self.path(flag))
-            .chain(self.pem_file.clone())
-            .collect()
-    }
-
-    /// Returns the settings of the client port for the prefix `""`, or those of the peer port for `"peer-"`.
-    pub(crate) fn port(&self, prefix: &str) -> Result<Option<Settings>, tls::Error> {
-        let (flag, side) =
-            (|name| format!("{prefix}{name}"), if prefix.is_empty() { "client-" } else { prefix });
-        let versions = Versions::parse(self.text("tls-min-version"), self.text("tls-max-version"))?;
-        let settings = Settings {
-            pair: self.pair(&flag("cert-file"), &flag("key-file"))?,
-            client_pair: self.pair(&flag("client-cert-file"), &flag("client-key-file"))?,
-            trusted_ca: self.path(&flag("trusted-ca-file")),
-            client_cert_auth: self.is_on(&flag("client-cert-auth")),
-            revoked: self.path(&format!("{side}crl-file")),
-            names: Names::of(
-                self.list(&format!("{side}cert-allowed-cn")),
-                self.list(&format!("{side}cert-allowed-hostname")),
-            )?,
-            versions,
-            ciphers: match self.text("cipher-suites") {
-                "" => Ciphers::default(),
-                names => Ciphers::parse(names, versions)?,
-            },
-            ..Settings::default()
+    fn read_member(
+        &mut self,
+        Launch { arguments, variables, directory, .. }: &Launch,
+    ) -> Result<(), String> {
+        // The reader opens some of these files. The paths in a configuration file follow below.
+        let locate = |flag: &str, value: &str| match !value.is_empty()
+            && flags::find(flag).is_some_and(|flag| flag.is_path)
+        {
+            true => directory.join(value).display().to_string(),
+            false => value.to_owned(),
         };
-        Ok(settings.has_pair().then_some(settings))
+        let arguments = arguments.iter().map(|word| {
+            word.split_once('=').map_or(word.clone(), |(name, value)| {
+                format!("{name}={}", locate(&flag_name(name), value))
+            })
+        });
+        let variables =
+            variables.iter().map(|(name, value)| (name.clone(), locate(&flag_name(name), value)));
+        let parsed = flags::read(&Vec::from_iter(arguments), &Vec::from_iter(variables))
+            .map_err(|stop| stop.to_string())?;
+        for notice in parsed.notices {
+            if let Notice::EnvironmentUnknown { name } | Notice::KeyUnknown { key: name } = notice {
+                self.notes.push((Outcome::Warning, format!("the member does not know {name:?}")));
+            }
+        }
+        let config = self.member.insert(parsed.config);
+        for settings in [&mut config.client_tls, &mut config.peer_tls] {
+            let pairs = settings
+                .pair
+                .iter_mut()
+                .chain(&mut settings.client_pair)
+                .flat_map(|pair| [&mut pair.certificate, &mut pair.key]);
+            pairs
+                .chain(&mut settings.trusted_ca)
+                .chain(&mut settings.revoked)
+                .for_each(|path| *path = directory.join(&*path));
+            // A socket pair has no source address.
+            settings.check_origin = false;
+        }
+        listeners::check_certificates(config)?;
+        listeners::check_files(config).map_err(|error| error.to_string())
     }
 
-    /// Returns the settings of etcdctl.
-    pub(crate) fn client(&self) -> Result<Option<Settings>, tls::Error> {
-        let (pair, trusted_ca) = (self.pair("cert", "key")?, self.path("cacert"));
-        let skip_server_check = self.is_on("insecure-skip-tls-verify");
-        Ok((pair.is_some() || trusted_ca.is_some()).then(|| Settings {
+    fn read_client(&mut self, launch: &Launch) -> Result<(), String> {
+        let text = |flag| launch.variables.get(&client_variable(flag)).map_or("", String::as_str);
+        let pair = Pair::of(text("cert"), text("key")).map_err(|error| error.to_string())?;
+        let trusted_ca = Some(text("cacert")).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let skip_server_check =
+            gotext::strconv::parse_bool(text("insecure-skip-tls-verify")) == Ok(true);
+        self.client = (pair.is_some() || trusted_ca.is_some()).then(|| Settings {
             pair,
             trusted_ca,
             skip_server_check,
             ..Settings::default()
-        }))
+        });
+        Ok(())
     }
 
-    /// Returns the hosts of the secure URLs in a flag.
-    pub(crate) fn hosts(&self, flag: &str) -> Vec<String> {
-        let urls = self.list(flag).into_iter().filter_map(|url| Url::parse(&url).ok());
-        urls.filter(Url::is_secure).map(|url| url.tls_name().to_owned()).collect()
+    pub(crate) fn certificate_files(&self) -> Vec<PathBuf> {
+        let mut files = Vec::from_iter(self.pem_file.clone());
+        for settings in self
+            .member
+            .iter()
+            .flat_map(|config| [&config.client_tls, &config.peer_tls])
+            .chain(&self.client)
+        {
+            files.extend(
+                settings
+                    .pair
+                    .iter()
+                    .chain(&settings.client_pair)
+                    .map(|pair| pair.certificate.clone()),
+            );
+            files.extend(settings.trusted_ca.clone());
+        }
+        files
     }
+}
 
-    fn text(&self, flag: &str) -> &str {
-        self.values.get(flag).map_or("", String::as_str)
-    }
+/// Returns the flag of an argument or a variable.
+fn flag_name(setting: &str) -> String {
+    let name = setting.split('=').next().unwrap_or_default();
+    name.trim_start_matches('-').trim_start_matches("ETCD_").to_lowercase().replace('_', "-")
+}
 
-    fn is_on(&self, flag: &str) -> bool {
-        !self.text(flag).is_empty() && gotext::strconv::parse_bool(self.text(flag)) != Ok(false)
-    }
-
-    fn list(&self, flag: &str) -> Vec<String> {
-        self.text(flag).split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect()
-    }
-
-    fn path(&self, flag: &str) -> Option<PathBuf> {
-        let path = Path::new(self.text(flag));
-        let name = path.file_name()?;
-        Some(self.folder.as_ref().map_or_else(|| path.to_owned(), |folder| folder.join(name)))
-    }
-
-    fn pair(&self, certificate: &str, key: &str) -> Result<Option<Pair>, tls::Error> {
-        let [certificate, key] = [certificate, key]
-            .map(|flag| self.path(flag).unwrap_or_default().display().to_string());
-        Pair::of(&certificate, &key)
+/// Removes the settings whose values are unknown. URLs are valid only together, so one that is unknown takes the others with it.
+fn drop_unknown(Launch { arguments, variables, notes, .. }: &mut Launch) {
+    variables.retain(|name, _| name.starts_with("ETCD"));
+    let of_variables =
+        variables.iter().filter(|(_, value)| value.contains(UNKNOWN)).map(|(name, _)| name);
+    let unknown: Vec<String> = arguments
+        .iter()
+        .filter(|word| word.contains(UNKNOWN))
+        .chain(of_variables)
+        .map(|setting| flag_name(setting))
+        .collect();
+    let is_urls = |name: &String| name.ends_with("-urls");
+    let is_kept = |name: String| {
+        !(unknown.contains(&name) || (is_urls(&name) && unknown.iter().any(is_urls)))
+    };
+    arguments.retain(|word| is_kept(flag_name(word)));
+    variables.retain(|name, _| is_kept(flag_name(name)));
+    for name in &unknown {
+        // Without one of its files, the result would be that of other settings.
+        let outcome = if name.ends_with("-file") { Outcome::Failed } else { Outcome::Unchecked };
+        notes.push((outcome, format!("the value of {name:?} depends on a command or on a variable that is not in the file")));
     }
 }

@@ -1,0 +1,252 @@
+//! Finds the arguments and variables that a file gives to a member or to etcdctl. The crate `flags` decides what they mean.
+//!
+//! | File | Read as by |
+//! | --- | --- |
+//! | a unit, with its drop-ins and environment files | [`systemd`] |
+//! | a Pod's manifest | the kubelet |
+//! | a configuration file | `--config-file` |
+//! | any other, such as an environment file or a script | a [`shell`] |
+
+mod shell;
+mod systemd;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use config::flag::Kind;
+use flags::yaml::{self, Node};
+
+use crate::{Error, Outcome, io_error};
+
+/// Marks a part of a value that is known only when the member starts, such as the output of a command. No text file has it.
+pub(crate) const UNKNOWN: char = '\0';
+
+/// The global flags of etcdctl that take a value, and those that do not.
+const CLIENT_FLAGS: [&str; 11] = [
+    "cacert",
+    "cert",
+    "key",
+    "endpoints",
+    "user",
+    "password",
+    "dial-timeout",
+    "command-timeout",
+    "keepalive-time",
+    "keepalive-timeout",
+    "write-out",
+];
+const CLIENT_SWITCHES: [&str; 4] =
+    ["insecure-skip-tls-verify", "insecure-transport", "insecure-discovery", "debug"];
+
+type Variables = BTreeMap<String, String>;
+
+/// How a member or a client is started.
+#[derive(Debug, Default)]
+pub(crate) struct Launch {
+    /// The member's arguments. Each flag that it knows has the form `--name=value`.
+    pub(crate) arguments: Vec<String>,
+    /// The environment. The flags of etcdctl are here too, as their variables.
+    pub(crate) variables: Variables,
+    /// The working directory; empty for that of this process.
+    pub(crate) directory: PathBuf,
+    /// Findings about the file itself.
+    pub(crate) notes: Vec<(Outcome, String)>,
+}
+
+/// The kind of a list of words.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Words {
+    /// The arguments of a member, which refuses unknown ones.
+    Arguments,
+    /// Commands of any programs.
+    Mixed,
+}
+
+impl Launch {
+    pub(crate) fn of_file(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
+        let (mut launch, text) = (Self::default(), decode(path, bytes)?);
+        let root = yaml::parse(&text).ok().map(|(root, _)| root);
+        let key = |name| root.as_ref().and_then(|root| field(root, name));
+        if text.lines().any(|line| line.trim() == "[Service]") {
+            systemd::read_unit(&mut launch, path, bytes)?;
+        } else if let Some(containers) = key("spec").and_then(|spec| field(spec, "containers")) {
+            items(Some(containers))
+                .iter()
+                .take(1)
+                .for_each(|container| launch.add_container(container));
+        } else if key("client-transport-security").or(key("peer-transport-security")).is_some() {
+            launch.arguments.push(format!("--config-file={}", path.display()));
+        } else {
+            launch.check_encoding(path, bytes);
+            launch.add_script(&text);
+            launch.compare_with_systemd(&text);
+            // The package's unit passes this variable as arguments.
+            let more =
+                launch.variables.iter().filter(|(_, value)| value.trim_start().starts_with("--"));
+            let more: Vec<_> = more.flat_map(|(_, value)| systemd::split(value)).collect();
+            launch.add_words(more, Words::Mixed);
+        }
+        Ok(launch)
+    }
+
+    /// Adds flags, and the assignments among them.
+    pub(crate) fn add_words(&mut self, words: Vec<String>, kind: Words) {
+        let mut words = words.into_iter();
+        while let Some(word) = words.next() {
+            let (name, inline) = word
+                .split_once('=')
+                .map_or((&*word, None), |(name, value)| (name, Some(value.to_owned())));
+            let flag = name.strip_prefix("--").or(name.strip_prefix('-')).unwrap_or_default();
+            let mut value = |is_switch: bool| {
+                inline
+                    .clone()
+                    .or_else(|| if is_switch { Some("true".to_owned()) } else { words.next() })
+            };
+            if let Some(known) = flags::find(flag) {
+                self.arguments.push(
+                    value(known.kind == Kind::Bool)
+                        .map_or_else(|| word.clone(), |value| format!("--{flag}={value}")),
+                );
+            } else if CLIENT_FLAGS.contains(&flag) || CLIENT_SWITCHES.contains(&flag) {
+                self.variables.insert(
+                    client_variable(flag),
+                    value(CLIENT_SWITCHES.contains(&flag)).unwrap_or_default(),
+                );
+            } else if let Some(value) = inline.filter(|_| is_variable_name(name)) {
+                self.variables.insert(name.to_owned(), value);
+            } else if kind == Words::Arguments {
+                self.arguments.push(word);
+            } else if name.starts_with("--") && flag.starts_with(char::is_alphabetic) {
+                self.notes.push((
+                    Outcome::Warning,
+                    format!("skipped {name:?}; a member would refuse that flag"),
+                ));
+            }
+        }
+    }
+
+    /// Adds a command line, whose program may be a wrapper.
+    fn add_command(&mut self, words: &[String]) {
+        let is_member =
+            |program: &String| Path::new(program).file_name().is_some_and(|name| name == "etcd");
+        match words {
+            [program, arguments @ ..] if is_member(program) => {
+                self.add_words(arguments.to_vec(), Words::Arguments)
+            }
+            [_, option, script, ..]
+                if option.starts_with('-') && option.ends_with('c') && option.len() <= 5 =>
+            {
+                self.add_script(script)
+            }
+            _ => self.add_words(words.to_vec(), Words::Mixed),
+        }
+    }
+
+    fn add_script(&mut self, text: &str) {
+        let mut script = shell::Script::new(text);
+        while let Some(command) = script.next_command(&self.variables) {
+            match command {
+                Ok(words) => self.add_words(words, Words::Mixed),
+                Err(reason) => self.notes.push((Outcome::Failed, reason.to_owned())),
+            }
+        }
+    }
+
+    fn add_container(&mut self, container: &Node) {
+        let expand = |text: &str, variables: &Variables| {
+            let known = variables.iter().fold(text.to_owned(), |text, (name, value)| {
+                text.replace(&format!("$({name})"), value)
+            });
+            known.replace("$(", &format!("{UNKNOWN}$("))
+        };
+        for variable in items(field(container, "env")) {
+            let [Some(name), value] =
+                ["name", "value"].map(|key| field(variable, key).and_then(scalar))
+            else {
+                continue;
+            };
+            let value = value.map_or(UNKNOWN.into(), |value| expand(value, &self.variables));
+            self.variables.insert(name.to_owned(), value);
+        }
+        if field(container, "envFrom").is_some() {
+            self.notes.push((Outcome::Unchecked, "the variables of envFrom".to_owned()));
+        }
+        let words = ["command", "args"]
+            .into_iter()
+            .flat_map(|key| items(field(container, key)))
+            .filter_map(scalar);
+        self.add_command(&Vec::from_iter(words.map(|word| expand(word, &self.variables))));
+    }
+
+    /// The member does not read an environment file itself, so it is not enough that this program can decode it.
+    fn check_encoding(&mut self, path: &Path, bytes: &[u8]) {
+        let cause = match std::str::from_utf8(bytes) {
+            _ if bytes.contains(&0) => "is in UTF-16",
+            Ok(text)
+                if text
+                    .split(textfile::BOM)
+                    .skip(1)
+                    .any(|rest| rest.starts_with(char::is_alphabetic)) =>
+            {
+                "has a BOM before a setting"
+            }
+            Ok(_) | Err(_) => return,
+        };
+        let reason = format!(
+            "{} {cause}, which systemd and shells do not read; save it as plain UTF-8",
+            path.display()
+        );
+        self.notes.push((Outcome::Failed, reason));
+    }
+
+    /// Warns where a file that a shell has read would mean something else in `EnvironmentFile=`.
+    fn compare_with_systemd(&mut self, text: &str) {
+        for (name, value) in systemd::environment(text)
+            .into_iter()
+            .filter(|(name, _)| name.starts_with("ETCD_") && !text.starts_with("#!"))
+        {
+            if self.variables.get(&name) != Some(&value) {
+                let reason = format!(
+                    "read {name} as a shell does. systemd keeps spaces, comments and $ in a value; to check that, pass the unit"
+                );
+                self.notes.push((Outcome::Warning, reason));
+            }
+        }
+    }
+}
+
+/// Returns the variable for a flag of etcdctl.
+pub(crate) fn client_variable(flag: &str) -> String {
+    flags::variable(flag).replacen("ETCD_", "ETCDCTL_", 1)
+}
+
+/// Unlike a member, systemd and shells accept comments in any 8-bit encoding.
+fn decode(path: &Path, bytes: &[u8]) -> Result<String, Error> {
+    let text = textfile::decode(bytes).or_else(|cause| {
+        textfile::decode(String::from_utf8_lossy(bytes).as_bytes()).or(Err(cause))
+    });
+    text.map_err(|cause| io_error("read", path)(std::io::Error::other(cause)))
+}
+
+fn is_variable_name(name: &str) -> bool {
+    !name.is_empty()
+        && name.chars().all(is_name_character)
+        && !name.starts_with(|first: char| first.is_ascii_digit())
+}
+
+fn is_name_character(character: char) -> bool {
+    character == '_' || character.is_ascii_alphanumeric()
+}
+
+fn field<'a>(node: &'a Node, key: &str) -> Option<&'a Node> {
+    let Node::Mapping(entries) = node else { return None };
+    entries.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, value)| value)
+}
+
+fn items(node: Option<&Node>) -> &[Node] {
+    if let Some(Node::Sequence(items)) = node { items } else { &[] }
+}
+
+fn scalar(node: &Node) -> Option<&str> {
+    if let Node::Scalar { text, .. } = node { Some(text) } else { None }
+}

@@ -1,0 +1,285 @@
+//! Reads a service unit by the rules of `systemd.exec(5)` and `systemd.service(5)`.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::{Launch, UNKNOWN, Variables, decode, is_variable_name};
+use crate::{Error, Outcome, io_error};
+
+/// The directories of system units. A drop-in in a later one hides those of the same name.
+const UNIT_DIRS: [&str; 5] = [
+    "/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/usr/local/lib/systemd/system",
+    "/run/systemd/system",
+    "/etc/systemd/system",
+];
+
+/// Directives that change which files or variables the member sees.
+const NOT_FOLLOWED: [&str; 5] =
+    ["RootDirectory", "RootImage", "BindPaths", "BindReadOnlyPaths", "PassEnvironment"];
+
+pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Result<(), Error> {
+    let mut service = Service::default();
+    launch.check_encoding(path, bytes);
+    service.add(&decode(path, bytes)?);
+    for drop_in in drop_ins(path)? {
+        service.add(&read(launch, &drop_in)?);
+    }
+    let name = path.file_stem().unwrap_or_default().to_string_lossy();
+    let values =
+        |key| service.0.get(key).into_iter().flatten().map(|value| with_specifiers(value, &name));
+    for word in values("Environment").flat_map(|line| split(&line)) {
+        launch
+            .variables
+            .extend(word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+    // The files override `Environment=`, whatever their order.
+    for file in values("EnvironmentFile") {
+        if file.contains(['*', '?', '[', UNKNOWN]) {
+            launch.notes.push((
+                Outcome::Unchecked,
+                "an EnvironmentFile= with a wildcard or a specifier".to_owned(),
+            ));
+            continue;
+        }
+        match read(launch, file.trim_start_matches('-').as_ref()) {
+            Err(Error::Io { source, .. })
+                if file.starts_with('-') && source.kind() == ErrorKind::NotFound => {}
+            text => {
+                let text = text?;
+                if text.lines().any(|line| line.trim_start().starts_with("export ETCD_")) {
+                    launch.notes.push((
+                        Outcome::Warning,
+                        format!("systemd ignores the lines with export in EnvironmentFile={file}"),
+                    ));
+                }
+                launch.variables.extend(environment(&text));
+            }
+        }
+    }
+    for word in values("UnsetEnvironment").flat_map(|line| split(&line)) {
+        launch.variables.retain(|name, value| *name != word && format!("{name}={value}") != word);
+    }
+    for key in NOT_FOLLOWED.into_iter().filter(|key| service.0.contains_key(*key)) {
+        launch.notes.push((Outcome::Unchecked, format!("the effect of {key}=")));
+    }
+    if let Some(user) = values("User").next_back() {
+        launch.notes.push((Outcome::Unchecked, format!("whether the user {user:?} can read the files, unless you run this command as that user")));
+    }
+    launch.directory = values("WorkingDirectory")
+        .next_back()
+        .map_or("/".into(), |dir| dir.trim_start_matches('-').into());
+    if let Some(line) = values("ExecStart").next_back() {
+        launch.add_command(&command(&line, &launch.variables));
+    }
+    Ok(())
+}
+
+fn read(launch: &mut Launch, path: &Path) -> Result<String, Error> {
+    let bytes = textfile::read_bytes(path, textfile::BYTES_MAX).map_err(io_error("read", path))?;
+    launch.check_encoding(path, &bytes);
+    decode(path, &bytes)
+}
+
+/// Returns the drop-ins of a unit in their order. An installed unit has them in all unit directories.
+fn drop_ins(unit: &Path) -> Result<Vec<PathBuf>, Error> {
+    let unit = std::path::absolute(unit).map_err(io_error("open", unit))?;
+    let (Some(parent), Some(name)) = (unit.parent(), unit.file_name()) else {
+        return Ok(Vec::new());
+    };
+    let dirs = if UNIT_DIRS.iter().any(|dir| parent.starts_with(dir)) {
+        UNIT_DIRS.map(Path::new).to_vec()
+    } else {
+        vec![parent]
+    };
+    let mut by_name = BTreeMap::new();
+    for dir in
+        dirs.iter().map(|dir| dir.join(name).with_added_extension("d")).filter(|dir| dir.is_dir())
+    {
+        for entry in dir.read_dir().map_err(io_error("list", &dir))? {
+            let entry = entry.map_err(io_error("list", &dir))?;
+            by_name.insert(entry.file_name(), entry.path());
+        }
+    }
+    Ok(by_name
+        .into_values()
+        .filter(|path| path.extension().is_some_and(|end| end == "conf"))
+        .collect())
+}
+
+/// The values of each directive of `[Service]`.
+#[derive(Default)]
+struct Service(BTreeMap<String, Vec<String>>);
+
+impl Service {
+    fn add(&mut self, text: &str) {
+        // A comment does not end a continued line.
+        let lines: String = text
+            .split_inclusive('\n')
+            .filter(|line| !line.trim_start().starts_with(['#', ';']))
+            .collect();
+        let mut is_service = false;
+        for line in lines.replace("\\\n", " ").lines().map(str::trim) {
+            match line.split_once('=').filter(|_| is_service) {
+                _ if line.starts_with('[') => is_service = line == "[Service]",
+                Some((key, "")) => drop(self.0.remove(key.trim())),
+                Some((key, value)) => {
+                    self.0.entry(key.trim().to_owned()).or_default().push(value.trim().to_owned())
+                }
+                None => {}
+            }
+        }
+    }
+}
+
+/// `unit` is the unit's name without its suffix.
+fn with_specifiers(text: &str, unit: &str) -> String {
+    let (prefix, instance) = unit.split_once('@').unwrap_or((unit, ""));
+    let host = || {
+        std::fs::read_to_string("/proc/sys/kernel/hostname")
+            .map_or(UNKNOWN.into(), |name| name.trim().to_owned())
+    };
+    let (mut result, mut characters) = (String::new(), text.chars().peekable());
+    while let Some(character) = characters.next() {
+        match characters
+            .next_if(|next| character == '%' && (next.is_ascii_alphabetic() || *next == '%'))
+        {
+            None | Some('%') => result.push(character),
+            Some('H') => result += &host(),
+            Some('l') => result.extend(host().split('.').take(1)),
+            Some('N') => result += unit,
+            Some('p') => result += prefix,
+            Some('i') if !instance.is_empty() => result += instance,
+            Some('E') => result += "/etc",
+            Some('S') => result += "/var/lib",
+            Some(_) => result.push(UNKNOWN),
+        }
+    }
+    result
+}
+
+/// Returns the words of an `ExecStart=`. `$NAME` is split into words, and counts only as a whole word. `${NAME}` is never split.
+fn command(line: &str, variables: &Variables) -> Vec<String> {
+    let rest = line.trim_start_matches(['@', '-', ':', '+', '!']);
+    let (prefixes, mut words) = (&line[..line.len() - rest.len()], split(rest));
+    // The second word is then the name of the process.
+    if prefixes.contains('@') && words.len() > 1 {
+        words.remove(1);
+    }
+    // systemd sets variables of its own for the directories that it creates.
+    let value = |name: &str| {
+        variables.get(name).cloned().unwrap_or(if name.ends_with("_DIRECTORY") {
+            UNKNOWN.into()
+        } else {
+            String::new()
+        })
+    };
+    let substitute = |text: &str| {
+        let mut parts = text.split("${");
+        let first = parts.next().unwrap_or_default().to_owned();
+        parts.fold(first, |all, part| {
+            all + &part
+                .split_once('}')
+                .map_or(format!("${{{part}"), |(name, rest)| value(name) + rest)
+        })
+    };
+    let expand = |word: String| match word.strip_prefix('$').filter(|name| is_variable_name(name)) {
+        _ if prefixes.contains(':') => vec![word.clone()],
+        Some(name) => split(&value(name)),
+        None => vec![word.split("$$").map(substitute).collect::<Vec<_>>().join("$")],
+    };
+    words.into_iter().flat_map(expand).collect()
+}
+
+/// Splits a value at white space outside of quotes.
+pub(super) fn split(text: &str) -> Vec<String> {
+    let (mut words, mut word, mut quote, mut characters) =
+        (Vec::new(), None::<String>, None, text.chars());
+    while let Some(character) = characters.next() {
+        match (quote, character) {
+            (Some(open), _) if open == character => quote = None,
+            (None, '\'' | '"') => (quote, word) = (Some(character), word.or(Some(String::new()))),
+            (None, ' ' | '\t' | '\n') => words.extend(word.take()),
+            (_, '\\') => word.get_or_insert_default().extend(
+                characters
+                    .next()
+                    .map(|next| if next.is_ascii_alphanumeric() { UNKNOWN } else { next }),
+            ),
+            _ => word.get_or_insert_default().push(character),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// Parses an environment file. Unlike in a shell, a value runs to the end of its line, and quotes count only at its start.
+pub(super) fn environment(text: &str) -> Variables {
+    let (mut variables, mut rest) = (Variables::new(), text.trim_start());
+    while let Some(line) = rest.lines().next() {
+        let Some((name, _)) = line.split_once('=').filter(|_| !line.starts_with(['#', ';'])) else {
+            rest = rest[line.len()..].trim_start();
+            continue;
+        };
+        let (mut value, mut quote, mut is_bare, mut characters) =
+            (String::new(), None, false, rest[name.len() + 1..].chars());
+        while let Some(character) = characters.next() {
+            match (quote, character) {
+                (Some(open), _) if open == character => quote = None,
+                (None, '\n') => break,
+                (None, '\'' | '"') if !is_bare => quote = Some(character),
+                (None, ' ' | '\t') if !is_bare => {}
+                (Some('"'), '\\')
+                    if !characters.as_str().starts_with(['"', '\\', '`', '$', '\n']) =>
+                {
+                    value.push(character)
+                }
+                (None | Some('"'), '\\') => {
+                    value.extend(characters.next().filter(|next| *next != '\n'))
+                }
+                _ => {
+                    is_bare |= quote.is_none();
+                    value.push(character);
+                }
+            }
+        }
+        if is_variable_name(name.trim_end()) {
+            variables.insert(
+                name.trim_end().to_owned(),
+                if is_bare { value.trim_end().to_owned() } else { value },
+            );
+        }
+        rest = characters.as_str().trim_start();
+    }
+    variables
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn packaged_unit_is_read_with_its_drop_ins_and_environment_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let (unit, file) = (folder.path().join("etcd.service"), folder.path().join("settings"));
+        let settings = "ETCD_NAME = a # b \r\nexport ETCD_KEY_FILE=k\nDAEMON_ARGS=\"--cert-file 'a b' \\\n--auto-tls\"";
+        fs::write(&file, settings).unwrap();
+        fs::create_dir(folder.path().join("etcd.service.d")).unwrap();
+        let drop_in = format!(
+            "[Service]\nEnvironmentFile=\nEnvironmentFile={}\nEnvironment=ETCD_NAME=late",
+            file.display()
+        );
+        fs::write(folder.path().join("etcd.service.d/own.conf"), drop_in).unwrap();
+        let launch =
+            Launch::of_file(&unit, include_bytes!("../../../../packaging/etcd.service")).unwrap();
+        assert_eq!(launch.arguments, ["--cert-file=a b", "--auto-tls=true"]);
+        assert_eq!(
+            (&*launch.variables["ETCD_NAME"], launch.variables.get("ETCD_KEY_FILE")),
+            ("a # b", None)
+        );
+        assert_eq!(launch.directory, Path::new("/var/lib/etcd"));
+    }
+}
