@@ -306,9 +306,13 @@ async fn run_member(
     let failed = |error: server::Failure| Failure::Run(error.into());
     let rejoins = config.auto_join.as_ref().is_some_and(|settings| settings.after_removal);
     let mut signals = StopSignals::listen().map_err(not_started)?;
-    // Only with a file to reload: otherwise SIGHUP ends the process, as it ends etcd.
-    let hangups = config.reloader.as_ref().map(|_| signal(SignalKind::hangup())).transpose();
-    let hangups = hangups.map_err(|error| Failure::Start(error.into()))?;
+    // Without a file to reload, SIGHUP ends the process, as it ends etcd. The unit sends SIGUSR2, which etcd and earlier releases ignore.
+    let kinds =
+        config.reloader.iter().map(|_| SignalKind::hangup()).chain([SignalKind::user_defined2()]);
+    let reloads: Vec<_> = kinds
+        .map(signal)
+        .collect::<Result<_, _>>()
+        .map_err(|error| Failure::Start(error.into()))?;
     let bound = BoundMember::bind(config).await.map_err(not_started)?;
     let mut member = match signals.unless_received(bound.start()).await {
         Ok(started) => started.map_err(not_started)?,
@@ -317,10 +321,10 @@ async fn run_member(
     if log::Rotation::is_private_in(member.version()) {
         log::make_private(new_log_files);
     }
-    if let Some(mut hangups) = hangups {
+    for mut requests in reloads {
         let handle = member.reload_handle();
         tokio::spawn(async move {
-            while hangups.recv().await.is_some() {
+            while requests.recv().await.is_some() {
                 handle.reload().await;
             }
         });

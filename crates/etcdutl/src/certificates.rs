@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use gotext::shell_quote;
 use pflag::{Failure, Flag, Flags, Kind, flag, group, leaf};
-use pki::{InitOptions, Party, Pki, Step, format_time};
+use pki::{ClientOptions, InitOptions, Party, Pki, Step, format_time};
 use serde_json::json;
 
 use crate::output::Format;
@@ -43,6 +43,21 @@ const INIT: &[Flag] = &[
     ),
     SAN,
 ];
+const ADD_CLIENT: &[Flag] = &[
+    DAYS,
+    flag(
+        "no-common-name",
+        Kind::Bool,
+        "false",
+        "name no user, as the gRPC proxy and the JSON gateway require",
+    ),
+    flag(
+        "san",
+        Kind::List,
+        "",
+        "host names or IP addresses at which a proxy serves its own clients",
+    ),
+];
 const ADD_MEMBER: &[Flag] =
     &[DAYS, flag("peer-urls", Kind::Text, "", "the member's https peer URLs; required"), SAN];
 const RENEW: &[Flag] = &[
@@ -61,7 +76,7 @@ pub(crate) fn commands() -> Command {
             "add-client",
             " <folder> <name>",
             "Creates a client's certificate",
-            &[DAYS],
+            ADD_CLIENT,
             Action::AddClient,
         ),
         command(
@@ -137,8 +152,12 @@ pub(crate) fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
     match (action, &arguments[..]) {
         (Action::Init, [folder]) => init(folder, flags),
         (Action::AddClient, [folder, name]) => {
-            let days = days(flags, "days")?;
-            change(folder, |pki| pki.add_client(name, days), "")
+            let options = ClientOptions {
+                is_anonymous: flags.bool("no-common-name"),
+                hosts,
+                days: days(flags, "days")?,
+            };
+            change(folder, |pki| pki.add_client(name, &options), "")
         }
         (Action::AddMember, [folder, name]) => {
             let (text, days) = (required(flags, "peer-urls")?, days(flags, "days")?);

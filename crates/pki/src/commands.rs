@@ -31,6 +31,17 @@ pub struct InitOptions {
     pub ca_days: u32,
 }
 
+/// The arguments of [`Pki::add_client`].
+#[derive(Debug, Default)]
+pub struct ClientOptions {
+    /// Whether the certificate has no common name, as the gRPC proxy and the JSON gateway require.
+    pub is_anonymous: bool,
+    /// The hosts at which it serves its own clients, if it is a proxy.
+    pub hosts: Vec<String>,
+    /// The lifetime of the certificate.
+    pub days: u32,
+}
+
 /// A certificate in the folder.
 #[derive(Debug)]
 pub struct Row {
@@ -86,7 +97,7 @@ impl Pki {
             Self { folder, state, cas: BTreeMap::new(), added: Vec::new(), warning: None };
         pki.create_cas()?;
         pki.write_crls()?;
-        pki.add_client(ADMINISTRATOR, days)?;
+        pki.add_client(ADMINISTRATOR, &ClientOptions { days, ..ClientOptions::default() })?;
         members.iter().try_for_each(|(name, urls)| pki.add_member(name, urls, &[], days))?;
         members.iter().for_each(|(name, _)| pki.write_member_settings(name, "new"));
         Ok(pki)
@@ -152,12 +163,23 @@ impl Pki {
         Ok(())
     }
 
-    /// Adds a client. With authentication, it is the user of that name.
-    pub fn add_client(&mut self, name: &str, days: u32) -> Result<(), Error> {
-        self.add(name, Holder { days, ..Holder::default() })
+    /// Adds a client. With authentication, it is the user of that name, unless it is anonymous.
+    pub fn add_client(&mut self, name: &str, options: &ClientOptions) -> Result<(), Error> {
+        let hosts =
+            options.hosts.iter().map(|host| checked_host(host)).collect::<Result<_, _>>()?;
+        self.add(
+            name,
+            Holder {
+                hosts,
+                days: options.days,
+                is_anonymous: options.is_anonymous,
+                ..Holder::default()
+            },
+        )
     }
 
-    /// Renews the certificates of these holders, or of all if there are no names. Members also get `more_hosts`.
+    /// Renews the certificates of these holders, or of all if there are no names. Members and named proxies also get
+    /// `more_hosts`. If all members get them, later ones do too.
     pub fn renew(
         &mut self,
         names: &[String],
@@ -165,10 +187,17 @@ impl Pki {
         days: Option<u32>,
     ) -> Result<(), Error> {
         let all: Vec<_> = self.state.active().map(|(name, _)| name.clone()).collect();
+        if names.is_empty()
+            || self.state.active().all(|(name, holder)| !holder.is_member() || names.contains(name))
+        {
+            self.state.hosts.retain(|host| !more_hosts.contains(host));
+            self.state.hosts.extend_from_slice(more_hosts);
+        }
         for name in if names.is_empty() { &all } else { names } {
             let mut holder = self.holder(name)?;
             holder.days = days.unwrap_or(holder.days);
-            for host in more_hosts.iter().filter(|_| !holder.peer_urls.is_empty()) {
+            let gets_hosts = holder.is_member() || (holder.is_server() && !names.is_empty());
+            for host in more_hosts.iter().filter(|_| gets_hosts) {
                 holder.hosts.insert(checked_host(host)?);
             }
             for (stem, ca) in holder.certificates() {
@@ -211,7 +240,11 @@ impl Pki {
         for (stem, ca) in holder.certificates() {
             let found = Certificate::read_all(&self.certificate_path(name, &holder, stem))
                 .unwrap_or_default();
-            let subject = format!("CN={}", common_name(name, &holder, ca));
+            let subject = format!(
+                "{}={}",
+                if holder.is_anonymous { "OU" } else { "CN" },
+                common_name(name, &holder, ca)
+            );
             let own = found.into_iter().filter(|found| {
                 found.subject == subject && u128::from_str_radix(&found.serial, 16).is_ok()
             });
@@ -296,7 +329,7 @@ impl Pki {
                     .map(|generation| ca_pem(&folder, ca, generation))
                     .collect::<Result<Vec<_>, _>>()?;
                 folder.write(format!("{own}/{ca}-ca.pem"), bundle.concat());
-                if holder.is_member() {
+                if holder.is_server() {
                     folder.write(format!("{own}/{ca}.crl"), folder.read(&format!("ca/{ca}.crl"))?);
                 }
             }
@@ -318,7 +351,7 @@ impl Pki {
             if read(&own).zip(read("ca")).is_some_and(|(own, known)| own != known) {
                 return refuse(format!(
                     "{own}/client.crl differs from ca/client.crl, so one of them is from an earlier time. Restore the whole folder \
-                     from its newest backup. If that is lost, delete members/*/client.crl, and see \"Return to an older backup\" in \
+                     from its newest backup. If that is lost, delete */*/client.crl, and see \"Return to an older backup\" in \
                      docs/security.md before you copy any folder"
                 ));
             }

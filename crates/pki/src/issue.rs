@@ -74,6 +74,10 @@ impl Ca {
         }
         let mut params =
             params(common_name, serial, days_from_now(holder.days).min(self.not_after));
+        if holder.is_anonymous {
+            params.distinguished_name = DistinguishedName::new();
+            params.distinguished_name.push(DnType::OrganizationalUnitName, common_name);
+        }
         params.subject_alt_names =
             CertificateParams::new(Vec::from_iter(holder.hosts.iter().cloned()))?.subject_alt_names;
         params.is_ca = IsCa::ExplicitNoCa;
@@ -81,7 +85,7 @@ impl Ca {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // etcd's JSON gateway dials its own member with the server certificate.
         params.extended_key_usages =
-            if holder.is_member() { vec![ServerAuth, ClientAuth] } else { vec![ClientAuth] };
+            if holder.is_server() { vec![ServerAuth, ClientAuth] } else { vec![ClientAuth] };
         holder.serials.insert(format!("{serial:x}"));
         Ok(params.signed_by(key, &self.issuer)?.pem())
     }

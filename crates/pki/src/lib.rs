@@ -28,7 +28,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 pub use check::{Finding, Outcome, check};
-pub use commands::{InitOptions, Pki, Row};
+pub use commands::{ClientOptions, InitOptions, Pki, Row};
 pub use party::Party;
 pub use renew_files::renew_files;
 pub use state::Step;

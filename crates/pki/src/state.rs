@@ -18,7 +18,7 @@ pub(crate) struct State {
     pub(crate) ca_days: u32,
     /// Unix time of `init`. Later CAs are valid from then on too, even if a clock that is ahead creates them.
     pub(crate) created: i64,
-    /// The further hosts that `init` gave to all members.
+    /// The further hosts that `init` and `renew` gave to all members.
     pub(crate) hosts: Vec<String>,
     /// Number of the newest pair of CAs, from 1.
     pub(crate) generation: u32,
@@ -40,6 +40,9 @@ pub(crate) struct Holder {
     /// All serial numbers that were issued for its keys.
     pub(crate) serials: BTreeSet<String>,
     pub(crate) is_revoked: bool,
+    /// Its certificate has no common name, so it stands for no user.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_anonymous: bool,
 }
 
 /// A step of the rotation of the CAs. Every machine needs the files of one step before any machine gets those of the next.
@@ -97,6 +100,11 @@ impl State {
 impl Holder {
     pub(crate) fn is_member(&self) -> bool {
         !self.peer_urls.is_empty()
+    }
+
+    /// Whether it accepts connections: a member, or a proxy.
+    pub(crate) fn is_server(&self) -> bool {
+        !self.hosts.is_empty()
     }
 
     pub(crate) fn folder(&self, name: &str) -> String {

@@ -31,7 +31,11 @@ const OPENING_HEAD_START: Duration = Duration::from_millis(5);
 
 pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
     let path = text(only_argument(invocation, "snapshot save expects one argument")?);
-    run(invocation, async |globals| {
+    run(invocation, async |mut globals| {
+        // etcd refuses these too. But a flag cannot override the variable, which all other commands need.
+        if globals.endpoints.len() > 1 && !invocation.flags.is_given("endpoints") {
+            globals.endpoints = vec![current_endpoint(&globals).await?];
+        }
         let [endpoint] = globals.endpoints.as_slice() else {
             let endpoints = globals.endpoints.join(" ");
             return Err(interrupted(format!(
@@ -60,6 +64,33 @@ pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
         }
         Ok(())
     })
+}
+
+/// Returns the first endpoint to complete a linearizable read. Its snapshot has all writes that were acknowledged until now.
+async fn current_endpoint(globals: &Globals) -> Result<String, Failure> {
+    let (mut reads, mut errors) = (tokio::task::JoinSet::new(), Vec::new());
+    for endpoint in globals.endpoints.clone() {
+        let globals = globals.clone();
+        reads.spawn(async move {
+            let read = async {
+                let client = globals.quiet_client_at(std::slice::from_ref(&endpoint)).await?;
+                // A learner may serve the read, but refuses this call, as it would the snapshot.
+                client.alarm(super::alarm::get()).await?;
+                client.get("health").await
+            };
+            read.await.map(|_| endpoint.clone()).map_err(|error| format!("{endpoint}: {error}"))
+        });
+    }
+    while let Some(read) = reads.join_next().await {
+        match read.map_err(interrupted)? {
+            Ok(endpoint) => return Ok(endpoint),
+            Err(error) => errors.push(error),
+        }
+    }
+    Err(interrupted(format!(
+        "no endpoint is known to be up to date ({}); to save one anyway, give only that endpoint",
+        errors.join("; ")
+    )))
 }
 
 pub(super) fn status(invocation: &Invocation<'_>) -> Outcome {

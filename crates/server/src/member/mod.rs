@@ -94,6 +94,11 @@ impl ReloadHandle {
     /// Reads `--runtime-config-file` again. The result goes to the log and the audit log.
     pub async fn reload(&self) {
         let Some(server) = self.0.upgrade() else { return };
+        if server.config.reloader.is_none() {
+            return tracing::warn!(
+                "nothing was reloaded, because there is no --runtime-config-file. TLS files reload by themselves; other settings need a restart"
+            );
+        }
         let requester = crate::ops::reload::Requester { via: "SIGHUP", ..Default::default() };
         let error = crate::ops::reload::reload(&server, requester).await.err();
         if server.audit.is_on() {

@@ -3,7 +3,7 @@
 //!
 //! Other signals have the same effect as in Go programs ([`handle_other_signals`]): SIGQUIT prints the state of all threads and ends
 //! the process with code 2, and signals that mean nothing to etcd are ignored. SIGHUP keeps its default effect, which is to
-//! end the process, unless the binary has a `--runtime-config-file` to reload.
+//! end the process, unless the binary has a `--runtime-config-file` to reload. The binary also reloads on SIGUSR2.
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -127,6 +127,9 @@ fn invalid_runtime_config_changes_nothing_and_says_why() {
             if has_debug_lines() { Ok(()) } else { Err(single.member.log_tail()) }
         })
         .await;
+        write(&single, "log-level: loud");
+        kill_process(pid, Signal::USR2).unwrap();
+        until_metric(&single, "retcd_config_last_reload_successful", |value| value < 1.0).await;
     });
 }
 
