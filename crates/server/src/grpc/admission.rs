@@ -196,7 +196,7 @@ fn check_quota(server: &Arc<Server>, cost_bytes: u64) -> Result<(), Status> {
         log_format::over_quota(&server.runtime.get());
         let server = Arc::clone(server);
         tokio::spawn(async move {
-            if let Err(error) = alarms::raise(&server, member_id, kind).await {
+            if let Err(error) = alarms::raise(&server.raft, member_id, kind).await {
                 tracing::warn!(error = %error, "failed to raise alarm");
             }
         });

@@ -60,7 +60,7 @@ pub(super) async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, St
 }
 
 pub(super) async fn hash_kv(call: &Call, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-    let found = maintenance::hash_kv(call.server(), request.revision).await?;
+    let found = maintenance::hash_kv(&call.server().storage, request.revision).await?;
     let has_hash_revision = call.server().local.version.has_hash_revision();
     Ok(HashKvResponse {
         header: Some(call.server().header(found.current_revision)),

@@ -177,7 +177,7 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
         return error(StatusCode::BAD_REQUEST, "error reading body");
     };
     let Some(revision) = requests::revision_to_hash(&body) else { return unreadable() };
-    let hash = match maintenance::hash_kv(&server, revision).await {
+    let hash = match maintenance::hash_kv(&server.storage, revision).await {
         Ok(hash) => hash,
         Err(MaintenanceError::Store(mvcc::Error::Request(refused))) => {
             let text = match refused {

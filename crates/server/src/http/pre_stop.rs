@@ -94,7 +94,7 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     let (id, status) = (server.local.member_id, &server.raft.status);
     let applied_before = status.applied().0;
     tokio::time::sleep(APPLY_ALLOWANCE).await;
-    let mut voters = peer_status::fetch(server).await;
+    let mut voters = peer_status::fetch(&server.others()).await;
     tokio::time::sleep(APPLY_ALLOWANCE).await;
     let known = server.cluster.get();
     let votes = |id: u64| known.membership.members().any(|m| m.id == id && !m.is_learner);

@@ -34,13 +34,13 @@ use crate::observe::traces::Traces;
 use crate::observe::traffic::Traffic;
 use crate::ops::facts;
 use crate::pipeline::cluster_view::ClusterView;
-use crate::pipeline::mailbox::{mailbox, sized_mailbox};
+use crate::pipeline::mailbox::{Receiver, Sender, mailbox, sized_mailbox};
 use crate::pipeline::pacer::Pacer;
 use crate::pipeline::peers::Peers;
 use crate::pipeline::proposals::{Backlog, RequestIds, Waiters};
 use crate::pipeline::raft_status::RaftStatus;
 use crate::pipeline::reads::Reads;
-use crate::pipeline::{Pipeline, Work};
+use crate::pipeline::{Pipeline, Waiter, Work};
 use crate::state::leases::Leases;
 use crate::state::runtime_config::RuntimeConfig;
 use crate::state::v2::V2State;
@@ -74,242 +74,48 @@ impl Member {
         config: Config,
         memory: memory::Budget,
         (dialler, tokens): (&Dialler, Tokens),
-        parts: ::bootstrap::Member,
+        mut parts: ::bootstrap::Member,
         joining: Option<Joining>,
         unix_ms: u64,
     ) -> Result<(Self, Arc<Watching>), StartError> {
-        let ::bootstrap::Member {
-            cluster_id,
-            member_id,
-            mut replica,
-            machine,
-            compaction,
-            mut wal,
-            dirs,
-            snapshot_index,
-            backend,
-            origin,
-        } = parts;
-        backup::history_file::prepare(&config, &origin).map_err(|source| {
+        backup::history_file::prepare(&config, &parts.origin).map_err(|source| {
             StartError::Directory { path: backup::history_file::path(&config), source }
         })?;
-        let member_dir = super::bootstrap::member_dir(&config)?;
-        let config = Arc::new(config);
+        let (version, epoch) = (parts.machine.version(), Instant::now());
+        tokens.check_version(version)?;
+        let tracing = config.tracing.as_ref();
+        let (traces, exporter) =
+            tracing.map(|tracing| Traces::start(tracing, version)).transpose()?.unzip();
         let limits = memory::Limits::new(config.memory_limit);
-        let inbox_bytes = usize::try_from(limits.log_needed_bytes).unwrap_or(usize::MAX);
-        let (node_sender, node_inbox) = sized_mailbox(INBOX_CAPACITY, inbox_bytes, Work::bytes);
+        let (pipeline, node_inbox) = new_pipeline(&parts, &limits, dialler, unix_ms);
+        let server =
+            new_server(Arc::new(config), &parts, pipeline, (memory, tokens, traces), epoch);
+        let Pipeline { node: node_sender, reads, waiters, peers, pacer, .. } =
+            server.pipeline.clone();
         // These capacities have no effect: the senders use `send_all`, and limit the number of items themselves.
         let (commit_sender, commit_inbox) = mailbox(usize::MAX);
         let (watch_sender, watch_inbox) = mailbox(usize::MAX);
         let (wal_space_sender, wal_space_inbox) = mailbox(usize::MAX);
         let (wal_reader_sender, wal_reader_inbox) = mailbox(usize::MAX);
-        let volumes = Volumes::new(Arc::clone(&dirs.snap), &wal, backend.clone());
 
-        // An interrupted compaction reports its end itself.
-        let finished_compaction =
-            if compaction.is_some() { -1 } else { machine.reader().compact_revision() };
-        let epoch = Instant::now();
-        let raft_status = Arc::new(RaftStatus::new(machine.applied()));
-        let pacer = Arc::new(Pacer::new(Arc::clone(&raft_status)));
-        let cluster = Arc::new(ClusterView::of(&machine));
-        let waiters = Arc::new(Waiters::default());
-        let backlog = Arc::new(Backlog::new(&limits));
-        let activities = Arc::new(Activities::default());
-        let ids = Arc::new(RequestIds::new(member_id, unix_ms));
-        let reads = Arc::new(Reads::new(node_sender.clone(), ids.next()));
-        let peers = Arc::new(Peers::new(member_id, node_sender.clone(), dialler.clone()));
-        let version = machine.version();
-        tokens.check_version(version)?;
-        // A member that starts without its database does not know who has access.
-        let rights = if machine.is_suspended() {
-            &Arc::new(auth::Snapshot::closed())
-        } else {
-            machine.auth()
-        };
-        let access = Arc::new(Access::new(
-            tokens,
-            Passwords::new(config.bcrypt_cost),
-            config.client_tls.client_cert_auth,
-            rights,
-            Arc::clone(&raft_status),
-            config.request_timeout(),
-        ));
-        let metrics = Arc::new(Metrics::new(version, config.metrics_extensive));
-        let tracing = config.tracing.as_ref();
-        let (traces, exporter) =
-            tracing.map(|tracing| Traces::start(tracing, version)).transpose()?.unzip();
-        let v2 = machine.v2().map(|store| Arc::new(V2State::new(store.clone(), epoch)));
-        let local = LocalMember { cluster_id, member_id, version };
-        let pipeline = Pipeline {
-            node: node_sender.clone(),
-            ids: Arc::clone(&ids),
-            waiters: Arc::clone(&waiters),
-            backlog: Arc::clone(&backlog),
-            reads: Arc::clone(&reads),
-            status: Arc::clone(&raft_status),
-            cluster: Arc::clone(&cluster),
-            peers: Arc::clone(&peers),
-            pacer: Arc::clone(&pacer),
-            quarantine: Arc::default(),
-        };
-        let compacted = watch::channel(finished_compaction).0;
-        let server = Arc::new(Server {
-            local,
-            raft: RaftNode::new(
-                local,
-                Arc::clone(&config),
-                Arc::clone(&metrics),
-                Arc::clone(&access),
-                pipeline.clone(),
-            ),
-            cluster: Arc::clone(&cluster),
-            peers: Arc::clone(&peers),
-            access: Arc::clone(&access),
-            storage: Storage {
-                store: machine.reader(),
-                backend: backend.clone(),
-                volumes: volumes.clone(),
-                v2: v2.clone(),
-                compacted: compacted.clone(),
-                defragmentations: watch::channel(0).0,
-            },
-            leases: Leases::new(machine.lessor(), epoch),
-            quarantine: Arc::clone(&pipeline.quarantine),
-            pipeline,
-            memory,
-            metrics: Arc::clone(&metrics),
-            traces,
-            certificates: Arc::default(),
-            backup_requests: Default::default(),
-            forwarded_promotions: Default::default(),
-            jobs: watch::Sender::new(MemberStatus {
-                learner_serves_reads: config.learner_serve_reads,
-                leader_priority: config.leader_priority,
-                ..MemberStatus::default()
-            }),
-            leaving: Default::default(),
-            is_withdrawn: watch::Sender::new(false),
-            refuses_clients: watch::Sender::new(false),
-            websocket_tasks: Arc::default(),
-            runtime: Arc::new(RuntimeConfig::new(&config)),
-            rate_limits: Default::default(),
-            audit: Audit::new(member_id),
-            traffic: Traffic::new(config.enable_status_page, epoch),
-            history: History::new(config.enable_status_page),
-            inspection: Default::default(),
-            config,
-        });
-        server.rate_limits.configure(&server.config);
-        // Before the stages start, so that the first sample has no events.
-        server.history.push(facts::sample(&server));
-        let config = &server.config;
-        let wal_scrubber = config.scrub_interval.map(|_| wal.scrubber());
+        let (config, snap_dir) = (&server.config, Arc::clone(&parts.dirs.snap));
+        let wal_scrubber = config.scrub_interval.map(|_| parts.wal.scrubber());
         let watching = Arc::new(Watching::new(&server, epoch, watch_sender.clone()));
 
         let (failures, failed) = Failures::channel(node_sender.clone());
-        let preallocator = wal.preallocator();
-        let reader = WalReader::new(&wal);
+        let preallocator = parts.wal.preallocator();
+        let reader = WalReader::new(&parts.wal);
         let feed = backup::feed(config, &limits);
-        let env = MemberEnvironment {
+        let env = new_environment(
+            &server,
             epoch,
-            ids,
-            apply_log: ApplyLog { cluster_id, member_id, version },
-            config: Arc::clone(config),
-            runtime: Arc::clone(&server.runtime),
-            metrics: Arc::clone(&metrics),
-            raft_status,
-            quarantine: Arc::clone(&server.quarantine),
-            cluster: Arc::clone(&cluster),
-            access,
-            peers: Arc::clone(&peers),
-            backlog,
-            activities: Arc::clone(&activities),
-            backend: backend.clone(),
-            compacted: compacted.clone(),
-            wal_space: wal_space_sender,
-            watch: watch_sender,
-            v2,
-            response_memory: ResponseMemory::new(&server),
-            archive: feed.clone().map(Tap::new),
-            callback_state: CallbackState::default(),
-        };
-        let log_files = LogFiles {
-            parent: dirs.wal_parent,
-            name: dirs.wal_name,
-            segments_max: config.max_wals,
-            held_bytes: WAL_HELD_BYTES,
-            volumes: volumes.clone(),
-            snap_dir: Arc::clone(&dirs.snap),
-            snapshots_max: config.max_snapshots,
-            purge_interval: PURGE_INTERVAL,
-        };
-        let streams = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|source| StartError::System { what: "start a runtime", source })?;
-        let poller = peer::Poller::new().map(Arc::new);
-        let poller =
-            poller.map_err(|source| StartError::System { what: "create an epoll", source })?;
-        let transport = Transport::with_limits(
-            Identity {
-                cluster_id,
-                member_id,
-                server_version: version.to_string(),
-                peer_urls: server
-                    .config
-                    .initial_advertise_peer_urls
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
-            },
-            Options {
-                dialler: dialler.clone(),
-                snap_dir: Arc::clone(&dirs.snap),
-                metrics: Arc::clone(&metrics.peers),
-                streams: streams.handle().clone(),
-                poller: Arc::clone(&poller),
-            },
-            peer::SizeLimits::new(&server.memory.limits, server.config.max_request_bytes),
-            peers.transport_host(cluster, Arc::clone(&pacer)),
-            tokio::runtime::Handle::current(),
+            (wal_space_sender, watch_sender),
+            feed.clone().map(Tap::new),
         );
-        // A joining member has no membership yet: the log or a snapshot brings it. Until then, the members of `--initial-cluster`
-        // are its peers, as in etcd, so that a connection that either side has opened is enough to get the log.
-        let members = match joining {
-            Some(joining) => joining.members,
-            None => machine.membership().members().map(MemberRow::from).collect(),
-        };
-        peers.connect(transport, &members);
-        let has_no_peers = founded_alone(config, machine.membership());
-        let policy = Policy {
-            commit_interval: config.backend_batch_interval,
-            commit_ops: config.backend_batch_limit as u64,
-            commit_bytes: limits.commit_bytes,
-            // Writes are held back first. Those that are under way by then still fit, so that reads and leases go on.
-            backlog_bytes: limits.uncommitted_bytes + 2 * limits.proposed_bytes as u64,
-            snapshot_count: config.snapshot_count(version),
-            snapshot_bytes: snapshot_bytes(config.max_wals, &limits),
-            compaction_batch: config.compaction_batch_limit,
-            compaction_pause: config.compaction_sleep,
-            lease_extension: config.election,
-            request_timeout: config.request_timeout(),
-        };
-        let mut log_limits = log_limits(&limits);
-        // The proposals before a NOSPACE alarm in the raft log are still applied, so they must fit into the reserve.
-        log_limits.proposed_bytes =
-            log_limits.proposed_bytes.min(volumes.space().reserve_bytes() / 2);
-        let now = epoch.elapsed();
-        let files = (volumes.clone(), member_dir);
-        let mut apply = ApplyStage::new(machine, policy, files, (snapshot_index, &wal), compaction);
-        // Before a peer can ask: a member that restarts must not seem to have room, or an intact database.
-        apply.check_space(&mut env.clone());
-        let mut output = stages::apply::Output::default();
-        apply.check_damage(&mut env.clone(), &mut output).map_err(::bootstrap::Error::from)?;
-        output.inputs.into_iter().for_each(|input| replica.handle(input, &mut Vec::new()));
-        let log = LogWriter::new(wal, log_files, now);
-        let mut node = NodeLoop::new(replica, log, apply, (config.heartbeat, config.election), now);
-        node.set_limits(log_limits);
-        node.set_batch_interval(config.replication_batch_interval);
+        let activities = Arc::clone(&env.activities);
+        let (streams, poller) = connect_peers(&server, &parts, dialler, joining)?;
+        let has_no_peers = founded_alone(config, parts.machine.membership());
+        let mut node = new_node_loop(&server, parts, &limits, &env)?;
         let stage_error = |source| StartError::System { what: "start a thread", source };
         let own_stages = if has_no_peers { None } else { node.take_stages() };
         let mut node = NodeDriver {
@@ -336,9 +142,13 @@ impl Member {
         if let Some(stages) = own_stages {
             node.detach(*stages);
         }
-        let snap_dir = Arc::clone(&dirs.snap);
-        let committer =
-            Committer::new(backend.clone(), dirs.snap, volumes, config.snapshot_catchup_entries);
+        let Storage { backend, volumes, .. } = server.storage.clone();
+        let committer = Committer::new(
+            backend,
+            Arc::clone(&snap_dir),
+            volumes,
+            config.snapshot_catchup_entries,
+        );
         let hub = Arc::clone(&watching);
         let (reader_node, reader_env) = (node_sender.clone(), env.clone());
         let stages = vec![
@@ -363,23 +173,7 @@ impl Member {
             // Last, because the others end without it if a thread cannot be started.
             failures.spawn("node", move || node.run(streams)).map_err(stage_error)?,
         ];
-        let mut tasks = JoinSet::new();
-        tasks.spawn(lease_expiry::run(Arc::clone(&server)));
-        tasks.spawn(compactor::run(Arc::clone(&server)));
-        tasks.spawn(corruption::watch(Arc::clone(&server)));
-        tasks.spawn(corruption::watch_compactions(Arc::clone(&server)));
-        tasks.spawn(cluster_version::watch(Arc::clone(&server)));
-        tasks.spawn(cluster_version::watch_downgrade(Arc::clone(&server)));
-        tasks.spawn(old_patch_versions::watch(Arc::clone(&server)));
-        tasks.spawn(stall::watch(Arc::clone(&server), activities));
-        tasks.spawn(space::run(Arc::clone(&server)));
-        tasks.spawn(auto_defrag::run(Arc::clone(&server)));
-        tasks.spawn(supervisor::run(Arc::clone(&server)));
-        tasks.spawn(scrub::run(Arc::clone(&server), wal_scrubber));
-        tasks.spawn(repair::run(Arc::clone(&server)));
-        tasks.spawn(history::run(Arc::clone(&server)));
-        tasks.spawn(descriptors::watch());
-        tasks.spawn(v2_expiry::run(Arc::clone(&server)));
+        let mut tasks = spawn_tasks(&server, activities, wal_scrubber);
         if !has_no_peers {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
         }
@@ -402,6 +196,270 @@ impl Member {
         }
         Ok((member, watching))
     }
+}
+
+/// Also returns the inbox of the node loop.
+fn new_pipeline(
+    parts: &::bootstrap::Member,
+    limits: &memory::Limits,
+    dialler: &Dialler,
+    unix_ms: u64,
+) -> (Pipeline, Receiver<Work>) {
+    let inbox_bytes = usize::try_from(limits.log_needed_bytes).unwrap_or(usize::MAX);
+    let (node, inbox) = sized_mailbox(INBOX_CAPACITY, inbox_bytes, Work::bytes);
+    let status = Arc::new(RaftStatus::new(parts.machine.applied()));
+    let ids = Arc::new(RequestIds::new(parts.member_id, unix_ms));
+    let pipeline = Pipeline {
+        waiters: Arc::new(Waiters::default()),
+        backlog: Arc::new(Backlog::new(limits)),
+        reads: Arc::new(Reads::new(node.clone(), ids.next())),
+        cluster: Arc::new(ClusterView::of(&parts.machine)),
+        peers: Arc::new(Peers::new(parts.member_id, node.clone(), dialler.clone())),
+        pacer: Arc::new(Pacer::new(Arc::clone(&status))),
+        quarantine: Arc::default(),
+        node,
+        ids,
+        status,
+    };
+    (pipeline, inbox)
+}
+
+fn new_server(
+    config: Arc<Config>,
+    parts: &::bootstrap::Member,
+    pipeline: Pipeline,
+    (memory, tokens, traces): (memory::Budget, Tokens, Option<Traces>),
+    epoch: Instant,
+) -> Arc<Server> {
+    let ::bootstrap::Member { machine, compaction, wal, dirs, backend, .. } = parts;
+    let local = LocalMember {
+        cluster_id: parts.cluster_id,
+        member_id: parts.member_id,
+        version: machine.version(),
+    };
+    // An interrupted compaction reports its end itself.
+    let finished_compaction =
+        if compaction.is_some() { -1 } else { machine.reader().compact_revision() };
+    // A member that starts without its database does not know who has access.
+    let rights =
+        if machine.is_suspended() { &Arc::new(auth::Snapshot::closed()) } else { machine.auth() };
+    let access = Arc::new(Access::new(
+        tokens,
+        Passwords::new(config.bcrypt_cost),
+        config.client_tls.client_cert_auth,
+        rights,
+        Arc::clone(&pipeline.status),
+        config.request_timeout(),
+    ));
+    let metrics = Arc::new(Metrics::new(local.version, config.metrics_extensive));
+    let server = Arc::new(Server {
+        local,
+        raft: RaftNode::new(
+            local,
+            Arc::clone(&config),
+            Arc::clone(&metrics),
+            Arc::clone(&access),
+            pipeline.clone(),
+        ),
+        cluster: Arc::clone(&pipeline.cluster),
+        peers: Arc::clone(&pipeline.peers),
+        access: Arc::clone(&access),
+        storage: Storage {
+            store: machine.reader(),
+            backend: backend.clone(),
+            volumes: Volumes::new(Arc::clone(&dirs.snap), wal, backend.clone()),
+            v2: machine.v2().map(|store| Arc::new(V2State::new(store.clone(), epoch))),
+            compacted: watch::channel(finished_compaction).0,
+            defragmentations: watch::channel(0).0,
+        },
+        leases: Leases::new(machine.lessor(), epoch),
+        quarantine: Arc::clone(&pipeline.quarantine),
+        pipeline,
+        memory,
+        metrics: Arc::clone(&metrics),
+        traces,
+        certificates: Arc::default(),
+        backup_requests: Default::default(),
+        forwarded_promotions: Default::default(),
+        jobs: watch::Sender::new(MemberStatus {
+            learner_serves_reads: config.learner_serve_reads,
+            leader_priority: config.leader_priority,
+            ..MemberStatus::default()
+        }),
+        leaving: Default::default(),
+        is_withdrawn: watch::Sender::new(false),
+        refuses_clients: watch::Sender::new(false),
+        websocket_tasks: Arc::default(),
+        runtime: Arc::new(RuntimeConfig::new(&config)),
+        rate_limits: Default::default(),
+        audit: Audit::new(local.member_id),
+        traffic: Traffic::new(config.enable_status_page, epoch),
+        history: History::new(config.enable_status_page),
+        inspection: Default::default(),
+        config,
+    });
+    server.rate_limits.configure(&server.config);
+    // Before the stages start, so that the first sample has no events.
+    server.history.push(facts::sample(&server));
+    server
+}
+
+fn new_environment(
+    server: &Arc<Server>,
+    epoch: Instant,
+    (wal_space, watch): (Sender<wal_space::Job>, Sender<stages::watch::Work>),
+    archive: Option<Tap>,
+) -> MemberEnvironment {
+    let LocalMember { cluster_id, member_id, version } = server.local;
+    let Pipeline { ids, status: raft_status, quarantine, cluster, peers, backlog, .. } =
+        server.pipeline.clone();
+    let Storage { backend, compacted, v2, .. } = server.storage.clone();
+    MemberEnvironment {
+        epoch,
+        ids,
+        apply_log: ApplyLog { cluster_id, member_id, version },
+        config: Arc::clone(&server.config),
+        runtime: Arc::clone(&server.runtime),
+        metrics: Arc::clone(&server.metrics),
+        raft_status,
+        quarantine,
+        cluster,
+        access: Arc::clone(&server.access),
+        peers,
+        backlog,
+        activities: Arc::default(),
+        backend,
+        compacted,
+        wal_space,
+        watch,
+        v2,
+        response_memory: ResponseMemory::new(server),
+        archive,
+        callback_state: CallbackState::default(),
+    }
+}
+
+/// Returns the runtime and the poller of the streams. The node loop's threads run them.
+fn connect_peers(
+    server: &Server,
+    parts: &::bootstrap::Member,
+    dialler: &Dialler,
+    joining: Option<Joining>,
+) -> Result<(tokio::runtime::Runtime, Arc<peer::Poller>), StartError> {
+    let LocalMember { cluster_id, member_id, version } = server.local;
+    let Pipeline { cluster, peers, pacer, .. } = server.pipeline.clone();
+    let streams = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|source| StartError::System { what: "start a runtime", source })?;
+    let poller = peer::Poller::new().map(Arc::new);
+    let poller = poller.map_err(|source| StartError::System { what: "create an epoll", source })?;
+    let transport = Transport::with_limits(
+        Identity {
+            cluster_id,
+            member_id,
+            server_version: version.to_string(),
+            peer_urls: server
+                .config
+                .initial_advertise_peer_urls
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+        },
+        Options {
+            dialler: dialler.clone(),
+            snap_dir: Arc::clone(&parts.dirs.snap),
+            metrics: Arc::clone(&server.metrics.peers),
+            streams: streams.handle().clone(),
+            poller: Arc::clone(&poller),
+        },
+        peer::SizeLimits::new(&server.memory.limits, server.config.max_request_bytes),
+        peers.transport_host(cluster, pacer),
+        tokio::runtime::Handle::current(),
+    );
+    // A joining member has no membership yet: the log or a snapshot brings it. Until then, the members of `--initial-cluster`
+    // are its peers, as in etcd, so that a connection that either side has opened is enough to get the log.
+    let members = match joining {
+        Some(joining) => joining.members,
+        None => parts.machine.membership().members().map(MemberRow::from).collect(),
+    };
+    peers.connect(transport, &members);
+    Ok((streams, poller))
+}
+
+fn new_node_loop(
+    server: &Server,
+    parts: ::bootstrap::Member,
+    limits: &memory::Limits,
+    env: &MemberEnvironment,
+) -> Result<NodeLoop<Waiter>, StartError> {
+    let ::bootstrap::Member { mut replica, machine, compaction, wal, dirs, snapshot_index, .. } =
+        parts;
+    let (config, volumes) = (&server.config, &server.storage.volumes);
+    let log_files = LogFiles {
+        parent: dirs.wal_parent,
+        name: dirs.wal_name,
+        segments_max: config.max_wals,
+        held_bytes: WAL_HELD_BYTES,
+        volumes: volumes.clone(),
+        snap_dir: Arc::clone(&dirs.snap),
+        snapshots_max: config.max_snapshots,
+        purge_interval: PURGE_INTERVAL,
+    };
+    let policy = Policy {
+        commit_interval: config.backend_batch_interval,
+        commit_ops: config.backend_batch_limit as u64,
+        commit_bytes: limits.commit_bytes,
+        // Writes are held back first. Those that are under way by then still fit, so that reads and leases go on.
+        backlog_bytes: limits.uncommitted_bytes + 2 * limits.proposed_bytes as u64,
+        snapshot_count: config.snapshot_count(server.local.version),
+        snapshot_bytes: snapshot_bytes(config.max_wals, limits),
+        compaction_batch: config.compaction_batch_limit,
+        compaction_pause: config.compaction_sleep,
+        lease_extension: config.election,
+        request_timeout: config.request_timeout(),
+    };
+    let mut log_limits = log_limits(limits);
+    // The proposals before a NOSPACE alarm in the raft log are still applied, so they must fit into the reserve.
+    log_limits.proposed_bytes = log_limits.proposed_bytes.min(volumes.space().reserve_bytes() / 2);
+    let now = env.epoch.elapsed();
+    let files = (volumes.clone(), super::bootstrap::member_dir(config)?);
+    let mut apply = ApplyStage::new(machine, policy, files, (snapshot_index, &wal), compaction);
+    // Before a peer can ask: a member that restarts must not seem to have room, or an intact database.
+    apply.check_space(&mut env.clone());
+    let mut output = stages::apply::Output::default();
+    apply.check_damage(&mut env.clone(), &mut output).map_err(::bootstrap::Error::from)?;
+    output.inputs.into_iter().for_each(|input| replica.handle(input, &mut Vec::new()));
+    let log = LogWriter::new(wal, log_files, now);
+    let mut node = NodeLoop::new(replica, log, apply, (config.heartbeat, config.election), now);
+    node.set_limits(log_limits);
+    node.set_batch_interval(config.replication_batch_interval);
+    Ok(node)
+}
+
+fn spawn_tasks(
+    server: &Arc<Server>,
+    activities: Arc<Activities>,
+    wal_scrubber: Option<wal::Scrubber>,
+) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(lease_expiry::run(Arc::clone(server)));
+    tasks.spawn(compactor::run(compactor::Compactor::of(server)));
+    tasks.spawn(corruption::watch(corruption::CorruptionChecker::of(server)));
+    tasks.spawn(corruption::watch_compactions(corruption::CorruptionChecker::of(server)));
+    tasks.spawn(cluster_version::watch(Arc::clone(server)));
+    tasks.spawn(cluster_version::watch_downgrade(Arc::clone(server)));
+    tasks.spawn(old_patch_versions::watch(server.others()));
+    tasks.spawn(stall::watch(stall::StallWatch::of(server), activities));
+    tasks.spawn(space::run(Arc::clone(server)));
+    tasks.spawn(auto_defrag::run(Arc::clone(server)));
+    tasks.spawn(supervisor::run(Arc::clone(server)));
+    tasks.spawn(scrub::run(scrub::Scrubber::of(server), wal_scrubber));
+    tasks.spawn(repair::run(repair::Repairer::of(server)));
+    tasks.spawn(history::run(Arc::clone(server)));
+    tasks.spawn(descriptors::watch());
+    tasks.spawn(v2_expiry::run(Arc::clone(server)));
+    tasks
 }
 
 /// Returns the shares of the memory limit that belong to the raft log.

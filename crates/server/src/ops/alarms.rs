@@ -7,7 +7,7 @@ use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 
 use super::maintenance::MaintenanceError;
 use crate::access::Credentials;
-use crate::state::{Proposal, Refusal, Server};
+use crate::state::{Proposal, RaftNode, Refusal, Server};
 
 /// Executes a client's request. The response lists the alarms that it found, raised or cleared.
 pub(crate) async fn execute(
@@ -34,17 +34,17 @@ pub(crate) async fn execute(
 }
 
 /// Raises an alarm for a member, without a client.
-pub(crate) async fn raise(server: &Server, member_id: u64, kind: AlarmType) -> Result<(), Refusal> {
+pub(crate) async fn raise(raft: &RaftNode, member_id: u64, kind: AlarmType) -> Result<(), Refusal> {
     let request =
         AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: kind.into() };
-    server.raft.propose(Op::Alarm(request).into()).await.map(drop)
+    raft.propose(Op::Alarm(request).into()).await.map(drop)
 }
 
 /// Clears the alarm of a member, without a client.
-pub(crate) async fn clear(server: &Server, alarm: AlarmMember) -> Result<(), Refusal> {
+pub(crate) async fn clear(raft: &RaftNode, alarm: AlarmMember) -> Result<(), Refusal> {
     let AlarmMember { member_id, alarm } = alarm;
     let request = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
-    server.raft.propose(Op::Alarm(request).into()).await.map(drop)
+    raft.propose(Op::Alarm(request).into()).await.map(drop)
 }
 
 /// Formats an alarm as Go prints it, with a trailing space before 3.7.

@@ -97,10 +97,10 @@ pub(crate) async fn hash(server: &Server) -> Result<HashResponse, MaintenanceErr
 
 /// Hashes the history of the keys up to a revision. Revision 0 means the current one.
 pub(crate) async fn hash_kv(
-    server: &Server,
+    storage: &crate::state::Storage,
     revision: i64,
 ) -> Result<mvcc::HashKv, MaintenanceError> {
-    let store = server.storage.store.clone();
+    let store = storage.store.clone();
     Ok(spawn_blocking(move || store.hash_kv(revision)).await??)
 }
 

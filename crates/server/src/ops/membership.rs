@@ -142,7 +142,7 @@ async fn check_source(server: &Arc<Server>) -> Result<(), MembershipError> {
     if !server.config.strict_reconfig_check {
         return Ok(());
     }
-    let statuses = peer_status::fetch(server).await;
+    let statuses = peer_status::fetch(&server.others()).await;
     let mut voters = statuses.iter().filter(|(id, _)| !is_learner(server, *id));
     if voters.all(|(_, status)| status.known().is_some_and(MemberStatus::has_wrong_data)) {
         tracing::warn!(

@@ -1,6 +1,5 @@
 //! Fetches the status of the other members from their peer ports.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use automation::{MemberStatus, PeerStatus, STATUS_PATH};
@@ -9,7 +8,7 @@ use machine::Member;
 use peer::{PeerClient, Question};
 use tokio::task::JoinSet;
 
-use crate::state::Server;
+use crate::state::Others;
 
 const CLUSTER_ID: &str = "x-etcd-cluster-id";
 
@@ -17,12 +16,12 @@ const CLUSTER_ID: &str = "x-etcd-cluster-id";
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks all other members at once, and returns their responses in the order of their IDs.
-pub(crate) async fn fetch(server: &Arc<Server>) -> Vec<(u64, PeerStatus)> {
+pub(crate) async fn fetch(others: &Others) -> Vec<(u64, PeerStatus)> {
     let mut requests = JoinSet::new();
-    for member in server.cluster.get().membership.members() {
-        if member.id != server.local.member_id {
-            let (server, member) = (Arc::clone(server), member.clone());
-            requests.spawn(async move { (member.id, fetch_one(&server, &member).await) });
+    for member in others.cluster.get().membership.members() {
+        if member.id != others.local.member_id {
+            let (others, member) = (others.clone(), member.clone());
+            requests.spawn(async move { (member.id, fetch_one(&others, &member).await) });
         }
     }
     let mut responses = requests.join_all().await;
@@ -31,9 +30,9 @@ pub(crate) async fn fetch(server: &Arc<Server>) -> Vec<(u64, PeerStatus)> {
 }
 
 /// Asks one member, at each of its URLs until it responds.
-pub(crate) async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
+pub(crate) async fn fetch_one(others: &Others, member: &Member) -> PeerStatus {
     for url in &member.peer_urls {
-        match ask(server.peers.client(), url, server.local.cluster_id).await {
+        match ask(others.peers.client(), url, others.local.cluster_id).await {
             PeerStatus::Known(status) if status.member_id.is_some_and(|id| id != member.id) => {
                 tracing::debug!(url, "another member responded to a status request");
             }

@@ -17,12 +17,12 @@ async fn maintenance_needs_no_client() {
     unconnected::guard(&routes, &[]).await;
     let server = unconnected::server(&member);
 
-    let before = maintenance::hash_kv(server, 0).await.unwrap().hashed;
+    let before = maintenance::hash_kv(&server.storage, 0).await.unwrap().hashed;
     let health = server.storage.defragmentations.subscribe();
     maintenance::defragment(server, None).await.unwrap();
     assert!(health.has_changed().unwrap());
     assert_eq!(*health.borrow(), 0);
-    assert_eq!(maintenance::hash_kv(server, 0).await.unwrap().hashed, before);
+    assert_eq!(maintenance::hash_kv(&server.storage, 0).await.unwrap().hashed, before);
 
     let snapshot = Snapshot::take(server).await.unwrap();
     let len_bytes = snapshot.len_bytes();
@@ -39,7 +39,7 @@ async fn maintenance_needs_no_client() {
     assert_eq!(file.len() as u64, len_bytes);
     assert_eq!(checksums, [Sha256::digest(&file).to_vec()]);
 
-    alarms::raise(server, 5, AlarmType::Nospace).await.unwrap();
+    alarms::raise(&server.raft, 5, AlarmType::Nospace).await.unwrap();
     assert_eq!(maintenance::status(server).errors, ["memberID:5 alarm:NOSPACE "]);
     member.stop().await;
 }

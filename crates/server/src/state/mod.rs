@@ -54,7 +54,7 @@ pub(crate) struct LocalMember {
 }
 
 /// Read access to the member's data. Only the apply stage writes it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Storage {
     pub(crate) store: mvcc::Reader,
     pub(crate) backend: backend::Reader,
@@ -72,6 +72,14 @@ impl Storage {
     pub(crate) fn has_wrong_checksum(&self) -> bool {
         self.backend.damage().is_some_and(|damage| damage.cause == backend::Cause::Checksum)
     }
+}
+
+/// The handles for asking the other members.
+#[derive(Debug, Clone)]
+pub(crate) struct Others {
+    pub(crate) local: LocalMember,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 /// The state of a running member.
@@ -114,6 +122,14 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    pub(crate) fn others(&self) -> Others {
+        Others {
+            local: self.local,
+            cluster: Arc::clone(&self.cluster),
+            peers: Arc::clone(&self.peers),
+        }
+    }
+
     /// Returns the status that peers get from `/retcd/status`.
     pub(crate) fn status(&self) -> MemberStatus {
         let id = self.local.member_id;

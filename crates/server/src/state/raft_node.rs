@@ -85,7 +85,7 @@ impl From<Op> for Proposal<'_> {
 }
 
 /// The services' handle on raft: it proposes requests, confirms linearizable reads and transfers leadership.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RaftNode {
     /// Leader, term and indexes, as the node loop last published them.
     pub(crate) status: Arc<RaftStatus>,

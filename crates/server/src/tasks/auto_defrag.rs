@@ -80,7 +80,7 @@ impl AutoDefrag {
     /// Returns the announcement of the defragmentation, if it is this member's turn.
     async fn take_turn(&mut self, server: &Arc<Server>, due: Due) -> Option<Announcement> {
         let turn = async || {
-            let peers = peer_status::fetch(server).await;
+            let peers = peer_status::fetch(&server.others()).await;
             policy::turn(server.local.member_id, server.raft.status.leader().0, &peers, due)
         };
         match turn().await {
@@ -125,7 +125,7 @@ async fn disarm_if_there_is_room(server: &Server) {
     if !policy::may_disarm(size_bytes, server.runtime.get().quota_bytes(), volume_has_room) {
         return;
     }
-    match alarms::clear(server, alarm).await {
+    match alarms::clear(&server.raft, alarm).await {
         Ok(()) => tracing::info!(
             current_db_size = format_bytes(size_bytes),
             "cleared this member's NOSPACE alarm: the database is below 90% of the quota, and its volume has room"

@@ -141,7 +141,7 @@ pub(crate) async fn end_downgrade(server: &Server) {
 /// Returns the versions of all members; `None` unless all of them reported theirs.
 async fn versions(server: &Server) -> Option<Vec<Version>> {
     let mut versions = vec![server.local.version];
-    for (id, version) in peer_versions::fetch(server).await {
+    for (id, version) in peer_versions::fetch(&server.others()).await {
         if version.is_none() {
             tracing::warn!(remote_member_id = format!("{id:x}"), "failed to get version");
         }

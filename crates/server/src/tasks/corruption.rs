@@ -29,7 +29,7 @@ use serde_json::json;
 use crate::config::Config;
 use crate::ops::alarms;
 use crate::ops::maintenance::{MaintenanceError, hash_kv};
-use crate::state::Server;
+use crate::state::{Others, RaftNode, Server, Storage};
 
 pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
@@ -115,17 +115,36 @@ fn differing(own: RevisionHash, peers: &[Peer]) -> usize {
     differing
 }
 
+/// The handles that the task uses.
+pub(crate) struct CorruptionChecker {
+    config: Arc<Config>,
+    raft: RaftNode,
+    storage: Storage,
+    others: Others,
+}
+
+impl CorruptionChecker {
+    pub(crate) fn of(server: &Server) -> Self {
+        Self {
+            config: Arc::clone(&server.config),
+            raft: server.raft.clone(),
+            storage: server.storage.clone(),
+            others: server.others(),
+        }
+    }
+}
+
 /// Runs the check at `corrupt_check_time` intervals, whenever this member leads. Returns only if the check is off.
-pub(crate) async fn watch(server: Arc<Server>) {
-    let every = server.config.corrupt_check_time;
+pub(crate) async fn watch(task: CorruptionChecker) {
+    let every = task.config.corrupt_check_time;
     if every.is_zero() {
         return;
     }
     tracing::info!(interval = ?every, "enabled corruption checking");
     loop {
         tokio::time::sleep(every).await;
-        if server.raft.status.is_leader()
-            && let Err(reason) = check(&server).await
+        if task.raft.status.is_leader()
+            && let Err(reason) = check(&task).await
         {
             tracing::warn!(%reason, "failed to check hash KV");
         }
@@ -133,13 +152,13 @@ pub(crate) async fn watch(server: Arc<Server>) {
 }
 
 /// Runs the check once.
-pub(crate) async fn check(server: &Server) -> Result<(), MaintenanceError> {
-    let before = hash_kv(server, 0).await?;
-    let peers = ask(server, before.hashed.revision).await;
-    server.raft.linearizable().await?;
-    let after = hash_kv(server, 0).await?;
-    if let Some(id) = suspect(server.local.member_id, &before, &after, &peers) {
-        raise_corrupt_alarm(server, id).await;
+pub(crate) async fn check(task: &CorruptionChecker) -> Result<(), MaintenanceError> {
+    let before = hash_kv(&task.storage, 0).await?;
+    let peers = ask(task, before.hashed.revision).await;
+    task.raft.linearizable().await?;
+    let after = hash_kv(&task.storage, 0).await?;
+    if let Some(id) = suspect(task.others.local.member_id, &before, &after, &peers) {
+        raise_corrupt_alarm(task, id).await;
     }
     let checked = peers.iter().filter(|peer| peer.hash.is_some()).count();
     tracing::info!(number_of_peers_checked = checked, "finished peer corruption check");
@@ -200,35 +219,35 @@ fn suspect(
 }
 
 /// Runs the check of compaction hashes, whenever this member leads. Returns only if the check is off.
-pub(crate) async fn watch_compactions(server: Arc<Server>) {
-    let every = server.config.compact_hash_check_time;
-    if !server.config.compact_hash_check_enabled || every.is_zero() {
+pub(crate) async fn watch_compactions(task: CorruptionChecker) {
+    let every = task.config.compact_hash_check_time;
+    if !task.config.compact_hash_check_enabled || every.is_zero() {
         return;
     }
     tracing::info!(interval = ?every, "enabled compact hash checking");
     let mut checked = 0;
     loop {
         tokio::time::sleep(every).await;
-        if server.raft.status.is_leader() {
-            check_compactions(&server, &mut checked).await;
+        if task.raft.status.is_leader() {
+            check_compactions(&task, &mut checked).await;
         }
     }
 }
 
 /// Compares the hashes of the compactions after revision `checked`. Sets `checked` to the newest revision on which all
 /// members agree.
-pub(crate) async fn check_compactions(server: &Server, checked: &mut i64) {
+pub(crate) async fn check_compactions(task: &CorruptionChecker, checked: &mut i64) {
     let mut count = 0_usize;
-    for own in server.storage.store.compaction_hashes() {
+    for own in task.storage.store.compaction_hashes() {
         if own.revision <= *checked {
             continue;
         }
-        let peers = ask(server, own.revision).await;
+        let peers = ask(task, own.revision).await;
         if peers.is_empty() {
             continue;
         }
         count += 1;
-        match verdict(server.local.member_id, own, &peers) {
+        match verdict(task.others.local.member_id, own, &peers) {
             Verdict::Equal => *checked = own.revision,
             Verdict::Incomplete => {
                 tracing::info!(
@@ -239,7 +258,7 @@ pub(crate) async fn check_compactions(server: &Server, checked: &mut i64) {
             }
             Verdict::Corrupt(members) => {
                 for id in members {
-                    raise_corrupt_alarm(server, id).await;
+                    raise_corrupt_alarm(task, id).await;
                 }
             }
         }
@@ -300,28 +319,28 @@ fn verdict(own_id: u64, own: RevisionHash, peers: &[Peer]) -> Verdict {
 }
 
 /// Raises the CORRUPT alarm for a member. In 3.5 the alarm names no member, so the log has to.
-async fn raise_corrupt_alarm(server: &Server, member_id: u64) {
+async fn raise_corrupt_alarm(task: &CorruptionChecker, member_id: u64) {
     let suspect = format!("{member_id:x}");
     tracing::error!(suspect, "raising the alarm CORRUPT");
-    let member_id = if server.local.version.names_corrupt_member() { member_id } else { 0 };
-    if let Err(error) = alarms::raise(server, member_id, AlarmType::Corrupt).await {
+    let member_id = if task.others.local.version.names_corrupt_member() { member_id } else { 0 };
+    if let Err(error) = alarms::raise(&task.raft, member_id, AlarmType::Corrupt).await {
         // The next check finds it again.
         tracing::warn!(error = %error, "failed to raise an alarm");
     }
 }
 
 /// Asks all other members for their hashes at a revision.
-async fn ask(server: &Server, revision: i64) -> Vec<Peer> {
-    let known = server.cluster.get();
+async fn ask(task: &CorruptionChecker, revision: i64) -> Vec<Peer> {
+    let known = task.others.cluster.get();
     let members: Vec<(u64, Vec<String>)> =
         known.membership.members().map(|member| (member.id, member.peer_urls.clone())).collect();
     let hash_client = HashClient {
-        client: server.peers.client(),
-        cluster_id: server.local.cluster_id,
-        member_id: server.local.member_id,
+        client: task.others.peers.client(),
+        cluster_id: task.others.local.cluster_id,
+        member_id: task.others.local.member_id,
         // The check at start gets no such time: a peer that hangs would delay the start.
-        limit: server.config.request_timeout()
-            + peer::time_to_read(server.storage.backend.view().size().in_use_bytes),
+        limit: task.config.request_timeout()
+            + peer::time_to_read(task.storage.backend.view().size().in_use_bytes),
     };
     hash_client.peers(&members, revision).await
 }

@@ -92,7 +92,7 @@ impl Voters {
                 let (server, voter) = (Arc::clone(server), voter.clone());
                 self.requests.spawn(async move {
                     sleep(if has_failed { RETRY_DELAY } else { POLL_DELAY }).await;
-                    let status = peer_status::fetch_one(&server, &voter).await;
+                    let status = peer_status::fetch_one(&server.others(), &voter).await;
                     (voter.id, status.known().and_then(|status| Some(status.applied?.0)))
                 });
             }

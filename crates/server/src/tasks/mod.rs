@@ -2,7 +2,8 @@
 //! promotions and leadership transfers, backups, automatic defragmentation, scrubbing, warnings about open files and old etcd releases, stalled disks and full volumes.
 //!
 //! The tasks of the automatic features only collect facts and carry out the decisions of [`automation`].
-//! Work that a client can request too is in [`crate::ops`].
+//! Work that a client can request too is in [`crate::ops`]. A task that calls such operations, or reports the status of the whole member,
+//! has the `Server`. The others have only their own handles.
 
 pub(crate) mod auto_defrag;
 pub(crate) mod backup;
@@ -22,4 +23,3 @@ pub(crate) mod space;
 pub(crate) mod stall;
 pub(crate) mod supervisor;
 pub(crate) mod v2_expiry;
-mod wal_healing;

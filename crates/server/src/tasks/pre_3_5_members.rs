@@ -35,7 +35,7 @@ pub(crate) async fn exist(server: &Server) -> bool {
         }
         // Before the first entries are applied, the members are unknown.
         let is_founded = known.membership.members().len() > 0;
-        let versions = peer_versions::fetch(server).await;
+        let versions = peer_versions::fetch(&server.others()).await;
         if versions
             .iter()
             .any(|(_, version)| version.is_some_and(|version| !version.has_v3_cluster_requests()))

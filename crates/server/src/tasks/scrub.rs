@@ -10,6 +10,7 @@
 
 mod files;
 mod hashes;
+mod wal_healing;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,34 +21,60 @@ use backend::{Cause, Damage};
 use stages::apply::Request;
 use tokio::time::{Instant, sleep};
 
-use crate::state::Server;
+use crate::config::Config;
+use crate::observe::metrics::Metrics;
+use crate::pipeline::Pipeline;
+use crate::state::{Others, RaftNode, Server, Storage};
+
+/// The handles that the task uses.
+pub(crate) struct Scrubber {
+    config: Arc<Config>,
+    raft: RaftNode,
+    storage: Storage,
+    others: Others,
+    metrics: Arc<Metrics>,
+    pipeline: Pipeline,
+}
+
+impl Scrubber {
+    pub(crate) fn of(server: &Server) -> Self {
+        Self {
+            config: Arc::clone(&server.config),
+            raft: server.raft.clone(),
+            storage: server.storage.clone(),
+            others: server.others(),
+            metrics: Arc::clone(&server.metrics),
+            pipeline: server.pipeline.clone(),
+        }
+    }
+}
 
 /// Scrubs until the member stops. `wal` is `None` if scrubbing is off.
-pub(crate) async fn run(server: Arc<Server>, wal: Option<wal::Scrubber>) {
-    let (Some(interval), Some(wal)) = (server.config.scrub_interval, wal) else { return };
+pub(crate) async fn run(task: Scrubber, wal: Option<wal::Scrubber>) {
+    let (Some(interval), Some(wal)) = (task.config.scrub_interval, wal) else { return };
     tracing::info!(interval = gotext::format_duration(interval), "enabled scrubbing");
     // Members that start together should not all read their disks at once.
     let delay = interval.min(SOON).mul_f64(rand::random_range(0.5..1.0));
     let files = async {
         sleep(delay).await;
-        files::watch(&server, &wal, interval).await
+        files::watch(&task, &wal, interval).await
     };
     // Side by side, because reading the files can take hours.
     tokio::select! {
-        never = compare(&server, interval, delay) => match never {},
+        never = compare(&task, interval, delay) => match never {},
         never = files => match never {},
     }
 }
 
 /// Compares once per interval. After a mismatch, a failure or the installation of a copy, it compares again soon.
-async fn compare(server: &Arc<Server>, interval: Duration, delay: Duration) -> Infallible {
-    let backend = &server.storage.backend;
+async fn compare(task: &Scrubber, interval: Duration, delay: Duration) -> Infallible {
+    let backend = &task.storage.backend;
     sleep(delay).await;
     loop {
         let (generation, mut pause) = (backend.generation(), interval.min(SOON));
-        if hashes::is_only_voter(server) {
-            server.metrics.scrubbing.hash.is_damaged.set(0);
-        } else if backend.damage().is_none() && compare_once(server, generation).await {
+        if hashes::is_only_voter(task) {
+            task.metrics.scrubbing.hash.is_damaged.set(0);
+        } else if backend.damage().is_none() && compare_once(task, generation).await {
             pause = interval;
         }
         let compared = Instant::now();
@@ -60,12 +87,12 @@ async fn compare(server: &Arc<Server>, interval: Duration, delay: Duration) -> I
 }
 
 /// Returns whether all hashes were equal.
-async fn compare_once(server: &Arc<Server>, generation: u64) -> bool {
+async fn compare_once(task: &Scrubber, generation: u64) -> bool {
     let mut comparison = Comparison::default();
     let (verdict, round) = loop {
-        let round = hashes::round(server, generation).await;
+        let round = hashes::round(task, generation).await;
         match comparison.add(round.as_ref().map_err(String::as_str)) {
-            None => sleep(server.config.election).await,
+            None => sleep(task.config.election).await,
             Some(Ok(verdict)) => break (verdict, round),
             Some(Err(reason)) => {
                 tracing::info!(reason, "scrubbing could not compare hashes; it is repeated later");
@@ -74,11 +101,10 @@ async fn compare_once(server: &Arc<Server>, generation: u64) -> bool {
         }
     };
     let revision = round.as_ref().map_or(0, |round| round.hashed.current);
-    if server.storage.backend.is_unconfirmed_copy() && round.is_ok_and(|round| round.is_unanimous())
-    {
-        server.pipeline.node.send_all([Request::ConfirmCopy(generation).into()]);
+    if task.storage.backend.is_unconfirmed_copy() && round.is_ok_and(|round| round.is_unanimous()) {
+        task.pipeline.node.send_all([Request::ConfirmCopy(generation).into()]);
     }
-    server.metrics.scrubbing.hash.complete(verdict != Verdict::Equal);
+    task.metrics.scrubbing.hash.complete(verdict != Verdict::Equal);
     match &verdict {
         Verdict::Equal => tracing::info!(check = "hash", revision, "scrubbing found no damage"),
         Verdict::Differ(ids) => tracing::error!(
@@ -90,8 +116,7 @@ async fn compare_once(server: &Arc<Server>, generation: u64) -> bool {
         Verdict::Outvoted(ids) => {
             let evidence =
                 format!("at revision {revision}, the members {} agree on other data", names(ids));
-            server
-                .storage
+            task.storage
                 .backend
                 .mark_damaged(generation, &Damage { cause: Cause::Majority, evidence });
         }

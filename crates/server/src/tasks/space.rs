@@ -93,7 +93,8 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
             has_corrupt_alarm: known.alarms.list(corrupt.alarm).contains(&corrupt),
             status: PeerStatus::Unreachable,
         });
-        requests.spawn(async move { (at, peer_status::fetch_one(&server, &member).await) });
+        requests
+            .spawn(async move { (at, peer_status::fetch_one(&server.others(), &member).await) });
     }
     loop {
         facts.own = server.status();
@@ -128,7 +129,7 @@ async fn clear_alarms(server: Arc<Server>, members: Vec<u64>) {
         }
         let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
         let member_id = NodeId(member_id);
-        match alarms::clear(&server, alarm).await {
+        match alarms::clear(&server.raft, alarm).await {
             Ok(()) => {
                 tracing::info!(%member_id, "cleared the NOSPACE alarm: a majority of the voters has enough disk space again");
             }
@@ -209,7 +210,7 @@ mod tests {
         let put = || Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() }).into();
         let refusal = server.raft.propose(put()).await.unwrap_err();
         assert_eq!(refusal, Refusal::Request(RequestError::NoSpace));
-        alarms::raise(server, 7, AlarmType::Nospace).await.unwrap();
+        alarms::raise(&server.raft, 7, AlarmType::Nospace).await.unwrap();
         member.stop().await;
 
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;

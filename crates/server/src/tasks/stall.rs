@@ -11,17 +11,38 @@ use stages::node::Input;
 use stages::stall::{Sample, Stage, StallDetector};
 use tokio::time::MissedTickBehavior;
 
+use crate::config::Config;
 use crate::driver::activity::{Activities, Sampler};
+use crate::pipeline::Pipeline;
 use crate::pipeline::Work;
-use crate::state::Server;
+use crate::state::{RaftNode, Server};
+
+/// The handles that the task uses.
+pub(crate) struct StallWatch {
+    config: Arc<Config>,
+    raft: RaftNode,
+    pipeline: Pipeline,
+    is_withdrawn: tokio::sync::watch::Sender<bool>,
+}
+
+impl StallWatch {
+    pub(crate) fn of(server: &Server) -> Self {
+        Self {
+            config: Arc::clone(&server.config),
+            raft: server.raft.clone(),
+            pipeline: server.pipeline.clone(),
+            is_withdrawn: server.is_withdrawn.clone(),
+        }
+    }
+}
 
 /// Samples the stages once per heartbeat interval, until the member stops.
-pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
+pub(crate) async fn watch(task: StallWatch, activities: Arc<Activities>) {
     let mut sampler = Sampler::new(activities);
-    let mut detector = StallDetector::new(server.config.election_ticks());
-    let mut interval = tokio::time::interval(server.config.heartbeat);
+    let mut detector = StallDetector::new(task.config.election_ticks());
+    let mut interval = tokio::time::interval(task.config.heartbeat);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let space = server.raft.status.space();
+    let space = task.raft.status.space();
     loop {
         interval.tick().await;
         let [wal, commit, apply] = sampler.sample();
@@ -32,16 +53,16 @@ pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
         // A member that has withdrawn is stalled at once, because `tasks::space` closes the raft connections only after the stall.
         let full = if wal_waits { Stage::Wal } else { Stage::Commit };
         let stalled =
-            detector.tick([wal, commit, apply]).or(server.is_withdrawn.borrow().then_some(full));
-        if stalled == server.raft.status.stalled() {
+            detector.tick([wal, commit, apply]).or(task.is_withdrawn.borrow().then_some(full));
+        if stalled == task.raft.status.stalled() {
             continue;
         }
         match stalled {
             Some(stage) => tracing::warn!(stage = stage.name(), "disk is stalled"),
             None => tracing::info!("disk is no longer stalled"),
         }
-        server.raft.status.set_stalled(stalled);
-        server.pipeline.node.send_all([Work::Node(Input::Stalled(stalled))]);
+        task.raft.status.set_stalled(stalled);
+        task.pipeline.node.send_all([Work::Node(Input::Stalled(stalled))]);
     }
 }
 

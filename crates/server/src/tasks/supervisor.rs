@@ -39,7 +39,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         {
             facts.match_indexes =
                 followers.iter().map(|found| (found.id.0, found.match_index.0)).collect();
-            let statuses = peer_status::fetch(&server).await;
+            let statuses = peer_status::fetch(&server.others()).await;
             if status.is_leader()
                 && status.term().0 == facts.term
                 && !server.jobs.borrow().is_stopping
@@ -78,7 +78,7 @@ async fn carry_out(
     match action {
         Action::Disarm(found) => {
             let (member_id, alarm) = (NodeId(found.member_id), machine::alarm_name(found.alarm));
-            match alarms::clear(server, found).await {
+            match alarms::clear(&server.raft, found).await {
                 Ok(()) => {
                     tracing::info!(%member_id, %alarm, "cleared the alarm of a removed member")
                 }

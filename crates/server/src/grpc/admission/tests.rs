@@ -198,7 +198,7 @@ async fn put_during_a_nospace_alarm_adds_nothing_to_the_log() {
     let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
     let (server, mut kv) = (unconnected::server(&member), KvClient::new(routes));
     let put = PutRequest { key: "k".into(), ..PutRequest::default() };
-    alarms::raise(server, 7, AlarmType::Nospace).await.unwrap();
+    alarms::raise(&server.raft, 7, AlarmType::Nospace).await.unwrap();
     let before = server.raft.status.commit();
     for _ in 0..20 {
         assert_eq!(kv.put(put.clone()).await.unwrap_err().message(), Error::NoSpace.message());
@@ -206,7 +206,7 @@ async fn put_during_a_nospace_alarm_adds_nothing_to_the_log() {
     // The member proposes a few entries of its own after a start.
     assert!(server.raft.status.commit().0 < before.0 + 10);
     alarms::clear(
-        server,
+        &server.raft,
         proto::etcdserverpb::AlarmMember { member_id: 7, alarm: AlarmType::Nospace.into() },
     )
     .await
@@ -221,7 +221,7 @@ async fn invalid_token_and_request_size_are_checked_before_a_nospace_alarm() {
     let config = Config { max_request_bytes: 1_000, ..unconnected::config(dir.path()) };
     let (member, routes) = unconnected::start(config).await;
     let [root, _] = unconnected::guard(&routes, &[]).await;
-    alarms::raise(unconnected::server(&member), 7, AlarmType::Nospace).await.unwrap();
+    alarms::raise(&unconnected::server(&member).raft, 7, AlarmType::Nospace).await.unwrap();
     let mut kv = KvClient::new(routes);
     for (token, bytes, error) in [
         ("WhereDoesThisCome.1", 1, Error::InvalidAuthToken),

@@ -166,7 +166,7 @@ async fn full_member_defragments_and_clears_only_its_own_nospace_alarm() {
         server.cluster.get().alarms.list(kind.into()).iter().map(|alarm| alarm.member_id).collect()
     };
     assert_eq!(alarmed(AlarmType::Nospace), [own]);
-    alarms::raise(&server, other, AlarmType::Nospace).await.unwrap();
+    alarms::raise(&server.raft, other, AlarmType::Nospace).await.unwrap();
     compact(&server).await;
     let cleared = async {
         while alarmed(AlarmType::Nospace).contains(&own) {

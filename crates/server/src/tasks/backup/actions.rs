@@ -111,7 +111,8 @@ impl Actions {
 
     async fn peers(&self) -> Vec<Peer> {
         let server = Arc::clone(&self.server);
-        let fetching = self.runtime.spawn(async move { peer_status::fetch(&server).await });
+        let fetching =
+            self.runtime.spawn(async move { peer_status::fetch(&server.others()).await });
         // The task fails only when the member's runtime shuts down.
         let responses = fetching.await.unwrap_or_default().into_iter();
         let peers = responses.filter_map(|(id, response)| match response {

@@ -69,10 +69,10 @@ async fn corrupt_check_passes_on_a_single_member_and_corrupt_alarm_stops_writes(
     let server = unconnected::server(&member);
     let put = || Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
     server.raft.propose(put().into()).await.unwrap();
-    check(server).await.unwrap();
-    check_compactions(server, &mut 0).await;
+    check(&CorruptionChecker::of(server)).await.unwrap();
+    check_compactions(&CorruptionChecker::of(server), &mut 0).await;
     server.raft.propose(put().into()).await.unwrap();
-    raise_corrupt_alarm(server, 0).await;
+    raise_corrupt_alarm(&CorruptionChecker::of(server), 0).await;
     let refused = server.raft.propose(put().into()).await.map(drop).unwrap_err();
     assert_eq!(refused.to_string(), "corrupt cluster");
     member.stop().await;
@@ -141,6 +141,6 @@ async fn corrupt_check_gets_hashes_from_peers_that_require_certificates() {
         limit: server.config.request_timeout(),
     };
     let found = hash_client.hash_of(&url, 1).await.map(|found| found.hash);
-    assert_eq!(found, Some(hash_kv(server, 0).await.unwrap().hashed.hash));
+    assert_eq!(found, Some(hash_kv(&server.storage, 0).await.unwrap().hashed.hash));
     member.stop().await;
 }

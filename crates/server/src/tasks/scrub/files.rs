@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use super::wal_healing;
 use crate::observe::metrics::scrub::Check;
-use crate::state::Server;
-use crate::tasks::wal_healing;
+use crate::tasks::scrub::Scrubber;
 
 /// Bytes of one step. The database cannot reuse freed pages during a step.
 const STEP_BYTES: u64 = 256 << 10;
@@ -22,10 +22,10 @@ enum Failure {
 }
 
 /// Checks both files once per interval.
-pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Duration) -> Infallible {
-    let metrics = &server.metrics.scrubbing;
+pub(super) async fn watch(task: &Scrubber, wal: &wal::Scrubber, interval: Duration) -> Infallible {
+    let metrics = &task.metrics.scrubbing;
     let begin_database = || {
-        let (backend, mut scrub) = (server.storage.backend.clone(), backend::Scrub::default());
+        let (backend, mut scrub) = (task.storage.backend.clone(), backend::Scrub::default());
         move || {
             // A finding lasts until the database is replaced, even if its page has been freed.
             if let Some(damage) =
@@ -41,7 +41,7 @@ pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Durati
         }
     };
     let begin_wal = || {
-        let (mut scrub, snap_dir) = (wal.begin(), server.storage.backend.dir());
+        let (mut scrub, snap_dir) = (wal.begin(), task.storage.backend.dir());
         move || {
             let read = match scrub.step(STEP_BYTES) {
                 Ok(None) => wal::snap::check_newest(&snap_dir).map(|()| None),
@@ -55,16 +55,16 @@ pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Durati
     };
     loop {
         let started = Instant::now();
-        let database = check(server, "database", &metrics.database, begin_database).await;
+        let database = check(task, "database", &metrics.database, begin_database).await;
         if let Err(Failure::Damage(error)) = &database {
             tracing::error!(error, "scrubbing found damage in the database");
         }
-        if let Err(Failure::Damage(error)) = check(server, "wal", &metrics.wal, begin_wal).await {
+        if let Err(Failure::Damage(error)) = check(task, "wal", &metrics.wal, begin_wal).await {
             tracing::error!(error, "scrubbing found damage in the WAL");
             if database.is_ok()
-                && wal_healing::run(server, wal).await
+                && wal_healing::run(task, wal).await
                 && let Err(Failure::Damage(error)) =
-                    check(server, "wal", &metrics.wal, begin_wal).await
+                    check(task, "wal", &metrics.wal, begin_wal).await
             {
                 tracing::error!(error, advice = ADVICE, "the healed WAL is damaged too");
             }
@@ -79,7 +79,7 @@ const ADVICE: &str = "This member keeps serving, but may fail at its next start.
 
 /// Runs a pass and records its result. Damage counts only if a second pass finds damage too.
 async fn check<S>(
-    server: &Server,
+    task: &Scrubber,
     name: &str,
     metrics: &Check,
     begin: impl Fn() -> S,
@@ -87,11 +87,11 @@ async fn check<S>(
 where
     S: FnMut() -> Result<Option<u64>, Failure> + Send + 'static,
 {
-    let mut result = pass(server, begin()).await;
+    let mut result = pass(task, begin()).await;
     if let Err(Failure::Damage(error)) = &result {
         tracing::info!(check = name, error, "scrubbing reads a file again after an error");
-        sleep(server.config.election).await;
-        result = pass(server, begin()).await;
+        sleep(task.config.election).await;
+        result = pass(task, begin()).await;
     }
     match &result {
         Ok(bytes) => {
@@ -107,7 +107,7 @@ where
 }
 
 /// Runs steps on a blocking thread until one returns `None`. Returns the number of bytes read.
-async fn pass<S>(server: &Server, mut step: S) -> Result<u64, Failure>
+async fn pass<S>(task: &Scrubber, mut step: S) -> Result<u64, Failure>
 where
     S: FnMut() -> Result<Option<u64>, Failure> + Send + 'static,
 {
@@ -119,7 +119,7 @@ where
         step = returned;
         let Some(bytes) = read? else { return Ok(total) };
         total += bytes;
-        server.metrics.scrubbing.read_bytes.add(bytes);
-        sleep(server.pipeline.pacer.pause_after(started.elapsed())).await;
+        task.metrics.scrubbing.read_bytes.add(bytes);
+        sleep(task.pipeline.pacer.pause_after(started.elapsed())).await;
     }
 }

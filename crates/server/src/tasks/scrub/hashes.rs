@@ -13,7 +13,6 @@
 //!
 //! Members compute a hash in one go, as for `etcdctl endpoint hashkv`: a paced one would be overtaken by compactions.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use automation::PeerStatus;
@@ -27,8 +26,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::ops::peer_status;
-use crate::state::Server;
 use crate::tasks::corruption::{CLUSTER_ID, hash_request};
+use crate::tasks::scrub::Scrubber;
 
 /// Timeout for the hash of a small database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
@@ -36,18 +35,18 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Requests to a member that has not applied the revision yet, one heartbeat interval apart.
 const REQUESTS_MAX: usize = 10;
 
-pub(super) fn is_only_voter(server: &Server) -> bool {
-    members(server).iter().all(|member| member.is_learner || member.id == server.local.member_id)
+pub(super) fn is_only_voter(task: &Scrubber) -> bool {
+    members(task).iter().all(|member| member.is_learner || member.id == task.others.local.member_id)
 }
 
-fn members(server: &Server) -> Vec<Member> {
-    server.cluster.get().membership.members().cloned().collect()
+fn members(task: &Scrubber) -> Vec<Member> {
+    task.others.cluster.get().membership.members().cloned().collect()
 }
 
 /// Returns the applied index and the revisions after a linearizable read.
-async fn catch_up(server: &Server) -> Result<(u64, Revisions), String> {
-    server.raft.linearizable().await.map_err(|refusal| refusal.to_string())?;
-    let (index, store) = (server.raft.status.applied().0, &server.storage.store);
+async fn catch_up(task: &Scrubber) -> Result<(u64, Revisions), String> {
+    task.raft.linearizable().await.map_err(|refusal| refusal.to_string())?;
+    let (index, store) = (task.raft.status.applied().0, &task.storage.store);
     Ok((
         index,
         Revisions { current: store.current_revision(), compacted: store.compact_revision() },
@@ -55,14 +54,14 @@ async fn catch_up(server: &Server) -> Result<(u64, Revisions), String> {
 }
 
 /// Collects the hashes of the current revision, for the database of this generation.
-pub(super) async fn round(server: &Arc<Server>, generation: u64) -> Result<Round, String> {
-    let (_, at) = catch_up(server).await?;
-    let (store, before) = (server.storage.store.clone(), members(server));
+pub(super) async fn round(task: &Scrubber, generation: u64) -> Result<Round, String> {
+    let (_, at) = catch_up(task).await?;
+    let (store, before) = (task.storage.store.clone(), members(task));
     // For the revision of a compaction, members return the hash that they cached then. Revision 0, the newest, makes them read.
     let asked = if at.current == at.compacted { 0 } else { at.current };
-    let own_id = server.local.member_id;
+    let own_id = task.others.local.member_id;
     let others = || before.iter().filter(|member| !member.is_learner && member.id != own_id);
-    let requests = others().map(|member| ask(server, &member.peer_urls, asked));
+    let requests = others().map(|member| ask(task, &member.peer_urls, asked));
     let hashing = spawn_blocking(move || (may_have_keys(&store, at.current), store.hash_kv(asked)));
     let (own, hashes) = tokio::join!(hashing, join_all(requests));
     let (has_keys, own) = own.map_err(|error| error.to_string())?;
@@ -77,9 +76,9 @@ pub(super) async fn round(server: &Arc<Server>, generation: u64) -> Result<Round
         }
         Err(mvcc::Error::Storage(error)) => Err(error.to_string()),
     };
-    let after = catch_up(server).await?;
-    let statuses = peer_status::fetch(server).await;
-    if members(server) != before || server.storage.backend.generation() != generation {
+    let after = catch_up(task).await?;
+    let statuses = peer_status::fetch(&task.others).await;
+    if members(task) != before || task.storage.backend.generation() != generation {
         return Err("the membership changed, or a snapshot was installed".to_owned());
     }
     let witness = |(member, hash): (&Member, _)| {
@@ -101,14 +100,14 @@ fn may_have_keys(store: &mvcc::Reader, revision: i64) -> bool {
 }
 
 /// Returns a member's hash; `None` if it has none, or is not in this cluster.
-async fn ask(server: &Server, urls: &[String], mut revision: i64) -> Option<Hash> {
-    let cluster_id = format!("{:x}", server.local.cluster_id);
+async fn ask(task: &Scrubber, urls: &[String], mut revision: i64) -> Option<Hash> {
+    let cluster_id = format!("{:x}", task.others.local.cluster_id);
     for url in urls {
         for _ in 0..REQUESTS_MAX {
-            let request = hash_request(server.local.cluster_id, revision)?;
-            let bytes = server.storage.backend.view().size().in_use_bytes;
+            let request = hash_request(task.others.local.cluster_id, revision)?;
+            let bytes = task.storage.backend.view().size().in_use_bytes;
             let timeout = HASH_TIMEOUT + peer::time_to_read(bytes);
-            let response = match server.peers.client().call(url, request, timeout).await {
+            let response = match task.others.peers.client().call(url, request, timeout).await {
                 Ok(response) => response,
                 Err(error) => {
                     tracing::debug!(url, error = %error, "failed to get a member's hash");
@@ -131,7 +130,7 @@ async fn ask(server: &Server, urls: &[String], mut revision: i64) -> Option<Hash
                 tracing::debug!(url, response = %response, "failed to get a member's hash");
                 break;
             }
-            sleep(server.config.heartbeat).await;
+            sleep(task.config.heartbeat).await;
         }
     }
     None
@@ -149,7 +148,7 @@ mod tests {
     async fn round_notices_a_replaced_database_and_a_revision_without_keys() {
         let dir = tempfile::tempdir().unwrap();
         let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
-        let (server, mut kv) = (unconnected::server(&member), KvClient::new(routes));
+        let (server, mut kv) = (&Scrubber::of(unconnected::server(&member)), KvClient::new(routes));
         kv.put(PutRequest { key: "a".into(), ..Default::default() }).await.unwrap();
         kv.compact(CompactionRequest { revision: 2, physical: true }).await.unwrap();
         let compacted = round(server, 0).await.unwrap();
@@ -169,8 +168,8 @@ mod tests {
     async fn hash_from_another_cluster_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let server = unconnected::server(&member);
-        for (cluster_id, expected) in [(server.local.cluster_id, Some(7)), (1, None)] {
+        let server = &Scrubber::of(unconnected::server(&member));
+        for (cluster_id, expected) in [(server.others.local.cluster_id, Some(7)), (1, None)] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}", listener.local_addr().unwrap());
             let body = r#"{"header":{"revision":2},"hash":7}"#;
