@@ -1,6 +1,6 @@
 //! The one definition of a member that is fit for a duty. Features add their own timing, but no conditions about health.
 
-use crate::{MemberStatus, PeerStatus};
+use crate::{MemberStatus, PeerStatus, Provenance};
 
 /// Number of committed entries that a learner may lack when it is promoted, as in Consul's autopilot. etcd allows a tenth of the log,
 /// which is ten million entries at index 100 million. Such a voter would stop all writes as soon as the quorum needs it.
@@ -58,6 +58,7 @@ impl MemberStatus {
     #[must_use]
     pub fn objection(&self, duty: Duty) -> Option<&'static str> {
         self.data_objection().or(first([
+(duty == Duty::BeCopied && self.has_mismatch && self.provenance == Provenance::Unverified, "its database is unconfirmed, and differs from that of another voter; run `etcdctl doctor`"),
             (self.is_stalled, "its disk is stalled"),
             (duty != Duty::BeCopied && self.is_short_of_space, "its volume is nearly full"),
             (self.is_stopping, "it is stopping"),

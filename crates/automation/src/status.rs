@@ -35,6 +35,9 @@ pub struct MemberStatus {
     pub is_damaged: bool,
     /// Whether its hash counts against other members.
     pub provenance: Provenance,
+    /// Its last comparison found a voter with another hash. It is not sent.
+    #[serde(skip)]
+    pub has_mismatch: bool,
     /// Its database has malformed pages. Only release 0.1.0 sets this and the next field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_damaged_pages: bool,
@@ -102,10 +105,10 @@ pub struct MemberStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Provenance {
-    /// It is an [unconfirmed copy](backend::Reader::is_unconfirmed_copy), or the member's release does not tell.
+    /// It is [unconfirmed](backend::Reader::is_unconfirmed), or the member's release does not tell.
     #[default]
     Unverified,
-    /// It is not a copy, or all voters have had its hash since.
+    /// The member has written all of it, or all members have had its hash.
     #[serde(alias = "log")]
     Confirmed,
 }
@@ -113,8 +116,8 @@ pub enum Provenance {
 impl Provenance {
     /// Returns the provenance of a database.
     #[must_use]
-    pub fn of(is_unconfirmed_copy: bool) -> Self {
-        if is_unconfirmed_copy { Self::Unverified } else { Self::Confirmed }
+    pub fn of(is_unconfirmed: bool) -> Self {
+        if is_unconfirmed { Self::Unverified } else { Self::Confirmed }
     }
 }
 

@@ -98,30 +98,31 @@ impl Reader {
         }
     }
 
-    /// Returns whether the database came from another member, and the voters have not all had its hash since. If its source was wrong, it
-    /// agrees with that source, so its hash is no evidence against a third member.
+    /// Returns whether the database came from another member or from etcd, and the members have not all had its hash since. It may be a copy
+    /// of a wrong one and agree with that, so its hash is no evidence against a third member.
     #[must_use]
-    pub fn is_unconfirmed_copy(&self) -> bool {
-        self.shared.lock().is_unconfirmed_copy
+    pub fn is_unconfirmed(&self) -> bool {
+        self.shared.lock().is_unconfirmed
     }
 
-    /// Sets [`Self::is_unconfirmed_copy`], and records it in the `member` directory.
-    pub fn set_unconfirmed_copy(&self, dir: &dyn Dir, is_unconfirmed: bool) -> io::Result<()> {
-        self.shared.lock().is_unconfirmed_copy = is_unconfirmed;
+    /// Sets [`Self::is_unconfirmed`], and records it in the `member` directory.
+    pub fn set_unconfirmed(&self, dir: &dyn Dir, is_unconfirmed: bool) -> io::Result<()> {
+        self.shared.lock().is_unconfirmed = is_unconfirmed;
         if is_unconfirmed {
-            OwnFile::Copied.overwrite(dir, &[])
+            OwnFile::Unconfirmed.overwrite(dir, &[])
         } else {
-            OwnFile::Copied.remove(dir)
+            OwnFile::Unconfirmed.remove(dir)
         }
     }
 
-    /// Restores [`Self::is_unconfirmed_copy`] at a start, which may itself have completed the installation of a copy.
-    pub fn load_unconfirmed_copy(&self, dir: &dyn Dir) -> io::Result<()> {
-        let is_unconfirmed = self.is_unconfirmed_copy()
-            || OwnFile::Copied.read(dir)?.is_some()
+    /// Restores [`Self::is_unconfirmed`] at a start, which may itself have completed the installation of a copy.
+    pub fn load_unconfirmed(&self, dir: &dyn Dir) -> io::Result<()> {
+        let is_adopted = self.shared.lock().db.opened().lacked_digest;
+        let is_unconfirmed = self.is_unconfirmed()
+            || OwnFile::Unconfirmed.read(dir)?.is_some()
             || OwnFile::OldSuspect.read(dir)?.is_some()
-            || OldDigest::read(dir)?.is_some_and(|digest| digest.is_unverified);
-        self.set_unconfirmed_copy(dir, is_unconfirmed)
+            || OldDigest::read(dir)?.map_or(is_adopted, |digest| digest.is_unverified);
+        self.set_unconfirmed(dir, is_unconfirmed)
     }
 
     /// Says whether no other member can have a better database. Writes, commits and compactions then go on after a wrong checksum.

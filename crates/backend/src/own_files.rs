@@ -19,15 +19,15 @@ pub enum OwnFile {
     BackupHistory,
     /// The timeline of its backups.
     BackupState,
-    /// The marker of an [unconfirmed copy](crate::Reader::is_unconfirmed_copy).
-    Copied,
+    /// The marker of an [unconfirmed database](crate::Reader::is_unconfirmed).
+    Unconfirmed,
     /// A hard link that keeps a damaged database beyond its repair.
     DamagedDatabase,
     /// The version that the member has bootstrapped its cluster with.
     InitialVersion,
     /// The digest of release 0.1.0. Only its finding and its provenance are still read.
     OldDigest,
-    /// A marker of release 0.1.0. It becomes [`Self::Copied`].
+    /// A marker of release 0.1.0. It becomes [`Self::Unconfirmed`].
     OldSuspect,
     /// The marker of a member that is out of service. See [`crate::Damage::store`].
     Quarantined,
@@ -43,7 +43,7 @@ impl OwnFile {
             Self::AutoJoin => "auto-join",
             Self::BackupHistory => "backup-history.json",
             Self::BackupState => "backup-state.json",
-            Self::Copied => "COPIED",
+            Self::Unconfirmed => "UNCONFIRMED",
             Self::DamagedDatabase => "db.damaged",
             Self::InitialVersion => "INITIAL_VERSION",
             Self::OldDigest => "digest",

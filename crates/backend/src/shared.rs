@@ -24,8 +24,8 @@ pub(crate) struct State {
     pub(crate) tree: bolt::ReadTx,
     /// The kind of the damage that `tree` has recorded, if it has any.
     pub(crate) cause: Cause,
-    /// See [`Reader::is_unconfirmed_copy`].
-    pub(crate) is_unconfirmed_copy: bool,
+    /// See [`Reader::is_unconfirmed`].
+    pub(crate) is_unconfirmed: bool,
     /// See [`Reader::generation`].
     pub(crate) generation: u64,
     /// The buffer that a running commit writes. It no longer changes.
@@ -55,7 +55,7 @@ impl Shared {
             db,
             tree,
             cause: Cause::default(),
-            is_unconfirmed_copy: false,
+            is_unconfirmed: false,
             generation: 0,
             committing: None,
             current,

@@ -69,6 +69,8 @@ pub struct OpenReport {
     pub valid_metas: u8,
     /// The file held a free list.
     pub stored_freelist: bool,
+    /// The file had no digest, because another program has written it last.
+    pub lacked_digest: bool,
     /// The part of the file that does not match its digest. A database that is opened for reading only is not checked.
     pub mismatch: Option<Mismatch>,
 }
@@ -256,6 +258,7 @@ impl Db {
                 created,
                 valid_metas,
                 stored_freelist: meta.freelist.is_some() && !created,
+                lacked_digest: meta.digest.is_none() && !created,
                 mismatch,
             },
             current: Mutex::new(Arc::new(snapshot)),

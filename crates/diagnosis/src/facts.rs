@@ -61,6 +61,8 @@ pub struct Facts {
     pub wants_repair: bool,
     /// Whether its database was replaced because of damage, since its start.
     pub was_repaired: bool,
+    /// Whether its database came from another member or from etcd, and no scrub has confirmed it.
+    pub is_unconfirmed: bool,
     /// The operation that waits for a stalled disk.
     pub stalled: Option<String>,
     /// Durations of WAL syncs.

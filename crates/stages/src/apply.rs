@@ -64,8 +64,8 @@ pub enum Request<W> {
     CheckDamage,
     /// Whether all other voters report a damaged database too.
     AllDamaged(bool),
-    /// All voters have the hash of the database of this generation.
-    ConfirmCopy(u64),
+    /// All members have the hash of the database of this generation.
+    ConfirmDatabase(u64),
     /// Raise the NOSPACE alarm, if this member is still short of disk space.
     RaiseSpaceAlarm,
     /// Commit everything that is applied by now.
@@ -360,9 +360,9 @@ impl<W> ApplyStage<W> {
             // Each step begins with that check.
             Request::CheckDamage => {}
             Request::AllDamaged(are_all_damaged) => self.repair.are_all_damaged = are_all_damaged,
-            Request::ConfirmCopy(generation) => {
+            Request::ConfirmDatabase(generation) => {
                 if generation == self.backend.generation() {
-                    self.set_unconfirmed_copy(false);
+                    self.set_unconfirmed(false);
                 }
             }
             Request::RaiseSpaceAlarm => self.raise_space_alarm(env, output),

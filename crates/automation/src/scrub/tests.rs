@@ -16,7 +16,15 @@ fn round(hashes: &[u32]) -> Round {
         status: PeerStatus::Known(healthy()),
     };
     let witnesses = (2..).zip(hashes).map(witness).collect();
-    Round { hashed: AT, own: Ok(1), has_keys: true, is_voter: true, after: (20, AT), witnesses }
+    Round {
+        hashed: AT,
+        own: Ok(1),
+        has_keys: true,
+        is_voter: true,
+        after: (20, AT),
+        witnesses,
+        learners: Vec::new(),
+    }
 }
 
 #[test]
@@ -96,10 +104,11 @@ fn mismatch_counts_after_three_rounds_in_a_row() {
 }
 
 #[test]
-fn copy_outvotes_nobody_until_all_voters_have_had_its_hash() {
+fn copy_outvotes_nobody_until_all_members_have_had_its_hash() {
     let mut with_copy = round(&[7, 7]);
     with_copy.witnesses[1].status =
         PeerStatus::Known(MemberStatus { provenance: Provenance::Unverified, ..healthy() });
+    assert!(!Round { learners: round(&[7]).witnesses, ..round(&[1, 1]) }.is_unanimous());
     assert_eq!(with_copy.verdict(), Some(Differ(vec![2, 3])));
     assert_eq!(
         [[1, 1], [1, 7], [1, 0]].map(|hashes| round(&hashes).is_unanimous()),

@@ -1,7 +1,7 @@
 //! Decides what the hashes of the members prove.
 //!
 //! A member judges only itself. It is wrong if a majority of the voters has valid checksums, and agrees on other data. Members that run etcd
-//! have no checksums, and an unconfirmed copy may have the damage of its source, so their hashes are only reported.
+//! have no checksums, and an unconfirmed database may be a copy of a wrong one, so their hashes are only reported.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub struct Hash {
     pub newest: i64,
 }
 
-/// Another voter and its responses.
+/// Another member and its responses.
 #[derive(Debug, Clone)]
 pub struct Witness {
     /// Its ID.
@@ -53,6 +53,8 @@ pub struct Round {
     pub after: (u64, Revisions),
     /// All other voters.
     pub witnesses: Vec<Witness>,
+    /// All other learners. Only [`Self::is_unanimous`] needs their hashes.
+    pub learners: Vec<Witness>,
 }
 
 /// The conclusion from a round.
@@ -102,11 +104,11 @@ impl Round {
         }
     }
 
-    /// Returns whether each other voter has this member's hash, or knows that its own data is wrong. That confirms a copy. A silent voter
+    /// Returns whether each other member has this member's hash, or knows that its own data is wrong. That confirms a database. A silent member
     /// may be the only one that is right.
     #[must_use]
     pub fn is_unanimous(&self) -> bool {
-        self.witnesses.iter().all(|witness| {
+        self.witnesses.iter().chain(&self.learners).all(|witness| {
             self.testimony(witness) == Some(Testimony::Same)
                 || witness.status.known().is_some_and(MemberStatus::has_wrong_data)
         })

@@ -117,3 +117,18 @@ fn damage_outside_the_key_bucket_refuses_the_open_with_or_without_a_digest() {
     [80, 4096 + 80].into_iter().for_each(|at| file.write_at(&[0; 24], at).unwrap());
     assert!(matches!(refusal(), Error::BucketMissing { .. }));
 }
+
+#[test]
+fn database_that_etcd_has_written_is_unconfirmed() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = filled(folder.path()).0;
+    let is_unconfirmed = || {
+        let reader = crate::open(&dir, &Options::default()).unwrap().1;
+        reader.load_unconfirmed(&*dir).unwrap();
+        reader.is_unconfirmed()
+    };
+    assert!(!is_unconfirmed());
+    let file = dir.open(DB_FILE, vfs::OpenMode::ReadWrite).unwrap();
+    [80, 4096 + 80].into_iter().for_each(|at| file.write_at(&[0; 24], at).unwrap());
+    assert!(is_unconfirmed());
+}

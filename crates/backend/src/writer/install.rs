@@ -115,7 +115,7 @@ impl Writer {
         }
         let generation = self.shared.lock().generation + 1;
         writer.shared.lock().generation = generation;
-        writer.shared.lock().is_unconfirmed_copy = true;
+        writer.shared.lock().is_unconfirmed = true;
         Ok(Received { writer, name })
     }
 

@@ -39,11 +39,17 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     let reporters: Vec<&Member> =
         cluster.known().filter(|(_, facts)| has(facts, HASH)).map(|(member, _)| member).collect();
     if !reporters.is_empty() && !is_explained {
+        let copies = match labels(
+            cluster.known().filter(|(_, facts)| facts.is_unconfirmed).map(|(member, _)| member),
+        ) {
+            none if none.is_empty() => none,
+            names => format!("; unconfirmed databases, which may be copies: {names}"),
+        };
         out.found(
             (Check::Damage, Critical),
             None,
             "the members had different data at the last comparison".to_owned(),
-            format!("reported by {}, whose own data may be right", labels(reporters)),
+            format!("reported by {}, whose own data may be right{copies}", labels(reporters)),
             (
                 "Find out which data is right before you replace a member: a majority can be copies of one damaged member. To compare them",
                 cluster.hash_command(),
@@ -92,6 +98,10 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
         false if !has(facts, "digest") && has(facts, "quarantine") => {
             "Its checksums are valid, so compare the keys first: a majority can be copies of one damaged member. If the others are right, \
              replace it, and start it with the settings that this prints"
+        }
+        false if facts.was_repaired => {
+            "It was repaired before, so it waits before its next repair; its log names any other obstacle. Check its disk. If that is \
+             failing, replace the member, and start it with the settings that this prints"
         }
         false => {
             "Check its disk, and read in its log why it is not repaired. Replace it, and start it with the settings that this prints"

@@ -163,8 +163,8 @@ pub(crate) fn open(
             |source| StartError::System { what: "record the initial cluster version", source };
         initial_version::record(config, version).map_err(failed)?;
     }
-    if let Err(error) = member.backend.load_unconfirmed_copy(&*member_dir(config)?) {
-        tracing::warn!(%error, "failed to update member/COPIED");
+    if let Err(error) = member.backend.load_unconfirmed(&*member_dir(config)?) {
+        tracing::warn!(%error, "failed to update member/UNCONFIRMED");
     }
     if member.backend.damage().is_none() {
         let failed = |source| StartError::System {

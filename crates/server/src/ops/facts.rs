@@ -88,6 +88,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         damage: damaged.map(|(name, _)| name).chain(quarantined).map(str::to_owned).collect(),
         wants_repair: jobs.wants_repair,
         was_repaired: server.metrics.scrubbing.repairs.get() > 0,
+        is_unconfirmed: server.storage.backend.is_unconfirmed(),
         stalled: raft.stalled().map(|stage| stage.name().to_owned()),
         wal_fsync: server.history.latency(&now, |sample| &sample.fsyncs, SLOW_FSYNC_SECONDS),
         backend_commit: server.history.latency(&now, |sample| &sample.commits, SLOW_COMMIT_SECONDS),

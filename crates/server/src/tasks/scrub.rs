@@ -101,8 +101,8 @@ async fn compare_once(task: &Scrubber, generation: u64) -> bool {
         }
     };
     let revision = round.as_ref().map_or(0, |round| round.hashed.current);
-    if task.storage.backend.is_unconfirmed_copy() && round.is_ok_and(|round| round.is_unanimous()) {
-        task.pipeline.node.send_all([Request::ConfirmCopy(generation).into()]);
+    if task.storage.backend.is_unconfirmed() && round.is_ok_and(|round| round.is_unanimous()) {
+        task.pipeline.node.send_all([Request::ConfirmDatabase(generation).into()]);
     }
     task.metrics.scrubbing.hash.complete(verdict != Verdict::Equal);
     match &verdict {

@@ -163,7 +163,7 @@ impl World {
     fn database_replaced(&mut self, at: usize) -> Input {
         let now = self.now;
         let (member, volume) = self.parts(at);
-        volume.is_unconfirmed_copy = true;
+        volume.is_unconfirmed = true;
         (volume.adopted, member.comparison, member.has_mismatch) =
             (volume.store.flaw, Comparison::default(), false);
         if volume.finding.take().is_some() {

@@ -42,7 +42,7 @@ pub(super) struct Volume {
     pub(super) store: Store,
     /// The flaw that the database had when it got its checksums.
     pub(super) adopted: u32,
-    pub(super) is_unconfirmed_copy: bool,
+    pub(super) is_unconfirmed: bool,
     /// A member with a finding is quarantined.
     pub(super) finding: Option<Cause>,
     /// The member has added itself, and is not promoted yet.

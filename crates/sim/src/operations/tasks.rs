@@ -54,7 +54,8 @@ impl World {
             applied: Some((volume.store.applied.index.0, volume.store.revision())),
             is_stalled: host.stalled_since.is_some_and(|since| self.now > since + 2 * ELECTION),
             is_damaged: volume.finding == Some(Cause::Checksum),
-            provenance: automation::Provenance::of(volume.is_unconfirmed_copy),
+            provenance: automation::Provenance::of(volume.is_unconfirmed),
+            has_mismatch: member.has_mismatch,
             wants_repair: volume.finding.is_some_and(|cause| {
                 repair::objection(cause, self.auto_repair, self.now < member.next_repair).is_none()
             }),
@@ -193,7 +194,7 @@ impl World {
         (member.comparison, member.next_scrub) = (Comparison::default(), now + interval);
         let Ok(verdict) = result else { return Ok(()) };
         member.has_mismatch = verdict != Verdict::Equal;
-        self.parts(at).1.is_unconfirmed_copy &= !round.is_some_and(|round| round.is_unanimous());
+        self.parts(at).1.is_unconfirmed &= !round.is_some_and(|round| round.is_unanimous());
         if matches!(verdict, Verdict::Outvoted(_)) {
             self.mark(at, Mark::Outvoted);
             self.quarantine(at, Cause::Majority)?;
@@ -222,8 +223,8 @@ impl World {
             true => (u64::MAX, Revisions { current: i64::MAX, ..hashed }),
             false => (store.applied.index.0, hashed),
         };
-        let witnesses =
-            self.statuses(at).into_iter().filter(|(id, _)| is_voter(*id)).map(witness).collect();
+        let (witnesses, learners) =
+            self.statuses(at).into_iter().map(witness).partition(|other| is_voter(other.id));
         Round {
             hashed,
             own: Ok(store.flaw),
@@ -231,6 +232,7 @@ impl World {
             is_voter: is_voter(id),
             after,
             witnesses,
+            learners,
         }
     }
 }

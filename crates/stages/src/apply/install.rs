@@ -44,7 +44,7 @@ impl<W> ApplyStage<W> {
     ) -> Result<(), machine::Fatal> {
         self.defrag.cancel(Cancellation::Snapshot, env);
         let was_damaged = self.backend.damage().is_some();
-        self.set_unconfirmed_copy(true);
+        self.set_unconfirmed(true);
         env.install_prepared();
         env.permissions_received(received.auth());
         let mut replaced =

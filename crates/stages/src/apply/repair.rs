@@ -143,11 +143,9 @@ impl<W> ApplyStage<W> {
     }
 
     /// Only this stage changes the marker, so that the confirmation of one copy cannot delete the marker of the next.
-    pub(super) fn set_unconfirmed_copy(&self, is_unconfirmed: bool) {
-        if let Err(error) =
-            self.backend.set_unconfirmed_copy(&*self.repair.member_dir, is_unconfirmed)
-        {
-            tracing::warn!(%error, "failed to update member/COPIED");
+    pub(super) fn set_unconfirmed(&self, is_unconfirmed: bool) {
+        if let Err(error) = self.backend.set_unconfirmed(&*self.repair.member_dir, is_unconfirmed) {
+            tracing::warn!(%error, "failed to update member/UNCONFIRMED");
         }
     }
 

@@ -357,10 +357,20 @@ fn copy_of_a_wrong_leader_does_not_outvote_the_right_member() {
         cluster.start_node(1)?;
         cluster.start_node(0)?;
         until_logged(cluster, 0, REPAIRED).await?;
-        restart(cluster, 0, true).await?;
+        restart_with_backups(cluster, 0, true).await?;
         cluster.set_variable(2, "ETCD_AUTO_REPAIR", "true");
         cluster.start_node(2)?;
         until_logged(cluster, 0, OTHERS_DIFFER).await?;
+        until_backed_up(cluster, 0, 2.0).await?;
+        let files =
+            std::fs::read_dir(backup_folder(cluster, 0))?.map(|entry| entry.unwrap().path());
+        let manifests =
+            Vec::from_iter(files.filter(|path| path.extension().is_some_and(|end| end == "json")));
+        until_backed_up(cluster, 0, 7.0).await?;
+        assert!(
+            !manifests.is_empty() && manifests.iter().all(|path| path.exists()),
+            "old backups are kept"
+        );
         let before = cluster.logged(2, OTHERS_DIFFER)?;
         until("two comparisons", async || cluster.logged(2, OTHERS_DIFFER).unwrap() > before + 1)
             .await?;
@@ -376,7 +386,7 @@ fn member_is_repaired_twice_without_a_restart() {
             damage_database(cluster, 0, |value| value).await?;
             until("the repair", async || cluster.logged(0, REPAIRED).unwrap() == repairs).await?;
             check_repair(cluster, 0).await?;
-            until("the confirmation", async || !file(cluster, 0, "COPIED").exists()).await?;
+            until("the confirmation", async || !file(cluster, 0, "UNCONFIRMED").exists()).await?;
         }
         Ok(())
     });

@@ -82,6 +82,12 @@ impl Actions {
             Action::Publish(capture, marker) => {
                 Event::Published(self.publish(capture, marker).await.map(Box::new).map_err(text))
             }
+            Action::Prune { .. } if self.server.status().has_mismatch => {
+                tracing::warn!(
+                    "kept the old backups, because the members have different data and the new ones may be wrong"
+                );
+                Event::Pruned(Ok(0))
+            }
             Action::Prune { retention, newest, is_verified } => {
                 let pruned =
                     async { Ok(self.store()?.prune(&retention, newest, is_verified).await?) };

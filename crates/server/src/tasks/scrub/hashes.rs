@@ -60,8 +60,11 @@ pub(super) async fn round(task: &Scrubber, generation: u64) -> Result<Round, Str
     // For the revision of a compaction, members return the hash that they cached then. Revision 0, the newest, makes them read.
     let asked = if at.current == at.compacted { 0 } else { at.current };
     let own_id = task.others.local.member_id;
-    let others = || before.iter().filter(|member| !member.is_learner && member.id != own_id);
-    let requests = others().map(|member| ask(task, &member.peer_urls, asked));
+    let others = || before.iter().filter(|member| member.id != own_id);
+    let asks_learners = task.storage.backend.is_unconfirmed();
+    let requests = others().map(|member| {
+        ask(task, if asks_learners || !member.is_learner { &member.peer_urls } else { &[] }, asked)
+    });
     let hashing = spawn_blocking(move || (may_have_keys(&store, at.current), store.hash_kv(asked)));
     let (own, hashes) = tokio::join!(hashing, join_all(requests));
     let (has_keys, own) = own.map_err(|error| error.to_string())?;
@@ -86,9 +89,10 @@ pub(super) async fn round(task: &Scrubber, generation: u64) -> Result<Round, Str
         let status = found.map_or(PeerStatus::Unreachable, |(_, status)| status.clone());
         Witness { id: member.id, hash, status }
     };
-    let is_voter = before.iter().any(|member| member.id == own_id && !member.is_learner);
-    let witnesses = others().zip(hashes).map(witness).collect();
-    Ok(Round { hashed: at, own, has_keys, is_voter, after, witnesses })
+    let is_voter = |id| before.iter().any(|member| member.id == id && !member.is_learner);
+    let (witnesses, learners) =
+        others().zip(hashes).map(witness).partition(|other| is_voter(other.id));
+    Ok(Round { hashed: at, own, has_keys, is_voter: is_voter(own_id), after, witnesses, learners })
 }
 
 /// Returns false if no key exists at the revision. After an error, the hash fails too or has another compact revision.
