@@ -466,6 +466,12 @@ fn tls(values: &Values<'_>, endpoints: &[Endpoint]) -> Result<(tls::Settings, bo
 
 /// Refuses a file that cannot be read. An empty path stands for no file.
 fn check_readable(path: &str) -> Result<(), Failure> {
+    // Closing a named pipe would end its writer.
+    if std::fs::metadata(path)
+        .is_ok_and(|file| std::os::unix::fs::FileTypeExt::is_fifo(&file.file_type()))
+    {
+        return Ok(());
+    }
     match std::fs::File::open(path) {
         Err(error) if !path.is_empty() => {
             let reason = crate::commands::io_error_text(&error);

@@ -10,7 +10,9 @@ use tls::Certificate;
 
 use crate::folder::Folder;
 use crate::issue::{Ca, days_from_now, load_pair, random_serial};
-use crate::state::{CLIENT, FORMAT, Holder, PEER, STATE_FILE, State, Step, ca_stem};
+use crate::state::{
+    CLIENT, FORMAT, FORMAT_WITH_PROXIES, Holder, PEER, STATE_FILE, State, Step, ca_stem,
+};
 use crate::{Error, format_time, now, refuse, settings};
 
 /// The name of the first client. With authentication, it is etcd's administrator.
@@ -113,7 +115,7 @@ impl Pki {
             ));
         }
         match serde_json::from_slice::<State>(&folder.read(STATE_FILE)?) {
-            Ok(state) if state.format == FORMAT => {
+            Ok(state) if [FORMAT, FORMAT_WITH_PROXIES].contains(&state.format) => {
                 state.holders.keys().try_for_each(|name| check_name(name))?;
                 Ok(Self { folder, state, cas: BTreeMap::new(), added: Vec::new(), warning: None })
             }
@@ -165,6 +167,9 @@ impl Pki {
 
     /// Adds a client. With authentication, it is the user of that name, unless it is anonymous.
     pub fn add_client(&mut self, name: &str, options: &ClientOptions) -> Result<(), Error> {
+        if options.is_anonymous || !options.hosts.is_empty() {
+            self.state.format = FORMAT_WITH_PROXIES;
+        }
         let hosts =
             options.hosts.iter().map(|host| checked_host(host)).collect::<Result<_, _>>()?;
         self.add(
@@ -196,7 +201,8 @@ impl Pki {
         for name in if names.is_empty() { &all } else { names } {
             let mut holder = self.holder(name)?;
             holder.days = days.unwrap_or(holder.days);
-            let gets_hosts = holder.is_member() || (holder.is_server() && !names.is_empty());
+            let gets_hosts = holder.is_member()
+                || ((holder.is_server() || holder.is_anonymous) && !names.is_empty());
             for host in more_hosts.iter().filter(|_| gets_hosts) {
                 holder.hosts.insert(checked_host(host)?);
             }

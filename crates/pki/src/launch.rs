@@ -58,6 +58,8 @@ pub(crate) struct Launch {
 pub(crate) enum Words {
     /// The arguments of a member, which refuses unknown ones.
     Arguments,
+    /// The same, and flags of etcdctl.
+    WithClient,
     /// Commands of any programs.
     Mixed,
 }
@@ -70,9 +72,16 @@ impl Launch {
         if text.lines().any(|line| line.trim() == "[Service]") {
             systemd::read_unit(&mut launch, path, bytes)?;
         } else if let Some(containers) = key("spec").and_then(|spec| field(spec, "containers")) {
-            items(Some(containers))
+            let containers = items(Some(containers));
+            let is_etcd = |container: &&Node| {
+                field(container, "name").and_then(scalar) == Some("etcd")
+                    || command(container).any(is_member)
+            };
+            containers
                 .iter()
-                .take(1)
+                .find(is_etcd)
+                .or(containers.first())
+                .into_iter()
                 .for_each(|container| launch.add_container(container));
         } else if key("client-transport-security").or(key("peer-transport-security")).is_some() {
             launch.arguments.push(format!("--config-file={}", path.display()));
@@ -107,6 +116,8 @@ impl Launch {
                     value(known.kind == Kind::Bool)
                         .map_or_else(|| word.clone(), |value| format!("--{flag}={value}")),
                 );
+            } else if kind == Words::Arguments {
+                self.arguments.push(word);
             } else if CLIENT_FLAGS.contains(&flag) || CLIENT_SWITCHES.contains(&flag) {
                 self.variables.insert(
                     client_variable(flag),
@@ -114,7 +125,7 @@ impl Launch {
                 );
             } else if let Some(value) = inline.filter(|_| is_variable_name(name)) {
                 self.variables.insert(name.to_owned(), value);
-            } else if kind == Words::Arguments {
+            } else if kind == Words::WithClient {
                 self.arguments.push(word);
             } else if name.starts_with("--") && flag.starts_with(char::is_alphabetic) {
                 self.notes.push((
@@ -125,30 +136,77 @@ impl Launch {
         }
     }
 
-    /// Adds a command line, whose program may be a wrapper.
-    fn add_command(&mut self, words: &[String]) {
-        let is_member =
-            |program: &String| Path::new(program).file_name().is_some_and(|name| name == "etcd");
-        match words {
-            [program, arguments @ ..] if is_member(program) => {
-                self.add_words(arguments.to_vec(), Words::Arguments)
-            }
-            [_, option, script, ..]
-                if option.starts_with('-') && option.ends_with('c') && option.len() <= 5 =>
-            {
-                self.add_script(script)
-            }
-            _ => self.add_words(words.to_vec(), Words::Mixed),
+    /// Adds a command line. The member's binary or a shell may follow a wrapper such as `ionice` or `docker run`, whose flags do not count.
+    fn add_command(&mut self, words: &[String], kind: Words) {
+        let takes_value = |word: &String| {
+            word.starts_with('-')
+                && flags::find(word.trim_start_matches('-'))
+                    .is_some_and(|flag| flag.kind != Kind::Bool)
+        };
+        let is_program =
+            |at: &usize| is_member(&words[*at]) && !words[..*at].last().is_some_and(takes_value);
+        let program = (0..words.len())
+            .take(1)
+            .find(is_program)
+            .or_else(|| (0..words.len()).rfind(is_program));
+        let shell = words.windows(3).position(|next| {
+            next[0].ends_with("sh") && next[1].starts_with('-') && next[1].ends_with('c')
+        });
+        // A script is not searched for further shells, so this ends.
+        let shell = shell.filter(|_| kind == Words::Arguments && program != Some(0));
+        // A container's image may run the member itself.
+        let image = || {
+            words.iter().rposition(|word| {
+                word.contains("etcd:")
+                    && !word.contains(":/")
+                    && !word.contains('=')
+                    && word.contains('/')
+            })
+        };
+        let (program, kind) =
+            if program.is_some() { (program, kind) } else { (image(), Words::Mixed) };
+        let Some(at) = shell.or(program) else {
+            return self.add_words(words.to_vec(), Words::Mixed);
+        };
+        let assignments =
+            words[..at].iter().filter_map(|word| word.trim_start_matches("--env=").split_once('='));
+        self.variables.extend(
+            assignments
+                .filter(|(name, _)| is_variable_name(name))
+                .map(|(name, value)| (name.into(), value.into())),
+        );
+        match shell {
+            Some(_) => self.add_script(&words[at + 2]),
+            None => self.add_words(words[at + 1..].to_vec(), kind),
         }
     }
 
     fn add_script(&mut self, text: &str) {
-        let mut script = shell::Script::new(text);
+        let (mut script, mut exported) =
+            (shell::Script::new(text), Vec::from_iter(self.variables.keys().cloned()));
         while let Some(command) = script.next_command(&self.variables) {
             match command {
-                Ok(words) => self.add_words(words, Words::Mixed),
+                Ok(words) if words.iter().any(|word| word == "--version") => {}
+                Ok(words) => {
+                    let is_export = words.first().is_some_and(|first| first == "export");
+                    exported.extend(
+                        words
+                            .iter()
+                            .filter(|_| is_export)
+                            .filter_map(|word| word.split('=').next())
+                            .map(str::to_owned),
+                    );
+                    self.add_command(&words, Words::Mixed);
+                }
                 Err(reason) => self.notes.push((Outcome::Failed, reason.to_owned())),
             }
+        }
+        // A script may keep the value of a flag in a variable that the member does not get.
+        let of_flags = self.arguments.iter().filter_map(|word| {
+            Some(flags::variable(word.trim_start_matches('-').split_once('=')?.0))
+        });
+        for name in of_flags.filter(|name| !exported.contains(name)) {
+            self.variables.remove(&name);
         }
     }
 
@@ -171,11 +229,10 @@ impl Launch {
         if field(container, "envFrom").is_some() {
             self.notes.push((Outcome::Unchecked, "the variables of envFrom".to_owned()));
         }
-        let words = ["command", "args"]
-            .into_iter()
-            .flat_map(|key| items(field(container, key)))
-            .filter_map(scalar);
-        self.add_command(&Vec::from_iter(words.map(|word| expand(word, &self.variables))));
+        self.add_command(
+            &Vec::from_iter(command(container).map(|word| expand(word, &self.variables))),
+            Words::Arguments,
+        );
     }
 
     /// The member does not read an environment file itself, so it is not enough that this program can decode it.
@@ -205,7 +262,7 @@ impl Launch {
             .into_iter()
             .filter(|(name, _)| name.starts_with("ETCD_") && !text.starts_with("#!"))
         {
-            if self.variables.get(&name) != Some(&value) {
+            if self.variables.get(&name).is_some_and(|own| *own != value) {
                 let reason = format!(
                     "read {name} as a shell does. systemd keeps spaces, comments and $ in a value; to check that, pass the unit"
                 );
@@ -213,6 +270,15 @@ impl Launch {
             }
         }
     }
+}
+
+fn is_member(program: &str) -> bool {
+    !program.contains(['=', ':', ' '])
+        && Path::new(program).file_name().is_some_and(|name| name == "etcd")
+}
+
+fn command(container: &Node) -> impl Iterator<Item = &str> {
+    ["command", "args"].into_iter().flat_map(|key| items(field(container, key))).filter_map(scalar)
 }
 
 /// Returns the variable for a flag of etcdctl.
@@ -249,4 +315,29 @@ fn items(node: Option<&Node>) -> &[Node] {
 
 fn scalar(node: &Node) -> Option<&str> {
     if let Node::Scalar { text, .. } = node { Some(text) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_is_found_behind_wrappers_sidecars_and_comments() {
+        for text in [
+            "[Service]\nExecStart=/usr/bin/ionice -c 2 /usr/bin/etcd --name etcd",
+            "[Service]\nExecStart=/usr/bin/docker run --name other -v /d:/var/lib/etcd quay.io/coreos/etcd:v3.5.9 etcd --name etcd",
+            "[Service]\nExecStart=/usr/bin/docker run --name other quay.io/coreos/etcd:v3.5.9 --name etcd",
+            "[Service]\nExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd --name=\\\"etcd\\\"\"",
+            "spec:\n  containers:\n  - command: [sleep]\n  - command: [etcd, --name=etcd]",
+            "#!/bin/sh\nETCD_NAME=etcd\netcd --version\nexec etcd --name=$ETCD_NAME",
+            "; don't edit\n;ETCD_NAME=old\nDAEMON_ARGS='--name etcd'",
+        ] {
+            let launch = Launch::of_file(Path::new("file"), text.as_bytes()).unwrap();
+            assert_eq!(launch.arguments, ["--name=etcd"], "{text}");
+            assert!(
+                launch.notes.is_empty() && !launch.variables.contains_key("ETCD_NAME"),
+                "{launch:?}"
+            );
+        }
+    }
 }

@@ -58,7 +58,7 @@ impl Party {
     /// There are no TLS settings.
     pub fn from_words(label: String, words: impl Iterator<Item = String>) -> Result<Self, Error> {
         let mut launch = Launch::default();
-        launch.add_words(words.collect(), Words::Arguments);
+        launch.add_words(words.collect(), Words::WithClient);
         Self::new(label, launch)
     }
 
@@ -173,7 +173,7 @@ fn flag_name(setting: &str) -> String {
     name.trim_start_matches('-').trim_start_matches("ETCD_").to_lowercase().replace('_', "-")
 }
 
-/// Removes the settings whose values are unknown. URLs are valid only together, so one that is unknown takes the others with it.
+/// Removes the settings whose values are unknown, and those that need them. URLs are valid only together.
 fn drop_unknown(Launch { arguments, variables, notes, .. }: &mut Launch) {
     variables.retain(|name, _| name.starts_with("ETCD"));
     let of_variables =
@@ -185,8 +185,12 @@ fn drop_unknown(Launch { arguments, variables, notes, .. }: &mut Launch) {
         .map(|setting| flag_name(setting))
         .collect();
     let is_urls = |name: &String| name.ends_with("-urls");
+    let is_unknown = |name: &str| unknown.iter().any(|other| other == name);
     let is_kept = |name: String| {
-        !(unknown.contains(&name) || (is_urls(&name) && unknown.iter().any(is_urls)))
+        let needed = flags::find(&name).and_then(|flag| flag.needs);
+        !(is_unknown(&name)
+            || needed.is_some_and(is_unknown)
+            || (is_urls(&name) && unknown.iter().any(is_urls)))
     };
     arguments.retain(|word| is_kept(flag_name(word)));
     variables.retain(|name, _| is_kept(flag_name(name)));

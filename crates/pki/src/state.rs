@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const STATE_FILE: &str = "ca/state.json";
 pub(crate) const FORMAT: u32 = 1;
+/// Release 0.1.0 must refuse a folder with an anonymous client or a proxy: its renewal would make that client a user.
+pub(crate) const FORMAT_WITH_PROXIES: u32 = 2;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct State {

@@ -29,6 +29,9 @@ const SHA256_BYTES: u64 = 32;
 
 const OPENING_HEAD_START: Duration = Duration::from_millis(5);
 
+/// Time for the response of each further endpoint, once one is chosen.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
     let path = text(only_argument(invocation, "snapshot save expects one argument")?);
     run(invocation, async |mut globals| {
@@ -66,31 +69,59 @@ pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-/// Returns the first endpoint to complete a linearizable read. Its snapshot has all writes that were acknowledged until now.
+/// Returns a voter that has completed a linearizable read, so its snapshot has all writes that were acknowledged until now. All endpoints
+/// that respond must be in one cluster.
 async fn current_endpoint(globals: &Globals) -> Result<String, Failure> {
-    let (mut reads, mut errors) = (tokio::task::JoinSet::new(), Vec::new());
+    let mut requests = tokio::task::JoinSet::new();
     for endpoint in globals.endpoints.clone() {
         let globals = globals.clone();
-        reads.spawn(async move {
-            let read = async {
-                let client = globals.quiet_client_at(std::slice::from_ref(&endpoint)).await?;
-                // A learner may serve the read, but refuses this call, as it would the snapshot.
-                client.alarm(super::alarm::get()).await?;
-                client.get("health").await
+        requests.spawn(async move {
+            let list = async {
+                globals
+                    .quiet_client_at(std::slice::from_ref(&endpoint))
+                    .await?
+                    .member_list(true)
+                    .await
             };
-            read.await.map(|_| endpoint.clone()).map_err(|error| format!("{endpoint}: {error}"))
+            (list.await, endpoint)
         });
     }
-    while let Some(read) = reads.join_next().await {
-        match read.map_err(interrupted)? {
-            Ok(endpoint) => return Ok(endpoint),
-            Err(error) => errors.push(error),
+    let refuse = |reason: &str| {
+        interrupted(format!(
+            "{reason}. To choose the member, run: ETCDCTL_ENDPOINTS=ONE_URL etcdctl snapshot save FILE"
+        ))
+    };
+    let (mut cluster, mut chosen, mut errors) = (None, None, Vec::new());
+    while let Ok(Some(result)) = tokio::time::timeout(
+        if chosen.is_some() { OTHERS_TIMEOUT } else { Duration::MAX },
+        requests.join_next(),
+    )
+    .await
+    {
+        match result.map_err(interrupted)? {
+            (Err(error), endpoint) => errors.push(format!("{endpoint}: {error}")),
+            (Ok(list), endpoint) => {
+                let header = list.header.unwrap_or_default();
+                if list
+                    .members
+                    .iter()
+                    .any(|member| member.id == header.member_id && !member.is_learner)
+                {
+                    chosen.get_or_insert(endpoint);
+                }
+                let found = (header.cluster_id, list.members);
+                if *cluster.get_or_insert_with(|| found.clone()) != found {
+                    return Err(refuse("the endpoints report different clusters or members"));
+                }
+            }
         }
     }
-    Err(interrupted(format!(
-        "no endpoint is known to be up to date ({}); to save one anyway, give only that endpoint",
-        errors.join("; ")
-    )))
+    chosen.ok_or_else(|| {
+        refuse(&format!(
+            "no endpoint is a voter that is known to be up to date ({})",
+            errors.join("; ")
+        ))
+    })
 }
 
 pub(super) fn status(invocation: &Invocation<'_>) -> Outcome {

@@ -28,11 +28,12 @@ impl<'a> Script<'a> {
                 (None, '\'' | '"') => {
                     (quote, word) = (Some(character), word.or(Some(String::new())))
                 }
-                (None, '\n' | ';') => break,
                 (None, ' ' | '\t') => words.extend(word.take()),
-                (None, '#') if word.is_none() => {
+                // A line that begins with a semicolon is a comment of systemd's.
+                (None, '#' | ';') if word.is_none() && (character == '#' || words.is_empty()) => {
                     while self.0.next_if(|next| *next != '\n').is_some() {}
                 }
+                (None, '\n' | ';') => break,
                 (None | Some('"'), '\\') => {
                     match self.0.next_if(|next| quote.is_none() || "\"\\$`\n".contains(*next)) {
                         Some('\n') => {}

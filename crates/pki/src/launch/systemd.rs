@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::{Launch, UNKNOWN, Variables, decode, is_variable_name};
+use super::{Launch, UNKNOWN, Variables, Words, decode, is_variable_name};
 use crate::{Error, Outcome, io_error};
 
 /// The directories of system units. A drop-in in a later one hides those of the same name.
@@ -72,7 +72,7 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
         .next_back()
         .map_or("/".into(), |dir| dir.trim_start_matches('-').into());
     if let Some(line) = values("ExecStart").next_back() {
-        launch.add_command(&command(&line, &launch.variables));
+        launch.add_command(&command(&line, &launch.variables), Words::Arguments);
     }
     Ok(())
 }
