@@ -42,6 +42,9 @@ pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The sampling rate that records every trace.
 pub const TRACES_PER_MILLION_MAX: u32 = 1_000_000;
 
+/// A retention from which revision mode warns. It is what `1s` means there, and more revisions than a database holds.
+pub const UNREACHABLE_RETENTION: i64 = 1_000_000_000;
+
 /// Default quota of the database, as in etcd: 2 GiB.
 pub const QUOTA_DEFAULT_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 

@@ -76,7 +76,11 @@ pub(crate) fn recipients(config: &Config) -> String {
 
 pub(crate) fn gates(config: &Config) -> String {
     Vec::from_iter(
-        config.features.iter().filter(|gate| gate.is_on).map(|gate| gate.name.to_owned()),
+        config
+            .features
+            .iter()
+            .filter(|gate| gate.is_on && !gate.name.starts_with("LeaseCheckpoint"))
+            .map(|gate| gate.name.to_owned()),
     )
     .show()
 }
@@ -94,4 +98,19 @@ pub(crate) fn repair(config: &Config) -> String {
     } else {
         config.auto_repair.show()
     }
+}
+
+/// Unlike the other feature gates, these two change when a lease ends.
+pub(crate) fn lease_checkpoints(config: &Config) -> String {
+    format!(
+        "LeaseCheckpoint={},LeaseCheckpointPersist={}",
+        config.lease_checkpoint_interval.is_some(),
+        config.lease_checkpoint_persist
+    )
+}
+
+pub(crate) fn tls_max_version(config: &Config) -> String {
+    let is_limited = tls::Versions::parse("TLS1.2", "TLS1.2")
+        .is_ok_and(|limited| limited == config.client_tls.versions);
+    if is_limited { "TLS1.2" } else { "TLS1.3" }.to_owned()
 }

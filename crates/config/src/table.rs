@@ -261,7 +261,7 @@ expand::settings! {
             .may_differ() => self_signed_years: u32;
         flag("cipher-suites", List, "", "Allowed TLS 1.2 cipher suites.");
         flag("tls-min-version", Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3.");
-        flag("tls-max-version", Text, "", "Maximum TLS version: TLS1.2 or TLS1.3.");
+        flag("tls-max-version", Text, "", "Maximum TLS version: TLS1.2 or TLS1.3.").compared_as(shared::tls_max_version);
         flag("cors", Text, "*", "Allowed CORS origins.") => cors: Vec<String>;
         flag("host-whitelist", Text, "*", "Accepted host names of requests.").compared_as(shared::hosts) => host_whitelist: Vec<String>;
         flag("auth-token", Text, "simple", "Type of auth token: simple, or jwt with options.")
@@ -312,7 +312,7 @@ expand::settings! {
         flag("experimental-compact-hash-check-enabled", Bool, "false", "An old name of the feature gate CompactHashCheck.")
             .until(6).compared_elsewhere();
         flag("experimental-enable-lease-checkpoint", Bool, "false", "An old name of the feature gate LeaseCheckpoint.")
-            .until(6).compared_elsewhere();
+            .until(6).compared_as(shared::lease_checkpoints);
         flag("experimental-enable-lease-checkpoint-persist", Bool, "false", "An old name of the feature gate LeaseCheckpointPersist.")
             .until(6).compared_elsewhere();
         flag("experimental-txn-mode-write-with-shared-buffer", Bool, "true",

@@ -47,6 +47,8 @@ pub struct Facts {
     pub uncompacted_seconds: Option<f64>,
     /// Whether it compacts automatically.
     pub compacts_automatically: Option<bool>,
+    /// Its retention in revisions, if no database holds that many.
+    pub unreachable_retention: Option<i64>,
     /// Number of live keys.
     pub keys: Option<u64>,
     /// Size of the database file.
@@ -79,6 +81,8 @@ pub struct Facts {
     pub unusable_tls_files: BTreeMap<String, String>,
     /// The subject of a CA whose client certificates also open its peer port.
     pub shared_ca: Option<String>,
+    /// Whether it signs JWTs with a secret, which is not compared.
+    pub has_hmac_key: bool,
     /// Its scheduled backups; `None` if it takes none.
     pub backups: Option<Backups>,
     /// The settings that should be equal on all members, by flag. For a file, the value describes its content. A remark may follow

@@ -29,7 +29,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
             ),
         };
         let advice = if flag.ends_with("-file") {
-            "Copy the current file to all members"
+            "Copy the file to all members from where you issue certificates; another member may have an old one"
         } else {
             "Give all members the same value"
         };
@@ -45,6 +45,9 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     }
     for (flag, values) in differences(cluster, |facts| &facts.minor_settings) {
         out.notes.push(escape_controls(&format!("--{flag} is {}", describe(&values))).into_owned());
+    }
+    if cluster.known().filter(|(_, facts)| facts.has_hmac_key).count() > 1 {
+        out.not_applicable(None, "whether the HMAC keys of --auth-token are equal: they are secret, so compare the files yourself");
     }
     // Not a gap, so that an upgrade does not change the exit code.
     for (member, _) in cluster.known().filter(|(_, facts)| {

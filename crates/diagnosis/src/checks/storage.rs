@@ -277,6 +277,17 @@ fn alarms(cluster: &Cluster, out: &mut Diagnosis) {
 }
 
 fn compaction(cluster: &Cluster, compact: Option<String>, out: &mut Diagnosis) {
+    for (member, count) in
+        cluster.known().filter_map(|(member, facts)| Some((member, facts.unreachable_retention?)))
+    {
+        out.found(
+            (Check::NoCompaction, Warning),
+            Some(member),
+            format!("the auto-compaction of {} never compacts", member.label()),
+            format!("it keeps {count} revisions. In revision mode, each nanosecond of a duration counts as one"),
+            ("Set --auto-compaction-retention to a number of revisions, or use --auto-compaction-mode=periodic. Then check again", cluster.recheck()),
+        );
+    }
     if cluster.known().any(|(_, facts)| facts.compacts_automatically == Some(true)) {
         return;
     }

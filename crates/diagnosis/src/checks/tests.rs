@@ -296,3 +296,11 @@ fn no_command_disarms_an_alarm_beside_corruption() {
     assert_eq!(findings.len(), 3);
     assert!(findings.iter().all(|found| !found.command.contains("disarm")), "{findings:?}");
 }
+
+#[test]
+fn duration_in_revision_mode_is_reported() {
+    assert_eq!(
+        findings(|facts| facts.unreachable_retention = Some(3_600_000_000_000)),
+        ["no-compaction a"]
+    );
+}

@@ -33,7 +33,7 @@ pub(crate) struct Es512 {
     signing: Option<EcdsaKeyPair>,
     /// The public key: an uncompressed point of the curve.
     verifying: UnparsedPublicKey<Vec<u8>>,
-    ttl: Duration,
+    pub(super) ttl: Duration,
 }
 
 impl fmt::Debug for Es512 {

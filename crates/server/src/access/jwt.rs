@@ -32,7 +32,7 @@ pub(crate) struct Jwt {
     signing: Option<EncodingKey>,
     verifying: DecodingKey,
     validation: Validation,
-    ttl: Duration,
+    pub(super) ttl: Duration,
 }
 
 impl fmt::Debug for Jwt {
@@ -119,11 +119,13 @@ impl Jwt {
 
     /// Identifies the method and the public key. HMAC has only a secret, and its hash would allow guessing it offline.
     pub(super) fn public_identity(&self) -> Vec<u8> {
-        let key = Jwk::from_decoding_key(&self.verifying, None)
-            .ok()
-            .filter(|_| self.algorithm.family() != AlgorithmFamily::Hmac);
+        let key = Jwk::from_decoding_key(&self.verifying, None).ok().filter(|_| !self.is_hmac());
         let thumbprint = key.and_then(|key| key.thumbprint(ThumbprintHash::SHA256).ok());
         format!("{:?} {}", self.algorithm, thumbprint.unwrap_or_default()).into_bytes()
+    }
+
+    pub(super) fn is_hmac(&self) -> bool {
+        self.algorithm.family() == AlgorithmFamily::Hmac
     }
 
     pub(super) fn is_eddsa(&self) -> bool {

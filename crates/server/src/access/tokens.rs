@@ -123,6 +123,16 @@ impl Tokens {
         }
     }
 
+    /// Returns the lifetime of new JWTs, and whether their key is a shared secret.
+    pub(crate) fn signing(&self) -> Option<(Duration, bool)> {
+        match self {
+            Self::Simple(_) | Self::None => None,
+            Self::Jwt(key) => Some((key.ttl, key.is_hmac())),
+            Self::Es512(key) => Some((key.ttl, false)),
+            Self::WithFallback(both) => both[0].signing(),
+        }
+    }
+
     /// Parses `simple`, `jwt,name=value,..` or an empty text, and reads the key files.
     pub(crate) fn of(options: &str, simple_ttl: Duration) -> Result<Self, TokenOptionsError> {
         let mut parts = options.split(',');

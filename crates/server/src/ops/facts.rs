@@ -80,6 +80,14 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
             uptime.min(unix_now - server.metrics.applying.last_compaction.get() as f64),
         ),
         compacts_automatically: Some(config.auto_compaction != AutoCompaction::Off),
+        unreachable_retention: if let AutoCompaction::Revision(
+            count @ config::UNREACHABLE_RETENTION..,
+        ) = config.auto_compaction
+        {
+            Some(count)
+        } else {
+            None
+        },
         keys: Some(store.key_count() as u64),
         db_bytes: Some(now.size.total_bytes),
         // The usual figure includes what a compaction has freed until the next write, and a full database takes none.
@@ -108,6 +116,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
             .into_iter()
             .filter_map(|(flag, file)| Some((flag, file.error?)))
             .collect(),
+        has_hmac_key: server.access.tokens().signing().is_some_and(|(_, is_hmac)| is_hmac),
         shared_ca: tls.shared_ca,
         backups: config.backup.as_ref().map(|settings| Backups {
             interval_seconds: settings.interval.as_secs_f64(),
@@ -169,11 +178,10 @@ fn trust(status: &TlsStatus, tokens: &Tokens) -> BTreeMap<String, String> {
             let trust = status.files.get(flag).and_then(|file| file.trust.as_deref());
             (flag.to_owned(), trust.unwrap_or(shared::NONE).to_owned())
         });
-    let keys = tokens.is_signed().then(|| {
-        (
-            "auth-token (methods and public keys)".to_owned(),
-            format!("hash {}", tls::fingerprint(tokens.public_identities())),
-        )
+    let keys = tokens.signing().map(|(ttl, _)| {
+        let (ttl, hash) =
+            (gotext::format_duration(ttl), tls::fingerprint(tokens.public_identities()));
+        ("auth-token (JWT)".to_owned(), format!("ttl={ttl} and public keys with the hash {hash}"))
     });
     files.into_iter().chain(keys).collect()
 }

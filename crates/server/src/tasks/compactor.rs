@@ -21,9 +21,6 @@ use crate::state::{RaftNode, Refusal, Server, Storage};
 /// Interval at which revision mode checks the number of revisions.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// A retention from which revision mode warns. It is what `1s` means there, and more revisions than a database holds.
-const UNREACHABLE_RETENTION: i64 = 1_000_000_000;
-
 /// Revisions recorded in a period, or in an hour if the period is longer.
 const RECORDS_PER_PERIOD: u32 = 10;
 
@@ -82,7 +79,7 @@ async fn periodic(task: &Compactor, period: Duration) {
 }
 
 async fn by_revision(task: &Compactor, retention: i64) {
-    if retention >= UNREACHABLE_RETENTION {
+    if retention >= config::UNREACHABLE_RETENTION {
         tracing::warn!(
             revision_compaction_retention = retention,
             advice = "In revision mode, each nanosecond of a duration counts as one revision. Set --auto-compaction-retention to a number of \
