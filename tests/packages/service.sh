@@ -56,9 +56,13 @@ crash_and_stop() {
     wait_until is_ready
     has_greeting "after a power failure"
 
+    has_logged() { [[ $(on journalctl --unit etcd --output cat) == *"$1"* ]]; }
+    on systemctl reload etcd
+    wait_until has_logged 'nothing was reloaded'
+    has_greeting "after a reload"
+
     stop_service
     has_property ExecMainStatus 15 || fail "the member did not end by SIGTERM"
-    has_logged() { [[ $(on journalctl --unit etcd --output cat) == *"$1"* ]]; }
     wait_until has_logged 'received signal; shutting down'
 }
 
