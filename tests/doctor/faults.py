@@ -395,6 +395,9 @@ def audit_volume_full(cluster):
     cluster.paste(cluster.expect("audit-log", cluster.b))
     Path("audit/other").unlink()
     cluster.ctl("put", "key", "value", at=cluster.b)
+    # The other members have no audit log.
+    cluster.expect("different-settings")
+    cluster.b.restart()
 
 
 @fault(settings={"backup-url": "share/backups", "backup-interval": "1s"})
