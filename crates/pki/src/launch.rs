@@ -38,6 +38,9 @@ const CLIENT_FLAGS: [&str; 11] = [
 const CLIENT_SWITCHES: [&str; 4] =
     ["insecure-skip-tls-verify", "insecure-transport", "insecure-discovery", "debug"];
 
+/// Variables that refer to each other could otherwise double in size with each line.
+const WORD_BYTES_MAX: usize = 64 << 10;
+
 type Variables = BTreeMap<String, String>;
 
 /// How a member or a client is started.
@@ -212,10 +215,19 @@ impl Launch {
 
     fn add_container(&mut self, container: &Node) {
         let expand = |text: &str, variables: &Variables| {
-            let known = variables.iter().fold(text.to_owned(), |text, (name, value)| {
-                text.replace(&format!("$({name})"), value)
-            });
-            known.replace("$(", &format!("{UNKNOWN}$("))
+            let mut parts = text.split("$(");
+            let first = parts.next().unwrap_or_default().to_owned();
+            parts.fold(first, |word, part| {
+                match part
+                    .split_once(')')
+                    .and_then(|(name, rest)| Some((variables.get(name)?, rest)))
+                {
+                    Some((value, rest)) if word.len() + value.len() < WORD_BYTES_MAX => {
+                        word + value + rest
+                    }
+                    Some(_) | None => word + &format!("{UNKNOWN}$({part}"),
+                }
+            })
         };
         for variable in items(field(container, "env")) {
             let [Some(name), value] =
@@ -320,6 +332,17 @@ fn scalar(node: &Node) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn variables_of_a_pod_expand_up_to_a_limit() {
+        let pod = "spec:\n  containers:\n  - command: [etcd, '--name=$(A)-1']\n    env:\n    - {name: A, value: a}\n";
+        let argument = |doublings| {
+            let text = pod.to_owned() + &"    - {name: A, value: '$(A)$(A)'}\n".repeat(doublings);
+            Launch::of_file(Path::new("file"), text.as_bytes()).unwrap().arguments.remove(0)
+        };
+        assert_eq!(argument(1), "--name=aa-1");
+        assert!(argument(20).len() < WORD_BYTES_MAX && argument(20).contains(UNKNOWN));
+    }
 
     #[test]
     fn member_is_found_behind_wrappers_sidecars_and_comments() {

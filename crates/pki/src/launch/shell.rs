@@ -3,10 +3,7 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-use super::{UNKNOWN, Variables, is_name_character};
-
-/// Variables that refer to each other could otherwise double in size with each line.
-const WORD_BYTES_MAX: usize = 64 << 10;
+use super::{UNKNOWN, Variables, WORD_BYTES_MAX, is_name_character};
 
 pub(super) struct Script<'a>(Peekable<Chars<'a>>);
 
