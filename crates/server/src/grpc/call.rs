@@ -249,7 +249,11 @@ impl Call {
         if is_audited {
             request.describe(&mut self.details);
             if let Some(id) = request.revoked_lease() {
-                self.lease_keys = crate::ops::leases::keys_for_audit(self.server(), id);
+                self.lease_keys = crate::ops::leases::keys_for_audit(
+                    &self.server().leases,
+                    &self.server().audit,
+                    id,
+                );
             }
         }
         if let Some((KvMethod::Txn, txn)) = &encoded

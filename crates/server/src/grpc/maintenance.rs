@@ -107,9 +107,9 @@ async fn execute_downgrade(
     target: &str,
 ) -> Result<Version, DowngradeError> {
     match action {
-        DowngradeAction::Validate => return downgrade::validate(server, target).await,
-        DowngradeAction::Enable => downgrade::enable(server, target).await?,
-        DowngradeAction::Cancel => match downgrade::cancel(server).await {
+        DowngradeAction::Validate => return downgrade::validate(&server.raft, target).await,
+        DowngradeAction::Enable => downgrade::enable(&server.raft, target).await?,
+        DowngradeAction::Cancel => match downgrade::cancel(&server.raft).await {
             Ok(()) => {}
             Err(error) if !server.local.version.downgrade_ignores_cancel_errors() => {
                 return Err(error);
@@ -117,7 +117,7 @@ async fn execute_downgrade(
             Err(error) => tracing::warn!(%error, "failed to cancel downgrade"),
         },
     }
-    downgrade::cluster_version(server)
+    downgrade::cluster_version(&server.raft)
 }
 
 /// Reads the snapshot on a blocking thread, with pauses during the time `paced`. The thread ends when the client leaves.

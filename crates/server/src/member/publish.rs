@@ -20,7 +20,7 @@ pub(crate) async fn publish(server: &Server) {
     let name = server.config.name.clone();
     let client_urls: Vec<String> =
         server.config.advertise_client_urls.iter().map(ToString::to_string).collect();
-    let op = if pre_3_5_members::exist(server).await {
+    let op = if pre_3_5_members::exist(&server.raft).await {
         machine::v2::publication(server.local.member_id, name, client_urls)
     } else {
         Op::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {

@@ -84,7 +84,7 @@ impl Member {
         let server = Arc::clone(&self.server);
         let mut published = pin!(async {
             publish::publish(&server).await;
-            cluster_version::settled(&server).await;
+            cluster_version::settled(&server.raft).await;
         });
         let mut refusing = server.refuses_clients.subscribe();
         loop {

@@ -178,7 +178,7 @@ impl Member {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
         }
         let member = Self {
-            backups: Some(BackupTask::start(&server, feed, snap_dir)),
+            backups: Some(BackupTask::start(&backup::Handles::of(&server), feed, snap_dir)),
             server,
             stages,
             failures: failed,
@@ -292,15 +292,15 @@ fn new_server(
         websocket_tasks: Arc::default(),
         runtime: Arc::new(RuntimeConfig::new(&config)),
         rate_limits: Default::default(),
-        audit: Audit::new(local.member_id),
-        traffic: Traffic::new(config.enable_status_page, epoch),
-        history: History::new(config.enable_status_page),
+        audit: Arc::new(Audit::new(local.member_id)),
+        traffic: Arc::new(Traffic::new(config.enable_status_page, epoch)),
+        history: Arc::new(History::new(config.enable_status_page)),
         inspection: Default::default(),
         config,
     });
     server.rate_limits.configure(&server.config);
     // Before the stages start, so that the first sample has no events.
-    server.history.push(facts::sample(&server));
+    server.history.push(facts::sample(&server.raft, &server.traffic, &server.storage));
     server
 }
 
@@ -443,22 +443,27 @@ fn spawn_tasks(
     wal_scrubber: Option<wal::Scrubber>,
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    tasks.spawn(lease_expiry::run(Arc::clone(server)));
+    tasks.spawn(lease_expiry::run(lease_expiry::Handles::of(server)));
     tasks.spawn(compactor::run(compactor::Compactor::of(server)));
     tasks.spawn(corruption::watch(corruption::CorruptionChecker::of(server)));
     tasks.spawn(corruption::watch_compactions(corruption::CorruptionChecker::of(server)));
-    tasks.spawn(cluster_version::watch(Arc::clone(server)));
-    tasks.spawn(cluster_version::watch_downgrade(Arc::clone(server)));
+    tasks.spawn(cluster_version::watch(server.raft.clone()));
+    tasks.spawn(cluster_version::watch_downgrade(server.raft.clone()));
     tasks.spawn(old_patch_versions::watch(server.others()));
     tasks.spawn(stall::watch(stall::StallWatch::of(server), activities));
-    tasks.spawn(space::run(Arc::clone(server)));
-    tasks.spawn(auto_defrag::run(Arc::clone(server)));
-    tasks.spawn(supervisor::run(Arc::clone(server)));
+    tasks.spawn(space::run(space::Handles::of(server)));
+    tasks.spawn(auto_defrag::run(auto_defrag::Handles::of(server)));
+    tasks.spawn(supervisor::run(supervisor::Handles::of(server)));
     tasks.spawn(scrub::run(scrub::Scrubber::of(server), wal_scrubber));
     tasks.spawn(repair::run(repair::Repairer::of(server)));
-    tasks.spawn(history::run(Arc::clone(server)));
+    tasks.spawn(history::run(
+        Arc::clone(&server.history),
+        server.raft.clone(),
+        Arc::clone(&server.traffic),
+        server.storage.clone(),
+    ));
     tasks.spawn(descriptors::watch());
-    tasks.spawn(v2_expiry::run(Arc::clone(server)));
+    tasks.spawn(v2_expiry::run(server.raft.clone(), server.storage.clone()));
     tasks
 }
 

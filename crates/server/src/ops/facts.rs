@@ -16,8 +16,9 @@ use proto::etcdserverpb::AlarmType;
 use crate::access::Tokens;
 use crate::config::AutoCompaction;
 use crate::observe::history::Sample;
-use crate::state::Server;
+use crate::observe::traffic::Traffic;
 use crate::state::certificates::TlsStatus;
+use crate::state::{RaftNode, Server, Storage};
 
 /// The path of the facts on the peer port.
 pub(crate) const PATH: &str = "/retcd/facts";
@@ -38,7 +39,10 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     let (links, files) = tokio::join!(peers::links(server), files::read(server));
     let config = server.runtime.get();
     let (raft, store, known) = (&server.raft.status, &server.storage.store, server.cluster.get());
-    let (now, unix_now) = (sample(server), UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64());
+    let (now, unix_now) = (
+        sample(&server.raft, &server.traffic, &server.storage),
+        UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
+    );
     let alarms = known.alarms.list(AlarmType::None.into());
     let alarms = alarms.iter().map(|alarm| {
         (format!("{:x}", alarm.member_id), machine::alarm_name(alarm.alarm).to_string())
@@ -144,17 +148,17 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
 }
 
 /// Returns the current values of the metrics that have a history.
-pub(crate) fn sample(server: &Server) -> Sample {
+pub(crate) fn sample(raft: &RaftNode, traffic: &Traffic, storage: &Storage) -> Sample {
     Sample {
         at: Instant::now(),
-        commit_index: server.raft.status.commit().0,
-        leader_changes: server.metrics.consensus.leader_changes.get(),
-        reads: server.traffic.reads.get(),
-        writes: server.traffic.writes.get(),
-        size: server.storage.backend.size(),
-        requests: server.traffic.durations.buckets(),
-        fsyncs: server.metrics.log.fsync.buckets(),
-        commits: server.metrics.committing.commit.buckets(),
+        commit_index: raft.status.commit().0,
+        leader_changes: raft.metrics.consensus.leader_changes.get(),
+        reads: traffic.reads.get(),
+        writes: traffic.writes.get(),
+        size: storage.backend.size(),
+        requests: traffic.durations.buckets(),
+        fsyncs: raft.metrics.log.fsync.buckets(),
+        commits: raft.metrics.committing.commit.buckets(),
     }
 }
 

@@ -19,9 +19,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::forward::{self, ForwardError, ForwardedLease};
 use super::{ApplyTimeout, wait_for_apply};
 use crate::access::Credentials;
-use crate::observe::audit::{Fields, Record, Verdict};
+use crate::observe::audit::{Audit, Fields, Record, Verdict};
 use crate::observe::traces;
-use crate::state::{Proposal, Refusal, Server};
+use crate::state::leases::Leases;
+use crate::state::{Proposal, RaftNode, Refusal, Server};
 
 /// Why an operation on a lease failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -104,19 +105,20 @@ pub(crate) async fn revoke(
 /// Revokes a lease that has expired on the clock of the leader of `term`. Raft drops the proposal if that leadership has ended: the
 /// lease may have been renewed since.
 pub(crate) async fn revoke_expired(
-    server: &Server,
+    raft: &RaftNode,
+    (leases, audit): (&Leases, &Audit),
     term: raft::Term,
     id: LeaseId,
 ) -> Result<(), Refusal> {
     let op = Op::LeaseRevoke(LeaseRevokeRequest { id: id.0 });
-    let attached = keys_for_audit(server, id);
-    let answer = server.raft.propose(Proposal::of_leader(term, op)).await;
+    let attached = keys_for_audit(leases, audit, id);
+    let answer = raft.propose(Proposal::of_leader(term, op)).await;
     let verdict = match &answer {
         Ok(_) => Verdict::Ok,
         Err(Refusal::Request(_) | Refusal::Dropped) => Verdict::Failed,
         Err(_) => Verdict::Unknown,
     };
-    if verdict != Verdict::Failed && server.audit.is_on() {
+    if verdict != Verdict::Failed && audit.is_on() {
         let mut details = Fields::default();
         details.id("lease_id", id.0);
         match answer.as_ref().map(|answer| &answer.response) {
@@ -124,7 +126,7 @@ pub(crate) async fn revoke_expired(
             Ok(_) | Err(_) => details.lease_keys(&attached, verdict),
         }
         let revision = answer.as_ref().map_or(0, |answer| answer.revision);
-        server.audit.write(&Record {
+        audit.write(&Record {
             details: Some(&details),
             revision,
             ..Record::new("LeaseExpiry", verdict)
@@ -134,12 +136,8 @@ pub(crate) async fn revoke_expired(
 }
 
 /// Returns the keys of a lease before its revocation, for an audit record whose result is unknown. Without an audit log there are none.
-pub(crate) fn keys_for_audit(server: &Server, id: LeaseId) -> Vec<lease::Key> {
-    if server.audit.is_on() {
-        server.leases.lessor().keys(id).cloned().collect()
-    } else {
-        Vec::new()
-    }
+pub(crate) fn keys_for_audit(leases: &Leases, audit: &Audit, id: LeaseId) -> Vec<lease::Key> {
+    if audit.is_on() { leases.lessor().keys(id).cloned().collect() } else { Vec::new() }
 }
 
 /// Returns the IDs of the leases that this member knows.
@@ -357,7 +355,7 @@ async fn while_leading<T>(server: &Server, work: impl Future<Output = T>) -> Opt
 /// Differs from etcd, which waits for one second. Here the followers may commit an entry two syncs before the leader has written it.
 pub(crate) async fn catch_up(server: &Server, id: LeaseId) -> Result<bool, LeaseError> {
     let caught_up = async {
-        wait_for_apply(server).await?;
+        wait_for_apply(&server.raft).await?;
         // A successor that this member has not heard of may have granted the lease.
         if !server.leases.lessor().contains(id) {
             server.raft.linearizable().await?;

@@ -31,7 +31,7 @@ pub(crate) mod usage;
 
 pub(crate) use forward::ForwardError;
 
-use crate::state::Server;
+use crate::state::RaftNode;
 
 /// The committed entries were not applied within the request timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -39,9 +39,9 @@ use crate::state::Server;
 pub(crate) struct ApplyTimeout;
 
 /// Waits until this member has applied the entries that it knows to be committed.
-pub(crate) async fn wait_for_apply(server: &Server) -> Result<(), ApplyTimeout> {
-    let applied = server.raft.status.wait_applied(server.raft.status.commit());
-    tokio::time::timeout(server.config.request_timeout(), applied).await.map_err(|_| ApplyTimeout)
+pub(crate) async fn wait_for_apply(raft: &RaftNode) -> Result<(), ApplyTimeout> {
+    let applied = raft.status.wait_applied(raft.status.commit());
+    tokio::time::timeout(raft.config.request_timeout(), applied).await.map_err(|_| ApplyTimeout)
 }
 
 #[cfg(test)]

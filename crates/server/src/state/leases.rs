@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 const PIPELINED_MAX: usize = 4096;
 
 /// The lessor, which the apply stage changes too, and its clock.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Leases {
     lessor: machine::SharedLessor,
     /// Start of the time that leases count.

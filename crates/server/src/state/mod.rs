@@ -14,20 +14,21 @@ mod raft_node;
 pub(crate) mod rate_limits;
 mod refusal;
 pub(crate) mod runtime_config;
+mod status_reporter;
 pub(crate) mod storage_version;
 pub(crate) mod v2;
 pub(crate) mod websocket_tasks;
 
 use std::sync::Arc;
-use std::time::Instant;
 
-use automation::{MemberStatus, pre_stop};
+use automation::MemberStatus;
 use machine::Version;
 use proto::etcdserverpb::ResponseHeader;
 use tokio::sync::watch;
 
 pub(crate) use raft_node::{Proposal, RaftNode};
 pub(crate) use refusal::Refusal;
+pub(crate) use status_reporter::StatusReporter;
 
 use crate::access::Access;
 use crate::config::{Config, GRPC_OVERHEAD_BYTES};
@@ -90,9 +91,9 @@ pub(crate) struct Server {
     pub(crate) config: Arc<Config>,
     pub(crate) runtime: Arc<runtime_config::RuntimeConfig>,
     pub(crate) rate_limits: rate_limits::RateLimits,
-    pub(crate) audit: Audit,
-    pub(crate) traffic: Traffic,
-    pub(crate) history: History,
+    pub(crate) audit: Arc<Audit>,
+    pub(crate) traffic: Arc<Traffic>,
+    pub(crate) history: Arc<History>,
     pub(crate) inspection: inspection::Inspection,
     pub(crate) raft: RaftNode,
     pub(crate) cluster: Arc<ClusterView>,
@@ -110,8 +111,8 @@ pub(crate) struct Server {
     pub(crate) forwarded_promotions: forwarded_promotions::ForwardedPromotions,
     /// The fields of [`Server::status`] that tasks set. Change a field with `send_modify`.
     pub(crate) jobs: watch::Sender<MemberStatus>,
-    pub(crate) leaving: leaving::Leaving,
-    pub(crate) backup_requests: backup_requests::BackupRequests,
+    pub(crate) leaving: Arc<leaving::Leaving>,
+    pub(crate) backup_requests: Arc<backup_requests::BackupRequests>,
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) quarantine: Arc<Quarantine>,
     /// Whether the member has withdrawn from the cluster, because its volume is full. `tasks::space` decides that.
@@ -123,55 +124,12 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn others(&self) -> Others {
-        Others {
-            local: self.local,
-            cluster: Arc::clone(&self.cluster),
-            peers: Arc::clone(&self.peers),
-        }
+        self.raft.others()
     }
 
     /// Returns the status that peers get from `/retcd/status`.
     pub(crate) fn status(&self) -> MemberStatus {
-        let id = self.local.member_id;
-        let is_connected = |other: &u64| {
-            *other == id
-                || self.peers.transport().and_then(|all| all.active_since(*other)).is_some()
-        };
-        let is_stable = |other: &u64| {
-            let since = self.peers.transport().and_then(|all| all.active_since(*other));
-            since.is_some_and(|since| since.elapsed() >= pre_stop::STABLE_AFTER)
-        };
-        let is_flapping = |other: &u64| {
-            let times = self
-                .peers
-                .transport()
-                .and_then(|all| all.active_since(*other).zip(all.losses(*other)[1]));
-            times.is_some_and(|(connected, lost)| {
-                pre_stop::is_flapping(connected.elapsed(), lost.elapsed())
-            })
-        };
-        let known = self.cluster.get();
-        let members = || known.membership.members().map(|member| member.id);
-        let space = self.raft.status.space().borrow().clone();
-        MemberStatus {
-            member_id: Some(id),
-            token: self.config.initial_cluster_token.clone(),
-            applied: Some((self.raft.status.applied().0, self.storage.store.current_revision())),
-            db_bytes: self.storage.backend.size().total_bytes,
-            is_stalled: self.raft.status.stalled().is_some(),
-            is_short_of_space: space.is_short,
-            fits_in_files: space.fits_in_files,
-            is_out_of_space: space.is_out_of_space(self.pipeline.backlog.is_full()),
-            is_damaged: self.storage.has_wrong_checksum(),
-            provenance: automation::Provenance::of(self.storage.backend.is_unconfirmed()),
-            has_mismatch: self.metrics.scrubbing.hash.is_damaged.get() > 0,
-            is_quarantined: self.quarantine.is_active(),
-            connected_members: members().filter(is_connected).collect(),
-            stable_members: members().filter(is_stable).collect(),
-            flapping_members: members().filter(is_flapping).collect(),
-            is_leaving: self.leaving.is_active(Instant::now()),
-            ..self.jobs.borrow().clone()
-        }
+        StatusReporter::of(self).status()
     }
 
     /// Returns a response header without a revision.

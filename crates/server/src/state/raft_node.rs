@@ -91,11 +91,11 @@ pub(crate) struct RaftNode {
     pub(crate) status: Arc<RaftStatus>,
     /// Held while a membership change of this member is in progress. Raft takes only one at a time.
     pub(crate) conf_change_turn: Arc<tokio::sync::Mutex<()>>,
-    local: LocalMember,
-    config: Arc<Config>,
-    metrics: Arc<Metrics>,
-    access: Arc<Access>,
-    pipeline: Pipeline,
+    pub(crate) local: LocalMember,
+    pub(crate) config: Arc<Config>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) pipeline: Pipeline,
 }
 
 impl RaftNode {
@@ -108,6 +108,11 @@ impl RaftNode {
     ) -> Self {
         let (status, conf_change_turn) = (Arc::clone(&pipeline.status), Arc::default());
         Self { status, conf_change_turn, local, config, metrics, access, pipeline }
+    }
+
+    pub(crate) fn others(&self) -> super::Others {
+        let Pipeline { cluster, peers, .. } = &self.pipeline;
+        super::Others { local: self.local, cluster: Arc::clone(cluster), peers: Arc::clone(peers) }
     }
 
     /// Waits until this member's applied state is new enough for a linearizable read.

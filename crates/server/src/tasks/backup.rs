@@ -19,8 +19,9 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::access::Passwords;
 use crate::config::{self, Config};
-use crate::state::Server;
-use crate::state::backup_requests::BackupRequest;
+use crate::state::backup_requests::{BackupRequest, BackupRequests};
+use crate::state::runtime_config::RuntimeConfig;
+use crate::state::{RaftNode, Server, StatusReporter, Storage};
 use actions::Actions;
 use history_file::HistoryFiles;
 
@@ -32,6 +33,29 @@ const FILE_IO_LIMIT: Duration = Duration::from_millis(500);
 
 /// Most threads for file operations. Each attempt on a hung mount leaves one behind.
 const FILE_THREADS_MAX: usize = 32;
+
+/// The parts of the member that the task uses.
+pub(crate) struct Handles {
+    raft: RaftNode,
+    reporter: StatusReporter,
+    storage: Storage,
+    runtime: Arc<RuntimeConfig>,
+    backup_requests: Arc<BackupRequests>,
+    buffer_bytes: usize,
+}
+
+impl Handles {
+    pub(crate) fn of(server: &Server) -> Arc<Self> {
+        Arc::new(Self {
+            raft: server.raft.clone(),
+            reporter: StatusReporter::of(server),
+            storage: server.storage.clone(),
+            runtime: Arc::clone(&server.runtime),
+            backup_requests: Arc::clone(&server.backup_requests),
+            buffer_bytes: buffer_bytes(&server.memory.limits),
+        })
+    }
+}
 
 /// Returns the queue of applied entries, or `None` if `--backup-log` is off and no reload can turn it on.
 pub(crate) fn feed(config: &Config, limits: &memory::Limits) -> Option<Arc<Feed>> {
@@ -54,20 +78,20 @@ pub(crate) struct BackupTask {
 
 impl BackupTask {
     pub(crate) fn start(
-        server: &Arc<Server>,
+        handles: &Arc<Handles>,
         feed: Option<Arc<Feed>>,
         snap_dir: Arc<dyn vfs::Dir>,
     ) -> Self {
-        let server = Arc::clone(server);
+        let handles = Arc::clone(handles);
         let (stop, mut stopped) = oneshot::channel();
-        let mut settings = server.runtime.get();
+        let mut settings = handles.runtime.get();
         let mut thread =
-            BackupThread::start(&server, &settings, feed.clone(), Arc::clone(&snap_dir));
+            BackupThread::start(&handles, &settings, feed.clone(), Arc::clone(&snap_dir));
         let task = tokio::spawn(async move {
             loop {
                 let order = tokio::select! {
                     order = &mut stopped => Some(order == Ok(true)),
-                    () = server.runtime.wait_for(|config| config.backup != settings.backup || config.backup_options != settings.backup_options) => None,
+                    () = handles.runtime.wait_for(|config| config.backup != settings.backup || config.backup_options != settings.backup_options) => None,
                 };
                 if let Some(thread) = thread {
                     thread.stop(order.unwrap_or(true)).await;
@@ -76,14 +100,15 @@ impl BackupTask {
                     return;
                 }
                 feed.as_ref().inspect(|feed| feed.close());
-                settings = server.runtime.get();
+                settings = handles.runtime.get();
                 if settings.backup.is_none() {
-                    server
+                    handles
+                        .reporter
                         .jobs
                         .send_modify(|jobs| jobs.history_ids = archive::HistoryIds::default());
                 }
                 thread =
-                    BackupThread::start(&server, &settings, feed.clone(), Arc::clone(&snap_dir));
+                    BackupThread::start(&handles, &settings, feed.clone(), Arc::clone(&snap_dir));
             }
         });
         Self { stop, task }
@@ -108,16 +133,16 @@ struct BackupThread {
 impl BackupThread {
     /// Starts the thread if backups are configured. A failure is only logged: the member runs without backups.
     fn start(
-        server: &Arc<Server>,
+        handles: &Arc<Handles>,
         config: &Config,
         feed: Option<Arc<Feed>>,
         snap_dir: Arc<dyn vfs::Dir>,
     ) -> Option<Self> {
         let started =
-            Self::spawn(server, config.backup.as_ref()?, &config.backup_options, feed, snap_dir);
+            Self::spawn(handles, config.backup.as_ref()?, &config.backup_options, feed, snap_dir);
         let failed = |error: &String| {
             tracing::error!(error, "no backups are taken: correct the settings and restart");
-            server.metrics.backup.set(
+            handles.raft.metrics.backup.set(
                 Status { backup_failures: 1, ..Status::default() },
                 &[(Problem::Backup, error.clone())].into(),
                 None,
@@ -127,7 +152,7 @@ impl BackupThread {
     }
 
     fn spawn(
-        server: &Arc<Server>,
+        handles: &Arc<Handles>,
         config: &config::Backup,
         options: &config::BackupOptions,
         feed: Option<Arc<Feed>>,
@@ -144,36 +169,36 @@ impl BackupThread {
             encrypted = !options.recipients.is_empty(),
             "backups are enabled"
         );
-        let files = Arc::new(HistoryFiles::load(&server.config));
+        let files = Arc::new(HistoryFiles::load(&handles.raft.config));
         let (history_ids, state) = files.content.borrow().clone();
-        server.jobs.send_modify(|jobs| jobs.history_ids = history_ids.clone());
+        handles.reporter.jobs.send_modify(|jobs| jobs.history_ids = history_ids.clone());
         let settings = Settings {
-            cluster_id: server.local.cluster_id,
-            member_id: server.local.member_id,
-            member_name: server.config.name.clone(),
+            cluster_id: handles.raft.local.cluster_id,
+            member_id: handles.raft.local.member_id,
+            member_name: handles.raft.config.name.clone(),
             history_ids,
             state,
             location: location.to_string(),
             recipients: codec.recipients(),
             keep_daily: options.keep_daily,
             keep_weekly: options.keep_weekly,
-            version: server.local.version.to_string(),
+            version: handles.raft.local.version.to_string(),
             interval: config.interval,
             retention: config.retention,
             log_interval: config.log_interval,
-            log_bytes_max: buffer_bytes(&server.memory.limits),
+            log_bytes_max: handles.buffer_bytes,
             password_hasher: Some(Passwords::hash_logged),
         };
         let feed = feed.unwrap_or_else(|| Arc::new(Feed::new(0)));
         let backups = Backups::new(settings.clone(), feed, Duration::ZERO);
         let actions = Actions::new(
-            server,
+            handles,
             settings,
             (location, config.store_options(), codec),
             files,
             snap_dir,
         );
-        let requests = server.backup_requests.open();
+        let requests = handles.backup_requests.open();
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
@@ -239,10 +264,10 @@ async fn run(
     // It ends with this thread's runtime.
     tokio::spawn(Arc::clone(&actions.files).keep_saved());
     loop {
-        let due = backups.poll(&clocks, standing(&actions.server));
+        let due = backups.poll(&clocks, standing(&actions.handles));
         // Before the actions start, because a backup saves this state first.
         share_identity(&actions, &backups);
-        share(&actions.server, backups.status(), &backups, &clocks);
+        share(&actions.handles, backups.status(), &backups, &clocks);
         for action in next.take().into_iter().chain(due) {
             running.spawn(Arc::clone(&actions).run(action));
         }
@@ -287,34 +312,35 @@ async fn run(
     }
     actions.is_stopped.store(true, Ordering::Relaxed);
     let status = Status { is_backing_up: false, is_archiving: false, ..backups.status() };
-    share(&actions.server, status, &backups, &clocks);
+    share(&actions.handles, status, &backups, &clocks);
 }
 
-fn standing(server: &Server) -> Standing {
-    let (status, known) = (&server.raft.status, server.cluster.get());
+fn standing(handles: &Handles) -> Standing {
+    let (status, known) = (&handles.raft.status, handles.raft.pipeline.cluster.get());
     let (leader, members) = (status.leader(), known.membership.members().map(|member| member.id));
     Standing {
         is_current: leader != raft::NodeId::NONE && status.stalled().is_none(),
-        is_damaged: is_damaged(server),
-        turn: backup::turn(server.local.member_id, leader.0, members),
+        is_damaged: is_damaged(handles),
+        turn: backup::turn(handles.raft.local.member_id, leader.0, members),
     }
 }
 
 /// Returns true if this member is quarantined, its database is damaged, or a corruption check has raised an alarm for it.
-fn is_damaged(server: &Server) -> bool {
-    let alarms = server.cluster.get().alarms.list(AlarmType::Corrupt.into());
-    let status = server.status();
-    status.has_wrong_data() || alarms.iter().any(|alarm| alarm.member_id == server.local.member_id)
+fn is_damaged(handles: &Handles) -> bool {
+    let alarms = handles.raft.pipeline.cluster.get().alarms.list(AlarmType::Corrupt.into());
+    let status = handles.reporter.status();
+    status.has_wrong_data()
+        || alarms.iter().any(|alarm| alarm.member_id == handles.raft.local.member_id)
 }
 
 /// Shows the status to the peers and on the metrics page.
-fn share(server: &Server, status: Status, backups: &Backups, clocks: &Clocks) {
-    server.metrics.backup.set(
+fn share(handles: &Handles, status: Status, backups: &Backups, clocks: &Clocks) {
+    handles.raft.metrics.backup.set(
         status,
         backups.problems(),
         status.unarchived_since.map(|since| clocks.0 + since),
     );
-    server.jobs.send_if_modified(|jobs| {
+    handles.reporter.jobs.send_if_modified(|jobs| {
         jobs.store = backups.marker();
         let before = (jobs.is_backing_up, jobs.is_archiving);
         (jobs.is_backing_up, jobs.is_archiving) = (status.is_backing_up, status.is_archiving);
@@ -325,7 +351,7 @@ fn share(server: &Server, status: Status, backups: &Backups, clocks: &Clocks) {
 /// Passes the member's identity to its files and its peers.
 fn share_identity(actions: &Actions, backups: &Backups) {
     let new = (backups.history_ids().clone(), backups.state().clone());
-    let jobs = &actions.server.jobs;
+    let jobs = &actions.handles.reporter.jobs;
     if *actions.files.content.borrow() != new || jobs.borrow().lineage.is_none() {
         let lineage = Box::new(new.1.origin.lineage.clone());
         jobs.send_modify(|jobs| (jobs.history_ids, jobs.lineage) = (new.0.clone(), Some(lineage)));

@@ -6,7 +6,6 @@
 //! Upstream: `server/etcdserver/cluster_util.go`, `server.go` (`monitorVersions`, 3.5.30), `version/monitor.go`
 //! (3.6.14).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use machine::{Downgrade, Version};
@@ -16,7 +15,7 @@ use proto::membershippb::ClusterVersionSetRequest;
 use super::peer_versions;
 use super::pre_3_5_members;
 use crate::ops;
-use crate::state::Server;
+use crate::state::RaftNode;
 
 /// Interval at which the leader checks the members' versions.
 const EVERY: Duration = Duration::from_secs(4);
@@ -24,11 +23,11 @@ const EVERY: Duration = Duration::from_secs(4);
 pub(crate) const UNDECIDED: Version = Version::v3(0, 0);
 
 /// Updates the cluster version whenever this member leads. Runs as long as the member.
-pub(crate) async fn watch(server: Arc<Server>) {
-    let mut leadership = server.raft.status.leadership();
+pub(crate) async fn watch(raft: RaftNode) {
+    let mut leadership = raft.status.leadership();
     loop {
-        if server.raft.status.is_leader() {
-            update(&server).await;
+        if raft.status.is_leader() {
+            update(&raft).await;
         }
         // Check at once after a change of leader: a new cluster has no version until its first leader has checked.
         let _ = tokio::time::timeout(EVERY, leadership.changed()).await;
@@ -36,9 +35,9 @@ pub(crate) async fn watch(server: Arc<Server>) {
 }
 
 /// Waits until the cluster has a version, if this member is the leader that sets it. So clients find a complete cluster.
-pub(crate) async fn settled(server: &Server) {
-    let (mut changes, mut leadership) = (server.cluster.changes(), server.raft.status.leadership());
-    while server.raft.status.is_leader() && server.cluster.get().membership.version().is_none() {
+pub(crate) async fn settled(raft: &RaftNode) {
+    let (mut changes, mut leadership) = (raft.pipeline.cluster.changes(), raft.status.leadership());
+    while raft.status.is_leader() && raft.pipeline.cluster.get().membership.version().is_none() {
         let changed = tokio::select! {
             changed = changes.changed() => changed,
             changed = leadership.changed() => changed,
@@ -51,17 +50,17 @@ pub(crate) async fn settled(server: &Server) {
 }
 
 /// Checks the members' versions once, and proposes a new cluster version if it has changed.
-pub(crate) async fn update(server: &Server) {
-    let known = server.cluster.get();
+pub(crate) async fn update(raft: &RaftNode) {
+    let known = raft.pipeline.cluster.get();
     if known.membership.members().len() == 0 {
         // The entries that add the founding members are not applied yet.
         return;
     }
     let current = known.membership.version();
     // In a new cluster, this waits until the members can be asked, for a limited time.
-    let has_older = pre_3_5_members::exist(server).await;
-    let lowest = versions(server).await.and_then(|versions| versions.into_iter().min());
-    let Some(next) = decide(server.local.version, current, lowest, known.membership.downgrade())
+    let has_older = pre_3_5_members::exist(raft).await;
+    let lowest = versions(raft).await.and_then(|versions| versions.into_iter().min());
+    let Some(next) = decide(raft.local.version, current, lowest, known.membership.downgrade())
     else {
         return;
     };
@@ -77,7 +76,7 @@ pub(crate) async fn update(server: &Server) {
         }
         Some(from) => tracing::info!(%from, to = %next, "updating cluster version using {api} API"),
     }
-    if let Err(error) = server.raft.propose(op.into()).await {
+    if let Err(error) = raft.propose(op.into()).await {
         // The next check tries again.
         tracing::warn!(error = %error, "failed to update cluster version");
     }
@@ -107,41 +106,41 @@ fn decide(
 }
 
 /// Ends a downgrade when all members run the target version. Acts whenever this member leads, and runs as long as the member.
-pub(crate) async fn watch_downgrade(server: Arc<Server>) {
-    let every = server.config.downgrade_check_interval;
+pub(crate) async fn watch_downgrade(raft: RaftNode) {
+    let every = raft.config.downgrade_check_interval;
     if every.is_zero() {
         return;
     }
     loop {
         tokio::time::sleep(every).await;
-        if server.raft.status.is_leader() {
-            end_downgrade(&server).await;
+        if raft.status.is_leader() {
+            end_downgrade(&raft).await;
         }
     }
 }
 
 /// Ends the downgrade that is enabled, if it is complete.
-pub(crate) async fn end_downgrade(server: &Server) {
-    let known = server.cluster.get();
+pub(crate) async fn end_downgrade(raft: &RaftNode) {
+    let known = raft.pipeline.cluster.get();
     let downgrade = known.membership.downgrade();
     let Some(target) = Version::parse(&downgrade.target_version).filter(|_| downgrade.enabled)
     else {
         return;
     };
-    let versions = versions(server).await.unwrap_or_default();
+    let versions = versions(raft).await.unwrap_or_default();
     if versions.is_empty() || versions.iter().any(|version| version.of_cluster() != target) {
         return;
     }
     tracing::info!(cluster_version = %target, "the cluster has been downgraded");
-    if let Err(error) = ops::downgrade::cancel(server).await {
+    if let Err(error) = ops::downgrade::cancel(raft).await {
         tracing::warn!(%error, "failed to cancel downgrade");
     }
 }
 
 /// Returns the versions of all members; `None` unless all of them reported theirs.
-async fn versions(server: &Server) -> Option<Vec<Version>> {
-    let mut versions = vec![server.local.version];
-    for (id, version) in peer_versions::fetch(&server.others()).await {
+async fn versions(raft: &RaftNode) -> Option<Vec<Version>> {
+    let mut versions = vec![raft.local.version];
+    for (id, version) in peer_versions::fetch(&raft.others()).await {
         if version.is_none() {
             tracing::warn!(remote_member_id = format!("{id:x}"), "failed to get version");
         }

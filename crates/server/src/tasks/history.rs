@@ -2,20 +2,26 @@
 
 use std::sync::Arc;
 
-use crate::observe::history::INTERVAL;
+use crate::observe::history::{History, INTERVAL};
+use crate::observe::traffic::Traffic;
 use crate::ops::facts;
-use crate::state::Server;
+use crate::state::{RaftNode, Storage};
 
 /// A slow request is listed for one to two periods of this many samples.
 const SLOWEST_PERIOD_SAMPLES: u32 = 30;
 
 /// Runs as long as the member.
-pub(crate) async fn run(server: Arc<Server>) {
+pub(crate) async fn run(
+    history: Arc<History>,
+    raft: RaftNode,
+    traffic: Arc<Traffic>,
+    storage: Storage,
+) {
     loop {
         for _ in 0..SLOWEST_PERIOD_SAMPLES {
             tokio::time::sleep(INTERVAL).await;
-            server.history.push(facts::sample(&server));
+            history.push(facts::sample(&raft, &traffic, &storage));
         }
-        server.traffic.age_slowest();
+        traffic.age_slowest();
     }
 }

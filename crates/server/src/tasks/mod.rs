@@ -2,8 +2,7 @@
 //! promotions and leadership transfers, backups, automatic defragmentation, scrubbing, warnings about open files and old etcd releases, stalled disks and full volumes.
 //!
 //! The tasks of the automatic features only collect facts and carry out the decisions of [`automation`].
-//! Work that a client can request too is in [`crate::ops`]. A task that calls such operations, or reports the status of the whole member,
-//! has the `Server`. The others have only their own handles.
+//! Work that a client can request too is in [`crate::ops`]. Each task gets the handles that it uses, and none has the `Server`.
 
 pub(crate) mod auto_defrag;
 pub(crate) mod backup;

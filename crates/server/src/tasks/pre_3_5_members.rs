@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::cluster_version::UNDECIDED;
 use super::peer_versions;
-use crate::state::Server;
+use crate::state::RaftNode;
 
 /// Maximum time to wait for the members of a new cluster, from the moment when it has a leader.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -25,17 +25,17 @@ const RETRY: Duration = Duration::from_millis(50);
 
 /// Returns whether the cluster has members older than 3.5. If necessary, waits for the members' answers, but at most
 /// [`WAIT_MAX`] once there is a leader. After that, members without an answer count as new.
-pub(crate) async fn exist(server: &Server) -> bool {
+pub(crate) async fn exist(raft: &RaftNode) -> bool {
     let mut deadline = None;
-    let mut changes = server.cluster.changes();
+    let mut changes = raft.pipeline.cluster.changes();
     loop {
-        let known = server.cluster.get();
-        if let Some(answer) = answer_by_versions(server.local.version, known.membership.version()) {
+        let known = raft.pipeline.cluster.get();
+        if let Some(answer) = answer_by_versions(raft.local.version, known.membership.version()) {
             return answer;
         }
         // Before the first entries are applied, the members are unknown.
         let is_founded = known.membership.members().len() > 0;
-        let versions = peer_versions::fetch(&server.others()).await;
+        let versions = peer_versions::fetch(&raft.others()).await;
         if versions
             .iter()
             .any(|(_, version)| version.is_some_and(|version| !version.has_v3_cluster_requests()))
@@ -45,7 +45,7 @@ pub(crate) async fn exist(server: &Server) -> bool {
         if is_founded && versions.iter().all(|(_, version)| version.is_some()) {
             return false;
         }
-        if server.raft.status.leader() != NodeId::NONE {
+        if raft.status.leader() != NodeId::NONE {
             let end = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
             if Instant::now() >= end {
                 return false;

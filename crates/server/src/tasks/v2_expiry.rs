@@ -4,7 +4,6 @@
 //!
 //! Upstream: `sync` in `server/etcdserver/server.go` (3.5.36).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use proto::etcdserverpb::Request;
@@ -12,34 +11,33 @@ use proto::etcdserverpb::internal_raft_request::Request as Op;
 
 use crate::state::v2::now;
 use crate::state::v2::users::UsersOverV3;
-use crate::state::{Proposal, Server};
+use crate::state::{Proposal, RaftNode, Storage};
 
 /// Interval between two requests, as in etcd.
 const EVERY: Duration = Duration::from_millis(500);
 
 /// Does the background work of the v2 API. Runs as long as the member.
-pub(crate) async fn run(server: Arc<Server>) {
+pub(crate) async fn run(raft: RaftNode, storage: Storage) {
     let copy_users = async {
-        if let Some(users) = UsersOverV3::new(&server) {
+        if let Some(users) = UsersOverV3::new(&raft, &storage) {
             users.keep_copying().await;
         }
     };
-    tokio::join!(expire(&server), copy_users);
+    tokio::join!(expire(&raft, &storage), copy_users);
 }
 
 /// Proposes the time whenever this member leads and v2 keys have a TTL.
-async fn expire(server: &Server) {
-    let Some(v2) = &server.storage.v2 else { return };
+async fn expire(raft: &RaftNode, storage: &Storage) {
+    let Some(v2) = &storage.v2 else { return };
     let mut changes = v2.changes();
     loop {
         while v2.lock().store.has_expiries() {
             v2.set_clock();
-            if server.raft.status.is_leader() {
+            if raft.status.is_leader() {
                 let time = i64::try_from(now().as_nanos()).unwrap_or(i64::MAX);
                 let request = Request { method: "SYNC".to_owned(), time, ..Request::default() };
-                let proposal =
-                    Proposal::of_leader(server.raft.status.term(), Op::V2(Box::new(request)));
-                if let Err(error) = server.raft.propose(proposal).await {
+                let proposal = Proposal::of_leader(raft.status.term(), Op::V2(Box::new(request)));
+                if let Err(error) = raft.propose(proposal).await {
                     tracing::debug!(error = %error, "failed to propose the time for v2 keys; trying again");
                 }
             }

@@ -66,7 +66,7 @@ pub(super) async fn promote(
     if !server.raft.status.is_leader() {
         return with_cluster_id(&server, refused(MembershipError::NotLeader));
     }
-    let promoted = membership::promote_as_leader(&server, id);
+    let promoted = membership::promote_as_leader(&server.raft, id);
     let response = match tokio::time::timeout(server.config.request_timeout(), promoted).await {
         Ok(Ok(members)) => {
             return list(&server, members.into_iter().map(MemberRow::from).collect());

@@ -104,7 +104,7 @@ async fn status(
         "diagnosis": diagnose(&cluster),
         "members": cluster.members,
         "usage": usage,
-        "history": server.history.points(&facts::sample(server)),
+        "history": server.history.points(&facts::sample(&server.raft, &server.traffic, &server.storage)),
     }))
 }
 

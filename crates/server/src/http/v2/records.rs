@@ -15,7 +15,7 @@ pub(super) async fn read(
     record: &Record,
     is_quorum: bool,
 ) -> Result<Option<String>, Failure> {
-    if let Some(users) = UsersOverV3::new(api.server) {
+    if let Some(users) = UsersOverV3::new(&api.server.raft, &api.server.storage) {
         if is_quorum {
             users.catch_up().await?;
         }
@@ -36,7 +36,7 @@ pub(super) async fn read_current(api: Api<'_>, record: &Record) -> Result<Option
 
 /// Returns the sorted names in a directory.
 pub(super) fn names(api: Api<'_>, directory: Directory) -> Result<Vec<String>, Failure> {
-    if let Some(users) = UsersOverV3::new(api.server) {
+    if let Some(users) = UsersOverV3::new(&api.server.raft, &api.server.storage) {
         return Ok(users.names(directory)?);
     }
     let event = match api.v2.lock().store.get(&directory.path(), false, now()) {
@@ -55,7 +55,7 @@ pub(super) async fn write(
     is_present: bool,
 ) -> Result<(), Failure> {
     ensure_directories(api).await?;
-    if let Some(users) = UsersOverV3::new(api.server) {
+    if let Some(users) = UsersOverV3::new(&api.server.raft, &api.server.storage) {
         if users.write(record, value.as_deref(), is_present).await? {
             return Ok(());
         }

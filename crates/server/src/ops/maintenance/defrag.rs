@@ -9,7 +9,7 @@ use stages::apply;
 use tokio::sync::{oneshot, watch};
 
 use super::MaintenanceError;
-use crate::state::{Refusal, Server};
+use crate::state::{RaftNode, Refusal, Server};
 
 /// Defragments the database for a client. The copy runs at full speed after [`stages::pace::paced_time`].
 ///
@@ -22,10 +22,10 @@ pub(crate) async fn defragment(
         // The copy begins after a commit, so the caller would wait in vain.
         server.raft.commit().await?;
     }
-    let announcement = Announcement::new(server);
+    let announcement = Announcement::new(&server.jobs);
     let stops_serving = server.config.stops_grpc_on_defrag;
     let not_serving = stops_serving.then(|| NotServing::begin(&server.storage.defragmentations));
-    let done = rewrite(server);
+    let done = rewrite(&server.raft);
     // A separate task, so that the status lasts as long as the defragmentation, even if the caller stops waiting.
     let mut task = tokio::spawn(async move {
         let _status = (announcement, not_serving);
@@ -43,10 +43,10 @@ pub(crate) async fn defragment(
 
 /// Starts to rewrite the database file without its free pages, and returns the result. Reads, writes and commits continue.
 pub(crate) fn rewrite(
-    server: &Server,
+    raft: &RaftNode,
 ) -> impl Future<Output = Result<(), MaintenanceError>> + use<> {
     let (reply, done) = oneshot::channel();
-    server.pipeline.node.send_all([apply::Request::Defragment(reply).into()]);
+    raft.pipeline.node.send_all([apply::Request::Defragment(reply).into()]);
     async { done.await.map_err(|_| Refusal::Stopped)?.map_err(MaintenanceError::Defragment) }
 }
 
@@ -54,12 +54,12 @@ pub(crate) fn rewrite(
 pub(crate) struct Announcement(watch::Sender<MemberStatus>);
 
 impl Announcement {
-    pub(crate) fn new(server: &Server) -> Self {
-        server.jobs.send_modify(|jobs| {
+    pub(crate) fn new(jobs: &watch::Sender<MemberStatus>) -> Self {
+        jobs.send_modify(|jobs| {
             jobs.defragmentations += 1;
             jobs.is_defragmenting = true;
         });
-        Self(server.jobs.clone())
+        Self(jobs.clone())
     }
 }
 

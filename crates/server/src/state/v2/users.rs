@@ -36,7 +36,7 @@ use v2store::{AUTH, Store};
 use super::record::{Directory, Record};
 use super::{V2State, v3_key};
 use crate::config::V2Api;
-use crate::state::{Refusal, Server};
+use crate::state::{RaftNode, Refusal, Storage};
 
 /// Interval at which a member looks for changes that members of the other kinds have made.
 const COPY_EVERY: Duration = Duration::from_millis(500);
@@ -59,7 +59,8 @@ pub(crate) enum UsersError {
 /// The users and roles in both stores.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UsersOverV3<'a> {
-    server: &'a Server,
+    raft: &'a RaftNode,
+    store: &'a mvcc::Reader,
     v2: &'a V2State,
     prefix: &'a str,
 }
@@ -84,15 +85,20 @@ struct Copies {
 
 impl<'a> UsersOverV3<'a> {
     /// Returns `None` unless this member serves the v2 API from the v3 store.
-    pub(crate) fn new(server: &'a Server) -> Option<Self> {
-        let (v2, prefix) = (server.storage.v2.as_deref()?, server.config.v2_over_v3.as_deref()?);
-        (server.config.v2 == V2Api::Served).then_some(Self { server, v2, prefix })
+    pub(crate) fn new(raft: &'a RaftNode, storage: &'a Storage) -> Option<Self> {
+        let (v2, prefix) = (storage.v2.as_deref()?, raft.config.v2_over_v3.as_deref()?);
+        (raft.config.v2 == V2Api::Served).then_some(Self {
+            raft,
+            store: &storage.store,
+            v2,
+            prefix,
+        })
     }
 
     /// Waits until this member has all committed changes. Like the keys, users are out of reach while v3 authentication is on.
     pub(crate) async fn catch_up(self) -> Result<(), UsersError> {
-        self.server.raft.linearizable().await?;
-        Ok(self.server.access.recheck(None).map_err(Refusal::from)?)
+        self.raft.linearizable().await?;
+        Ok(self.raft.access.recheck(None).map_err(Refusal::from)?)
     }
 
     /// Returns the value that is in force.
@@ -138,7 +144,7 @@ impl<'a> UsersOverV3<'a> {
     pub(crate) async fn keep_copying(self) {
         let mut failures = 0_u32;
         loop {
-            if !self.server.access.is_enabled() {
+            if !self.raft.access.is_enabled() {
                 match self.copy_all().await {
                     Ok(()) => failures = 0,
                     Err(error) => {
@@ -243,7 +249,7 @@ impl<'a> UsersOverV3<'a> {
     }
 
     fn rows(self, range: &RangeRequest) -> Result<Vec<KeyValue>, mvcc::Error> {
-        Ok(self.server.storage.store.range(range)?.into_response()?.kvs)
+        Ok(self.store.range(range)?.into_response()?.kvs)
     }
 
     /// Writes or deletes a record in the v3 store, with the other keys that etcd expects. Returns false if it is no longer `old`.
@@ -279,7 +285,7 @@ impl<'a> UsersOverV3<'a> {
         };
         let success = operations.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
         let txn = TxnRequest { compare: vec![unchanged], success, failure: Vec::new() };
-        let answer = self.server.raft.propose(Op::Txn(txn).into()).await?;
+        let answer = self.raft.propose(Op::Txn(txn).into()).await?;
         Ok(matches!(answer.response, machine::Response::Txn(response) if response.succeeded))
     }
 
@@ -298,7 +304,7 @@ impl<'a> UsersOverV3<'a> {
             prev_index: old.modified,
             ..V2Request::default()
         };
-        let answer = self.server.raft.propose(Op::V2(Box::new(request)).into()).await?;
+        let answer = self.raft.propose(Op::V2(Box::new(request)).into()).await?;
         Ok(matches!(answer.response, machine::Response::V2(Ok(_))))
     }
 }

@@ -15,16 +15,16 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
 
-use super::{HistoryFiles, is_damaged, time_of_day};
+use super::{Handles, HistoryFiles, is_damaged, time_of_day};
 use crate::ops::peer_status;
 use crate::pipeline::reads::ReadError;
-use crate::state::{Refusal, Server};
+use crate::state::Refusal;
 
 /// Errors end up as text for the operator.
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) struct Actions {
-    pub(super) server: Arc<Server>,
+    pub(super) handles: Arc<Handles>,
     /// Cancels a running copy. It guards no other data, so its ordering is relaxed.
     pub(super) is_stopped: AtomicBool,
     settings: Settings,
@@ -41,14 +41,14 @@ pub(super) struct Actions {
 
 impl Actions {
     pub(super) fn new(
-        server: &Arc<Server>,
+        handles: &Arc<Handles>,
         settings: Settings,
         (location, options, codec): (Location, Options, Codec),
         files: Arc<HistoryFiles>,
         snap_dir: Arc<dyn vfs::Dir>,
     ) -> Self {
         Self {
-            server: Arc::clone(server),
+            handles: Arc::clone(handles),
             is_stopped: AtomicBool::new(false),
             settings,
             location,
@@ -77,12 +77,12 @@ impl Actions {
             Action::Capture => Event::Captured(self.capture().await.map_err(text)),
             Action::Confirm => {
                 let confirmed = self.confirm_state().await.ok();
-                Event::Confirmed(confirmed.map(|()| self.server.raft.status.applied().0))
+                Event::Confirmed(confirmed.map(|()| self.handles.raft.status.applied().0))
             }
             Action::Publish(capture, marker) => {
                 Event::Published(self.publish(capture, marker).await.map(Box::new).map_err(text))
             }
-            Action::Prune { .. } if self.server.status().has_mismatch => {
+            Action::Prune { .. } if self.handles.reporter.status().has_mismatch => {
                 tracing::warn!(
                     "kept the old backups, because the members have different data and the new ones may be wrong"
                 );
@@ -108,7 +108,7 @@ impl Actions {
         if let Some(store) = self.store.get() {
             return Ok(store);
         }
-        let pacer = Arc::clone(&self.server.pipeline.pacer);
+        let pacer = Arc::clone(&self.handles.raft.pipeline.pacer);
         let store = Store::open(&self.location, &self.options)?
             .with_codec(self.codec.clone())
             .with_pace(Arc::new(move |took| pacer.pause_after(took)));
@@ -116,9 +116,9 @@ impl Actions {
     }
 
     async fn peers(&self) -> Vec<Peer> {
-        let server = Arc::clone(&self.server);
+        let handles = Arc::clone(&self.handles);
         let fetching =
-            self.runtime.spawn(async move { peer_status::fetch(&server.others()).await });
+            self.runtime.spawn(async move { peer_status::fetch(&handles.raft.others()).await });
         // The task fails only when the member's runtime shuts down.
         let responses = fetching.await.unwrap_or_default().into_iter();
         let peers = responses.filter_map(|(id, response)| match response {
@@ -143,8 +143,8 @@ impl Actions {
         }
         self.confirm_state().await?;
         let current = Point {
-            index: self.server.raft.status.applied().0,
-            revision: self.server.storage.store.current_revision(),
+            index: self.handles.raft.status.applied().0,
+            revision: self.handles.storage.store.current_revision(),
             time: time_of_day(),
         };
         Ok(Survey { catalog, current, peers: self.peers().await, random: rand::random() })
@@ -152,7 +152,7 @@ impl Actions {
 
     /// Waits until the member has applied everything that the cluster has committed. An isolated member fails here.
     async fn confirm_state(&self) -> Result<(), Error> {
-        match self.server.raft.linearizable().await {
+        match self.handles.raft.linearizable().await {
             Ok(()) => Ok(()),
             // This is no failure to report: the thread ends next.
             Err(Refusal::Stopped | Refusal::Read(ReadError::Stopped)) => {
@@ -166,8 +166,8 @@ impl Actions {
 
     async fn capture(&self) -> Result<Box<Capture>, Error> {
         self.confirm_state().await?;
-        self.server.raft.commit().await?;
-        let commit = self.server.storage.backend.view().committed();
+        self.handles.raft.commit().await?;
+        let commit = self.handles.storage.backend.view().committed();
         Ok(Box::new(Capture::new(&commit, time_of_day(), rand::random())?))
     }
 
@@ -179,7 +179,7 @@ impl Actions {
         let this = Arc::clone(self);
         let spooling = spawn_blocking(move || -> Result<_, Error> {
             this.files.save()?;
-            let mut pause = Arc::clone(&this.server.pipeline.pacer).between_steps();
+            let mut pause = Arc::clone(&this.handles.raft.pipeline.pacer).between_steps();
             let mut between_steps = || {
                 pause();
                 !this.is_stopped.load(Ordering::Relaxed)
@@ -193,14 +193,14 @@ impl Actions {
         if marker.is_none() {
             store.put(&StoreId::from(manifest.chain).to_string(), StoreId::NOTICE.into()).await?;
         }
-        let quarantined = self.server.quarantine.begun();
-        if !is_damaged(&self.server) {
+        let quarantined = self.handles.raft.pipeline.quarantine.begun();
+        if !is_damaged(&self.handles) {
             tokio::select! {
                 published = store.publish(&manifest, spool.clone()) => manifest = published?,
                 _ = quarantined => return Err("this member is quarantined".into()),
             }
         }
-        if is_damaged(&self.server) {
+        if is_damaged(&self.handles) {
             return Err("this member's data is damaged".into());
         }
         let this = Arc::clone(self);
@@ -211,7 +211,7 @@ impl Actions {
 
     /// Frees the copy in steps, so that the WAL's syncs get their turns. Blocks.
     fn release(&self, spool: &Spool) {
-        let mut pause = Arc::clone(&self.server.pipeline.pacer).between_steps();
+        let mut pause = Arc::clone(&self.handles.raft.pipeline.pacer).between_steps();
         while !self.is_stopped.load(Ordering::Relaxed) {
             match spool.shrink() {
                 Ok(false) => pause(),
@@ -242,7 +242,7 @@ impl Actions {
     /// Keeps a backup folder on the member's own disk from filling it, which would stop the member.
     async fn check_folder_space(&self, len_bytes: u64) -> Result<(), Error> {
         let Some(folder) = self.location.folder().map(Path::to_owned) else { return Ok(()) };
-        let own = [self.snap_dir.path().to_owned(), self.server.config.wal_path()];
+        let own = [self.snap_dir.path().to_owned(), self.handles.raft.config.wal_path()];
         let checking = spawn_blocking(move || -> Result<(), Error> {
             let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
             // The folder does not exist before the first backup.
