@@ -40,13 +40,13 @@ backups:
   url: ""
   # Name of an existing PersistentVolumeClaim. All members mount it, so it must be ReadWriteMany if they run on several nodes.
   claim: ""
-  # Time between two full backups, and how many to keep.
-  interval: 12h
-  retention: 5
+  # Time between two full backups, and how many to keep. Empty: 12h and 5. An empty value never shortens the retention of a store.
+  interval: ""
+  retention: ""
   # Also keep the last full backup of this many days and weeks.
   keepDaily: ""
   keepWeekly: ""
-  # Compress with zstd. Public keys of age (age1...) also encrypt.
+  # Compress with zstd. Public keys of age (age1...) also encrypt; [none] turns that off again.
   compress: false
   recipients: []
   # Also archive every write, for point-in-time restore.

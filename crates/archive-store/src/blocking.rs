@@ -1,5 +1,6 @@
 //! A store for the offline tools, which have no async runtime and which alone have private keys.
 
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::{fmt, thread};
@@ -8,10 +9,13 @@ use archive::{FormatError, Manifest, SEGMENT_BYTES_MAX, Segment, SegmentName};
 use bytes::{Buf as _, Bytes};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{Error, Identities, Store};
+use crate::{Error, Identities, READ_AHEAD_MAX, Store};
 
 /// Size of the decoded pieces of a snapshot. They fit into a CPU's cache.
 const DECODED_BYTES: usize = 1 << 20;
+
+/// A restore starts no further download while the segments that it has read ahead have this size.
+const READ_AHEAD_BYTES: u64 = 32 << 20;
 
 /// A [`Store`] with its own runtime. Do not use or drop it in async code.
 #[derive(Debug)]
@@ -27,7 +31,8 @@ impl BlockingStore {
     /// # Errors
     /// The runtime cannot be created.
     pub fn new(store: Store, identities: Identities) -> Result<Self, Error> {
-        match Builder::new_current_thread().enable_all().build() {
+        // The worker goes on downloading while the caller replays.
+        match Builder::new_multi_thread().worker_threads(1).enable_all().build() {
             Ok(runtime) => Ok(Self { store, identities, runtime }),
             Err(cause) => Err(Error::Io { action: "open", object: store.to_string(), cause }),
         }
@@ -53,17 +58,55 @@ impl BlockingStore {
     /// # Errors
     /// The store fails, the key is missing, or the segment is missing or damaged.
     pub fn segment(&self, manifest: &Manifest, name: &SegmentName) -> Result<Segment, Error> {
-        self.check_key(manifest)?;
         let object = name.to_string();
-        let stored = self.run(|store| store.get(&object, SEGMENT_BYTES_MAX))?;
+        self.decode_segment(
+            manifest,
+            name,
+            &self.run(|store| store.get(&object, SEGMENT_BYTES_MAX))?,
+        )
+    }
+
+    /// Like [`BlockingStore::segment`], for several segments in order, each with its stored size. The next ones are downloaded meanwhile.
+    pub fn segments<'s>(
+        &'s self,
+        manifest: &'s Manifest,
+        mut names: impl Iterator<Item = (SegmentName, u64)> + 's,
+    ) -> impl Iterator<Item = (SegmentName, Result<Segment, Error>)> {
+        let (mut downloads, mut ahead_bytes) = (VecDeque::new(), 0);
+        std::iter::from_fn(move || {
+            while downloads.len() < READ_AHEAD_MAX
+                && ahead_bytes < READ_AHEAD_BYTES
+                && let Some((name, size_bytes)) = names.next()
+            {
+                let (store, size_bytes) = (self.store.clone(), size_bytes.min(READ_AHEAD_BYTES));
+                let download = async move { store.get(&name.to_string(), SEGMENT_BYTES_MAX).await };
+                downloads.push_back((name, size_bytes, self.runtime.spawn(download)));
+                ahead_bytes += size_bytes;
+            }
+            let (name, size_bytes, download) = downloads.pop_front()?;
+            ahead_bytes -= size_bytes;
+            let stored = self.runtime.block_on(download).unwrap_or_else(|error| {
+                Err(self.store.failed("read", &name.to_string(), error.into()))
+            });
+            Some((name, stored.and_then(|stored| self.decode_segment(manifest, &name, &stored))))
+        })
+    }
+
+    fn decode_segment(
+        &self,
+        manifest: &Manifest,
+        name: &SegmentName,
+        stored: &[u8],
+    ) -> Result<Segment, Error> {
+        self.check_key(manifest)?;
         let mut content = Vec::new();
-        let decoder = self.identities.decoder(manifest.encoding(), &stored[..]);
+        let decoder = self.identities.decoder(manifest.encoding(), stored);
         let decoded = decoder.and_then(|decoder| {
             decoder.take(SEGMENT_BYTES_MAX as u64 + 1).read_to_end(&mut content)
         });
         let segment =
             decoded.map_err(malformed).and_then(|_| Segment::decode(name, content.into()));
-        segment.map_err(|cause| self.store.damaged(&object, cause))
+        segment.map_err(|cause| self.store.damaged(&name.to_string(), cause))
     }
 
     /// Passes a snapshot with its trailer to `sink`, piece by piece. The pieces are verified only when this returns `Ok`. The

@@ -56,6 +56,9 @@ const OBJECTS_MAX: usize = 1_000_000;
 /// Most requests at once, when manifests are read.
 const REQUESTS_MAX: usize = 8;
 
+/// Most segments that a restore reads ahead.
+const READ_AHEAD_MAX: usize = 32;
+
 const WITHOUT_S3: &str = "this build lacks the Cargo feature s3";
 
 /// Looks up an environment variable.
@@ -80,6 +83,21 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns [`Options::path_style`] for a value of `addressing_style` in AWS's tools.
+    ///
+    /// # Errors
+    /// The value is unknown.
+    pub fn parse_addressing_style(style: &str) -> Result<Option<bool>, Error> {
+        match style {
+            "" | "auto" => Ok(None),
+            "path" => Ok(Some(true)),
+            "virtual" => Ok(Some(false)),
+            _ => Err(Error::Settings(format!(
+                "unknown addressing style {style:?}: use auto, path or virtual"
+            ))),
+        }
+    }
+
     /// Checks the endpoint, without credentials or I/O.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::{
-    Chain, ChainId, Encoding, FormatError, LogSummary, Manifest, Name, Point, SegmentName, StoreId,
+    Chain, ChainId, FormatError, LogSummary, Manifest, Name, Point, SegmentName, StoreId,
     TEMPORARY_SUFFIX, Time,
 };
 
@@ -62,6 +62,9 @@ pub enum Damage {
     /// The manifest has no snapshot.
     #[error("the snapshot is missing")]
     SnapshotMissing,
+    /// A continuation has lost a chain before it, or a part of that.
+    #[error("it continues chain {0}, which is damaged or missing")]
+    BaseMissing(ChainId),
     /// The log has a hole.
     #[error("the log segment with entry {}, after {after}, is missing", after.index.saturating_add(1))]
     SegmentMissing {
@@ -91,9 +94,14 @@ pub(crate) enum Log {
 pub(crate) struct Listed {
     pub(crate) has_manifest: bool,
     pub(crate) manifest: Option<Result<Manifest, Damage>>,
-    pub(crate) snapshots: BTreeMap<Encoding, u64>,
+    pub(crate) snapshots: BTreeMap<Name, u64>,
     pub(crate) log: Log,
-    pub(crate) segments: BTreeSet<SegmentName>,
+    /// Each segment with its size.
+    pub(crate) segments: BTreeMap<SegmentName, u64>,
+    /// The first index of each term.
+    pub(crate) terms: BTreeMap<u64, u64>,
+    /// Whether the chain is a continuation, or has one.
+    pub(crate) is_continued: bool,
     pub(crate) log_bytes: u64,
     pub(crate) idle: Vec<Point>,
     pub(crate) untimed: Vec<(Time, Time)>,
@@ -118,7 +126,7 @@ impl Listed {
             None => return Err(Damage::ManifestMissing),
         };
         let expected = manifest.stored_bytes();
-        match self.snapshots.get(&manifest.encoding()) {
+        match self.snapshots.get(&manifest.snapshot_name()) {
             _ if manifest.chain != id => Err(Damage::Manifest(FormatError::WrongName)),
             None => Err(Damage::SnapshotMissing),
             Some(&found) if found != expected => {
@@ -145,6 +153,11 @@ impl Catalog {
             catalog.listed.entry(id).or_default().log = Log::Unlisted;
         }
         for (id, manifest) in manifests {
+            if let Ok(Manifest { base: Some(base), .. }) = &manifest {
+                for id in [id, base.backup] {
+                    catalog.listed.entry(id).and_modify(|listed| listed.is_continued = true);
+                }
+            }
             catalog.listed.entry(id).or_default().manifest = Some(manifest);
         }
         catalog.update();
@@ -164,6 +177,7 @@ impl Catalog {
     /// Computes the chains, timelines and problems again.
     pub fn update(&mut self) {
         (self.chains, self.problems) = (Vec::new(), Vec::new());
+        let mut damaged = BTreeMap::new();
         for (&id, listed) in &self.listed {
             let damage = match listed.backup(id) {
                 Ok(Some(manifest)) => {
@@ -177,11 +191,17 @@ impl Catalog {
                 }
                 other => other.err(),
             };
+            damaged.extend(damage.map(|damage| (id, damage)));
+        }
+        let cut_off = self.cut_off_continuations(&damaged);
+        self.chains.retain(|chain| !cut_off.contains_key(&chain.id()));
+        damaged.extend(cut_off);
+        for (id, damage) in damaged {
             // The name of a chain has only whole seconds.
             let started =
                 self.manifest(id).map_or(Time(id.created().0 + 999), |found| found.point.time);
-            let until = listed.until.max(started);
-            self.problems.extend(damage.map(|damage| Problem { chain: id, damage, until }));
+            let until = self.listed[&id].until.max(started);
+            self.problems.push(Problem { chain: id, damage, until });
         }
         self.chains.sort_by_key(|chain| (chain.start().time, chain.start().index));
         self.assign_timelines();
@@ -191,6 +211,12 @@ impl Catalog {
     #[must_use]
     pub fn chain(&self, id: ChainId) -> Option<&Chain> {
         self.chains.iter().find(|chain| chain.id() == id)
+    }
+
+    /// Returns the stored size of a listed segment.
+    #[must_use]
+    pub fn segment_bytes(&self, name: &SegmentName) -> Option<u64> {
+        self.listed.get(&name.chain)?.segments.get(name).copied()
     }
 
     /// Forgets the chains of other clusters, if this cluster has any.
@@ -216,11 +242,14 @@ impl Catalog {
         chain.until = chain.until.max(name.time());
         match name {
             Name::Manifest(_) => chain.has_manifest = true,
-            Name::Snapshot(_, encoding) => {
-                chain.snapshots.insert(encoding, object.size_bytes);
+            Name::Term(_, index, term) => {
+                chain.terms.insert(index, term);
+            }
+            Name::Snapshot(..) | Name::Entries(..) => {
+                chain.snapshots.insert(name, object.size_bytes);
             }
             Name::Segment(segment) => {
-                chain.segments.insert(segment);
+                chain.segments.insert(segment, object.size_bytes);
                 chain.log_bytes = chain.log_bytes.saturating_add(object.size_bytes);
             }
             Name::Idle(_, point) => chain.idle.push(point),

@@ -1,12 +1,12 @@
 //! A chain, as the names of its objects describe it.
 
 use crate::catalog::{Listed, Log};
-use crate::{ChainId, Damage, Manifest, Point, SegmentName, Time};
+use crate::{Base, ChainId, Damage, Manifest, Point, SegmentName, Time};
 
-/// A full backup and the log after it.
+/// A full backup or the start of a continuation, and the log after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chain {
-    /// The full backup.
+    /// The start of the chain.
     pub manifest: Manifest,
     /// Number of the timeline, from 1 in order of appearance. It can change when chains are deleted.
     pub timeline: usize,
@@ -19,6 +19,8 @@ pub struct Chain {
     /// The last point that the chain has reached, even if it lies after a hole.
     pub(crate) furthest: Point,
     untimed: Vec<(Time, Time)>,
+    /// Term of the last restorable entry.
+    term: u64,
 }
 
 /// The extent of a chain's log.
@@ -35,7 +37,7 @@ pub struct LogSummary {
 impl Chain {
     pub(crate) fn new(manifest: Manifest, listed: &Listed) -> Self {
         let (mut segments, mut stranded, mut end) = (Vec::new(), Vec::new(), manifest.point);
-        for segment in &listed.segments {
+        for segment in listed.segments.keys() {
             let follows = end.index.checked_add(1) == Some(segment.first_index)
                 && end.revision <= segment.end.revision
                 && end.time <= segment.end.time;
@@ -54,7 +56,9 @@ impl Chain {
         let found = LogSummary { end, segments: segments.len() as u64, bytes: listed.log_bytes };
         let log = summary.filter(|_| listed.log == Log::Unlisted).unwrap_or(found);
         let untimed = listed.untimed.clone();
-        Self { manifest, timeline: 0, segments, stranded, log, furthest, untimed }
+        let term =
+            listed.terms.range(..=end.index).next_back().map_or(manifest.term, |(_, term)| *term);
+        Self { manifest, term, timeline: 0, segments, stranded, log, furthest, untimed }
     }
 
     /// Returns the chain's id.
@@ -63,7 +67,24 @@ impl Chain {
         self.manifest.chain
     }
 
-    /// Returns the state in the full backup.
+    /// Returns true unless this is a continuation.
+    #[must_use]
+    pub fn is_full_backup(&self) -> bool {
+        self.manifest.base.is_none()
+    }
+
+    /// Returns the base of a chain that would continue this one. Its log must be listed.
+    #[must_use]
+    pub fn as_base(&self) -> Base {
+        Base {
+            backup: self.manifest.backup(),
+            chain: self.id(),
+            point: self.end(),
+            term: self.term,
+        }
+    }
+
+    /// Returns the state before the first segment.
     #[must_use]
     pub fn start(&self) -> Point {
         self.manifest.point

@@ -1,8 +1,9 @@
 //! The backup archive: its format, and the decisions about its content.
 //!
 //! An archive is a set of chains. A chain has one writing process: it uploads a full backup, reads it back, writes the
-//! [`Manifest`], and may then append the entries that it applies as [`Segment`]s. No object is ever changed, and chains are never
-//! joined, so writers need no locks. `docs/dev/archive-format.md` specifies the bytes.
+//! [`Manifest`], and may then append the entries that it applies as [`Segment`]s. When another process takes over, its chain is a
+//! `continuation`: it starts with the entries since an earlier chain's end, in place of a full backup. No object is ever changed, so
+//! writers need no locks. `docs/dev/archive-format.md` specifies the bytes.
 //!
 //! ```text
 //!  top level + manifests ──► Catalog ──► scope      which logs have to be listed too
@@ -20,12 +21,14 @@
 
 mod catalog;
 mod chain;
+mod continuation;
 mod history;
 mod lineage;
 mod manifest;
 mod name;
 mod plan;
 mod point;
+mod policy;
 mod retention;
 mod scope;
 mod segment;
@@ -35,15 +38,17 @@ mod timeline;
 
 pub use catalog::{Catalog, Damage, Object, Problem};
 pub use chain::{Chain, LogSummary};
+pub use continuation::{Base, EntryDecoder};
 pub use history::HistoryIds;
 pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent, Predecessor};
-pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck, Stored};
+pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck, Stored, Writer};
 pub use name::{ChainId, Encoding, Name, SegmentName, StoreId, TEMPORARY_SUFFIX};
 pub use plan::{Ambiguity, Choice, Nearest, Plan, PlanError, Target};
-pub use point::{CLOCK_SKEW_MAX, Point, Time};
+pub use point::{CLOCK_SKEW_MAX, Point, TIME_ERROR_MAX, Time};
+pub use policy::{Policy, RetentionRules};
 pub use retention::{Deletion, Part, Retention};
 pub use scope::Scope;
-pub use segment::{SEGMENT_BYTES_MAX, Segment, SegmentBuilder};
+pub use segment::{SEGMENT_BYTES_MAX, Segment, SegmentBuilder, encode_entry};
 pub use timeline::Gap;
 
 /// The format version of plain chains, and of the content of every segment.
@@ -52,11 +57,14 @@ const FORMAT: u32 = 1;
 /// The format version of compressed chains, which may be encrypted too.
 const FORMAT_ENCODED: u32 = 2;
 
+/// The format version of continuations, in any encoding.
+const FORMAT_CONTINUED: u32 = 3;
+
 /// Reasons why an object cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Another release wrote the object.
-    #[error("it has archive format {0}, but this release reads formats 1 and 2; use a newer one")]
+    #[error("it has archive format {0}, but this release reads formats 1 to 3; use a newer one")]
     Version(u32),
     /// The content differs from its checksum.
     #[error("checksum mismatch")]

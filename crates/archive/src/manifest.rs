@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use sha256::Sha256;
 
 use crate::{
-    Branch, ChainId, Encoding, FORMAT, FORMAT_ENCODED, FormatError, HistoryIds, Name, Origin,
-    Point, Time,
+    Base, Branch, ChainId, Encoding, FORMAT, FORMAT_CONTINUED, FORMAT_ENCODED, FormatError,
+    HistoryIds, Name, Origin, Point, RetentionRules, Time,
 };
 
 /// Largest manifest. Real ones have about 500 bytes.
@@ -14,7 +14,8 @@ pub const MANIFEST_BYTES_MAX: usize = 64 * 1024;
 /// Length of the SHA-256 that ends a snapshot.
 const TRAILER_BYTES: u64 = 32;
 
-/// Describes a full backup. All values come from the database transaction that was copied.
+/// Describes the start of a chain. All values come from one database transaction. In a continuation, the entries take the place of
+/// the snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     /// The chain that starts with this backup.
@@ -44,6 +45,19 @@ pub struct Manifest {
     pub origin: Option<Origin>,
     /// `None` in format 1, which stores the snapshot as it is.
     pub stored: Option<Stored>,
+    /// `None` for a full backup.
+    pub base: Option<Base>,
+    /// `None` in the manifests of earlier releases.
+    pub writer: Option<Writer>,
+}
+
+/// The settings with which a chain was written.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Writer {
+    /// See [`Catalog::retention_in_force`](crate::Catalog::retention_in_force).
+    pub retention: RetentionRules,
+    /// Whether the writer meant to append a log.
+    pub archives_log: bool,
 }
 
 /// Describes the object of a compressed snapshot, so that it can be verified without a private key.
@@ -83,6 +97,10 @@ struct Document {
     stored: Option<Stored>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     extension_checksum: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    base: Option<Base>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    writer: Option<Writer>,
 }
 
 /// The field that manifests of all formats have.
@@ -113,6 +131,8 @@ impl Manifest {
             checksum: self.checksum(),
             origin: self.origin.clone(),
             stored: self.stored.clone(),
+            base: self.base,
+            writer: self.writer,
             extension_checksum: self.extension_checksum(),
         };
         let mut json = serde_json::to_vec_pretty(&document).expect("strings and numbers are JSON");
@@ -130,7 +150,7 @@ impl Manifest {
         }
         let malformed = |error: serde_json::Error| FormatError::Malformed(error.to_string());
         let Versioned { format } = serde_json::from_slice(json).map_err(malformed)?;
-        if !matches!(format, FORMAT | FORMAT_ENCODED) {
+        if !matches!(format, FORMAT | FORMAT_ENCODED | FORMAT_CONTINUED) {
             return Err(FormatError::Version(format));
         }
         let document: Document = serde_json::from_slice(json).map_err(malformed)?;
@@ -152,6 +172,8 @@ impl Manifest {
                 .ok_or_else(|| FormatError::malformed("invalid SHA-256"))?,
             origin: document.origin,
             stored: document.stored,
+            base: document.base,
+            writer: document.writer,
         };
         if manifest.checksum() != document.checksum
             || manifest.extension_checksum() != document.extension_checksum
@@ -159,7 +181,7 @@ impl Manifest {
         {
             return Err(FormatError::Checksum);
         }
-        if revision < 0 || size_bytes < TRAILER_BYTES {
+        if revision < 0 || manifest.first().index > index || size_bytes < TRAILER_BYTES {
             return Err(FormatError::malformed("revision or size out of range"));
         }
         Ok(manifest)
@@ -184,7 +206,28 @@ impl Manifest {
     /// Returns the name of the snapshot's object.
     #[must_use]
     pub fn snapshot_name(&self) -> Name {
-        Name::Snapshot(self.chain, self.encoding())
+        self.snapshot_name_in(self.encoding())
+    }
+
+    /// Returns the name that the snapshot's object has in this encoding.
+    #[must_use]
+    pub fn snapshot_name_in(&self, encoding: Encoding) -> Name {
+        match self.base {
+            None => Name::Snapshot(self.chain, encoding),
+            Some(_) => Name::Entries(self.chain, encoding),
+        }
+    }
+
+    /// Returns the chain with the full backup: this one, unless it is a continuation.
+    #[must_use]
+    pub fn backup(&self) -> ChainId {
+        self.base.map_or(self.chain, |base| base.backup)
+    }
+
+    /// Returns the first state that the chain restores. The states from there to [`Manifest::point`] have no times.
+    #[must_use]
+    pub fn first(&self) -> Point {
+        self.base.map_or(self.point, |base| base.point)
     }
 
     /// Returns the size of the snapshot's object.
@@ -212,7 +255,11 @@ impl Manifest {
     }
 
     fn format(&self) -> u32 {
-        if self.stored.is_some() { FORMAT_ENCODED } else { FORMAT }
+        match (self.base, &self.stored) {
+            (Some(_), _) => FORMAT_CONTINUED,
+            (None, Some(_)) => FORMAT_ENCODED,
+            (None, None) => FORMAT,
+        }
     }
 
     /// Covers the fields that earlier releases ignore, and that their checksum therefore lacks.
@@ -222,8 +269,11 @@ impl Manifest {
         if let Some(parent) = origin.as_mut().and_then(|origin| origin.lineage.parent.as_mut()) {
             parent.predecessors.clear();
         }
-        let json =
-            serde_json::to_vec(&(&origin, &self.stored)).expect("strings and numbers are JSON");
+        let json = match self.base {
+            None => serde_json::to_vec(&(&origin, &self.stored)),
+            Some(base) => serde_json::to_vec(&(&origin, &self.stored, base)),
+        };
+        let json = json.expect("strings and numbers are JSON");
         (self.origin.is_some() || self.stored.is_some()).then(|| crc32c::crc32c(&json))
     }
 

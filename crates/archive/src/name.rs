@@ -114,6 +114,16 @@ pub enum Encoding {
     ZstdAge,
 }
 
+impl Encoding {
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Plain => "",
+            Self::Zstd => ".zst",
+            Self::ZstdAge => ".zst.age",
+        }
+    }
+}
+
 /// Identifies a segment and says which entries it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
@@ -153,6 +163,10 @@ impl fmt::Display for SegmentName {
 pub enum Name {
     /// The full backup of a chain.
     Snapshot(ChainId, Encoding),
+    /// The entries with which a continuation starts.
+    Entries(ChainId, Encoding),
+    /// An empty object: the entries from this index on have this term. A member cannot read the terms in an encrypted segment.
+    Term(ChainId, u64, u64),
     /// The manifest of a chain.
     Manifest(ChainId),
     /// A part of a chain's log.
@@ -175,6 +189,9 @@ impl Name {
             "db" => Self::Snapshot(chain, Encoding::Plain),
             "db.zst" => Self::Snapshot(chain, Encoding::Zstd),
             "db.zst.age" => Self::Snapshot(chain, Encoding::ZstdAge),
+            "entries" => Self::Entries(chain, Encoding::Plain),
+            "entries.zst" => Self::Entries(chain, Encoding::Zstd),
+            "entries.zst.age" => Self::Entries(chain, Encoding::ZstdAge),
             "json" => Self::Manifest(chain),
             _ => match rest.trim_start_matches("log/").split_once('.')? {
                 (stem, "seg") => Self::Segment(SegmentName::parse(chain, stem)?),
@@ -182,6 +199,10 @@ impl Name {
                 (stem, "untimed") => {
                     let [from, to] = numbers(stem)?.map(Time);
                     Self::Untimed(chain, from, to)
+                }
+                (stem, "term") => {
+                    let [index, term] = numbers(stem)?;
+                    Self::Term(chain, index, term)
                 }
                 (stem, "summary") => {
                     let [index, revision, time, segments, bytes] = numbers(stem)?;
@@ -205,6 +226,8 @@ impl Name {
     pub fn chain(&self) -> ChainId {
         match self {
             Self::Snapshot(chain, _)
+            | Self::Entries(chain, _)
+            | Self::Term(chain, ..)
             | Self::Manifest(chain)
             | Self::Idle(chain, _)
             | Self::Untimed(chain, ..)
@@ -216,7 +239,11 @@ impl Name {
     /// Returns approximately when the object was written.
     pub(crate) fn time(&self) -> Time {
         match self {
-            Self::Snapshot(..) | Self::Manifest(_) | Self::Untimed(..) => self.chain().created(),
+            Self::Snapshot(..)
+            | Self::Entries(..)
+            | Self::Term(..)
+            | Self::Manifest(_)
+            | Self::Untimed(..) => self.chain().created(),
             Self::Segment(SegmentName { end, .. })
             | Self::Idle(_, end)
             | Self::Summary(_, LogSummary { end, .. }) => end.time,
@@ -227,9 +254,9 @@ impl Name {
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Snapshot(chain, Encoding::Plain) => write!(f, "{chain}.db"),
-            Self::Snapshot(chain, Encoding::Zstd) => write!(f, "{chain}.db.zst"),
-            Self::Snapshot(chain, Encoding::ZstdAge) => write!(f, "{chain}.db.zst.age"),
+            Self::Snapshot(chain, encoding) => write!(f, "{chain}.db{}", encoding.suffix()),
+            Self::Entries(chain, encoding) => write!(f, "{chain}.entries{}", encoding.suffix()),
+            Self::Term(chain, index, term) => write!(f, "{chain}.log/{index:020}-{term}.term"),
             Self::Manifest(chain) => write!(f, "{chain}.json"),
             Self::Segment(segment) => segment.fmt(f),
             Self::Idle(chain, Point { index, revision, time }) => {

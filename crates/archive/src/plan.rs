@@ -1,6 +1,7 @@
 //! Chooses the backup and the segments that restore a target.
 //!
-//! A plan uses one chain. It reaches exactly the target, or there is no plan: it never falls short, and never guesses between
+//! A plan uses one chain, and those that it continues.
+//! It reaches exactly the target, or there is no plan: it never falls short, and never guesses between
 //! timelines.
 
 mod error;
@@ -14,7 +15,7 @@ use raft::Entry;
 
 use crate::timeline::MEMBER_SKEW_MAX;
 use crate::{
-    Catalog, Chain, ChainId, Damage, Manifest, Point, Problem, Segment, SegmentName, Time,
+    Catalog, Chain, ChainId, Damage, Manifest, Name, Point, Problem, Segment, SegmentName, Time,
 };
 pub use error::{Ambiguity, Choice, Nearest, PlanError};
 
@@ -26,11 +27,11 @@ const UNCHANGED_MAX: Duration = Duration::from_secs(32 * 24 * 3600);
 pub enum Target {
     /// The last archived state.
     Latest,
-    /// The state with this revision.
+    /// The last state with this revision. Changes of users, roles and leases take no revision.
     Revision(i64),
     /// The state at this time.
     Time(Time),
-    /// The state after the entry with this index. Unlike a revision, it also fixes users and leases.
+    /// The state after the entry with this index.
     Index(u64),
 }
 
@@ -62,6 +63,8 @@ impl fmt::Display for Target {
 pub struct Plan {
     /// The full backup to start from.
     pub manifest: Manifest,
+    /// The chains that continue it, in order. The entries of each come before its segments.
+    pub continuations: Vec<Manifest>,
     /// The segments to replay, in order. The last one may reach beyond the target.
     pub segments: Vec<SegmentName>,
     /// The target.
@@ -80,16 +83,19 @@ impl Catalog {
         first.ok_or_else(|| PlanError::NoSuchChain(text.to_owned()))
     }
 
-    /// Plans a restore, from the chain `only` or from any chain. List the logs of its [`Scope`](crate::Scope) first.
+    /// Plans a restore, from the chain `only` and its continuations, or from any chain. List the logs of its [`Scope`](crate::Scope) first.
     ///
     /// # Errors
     /// The target is not in the archive, is ambiguous, or needs an object that is missing or damaged.
     pub fn plan(&self, target: Target, only: Option<ChainId>) -> Result<Plan, PlanError> {
-        let is_allowed = |id| only.is_none_or(|only| only == id);
+        let is_allowed = |id| only.is_none_or(|only| self.depends_on(id, only));
         let chains: Vec<_> =
             self.chains.iter().filter(|chain| is_allowed(chain.manifest.chain)).collect();
-        let problems: Vec<_> =
-            self.problems.iter().filter(|problem| is_allowed(problem.chain)).collect();
+        let problems: Vec<_> = self
+            .problems
+            .iter()
+            .filter(|problem| is_allowed(problem.chain) || self.has_unknown_base(problem.chain))
+            .collect();
         if chains.is_empty() {
             return Err(match (problems.last(), only) {
                 (Some(problem), _) => broken(target, problem, None),
@@ -100,12 +106,7 @@ impl Catalog {
         let best_of = |timeline| {
             let chains = chains.iter().copied().filter(|chain| chain.timeline == timeline);
             let containing = chains.filter(|chain| self.contains(chain, target));
-            // A later backup needs a shorter replay.
-            containing.max_by_key(|chain| match target {
-                Target::Latest => (chain.end().index, chain.start()),
-                Target::Time(time) => (chain.covers(time).into(), chain.start()),
-                Target::Revision(_) | Target::Index(_) => (0, chain.start()),
-            })
+            containing.max_by_key(|chain| self.merit(chain, target, only))
         };
         let candidates: Vec<_> = (1..=self.timeline_count()).filter_map(best_of).collect();
         let chain = match (candidates.first(), only) {
@@ -127,36 +128,72 @@ impl Catalog {
                 choices: choices(&candidates),
             });
         }
-        if let Some(problem) = problems
+        let later = problems
             .iter()
-            .find(|problem| target == Target::Latest && self.may_be_later(problem, chain))
-        {
+            .filter(|problem| target == Target::Latest && self.may_be_later(problem, chain));
+        if let Some(problem) = later.min_by_key(|problem| !is_unreadable(problem)) {
             return Err(broken(target, problem, Some(chain)));
         }
-        // Several marks can have the same time.
+        Ok(self.plan_from(chain, target))
+    }
+
+    fn plan_from(&self, chain: &Chain, target: Target) -> Plan {
+        // Several points can have the same time or revision.
         let needs_more = |reached: Point| match target {
-            Target::Time(time) => reached.time <= time,
-            Target::Latest | Target::Revision(_) | Target::Index(_) => {
-                target.compare(reached).is_lt()
-            }
+            Target::Time(_) | Target::Revision(_) => target.compare(reached).is_le(),
+            Target::Latest | Target::Index(_) => target.compare(reached).is_lt(),
         };
-        let needed =
+        let mut continuations = Vec::from_iter(self.ancestry(chain.id()).cloned());
+        let manifest = continuations.pop().expect("a usable chain has a manifest");
+        continuations.reverse();
+        let earlier = continuations.iter().filter_map(|manifest| manifest.base).flat_map(|base| {
+            let segments = self.chain(base.chain).into_iter().flat_map(|chain| &chain.segments);
+            segments.take_while(move |name| name.end.index <= base.point.index)
+        });
+        let own =
             chain.segments.iter().zip(chain.points()).take_while(|(_, start)| needs_more(*start));
-        let segments = needed.map(|(name, _)| *name).collect();
-        Ok(Plan { manifest: chain.manifest.clone(), segments, target })
+        let segments = earlier.chain(own.map(|(name, _)| name)).copied().collect();
+        Plan { manifest, continuations, segments, target }
+    }
+
+    /// Ranks the chains that contain a target. Among equals, a later backup needs a shorter replay.
+    fn merit(&self, chain: &Chain, target: Target, only: Option<ChainId>) -> impl Ord + use<> {
+        let (end, is_named) = (chain.end(), only == Some(chain.id()));
+        let reach = match target {
+            Target::Revision(revision) if end.revision > revision => u64::MAX,
+            Target::Latest | Target::Revision(_) => end.index,
+            Target::Time(time) => chain.covers(time).into(),
+            Target::Index(_) => 0,
+        };
+        (
+            reach,
+            is_named,
+            self.manifest(chain.manifest.backup()).map(|backup| backup.point),
+            chain.start(),
+        )
+    }
+
+    /// Returns true for a continuation without a usable manifest.
+    fn has_unknown_base(&self, id: ChainId) -> bool {
+        let mut objects =
+            self.listed.get(&id).into_iter().flat_map(|listed| listed.snapshots.keys());
+        self.manifest(id).is_none() && objects.any(|name| matches!(name, Name::Entries(..)))
     }
 
     /// Returns the furthest point up to the target that another chain of the damaged chain's timeline has.
     #[must_use]
     pub fn alternative(&self, damaged: ChainId, target: Target) -> Option<(Point, ChainId)> {
-        let others = self.timeline_of(damaged).into_iter().filter(|chain| chain.id() != damaged);
+        let others = self
+            .timeline_of(damaged)
+            .into_iter()
+            .filter(|chain| !self.depends_on(chain.id(), damaged));
         let points = others.flat_map(|chain| chain.points().map(|point| (point, chain.id())));
         points.filter(|(point, _)| target.compare(*point).is_le()).max()
     }
 
     fn contains(&self, chain: &Chain, target: Target) -> bool {
-        let (start, end) = (chain.start(), chain.end());
-        if !self.is_listed(chain.id()) && end != start {
+        let (start, end) = (chain.manifest.first(), chain.end());
+        if !self.is_listed_with_ancestry(chain.id()) && (end != start || !chain.is_full_backup()) {
             return false;
         }
         match target {
@@ -267,14 +304,17 @@ impl Catalog {
     fn may_be_later(&self, problem: &Problem, chosen: &Chain) -> bool {
         let end = chosen.end();
         if let Some(damaged) = self.chain(problem.chain) {
-            let is_open_ended = matches!(problem.damage, Damage::Unreadable(_))
-                && damaged.start() >= chosen.start();
+            // A backup that another member took meanwhile does not end a log.
+            let ends_older_logs = self.has_log(chosen.id())
+                || chosen.manifest.member_id == damaged.manifest.member_id;
+            let is_open_ended =
+                is_unreadable(problem) && (damaged.start() >= chosen.start() || !ends_older_logs);
             return damaged.timeline == chosen.timeline
                 && (is_open_ended || damaged.furthest.index > end.index);
         }
         let manifest = self.manifest(problem.chain);
         let last_segment =
-            self.listed.get(&problem.chain).and_then(|listed| listed.segments.last());
+            self.listed.get(&problem.chain).and_then(|listed| listed.segments.keys().next_back());
         let reached =
             last_segment.map(|segment| segment.end).or(manifest.map(|manifest| manifest.point));
         let is_same_history = manifest
@@ -312,6 +352,9 @@ impl Catalog {
 
     /// Explains why no chain contains the target.
     fn not_covered(&self, chains: &[&Chain], problems: &[&Problem], target: Target) -> PlanError {
+        if let Some(problem) = problems.iter().rfind(|problem| is_unreadable(problem)) {
+            return broken(target, problem, None);
+        }
         let is_earlier = |point: Point| target.compare(point).is_lt();
         let points = |timeline, earlier| {
             let chains = chains.iter().filter(move |chain| chain.timeline == timeline);
@@ -357,19 +400,50 @@ fn choices(chains: &[&Chain]) -> Vec<Choice> {
     chains.iter().map(choice).collect()
 }
 
+fn is_unreadable(problem: &Problem) -> bool {
+    matches!(problem.damage, Damage::Unreadable(_))
+}
+
 fn broken(target: Target, problem: &Problem, usable: Option<&Chain>) -> PlanError {
+    if is_unreadable(problem) {
+        return PlanError::Unreadable { target, reason: problem.to_string() };
+    }
     let (last, chain) = usable.map(|chain| (chain.end(), chain.manifest.chain)).unzip();
     PlanError::Broken { target, reason: problem.to_string(), last, chain }
 }
 
 impl Plan {
-    /// Returns the entries of a segment that are to be replayed. For [`Target::Revision`] the caller stops earlier, as soon as
-    /// the store has that revision.
+    /// Returns the full backup, and then its continuations.
+    pub fn manifests(&self) -> impl Iterator<Item = &Manifest> {
+        [&self.manifest].into_iter().chain(&self.continuations)
+    }
+
+    /// Returns the manifest of the chain that has the target.
+    #[must_use]
+    pub fn last(&self) -> &Manifest {
+        self.continuations.last().unwrap_or(&self.manifest)
+    }
+
+    /// Returns the segments of one chain.
+    pub fn segments_of(&self, chain: ChainId) -> impl Iterator<Item = &SegmentName> {
+        self.segments.iter().filter(move |name| name.chain == chain)
+    }
+
+    /// Returns the state after all objects.
+    #[must_use]
+    pub fn end(&self) -> Point {
+        self.segments_of(self.last().chain).last().map_or(self.last().point, |name| name.end)
+    }
+
+    /// Returns the entries of a segment that are to be replayed. For [`Target::Revision`] the caller stops earlier, before the
+    /// next revision.
     #[must_use]
     pub fn entries<'a>(&self, segment: &'a Segment) -> &'a [Entry] {
         let last = match self.target {
             Target::Latest | Target::Revision(_) => u64::MAX,
             Target::Index(index) => index,
+            // The clocks of earlier writers do not count.
+            Target::Time(_) if segment.name.chain != self.last().chain => u64::MAX,
             Target::Time(_) => self.reached(segment).map_or(0, |mark| mark.index),
         };
         &segment.entries[..segment.entries.partition_point(|entry| entry.index.0 <= last)]
@@ -384,12 +458,16 @@ impl Plan {
     /// Returns the error for a segment that cannot be downloaded, decoded or replayed.
     #[must_use]
     pub fn broken(&self, segment: &SegmentName, reason: impl fmt::Display) -> PlanError {
-        let previous = self.segments.iter().take_while(|name| *name != segment).last();
+        let start = self
+            .manifests()
+            .find(|manifest| manifest.chain == segment.chain)
+            .map(|manifest| manifest.point);
+        let previous = self.segments_of(segment.chain).take_while(|name| *name != segment).last();
         PlanError::Broken {
             target: self.target,
             reason: format!("log segment {segment}: {reason}"),
-            last: Some(previous.map_or(self.manifest.point, |name| name.end)),
-            chain: Some(self.manifest.chain),
+            last: previous.map(|name| name.end).or(start),
+            chain: Some(segment.chain),
         }
     }
 }

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Two clocks that differ by more than this cannot both be right.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
+/// A restore to a time can lack the entries of this long before it. A writer whose last read index is older records an untimed span.
+pub const TIME_ERROR_MAX: Duration = Duration::from_secs(3);
+
 /// Milliseconds since the Unix epoch, by the clock of the member that wrote the object.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -47,7 +50,7 @@ impl fmt::Display for Time {
 }
 
 /// A member's state at some time.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Point {
     /// Index of the last applied entry.
     pub index: u64,

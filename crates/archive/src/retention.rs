@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::catalog::Listed;
-use crate::{Catalog, Chain, ChainId, Name, TEMPORARY_SUFFIX, Time};
+use crate::{Catalog, Chain, ChainId, Name, Point, TEMPORARY_SUFFIX, Time};
 
 /// Another member may still write a log that ended less than this long ago.
 const LIVE_LOG_AGE: Duration = Duration::from_secs(600);
@@ -19,17 +19,19 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Age at which an incomplete upload is taken to be abandoned. It leaves room for slow uploads and wrong clocks.
 const ORPHAN_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// How many chains to keep.
+/// How many full backups to keep. Their continuations count as a part of their logs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Retention {
     /// The newest chains of a timeline are kept, up to this number; at least one is.
     pub keep: usize,
-    /// Chains that ended less than this long ago are kept too, so that a series of restarts does not displace the history.
+    /// Chains that ended less than this long ago are kept too, so that a series of manual backups does not displace the history.
     pub min_age: Duration,
     /// Number of days (UTC) with backups whose last full backup is kept, without its log.
     pub daily: usize,
     /// The same for weeks, which begin on Monday.
     pub weekly: usize,
+    /// Whether to keep all chains without a recorded retention, because a voter may have a longer one.
+    pub keeps_unrecorded: bool,
 }
 
 /// Objects of one chain that are to be deleted.
@@ -68,50 +70,75 @@ impl Catalog {
             .collect()
     }
 
-    /// Returns the objects of a part of a chain; `None` if there are none, or if its log is not listed.
+    /// Returns the objects of a part of a chain, with its continuations; `None` if there are none, or if its log is not listed.
     #[must_use]
     pub fn deletion(&self, chain: ChainId, part: Part) -> Option<Deletion> {
+        let mut names = Vec::new();
+        if part != Part::Leftovers {
+            let is_dependent = |id: &&ChainId| **id != chain && self.depends_on(**id, chain);
+            let mut continuations = Vec::from_iter(self.listed.keys().filter(is_dependent));
+            continuations.sort_by_cached_key(|id| self.ancestry(**id).count());
+            for id in continuations.into_iter().rev() {
+                names.extend(self.object_names(*id, Part::Whole)?);
+            }
+        }
+        names.extend(self.object_names(chain, part)?);
+        (!names.is_empty()).then_some(Deletion { chain, part, names })
+    }
+
+    fn object_names(&self, chain: ChainId, part: Part) -> Option<Vec<String>> {
         let listed = self.listed.get(&chain).filter(|listed| listed.is_complete())?;
         let is_old = |time| self.now.since(time) >= ORPHAN_AGE;
         // A snapshot with a log may be a good one, which can still be restored by hand.
-        let is_orphan = !listed.has_manifest
-            && (listed.snapshots.is_empty() || listed.segments.is_empty())
-            && is_old(listed.until);
+        let is_fragment =
+            !listed.has_manifest && (listed.snapshots.is_empty() || listed.segments.is_empty());
+        // An earlier release deletes a full backup without its continuations.
+        let backup = self.listed.get(&self.backup_of(chain));
+        let has_backup =
+            backup.is_some_and(|backup| backup.has_manifest || !backup.snapshots.is_empty());
+        let is_orphan = (is_fragment || !has_backup) && is_old(listed.until);
         let names: Vec<Name> = match part {
             Part::Leftovers if !is_orphan => Vec::new(),
             Part::Log => log_names(chain, listed).collect(),
             Part::Whole | Part::Leftovers => log_names(chain, listed)
                 .chain(listed.has_manifest.then_some(Name::Manifest(chain)))
-                .chain(listed.snapshots.keys().map(|encoding| Name::Snapshot(chain, *encoding)))
+                .chain(listed.snapshots.keys().copied())
                 .collect(),
         };
         let temporary =
             listed.temporary.iter().filter(|name| part != Part::Leftovers || is_old(name.time()));
         let temporary = temporary.map(|name| format!("{name}{TEMPORARY_SUFFIX}"));
-        let names: Vec<_> = temporary.chain(names.iter().map(Name::to_string)).collect();
-        (!names.is_empty()).then_some(Deletion { chain, part, names })
+        Some(temporary.chain(names.iter().map(Name::to_string)).collect())
     }
 
     /// Returns the chains that exceed the retention, oldest first. A chain's log may still speak against it, unless that is listed.
     #[must_use]
     pub fn expired(&self, retention: &Retention, verified: ChainId) -> Vec<(&Chain, Part)> {
-        let Some(new) = self.chain(verified) else { return Vec::new() };
-        let chains = self.timeline(new.timeline);
+        let Some(new) = self.chain(verified).filter(|new| new.is_full_backup()) else {
+            return Vec::new();
+        };
+        let new_end = self.with_continuations(verified).map(Chain::end).fold(new.end(), Point::max);
+        let mut chains = self.timeline(new.timeline);
+        chains.retain(|chain| chain.is_full_backup());
         let live = self.live_logs(new.timeline);
         let is_superseded = |at: usize, chain: &Chain| {
-            let end = chain.furthest;
+            let logs = || self.with_continuations(chain.id());
+            let end = logs().map(|log| log.furthest).fold(chain.furthest, Point::max);
             // A chain with a time in the future is as old as its successor.
             let mut times = [end.time]
                 .into_iter()
                 .chain(chains[at + 1..].iter().map(|later| later.start().time));
             let age =
                 self.now.since(times.find(|time| !time.is_future(self.now)).unwrap_or(self.now));
-            let is_replaced = chain.manifest.member_id == new.manifest.member_id;
-            let may_be_live = live.contains(&chain.id()) && !is_replaced && age < LIVE_LOG_AGE;
+            let is_open = |log: &Chain| {
+                live.contains(&log.id()) && log.manifest.member_id != new.manifest.member_id
+            };
+            let may_be_live = age < LIVE_LOG_AGE && logs().any(is_open);
             chain.id() != verified
+                && (chain.manifest.writer.is_some() || !retention.keeps_unrecorded)
                 && chain.manifest.history_ids.is_empty() == new.manifest.history_ids.is_empty()
-                && end.index <= new.end().index
-                && end.revision <= new.end().revision
+                && end.index <= new_end.index
+                && end.revision <= new_end.revision
                 && age >= retention.min_age
                 && !may_be_live
         };
@@ -190,6 +217,7 @@ fn log_names(chain: ChainId, listed: &Listed) -> impl Iterator<Item = Name> {
     let summaries = listed.summaries.iter().map(move |summary| Name::Summary(chain, *summary));
     summaries
         .chain(listed.idle.iter().map(move |point| Name::Idle(chain, *point)))
-        .chain(listed.segments.iter().rev().copied().map(Name::Segment))
+        .chain(listed.segments.keys().rev().copied().map(Name::Segment))
+        .chain(listed.terms.iter().map(move |(index, term)| Name::Term(chain, *index, *term)))
         .chain(listed.untimed.iter().map(move |(from, to)| Name::Untimed(chain, *from, *to)))
 }

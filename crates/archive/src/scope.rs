@@ -54,8 +54,9 @@ impl Catalog {
                 // Chains from a clock that was behind seem to be before the time too, and would hide the one that has it.
                 let count =
                     if matches!(target, Target::Time(_)) { RECENT_CHAINS } else { OPEN_LOGS };
-                let nearest = self
-                    .newest_of_each_writer(count, |chain| target.compare(chain.start()).is_le());
+                let nearest = self.newest_of_each_writer(count, |chain| {
+                    target.compare(chain.manifest.first()).is_le()
+                });
                 [
                     nearest,
                     self.newest_of_each_writer(OPEN_LOGS, |_| true),
@@ -65,8 +66,12 @@ impl Catalog {
             }
             Scope::Survey(cluster_id) => {
                 let is_own = |chain: &Chain| chain.manifest.cluster_id == cluster_id;
-                let recent =
-                    self.chains.iter().rev().filter(|chain| is_own(chain)).take(RECENT_CHAINS);
+                let recent = self
+                    .chains
+                    .iter()
+                    .rev()
+                    .filter(|chain| is_own(chain) && chain.is_full_backup())
+                    .take(RECENT_CHAINS);
                 let unusable = unusable.rev().take(RECENT_CHAINS);
                 recent
                     .map(Chain::id)
@@ -84,7 +89,16 @@ impl Catalog {
         };
         let is_unlisted =
             |id: &ChainId| self.listed.get(id).is_some_and(|found| found.log == Log::Unlisted);
-        needed.into_iter().filter(is_unlisted).collect()
+        if scope == Scope::Overview {
+            return needed.into_iter().filter(is_unlisted).collect();
+        }
+        // A backup and its continuations are restored and deleted together.
+        let backups: BTreeSet<_> = needed.into_iter().map(|id| self.backup_of(id)).collect();
+        self.listed
+            .keys()
+            .copied()
+            .filter(|id| is_unlisted(id) && backups.contains(&self.backup_of(*id)))
+            .collect()
     }
 
     /// Returns the summaries to write for the old, intact logs in the timeline of `verified`.
@@ -103,8 +117,10 @@ impl Catalog {
         self.chain(id).map(|chain| self.timeline(chain.timeline)).unwrap_or_default()
     }
 
-    pub(crate) fn has_log(&self, id: ChainId) -> bool {
-        self.listed.get(&id).is_some_and(|found| found.log != Log::Absent)
+    /// Returns true if entries were archived after the full backup of this chain.
+    #[must_use]
+    pub fn has_log(&self, id: ChainId) -> bool {
+        self.listed.get(&id).is_some_and(|found| found.log != Log::Absent || found.is_continued)
     }
 
     pub(crate) fn is_listed(&self, id: ChainId) -> bool {

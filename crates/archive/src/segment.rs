@@ -20,6 +20,9 @@ const SEGMENT_BYTES_FULL: usize = 8 << 20;
 /// Room for an entry's header, the final mark and the checksum.
 const RESERVED_BYTES: usize = 64;
 
+/// The kind, term and length of an entry.
+pub(crate) const ENTRY_HEADER_BYTES: usize = 13;
+
 const MAGIC: &[u8; 8] = b"RETCDLOG";
 const TAG_NORMAL: u8 = 0;
 const TAG_CONF_CHANGE: u8 = 1;
@@ -54,10 +57,9 @@ impl SegmentBuilder {
         if found != expected {
             return Err(FormatError::NotConsecutive { expected, found });
         }
-        let fits = self.buffer.len() + entry.data.len() + 2 * RESERVED_BYTES <= SEGMENT_BYTES_MAX;
-        let Some(len) = u32::try_from(entry.data.len()).ok().filter(|_| fits) else {
+        if self.buffer.len() + entry.data.len() + 2 * RESERVED_BYTES > SEGMENT_BYTES_MAX {
             return Err(FormatError::TooLarge(SEGMENT_BYTES_MAX));
-        };
+        }
         if self.buffer.is_empty() {
             self.first_index = found;
             self.buffer.put_slice(MAGIC);
@@ -66,14 +68,7 @@ impl SegmentBuilder {
             self.buffer.put_u64_le(self.chain.random);
             self.buffer.put_u64_le(found);
         }
-        self.buffer.put_u8(match entry.kind {
-            EntryKind::Normal => TAG_NORMAL,
-            EntryKind::ConfChange => TAG_CONF_CHANGE,
-            EntryKind::ConfChangeV2 => TAG_CONF_CHANGE_V2,
-        });
-        self.buffer.put_u64_le(entry.term.0);
-        self.buffer.put_u32_le(len);
-        self.buffer.put_slice(&entry.data);
+        encode_entry(entry, &mut self.buffer)?;
         self.last_index = found;
         Ok(())
     }
@@ -151,34 +146,59 @@ impl Segment {
         let mut index = name.first_index.checked_sub(1).ok_or_else(out_of_range)?;
         let (mut entries, mut marks) = (Vec::new(), Vec::<Point>::new());
         while body.has_remaining() {
-            let kind = match body.try_get_u8()? {
-                TAG_NORMAL => EntryKind::Normal,
-                TAG_CONF_CHANGE => EntryKind::ConfChange,
-                TAG_CONF_CHANGE_V2 => EntryKind::ConfChangeV2,
-                TAG_MARK => {
-                    let (time, revision) = (Time(body.try_get_u64_le()?), body.try_get_i64_le()?);
-                    if marks.last().is_some_and(|last| last.time > time || last.revision > revision)
-                    {
-                        return Err(FormatError::malformed("time marks out of order"));
-                    }
-                    marks.push(Point { index, revision, time });
-                    continue;
+            if body[0] == TAG_MARK {
+                body.advance(1);
+                let (time, revision) = (Time(body.try_get_u64_le()?), body.try_get_i64_le()?);
+                if marks.last().is_some_and(|last| last.time > time || last.revision > revision) {
+                    return Err(FormatError::malformed("time marks out of order"));
                 }
-                _ => return Err(FormatError::malformed("unknown record type")),
-            };
-            let term = Term(body.try_get_u64_le()?);
-            let len = body.try_get_u32_le()? as usize;
-            if len > body.len() {
-                return Err(FormatError::malformed("truncated"));
+                marks.push(Point { index, revision, time });
+            } else {
+                index = index.checked_add(1).ok_or_else(out_of_range)?;
+                entries.push(decode_entry(&mut body, index)?);
             }
-            index = index.checked_add(1).ok_or_else(out_of_range)?;
-            entries.push(Entry { kind, term, index: LogIndex(index), data: body.split_to(len) });
         }
         if entries.is_empty() || index != name.end.index || marks.last() != Some(&name.end) {
             return Err(FormatError::WrongName);
         }
         Ok(Self { name: *name, entries, marks })
     }
+}
+
+/// Appends the record of an entry. The caller has removed its secrets.
+///
+/// # Errors
+/// The entry is too large.
+pub fn encode_entry(entry: &Entry, buffer: &mut Vec<u8>) -> Result<(), FormatError> {
+    let fits = ENTRY_HEADER_BYTES + entry.data.len() <= SEGMENT_BYTES_MAX;
+    let len = u32::try_from(entry.data.len())
+        .ok()
+        .filter(|_| fits)
+        .ok_or(FormatError::TooLarge(SEGMENT_BYTES_MAX))?;
+    buffer.put_u8(match entry.kind {
+        EntryKind::Normal => TAG_NORMAL,
+        EntryKind::ConfChange => TAG_CONF_CHANGE,
+        EntryKind::ConfChangeV2 => TAG_CONF_CHANGE_V2,
+    });
+    buffer.put_u64_le(entry.term.0);
+    buffer.put_u32_le(len);
+    buffer.put_slice(&entry.data);
+    Ok(())
+}
+
+pub(crate) fn decode_entry(body: &mut Bytes, index: u64) -> Result<Entry, FormatError> {
+    let kind = match body.try_get_u8()? {
+        TAG_NORMAL => EntryKind::Normal,
+        TAG_CONF_CHANGE => EntryKind::ConfChange,
+        TAG_CONF_CHANGE_V2 => EntryKind::ConfChangeV2,
+        _ => return Err(FormatError::malformed("unknown record type")),
+    };
+    let term = Term(body.try_get_u64_le()?);
+    let len = body.try_get_u32_le()? as usize;
+    if len > body.len() {
+        return Err(FormatError::malformed("truncated"));
+    }
+    Ok(Entry { kind, term, index: LogIndex(index), data: body.split_to(len) })
 }
 
 /// Checks the magic number, the format and the checksum. Returns the bytes between the format and the checksum.

@@ -54,8 +54,10 @@ impl Catalog {
         let mut gaps = Vec::new();
         for timeline in 1..=self.timeline_count() {
             let mut covered: Option<Point> = None;
-            for chain in self.timeline(timeline) {
-                let before = chain.start();
+            let mut chains = self.timeline(timeline);
+            chains.sort_by_key(|chain| chain.manifest.first().index);
+            for chain in chains {
+                let before = chain.manifest.first();
                 let after = covered.filter(|after| after.revision < before.revision);
                 gaps.extend(after.map(|after| Gap { timeline, after, before }));
                 covered = covered.max(Some(chain.end()));

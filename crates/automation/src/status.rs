@@ -1,6 +1,6 @@
 //! The jobs and the health of a member, as its peers see them (`GET /retcd/status` on the peer port).
 
-use archive::{HistoryIds, Lineage, StoreId};
+use archive::{HistoryIds, Lineage, Policy, StoreId};
 use serde::{Deserialize, Serialize};
 
 /// The path of the status on the peer port.
@@ -70,6 +70,9 @@ pub struct MemberStatus {
     /// The origin of the timeline of its backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Box<Lineage>>,
+    /// Its retention and encryption, if it takes backups. Earlier releases send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_policy: Option<Policy>,
     /// The member's data is damaged, so it does not serve, lead or take backups.
     pub is_quarantined: bool,
     /// The member runs with `--learner-serve-reads`. If it is a learner, it is meant to stay one.

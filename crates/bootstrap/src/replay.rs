@@ -11,7 +11,7 @@
 //!
 //! | Setting | In replay |
 //! | --- | --- |
-//! | emulated version | That of the manifest. A chain has one writing process, so it has one version. |
+//! | emulated version | That of the full backup, until an entry raises the cluster version beyond it. |
 //! | quota | None. It changes no row: writes are refused because of an alarm, which is an entry. |
 //! | `--max-learners` | Conf changes are skipped. They change only the members, which a restore replaces. |
 //! | shortest TTL of a lease | The default. A member raises shorter TTLs to its own minimum when it starts. |
@@ -25,7 +25,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Plan, Point, Segment, Target};
+use archive::{Manifest, Plan, Point, Segment, TIME_ERROR_MAX, Target};
 use backend::schema::lease;
 use machine::{Committed, Effect, Machine, Payload, Quota, Version};
 use proto::etcdserverpb::AlarmType;
@@ -49,6 +49,10 @@ pub struct Replay {
     point: Point,
     /// Whether an entry was applied under a NOSPACE alarm.
     was_full: bool,
+    /// Whether the machine has applied the entry after a [`Target::Revision`]. That entry is never committed.
+    has_passed_revision: bool,
+    /// Whether a change of users or roles may have happened just before a [`Target::Time`].
+    skips_auth_request: bool,
 }
 
 /// The reason why a replay failed.
@@ -147,7 +151,14 @@ impl Replay {
         if (index, revision) != (point.index, point.revision) {
             return Err(ReplayError::Manifest { index, revision, expected: point });
         }
-        let mut replay = Self { machine, plan: plan.clone(), point, was_full: false };
+        let mut replay = Self {
+            machine,
+            plan: plan.clone(),
+            point,
+            was_full: false,
+            has_passed_revision: false,
+            skips_auth_request: false,
+        };
         if let Some(compaction) = compaction {
             replay.compact(compaction)?;
         }
@@ -159,14 +170,63 @@ impl Replay {
     /// # Errors
     /// An entry cannot be applied or gives another revision than in the cluster, or the database cannot be written.
     pub fn apply(&mut self, segment: &Segment) -> Result<(), ReplayError> {
-        let end = segment.name.end;
-        let mut marks = segment.marks.iter().copied().peekable();
-        for entry in self.plan.entries(segment) {
-            if self.has_reached_target() {
+        let entries = self.plan.entries(segment);
+        if let Target::Time(time) = self.plan.target
+            && let Some(uncertain) =
+                segment.marks.iter().rfind(|mark| mark.time.since(time) <= TIME_ERROR_MAX)
+        {
+            let mut skipped = segment.entries[entries.len()..]
+                .iter()
+                .take_while(|entry| entry.index.0 <= uncertain.index);
+            self.skips_auth_request |= skipped.any(|entry| {
+                entry.kind == EntryKind::Normal && machine::is_auth_request(&entry.data)
+            });
+        }
+        self.apply_marked(entries, &segment.marks, segment.name.end)
+    }
+
+    /// Applies the next of the entries with which a continuation starts, up to the target.
+    ///
+    /// # Errors
+    /// The same as for [`Replay::apply`].
+    pub fn apply_continuation(
+        &mut self,
+        manifest: &Manifest,
+        entries: &[raft::Entry],
+    ) -> Result<(), ReplayError> {
+        self.apply_marked(entries, &[], manifest.point)
+    }
+
+    /// Returns true if the cluster may have changed users or roles after this state and within the target.
+    #[must_use]
+    pub fn may_lack_auth_changes(&self) -> bool {
+        self.skips_auth_request
+            || (matches!(self.plan.target, Target::Revision(_)) && !self.has_passed_revision)
+    }
+
+    fn apply_marked(
+        &mut self,
+        entries: &[raft::Entry],
+        marks: &[Point],
+        end: Point,
+    ) -> Result<(), ReplayError> {
+        let mut marks = marks.iter().copied().peekable();
+        for entry in entries {
+            if self.has_passed_revision || self.plan.target == Target::Index(self.point.index) {
                 break;
+            }
+            // Only applying an entry shows whether it takes a revision, so the database is completed first.
+            let is_at_revision = self.plan.target == Target::Revision(self.point.revision);
+            if is_at_revision {
+                self.complete()?;
             }
             self.apply_entry(entry)?;
             let (index, revision) = (self.machine.applied(), self.machine.revision());
+            self.has_passed_revision = is_at_revision && revision != self.point.revision;
+            if self.has_passed_revision {
+                break;
+            }
+            self.commit_if_due()?;
             while marks.next_if(|mark| mark.index < index).is_some() {}
             let next = marks.peek().copied().unwrap_or(end);
             let differs = |mark: &Point| mark.index == index && mark.revision != revision;
@@ -192,7 +252,7 @@ impl Replay {
         self.was_full
     }
 
-    /// Returns the state machine, to read from it.
+    /// Returns the state machine, to read from it. With a [`Target::Revision`], it can be one entry ahead.
     #[must_use]
     pub fn machine(&self) -> &Machine {
         &self.machine
@@ -204,28 +264,24 @@ impl Replay {
     /// The target was not reached, or the database cannot be written.
     pub fn finish(mut self) -> Result<Point, ReplayError> {
         let is_complete = match self.plan.target {
-            Target::Revision(_) | Target::Index(_) => self.has_reached_target(),
-            Target::Latest => {
-                self.plan.segments.last().is_none_or(|last| last.end.index == self.point.index)
-            }
-            Target::Time(_) => true,
+            Target::Revision(revision) => self.point.revision == revision,
+            Target::Index(index) => self.point.index == index,
+            Target::Latest => self.point.index == self.plan.end().index,
+            Target::Time(_) => self.point.index >= self.plan.last().point.index,
         };
         if !is_complete {
             return Err(ReplayError::Incomplete { last: self.point });
         }
-        // Members change the storage version without an entry. It may be lowered, because a restore begins a new log.
-        self.machine.migrate_storage(true)?;
-        self.commit()?;
+        if !self.has_passed_revision {
+            self.complete()?;
+        }
         Ok(self.point)
     }
 
-    /// Whether to stop before the next entry. The plan itself cuts the entries for a time.
-    fn has_reached_target(&self) -> bool {
-        match self.plan.target {
-            Target::Revision(revision) => self.point.revision == revision,
-            Target::Index(index) => self.point.index == index,
-            Target::Latest | Target::Time(_) => false,
-        }
+    fn complete(&mut self) -> Result<(), ReplayError> {
+        // Members change the storage version without an entry. It may be lowered, because a restore begins a new log.
+        self.machine.migrate_storage(true)?;
+        self.commit()
     }
 
     fn apply_entry(&mut self, entry: &raft::Entry) -> Result<(), ReplayError> {
@@ -236,13 +292,22 @@ impl Replay {
         };
         let committed = Committed { index: entry.index.0, term: entry.term.0, payload };
         // No client waits, so responses get no memory.
-        let applied = self.machine.apply_metered(&committed, Duration::ZERO, &|_, _| false)?;
-        for effect in applied.effects {
+        let apply = |machine: &mut Machine| {
+            machine.apply_metered(&committed, Duration::ZERO, &|_, _| false)
+        };
+        let mut applied = apply(&mut self.machine);
+        if let Err(machine::Fatal::ClusterVersion { cluster, .. }) = applied
+            && let Some(version) = Version::emulated_for(cluster)
+        {
+            self.machine.upgrade(version);
+            applied = apply(&mut self.machine);
+        }
+        for effect in applied?.effects {
             if let Effect::Compact(compaction) = effect {
                 self.compact(compaction)?;
             }
         }
-        self.commit_if_due()
+        Ok(())
     }
 
     fn compact(&mut self, mut compaction: mvcc::Compaction) -> Result<(), ReplayError> {

@@ -51,13 +51,19 @@ impl Backup {
 
     /// Returns the arguments with which `etcdutl` reaches the store. Invalid ones are left out, because they may contain credentials.
     #[doc(hidden)]
-    pub fn tool_arguments(&self) -> Vec<String> {
+    pub fn tool_arguments(&self, options: &BackupOptions) -> Vec<String> {
         if self.check().is_err() {
             return Vec::new();
         }
         let flags = [
             ("endpoint", self.s3_endpoint.clone()),
             ("endpoint-ca", self.s3_endpoint_ca.as_ref().map(|path| path.display().to_string())),
+            (
+                "addressing-style",
+                options
+                    .s3_path_style
+                    .map(|is_path| if is_path { "path" } else { "virtual" }.to_owned()),
+            ),
             ("region", self.s3_region.clone()),
             ("instance-credentials", self.s3_instance_credentials.then(|| "true".to_owned())),
         ];
@@ -104,9 +110,31 @@ pub struct BackupOptions {
     pub keep_daily: usize,
     /// Number of weeks whose last full backup is kept too.
     pub keep_weekly: usize,
+    /// Whether backups without recipients may be written to a store that has encrypted ones: `--backup-recipient=none`.
+    pub allows_plain_text: bool,
+    /// Names of the retention flags that are set explicitly, such as `backup-keep-daily`. A value that is not the default counts as explicit
+    /// too. Only an explicit setting shortens the retention of a store.
+    pub explicit_retention: Vec<String>,
+    /// Whether the S3 bucket is in the path instead of the host name. The default is true with an endpoint.
+    pub s3_path_style: Option<bool>,
 }
 
 impl BackupOptions {
+    /// Returns true if the operator has chosen this value of a retention flag.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_explicit(&self, name: &str, value: &str) -> bool {
+        self.explicit_retention.iter().any(|explicit| explicit == name)
+            || crate::table::find(name).is_some_and(|flag| flag.default != value)
+    }
+
+    #[doc(hidden)]
+    pub fn set_s3_addressing_style(&mut self, style: &str) -> Result<(), String> {
+        self.s3_path_style = archive_store::Options::parse_addressing_style(style)
+            .map_err(|error| format!("--backup-s3-addressing-style: {error}"))?;
+        Ok(())
+    }
+
     /// Checks the public keys.
     ///
     /// # Errors

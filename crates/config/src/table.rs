@@ -182,7 +182,7 @@ expand::settings! {
             .retcd_only().needs("backup-url").reloads().takes_number().compared_as(|config| config.backup_options.keep_weekly.show());
         flag("backup-compress", Bool, "false", "Compress backups with zstd. Releases before commit b10aa38 cannot restore them.")
             .retcd_only().needs("backup-url").reloads().safeguard().may_differ();
-        flag("backup-recipient", List, "", "Compress backups, and encrypt them for these public keys of age. Can be repeated.")
+        flag("backup-recipient", List, "", "Compress backups, and encrypt them for these public keys of age. Can be repeated. none turns encryption off.")
             .retcd_only().needs("backup-url").reloads().repeat(Repeat::Adds).compared_as(shared::recipients);
         flag("backup-log", Bool, "false", "Also archive applied entries, for point-in-time restore.")
             .retcd_only().needs("backup-url").reloads().safeguard();
@@ -191,6 +191,8 @@ expand::settings! {
         flag("backup-s3-endpoint", Text, "", "URL of an S3-compatible server. Default: AWS.")
             .retcd_only().needs("backup-url").reloads().secret(Secret::StoreUrl);
         flag("backup-s3-endpoint-ca", Text, "", "CA file for --backup-s3-endpoint.").retcd_only().needs("backup-url").reloads().path();
+        flag("backup-s3-addressing-style", Text, "auto", "Where requests name the S3 bucket: path, virtual (in the host name) or auto.")
+            .retcd_only().needs("backup-url").reloads().may_differ();
         flag("backup-s3-region", Text, "", "Region of the S3 bucket.").retcd_only().needs("backup-url").reloads().may_differ();
         flag("backup-s3-instance-credentials", Bool, "false",
             "Get S3 credentials from the cloud's metadata service or a web identity token.")

@@ -285,6 +285,8 @@ pub struct Backups {
     pub failures: u64,
     /// How far the archived log is behind; `None` without `--backup-log`.
     pub log_lag_seconds: Option<f64>,
+    /// `--backup-log-interval`. Earlier releases send none.
+    pub log_interval_seconds: Option<f64>,
     /// The evidence for each current problem, by the `kind` of `retcd_backup_problem`.
     pub problems: BTreeMap<String, String>,
     /// The URL and the flags with which `etcdutl` reaches the store.

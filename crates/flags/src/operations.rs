@@ -62,10 +62,19 @@ pub(crate) fn backup_options(get: &Lookup<'_>) -> Result<BackupOptions, String> 
         options.recipients = get.list("backup-recipient");
         if options.recipients.is_empty() && !get.text("backup-recipient").is_empty() {
             return Err(
-                "--backup-recipient has no public key; remove it to take unencrypted backups"
+                "--backup-recipient has no public key; set it to `none` to take unencrypted backups"
                     .to_owned(),
             );
         }
+        options.allows_plain_text = options.recipients == ["none"];
+        if options.allows_plain_text {
+            options.recipients.clear();
+        }
+        let retention =
+            ["backup-interval", "backup-retention", "backup-keep-daily", "backup-keep-weekly"];
+        options.explicit_retention =
+            retention.into_iter().filter(|name| get.is_given(name)).map(str::to_owned).collect();
+        options.set_s3_addressing_style(&get.text("backup-s3-addressing-style"))?;
     }
     options.check().map(|()| options)
 }

@@ -117,6 +117,15 @@ pub fn is_key_change(mut entry: &[u8]) -> bool {
     is_found
 }
 
+/// Whether a normal entry is a request about users, roles or authentication.
+#[must_use]
+pub fn is_auth_request(entry: &Bytes) -> bool {
+    let Ok(DecodedRequest::Request(request)) = decode_request(0, entry.clone()) else {
+        return false;
+    };
+    request.request.as_ref().is_some_and(|op| crate::op_name::op_name(op).starts_with("Auth"))
+}
+
 /// Decodes a v2 request. Nearly any bytes can be decoded as one, so its method must be a known one.
 fn v2_request(bytes: &Bytes) -> Option<V2Request> {
     let mended = || V2Request::decode(text::mend_v2_request(bytes)?).ok();

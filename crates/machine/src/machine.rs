@@ -286,6 +286,12 @@ impl Machine {
         self.options.version
     }
 
+    /// Emulates a newer version from the next entry on, like a member that was upgraded. Only the replay of an archived log does this.
+    pub fn upgrade(&mut self, version: Version) {
+        self.options.version = version;
+        self.v2.take_if(|_| !version.has_v2());
+    }
+
     /// Returns the id of this member.
     #[must_use]
     pub fn member_id(&self) -> u64 {

@@ -7,9 +7,11 @@
 //! - each chain replays, with the code of `etcdutl`, to the [`Model`]'s state at each of its indexes;
 //! - no time mark precedes an entry that it covers;
 //! - no chain has a hole, and the latest restorable point never moves back;
-//! - in `disasters`: every restore is right or refused, and the metric shows a stale backup.
+//! - in `disasters`: every restore is right or refused, and the metric shows a stale backup;
+//! - in `rollouts`: members that lose their settings weaken nothing, and restarts leave no gap.
 
 mod disasters;
+mod rollouts;
 mod store;
 mod tests;
 
@@ -18,7 +20,10 @@ use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{ChainId, HistoryIds, Manifest, MemberState, Name, Point, Scope, StoreId, Time};
+use archive::{
+    Base, ChainId, HistoryIds, Manifest, MemberState, Name, Point, RetentionRules, Scope, StoreId,
+    Stored, Time,
+};
 use backend::schema::meta;
 use bytes::Bytes;
 use proto::etcdserverpb::internal_raft_request::Request;
@@ -90,7 +95,7 @@ impl Clock for MemberClock {
 enum Task {
     Begin(Action),
     /// The sync of a slow commit.
-    Commit(Box<backend::View>),
+    Commit(Box<backend::View>, Option<Base>),
     PutSnapshot(Box<Manifest>, Bytes, Option<StoreId>),
     PutManifest(Box<Manifest>),
     /// The remaining objects, last first.
@@ -112,6 +117,8 @@ struct Member {
     disk_heals_at: Duration,
     is_damaged: bool,
     clock_error_ms: i64,
+    /// Index of the last snapshot from the leader. The member's WAL has no earlier entries.
+    wal_start: u64,
 }
 
 impl Member {
@@ -127,6 +134,7 @@ impl Member {
             disk_heals_at: now,
             is_damaged: false,
             clock_error_ms: 0,
+            wal_start: 0,
         }
     }
 
@@ -135,8 +143,17 @@ impl Member {
         let (history_ids, state) =
             (self.backups.history_ids().clone(), self.backups.state().clone());
         let settings = Settings { history_ids, state, ..self.settings.clone() };
-        *self = Self { clock_error_ms: self.clock_error_ms, ..Self::start(settings, now) };
+        *self = Self {
+            clock_error_ms: self.clock_error_ms,
+            wal_start: self.wal_start,
+            ..Self::start(settings, now)
+        };
     }
+}
+
+/// Keeps the whole WAL. Each member's `wal_start` limits its view of it.
+fn solo_settings() -> crate::Settings {
+    crate::Settings { segment_bytes: 1 << 20, ..crate::Settings::default() }
 }
 
 struct World {
@@ -157,6 +174,7 @@ struct World {
     /// Until then, the members see an empty folder instead of the store.
     unmounted_until: Duration,
     is_store_read_only: bool,
+    has_mismatch: bool,
     /// A further member, which only reports this status.
     other_peer: Option<Peer>,
     steps: u64,
@@ -185,6 +203,13 @@ impl World {
                 state: MemberState::default(),
                 location: "store".to_owned(),
                 recipients: Vec::new(),
+                allows_plain_text: false,
+                explicit: RetentionRules {
+                    keep: true,
+                    daily: true,
+                    weekly: true,
+                    interval_ms: true,
+                },
                 log_interval: Some(Duration::from_millis(600)),
                 log_bytes_max: 1 << 20,
                 password_hasher: None,
@@ -196,7 +221,7 @@ impl World {
         let mut world = Self {
             now: Now(Duration::ZERO),
             random: Stream::new(seed, "backups"),
-            solo: Solo::open(&disk.dir(), &crate::Settings::default()).unwrap(),
+            solo: Solo::open(&disk.dir(), &solo_settings()).unwrap(),
             disk,
             history: vec![(Model::new(), Time(0))],
             members: (1..=3).map(member).collect(),
@@ -208,6 +233,7 @@ impl World {
             unmounted_until: Duration::ZERO,
             other_peer: None,
             is_store_read_only: false,
+            has_mismatch: false,
             steps: 0,
             disk_steps: Vec::new(),
             fault: None,
@@ -285,7 +311,7 @@ impl World {
     fn crash(&mut self, at: usize) {
         self.members[at].restart(self.now.0);
         self.disk.crash(&mut Seeded::new(self.random.bits()));
-        self.solo = Solo::open(&self.disk.dir(), &crate::Settings::default()).unwrap();
+        self.solo = Solo::open(&self.disk.dir(), &solo_settings()).unwrap();
         self.lead();
     }
 
@@ -307,6 +333,7 @@ impl World {
         }
         if member.isolated_until.take_if(|until| *until <= now.0).is_some() {
             member.tap.installed();
+            member.wal_start = self.history.len() as u64 - 1;
             self.connect_taps();
         }
         while let Some(due) = self.members[at].tasks.iter().position(|(due, _)| *due <= now.0) {
@@ -325,6 +352,7 @@ impl World {
             // An isolated member notices late, so the read index has to stop it.
             is_current: true,
             is_damaged: member.is_damaged,
+            has_mismatch: self.has_mismatch,
             turn: backup::turn(member.settings.member_id, LEADER, 1..=3),
         };
         for action in member.backups.poll(&clock, standing) {
@@ -335,7 +363,7 @@ impl World {
     fn schedule(&mut self, at: usize, task: Task) {
         let took = match task {
             Task::PutSnapshot(..) => self.snapshot_time,
-            Task::Commit(_) => self.commit_time,
+            Task::Commit(..) => self.commit_time,
             Task::Begin(Action::Publish(..)) => Duration::ZERO,
             Task::Begin(_) | Task::PutManifest(_) | Task::Delete(_) => TICK,
         };
@@ -372,7 +400,9 @@ impl World {
             Task::Begin(Action::AskPeers | Action::Confirm | Action::Survey) => {
                 |error| Event::Surveyed(Err(error))
             }
-            Task::Begin(Action::Capture) | Task::Commit(_) => |error| Event::Captured(Err(error)),
+            Task::Begin(Action::Capture(_)) | Task::Commit(..) => {
+                |error| Event::Captured(Err(error))
+            }
             Task::Begin(Action::Publish(..)) | Task::PutSnapshot(..) | Task::PutManifest(_) => {
                 |error| Event::Published(Err(error))
             }
@@ -392,16 +422,16 @@ impl World {
     fn carry_out(&mut self, at: usize, task: Task) -> Result<Progress, String> {
         let is_local = matches!(
             task,
-            Task::Commit(_)
+            Task::Commit(..)
                 | Task::Begin(
-                    Action::AskPeers | Action::Confirm | Action::Capture | Action::Publish(..)
+                    Action::AskPeers | Action::Confirm | Action::Capture(_) | Action::Publish(..)
                 )
         );
         let is_read = matches!(task, Task::Begin(Action::Survey));
         if !is_local && (self.now.0 < self.outage_until || (self.is_store_read_only && !is_read)) {
             return Err("the store fails".to_owned());
         }
-        let needs_quorum = matches!(task, Task::Begin(Action::Survey | Action::Capture));
+        let needs_quorum = matches!(task, Task::Begin(Action::Survey | Action::Capture(_)));
         if needs_quorum && self.members[at].isolated_until.is_some() {
             return Err("no read index".to_owned());
         }
@@ -423,14 +453,31 @@ impl World {
                 let store = if is_mounted { &self.store } else { &Store::default() };
                 let catalog = store.list(Scope::Survey(self.members[at].settings.cluster_id), time);
                 let random = u32::try_from(self.random.below(1 << 32)).unwrap();
-                Event::Surveyed(Ok(Survey { catalog, current, peers: self.peers(at), random }))
+                let peers = self.peers(at);
+                Event::Surveyed(Ok(Survey {
+                    catalog,
+                    current,
+                    has_silent_voter: peers.len() < 2,
+                    peers,
+                    random,
+                }))
             }
-            Task::Begin(Action::Capture) => {
-                return Ok(Progress::Next(Task::Commit(Box::new(self.commit()))));
+            Task::Begin(Action::Capture(base)) => {
+                return Ok(Progress::Next(Task::Commit(Box::new(self.commit()), base)));
             }
-            Task::Commit(commit) => Event::Captured(Ok(Box::new(
-                Capture::new(&commit, time, self.random.bits()).unwrap(),
-            ))),
+            Task::Commit(commit, base) => {
+                let capture = Capture::new(&commit, time, self.random.bits()).unwrap();
+                match base {
+                    None => Event::Captured(Ok(Box::new(capture))),
+                    Some(base) if base.point.index < self.members[at].wal_start => {
+                        Event::CannotContinue(base, "replaced by a snapshot".to_owned())
+                    }
+                    Some(base) => match capture.continuing(base, self.solo.entry_reader()) {
+                        Ok(capture) => Event::Captured(Ok(Box::new(capture))),
+                        Err(error) => Event::CannotContinue(base, error),
+                    },
+                }
+            }
             Task::Begin(Action::Publish(capture, marker)) => {
                 return self.spool(at, *capture, marker);
             }
@@ -488,6 +535,7 @@ impl World {
                 is_backing_up,
                 is_archiving,
                 store: member.backups.marker(),
+                policy: Some(member.settings.policy()),
                 history_ids,
                 lineage: member.backups.state().origin.lineage.clone(),
             }
@@ -514,10 +562,17 @@ impl World {
     ) -> Result<Progress, String> {
         let member = &self.members[at];
         self.disk_steps.push(self.steps);
-        self.copies.push(member.settings.member_id);
         let spooled = capture.spool(&member.settings, &member.disk.dir(), &mut || true);
         assert_eq!(member.disk.dir().list().unwrap(), [], "the copy has kept its name");
-        let (manifest, mut spool) = spooled.map_err(|error| error.to_string())?;
+        let (mut manifest, mut spool) = spooled.map_err(|error| error.to_string())?;
+        self.copies.extend(manifest.base.is_none().then_some(member.settings.member_id));
+        // Only the names and the manifest show the encryption.
+        let recipients = member.settings.recipients.clone();
+        manifest.stored = (!recipients.is_empty()).then(|| Stored {
+            size_bytes: manifest.size_bytes,
+            sha256: String::new(),
+            recipients,
+        });
         self.taken.insert(manifest.chain, self.now.time());
         let mut bytes = Vec::new();
         spool.read_to_end(&mut bytes).map_err(|error| error.to_string())?;

@@ -168,6 +168,7 @@ pub struct Solo {
     committer: Committer,
     preallocator: wal::Preallocator,
     scrubber: wal::Scrubber,
+    entry_reader: wal::EntryReader,
     around: Surroundings,
     inputs: Vec<Input<()>>,
     is_leader: bool,
@@ -264,6 +265,7 @@ impl Solo {
         Ok(Self {
             plant: settings.plant,
             scrubber: member.wal.scrubber(),
+            entry_reader: member.wal.entry_reader(),
             node: NodeLoop::new(
                 member.replica,
                 LogWriter::new(member.wal, files, Duration::ZERO),
@@ -332,6 +334,12 @@ impl Solo {
     /// Queues a request for a commit, which is otherwise not due if no row has changed.
     pub fn request_commit(&mut self) {
         self.inputs.push(Input::Apply(stages::apply::Request::Commit(())));
+    }
+
+    /// Returns a reader of the entries in the WAL.
+    #[must_use]
+    pub fn entry_reader(&self) -> wal::EntryReader {
+        self.entry_reader.clone()
     }
 
     /// Returns the handle that scrubs the WAL.

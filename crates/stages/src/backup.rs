@@ -7,7 +7,7 @@
 //!  full backup   Survey ──► Capture ──► Publish ──► Prune       `schedule` decides after a survey, `spool` makes the copy
 //!  log           apply stage ──► Feed ──► segments ──► Upload   `feed`, `secrets`, `chains`
 //!  time marks    Confirm                                        `coverage`
-//!  takeover      AskPeers
+//!  takeover      AskPeers, then Survey ──► Capture ──► Publish  `continuation` copies entries from the WAL, in place of the database
 //! ```
 //!
 //! Members take turns through the store: each surveys it at its own time, and does nothing if it has a recent backup. With
@@ -15,39 +15,46 @@
 //! the new one is published. The other members take over when no peer reports archiving into their store.
 //!
 //! No failure is fatal, and the apply stage never waits. A failed step is repeated after a growing delay. A chain that cannot
-//! continue ends, and a new full backup starts the next one.
+//! go on ends, and any member continues it from its WAL. Only if none can does a full backup start the next chain.
 //!
 //! Invariants
 //! - a chain has every entry from its full backup to its end, or it has ended;
 //! - older backups are deleted only after a newer one was read back and verified;
 //! - only backups with the cluster's own identity count, and only in the store that the member knows (`identity`);
 //! - a full backup is copied only after the store has responded, and after a read index has confirmed the member's state;
+//! - a member that lacks a setting deletes no more, and writes no plain text into an encrypted store (`protection`);
 //! - two members that back up or archive at once only waste space.
 
 mod chains;
+mod continuation;
 mod coverage;
 mod feed;
 mod identity;
 mod interface;
+mod protection;
 mod retry;
 mod schedule;
 mod secrets;
+mod settings;
 mod spool;
 mod status;
+mod survey;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Chain, ChainId, HistoryIds, Manifest, MemberState, StoreId, Time};
+use archive::{
+    Base, ChainId, HistoryIds, Manifest, MemberState, Retention, RetentionRules, StoreId, Time,
+    Writer,
+};
 
 use chains::Chains;
-pub use coverage::TIME_ERROR_MAX;
 pub use feed::{Feed, Tap};
 use identity::Identity;
 pub use interface::{Action, Clock, Event, Peer, Standing, Survey};
 use retry::Retry;
 pub use schedule::turn;
-use schedule::{Decision, Situation};
+pub use settings::Settings;
 pub use spool::{Capture, Spool, SpoolError, check_space};
 use status::Monitor;
 pub use status::{Problem, Problems, Status};
@@ -68,41 +75,6 @@ const PEER_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// outlasts an election.
 const TAKEOVER_GRACE: Duration = Duration::from_secs(5);
 
-/// The settings of a member.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// Id of the cluster.
-    pub cluster_id: u64,
-    /// Id of this member.
-    pub member_id: u64,
-    /// Name of this member.
-    pub member_name: String,
-    /// The history ids in the member's data directory at its start.
-    pub history_ids: HistoryIds,
-    /// The state in the member's data directory at its start.
-    pub state: MemberState,
-    /// URL or path of the store.
-    pub location: String,
-    /// The public keys for which the member encrypts.
-    pub recipients: Vec<String>,
-    /// The etcd version that this member emulates.
-    pub version: String,
-    /// Time between two full backups.
-    pub interval: Duration,
-    /// Number of full backups to keep.
-    pub retention: usize,
-    /// See [`archive::Retention::daily`].
-    pub keep_daily: usize,
-    /// See [`archive::Retention::weekly`].
-    pub keep_weekly: usize,
-    /// Longest time that an applied entry waits for its upload; `None` if entries are not archived.
-    pub log_interval: Option<Duration>,
-    /// Memory for segments that wait for their upload.
-    pub log_bytes_max: usize,
-    /// Hashes the plain passwords in entries of etcd before 3.5, as the apply stage does.
-    pub password_hasher: Option<machine::PasswordHasher>,
-}
-
 /// The progress of a full backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -113,6 +85,7 @@ enum Step {
     },
     Capturing {
         prunes: bool,
+        with_log: bool,
     },
     Publishing {
         chain: ChainId,
@@ -145,6 +118,19 @@ pub struct Backups {
     not_before: Duration,
     survey_retry: Retry,
     backup_retry: Retry,
+    /// Delays the full backups that replace a continuation. If the store cannot keep up, each would be followed by another.
+    continuation_retry: Retry,
+    /// The last entry from which this member could not continue the log.
+    wal_lacks: Option<u64>,
+    /// The retention in force at the last survey.
+    rules: RetentionRules,
+    retention: Retention,
+    /// Number of peers that responded to the last survey.
+    peer_count: u32,
+    /// The time of the last survey, and for how long the store had lacked entries then. It outlasts restarts, unlike `vacant_since`.
+    store_lag: Option<(Duration, Duration)>,
+    /// See [`Standing::has_mismatch`].
+    has_mismatch: bool,
     /// When this member began its last successful backup.
     backed_up_at: Option<Duration>,
     /// Since when this member leaves a due backup to a peer.
@@ -178,6 +164,13 @@ impl Backups {
             not_before: now,
             survey_retry: Retry::new(SURVEY_DELAY_MAX.min(settings.interval)),
             backup_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
+            continuation_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
+            wal_lacks: None,
+            rules: settings.policy().retention,
+            retention: settings.policy().retention.retention(),
+            peer_count: 0,
+            store_lag: None,
+            has_mismatch: false,
             backed_up_at: None,
             deferred_since: None,
             ask_peers_at: Some(now),
@@ -253,6 +246,7 @@ impl Backups {
 
     /// Takes the applied entries from the feed, and returns the work that is due. Call this after each event and each tick.
     pub fn poll(&mut self, clock: &impl Clock, standing: Standing) -> Vec<Action> {
+        self.has_mismatch = standing.has_mismatch;
         let was_archiving = self.chains.live().is_some();
         if standing.is_damaged {
             self.chains.interrupt("this member's data is damaged");
@@ -317,6 +311,10 @@ impl Backups {
                 if self.identity.ignore_other_stores(&mut peers) {
                     self.survey_at = self.survey_at.min(now);
                 }
+                if self.settings.check_encryption(false, &peers, self.identity.marker).is_err() {
+                    self.chains.discard_all();
+                    self.survey_at = self.survey_at.min(now);
+                }
                 self.note_archiver(&peers, now);
             }
             Event::Surveyed(Ok(survey)) => return self.surveyed(survey, now),
@@ -325,14 +323,16 @@ impl Backups {
                 capture.empty_at = self.empty_at;
                 capture.history_ids = self.identity.history_ids.clone();
                 capture.origin = self.identity.begin_backup(capture.chain, capture.point.time);
-                let prunes = self.step == Step::Capturing { prunes: true };
+                let Step::Capturing { prunes, with_log } = self.step else { return None };
+                capture.writer = Writer { retention: self.rules, archives_log: with_log };
                 self.step = Step::Publishing { chain: capture.chain, began: now, prunes };
-                self.chains.begin(capture.chain, capture.point, now);
+                self.chains.begin(capture.chain, capture.point, capture.term, now);
                 return Some(Action::Publish(capture, self.identity.marker));
             }
             Event::Captured(Err(error)) | Event::Published(Err(error)) => {
                 return self.backup_failed(error, now);
             }
+            Event::CannotContinue(base, error) => self.cannot_continue(base, &error, now),
             Event::Confirmed(applied) => self.chains.coverage.end(applied),
             Event::Published(Ok(manifest)) => self.published(&manifest, now),
             Event::Pruned(result) => self.pruned(result),
@@ -367,7 +367,7 @@ impl Backups {
                     Action::Survey
                 })
             }
-            Step::Verified(chain) if !self.chains.is_finishing() => Some(self.prune(chain, true)),
+            Step::Verified(chain) if !self.chains.is_finishing() => self.prune(chain, true),
             Step::Verified(_)
             | Step::Surveying { .. }
             | Step::Capturing { .. }
@@ -398,85 +398,7 @@ impl Backups {
         }
         let is_vacant = archiver.is_none() && self.chains.live().is_none();
         self.vacant_since = is_vacant.then(|| self.vacant_since.unwrap_or(now));
-    }
-
-    fn surveyed(&mut self, mut survey: Survey, now: Duration) -> Option<Action> {
-        self.merge_identities(&survey.peers);
-        let request = self.request.filter(|request| request.has_begun);
-        let accepts_new_store = request.is_some_and(|request| request.accepts_new_store);
-        if let Err(error) = self.identity.check_store(&survey.catalog, accepts_new_store) {
-            self.survey_failed(Problem::StoreMissing, &error, now);
-            return None;
-        }
-        self.monitor.set(Problem::StoreMissing, None);
-        self.identity.find_markers(&survey);
-        self.identity.ignore_other_stores(&mut survey.peers);
-        let survey = &survey;
-        if let Some(chain) = self.identity.branch_off_if_copied(survey) {
-            tracing::warn!(%chain, "the store has a backup of a copy of this cluster, or of a state that it has lost; starting a new timeline");
-            self.chains.interrupt("this member has started a new timeline");
-        }
-        if let Step::Surveying { uploaded: Some((id, index)) } = self.step {
-            let mut chains = survey.catalog.chains.iter();
-            if !chains.any(|chain| chain.manifest.chain == id && chain.end().index >= index) {
-                self.chains.interrupt("a part of the chain is missing in the store");
-            }
-        }
-        self.step = Step::Idle;
-        self.note_archiver(&survey.peers, now);
-        let own = self.identity.own_chains(&survey.catalog);
-        self.note_content(survey, &own, now);
-        let situation = Situation {
-            is_archiving: self.chains.live().is_some(),
-            own_backup_age: self.backed_up_at.map(|at| now - at),
-            deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
-            is_forced: request.is_some() || self.chains.is_ahead_of(survey.current.time),
-        };
-        let decision = schedule::decide(&self.settings, situation, survey, &own);
-        self.deferred_since =
-            (decision == Decision::Defer).then(|| self.deferred_since.unwrap_or(now));
-        match decision {
-            Decision::Refuse { stored_revision } => {
-                self.empty_at = Some(survey.current.time);
-                let error = format!(
-                    "the cluster is empty, but the store has a backup at revision {stored_revision}: restore it with `etcdutl \
-                     snapshot restore`, or use another --backup-url"
-                );
-                self.survey_failed(Problem::Backup, &error, now);
-                return None;
-            }
-            Decision::Wait(time) => {
-                self.survey_at = now + time.min(SURVEY_INTERVAL_MAX);
-                self.monitor.set(Problem::Backup, None);
-            }
-            Decision::Defer => self.not_before = now + self.settings.turn_duration(),
-            Decision::HoldOff(time) => {
-                tracing::warn!(
-                    delay = ?time,
-                    "log archiving has restarted many times; delaying the next full backup"
-                );
-                self.not_before = now + time;
-            }
-            Decision::BackUp { with_log, prunes } if !self.is_stopping => {
-                if with_log {
-                    self.chains.prepare(survey.current, now);
-                }
-                self.step = Step::Capturing { prunes };
-                // If the backup fails, it stays due.
-                self.survey_at = now;
-            }
-            Decision::BackUp { .. } => {}
-        }
-        self.survey_retry.succeeded("the backup store is usable again");
-        matches!(self.step, Step::Capturing { .. }).then_some(Action::Capture)
-    }
-
-    fn survey_failed(&mut self, problem: Problem, error: &str, now: Duration) {
-        self.monitor.set(problem, Some(error.to_owned()));
-        self.respond(Err(error.to_owned()));
-        self.step = Step::Idle;
-        self.status.backup_failures += 1;
-        self.not_before = self.survey_retry.failed("cannot take backups", error, now);
+        self.store_lag.take_if(|_| !is_vacant);
     }
 
     /// The store may be full, so the backups beyond the retention are deleted without waiting for a new one.
@@ -488,12 +410,28 @@ impl Backups {
         self.not_before = self.backup_retry.failed("failed to take a backup", &error, now);
         self.monitor.set(Problem::Backup, Some(error.clone()));
         self.respond(Err(error));
-        self.prunable_by.filter(|_| prunes).map(|newest| self.prune(newest, false))
+        self.prunable_by.filter(|_| prunes).and_then(|newest| self.prune(newest, false))
     }
 
-    fn prune(&mut self, newest: ChainId, is_verified: bool) -> Action {
+    fn prune(&mut self, newest: ChainId, is_verified: bool) -> Option<Action> {
+        if self.has_mismatch {
+            tracing::warn!(
+                "kept the old backups, because the members have different data and the new ones may be wrong"
+            );
+            self.step = Step::Idle;
+            return None;
+        }
         self.step = Step::Pruning;
-        Action::Prune { retention: self.settings.retention(), newest, is_verified }
+        Some(Action::Prune { retention: self.retention, newest, is_verified })
+    }
+
+    /// Gives the peers their turns, because their WALs may reach further back.
+    fn cannot_continue(&mut self, base: Base, error: &str, now: Duration) {
+        (self.step, self.wal_lacks) = (Step::Idle, Some(base.point.index));
+        self.chains.abandon_unpublished();
+        let message = "cannot continue the archived log; unless another member can, a full backup follows after a gap";
+        let turns = self.settings.turn_duration() * 2 * self.peer_count;
+        self.not_before = self.continuation_retry.failed(message, error, now).max(now + turns);
     }
 
     fn respond(&mut self, result: Result<Manifest, String>) {
@@ -502,49 +440,25 @@ impl Backups {
         }
     }
 
-    /// Notes the newest backup, and the problems of the store.
-    fn note_content(&mut self, survey: &Survey, own: &[&Chain], now: Duration) {
-        let Survey { catalog, current, peers, .. } = survey;
-        let last = own.iter().rfind(|chain| !chain.start().time.is_future(current.time));
-        self.status.last_backup =
-            last.map(|last| (last.start().time, last.manifest.stored_bytes()));
-        let retention = self.settings.retention();
-        self.prunable_by = last
-            .map(|last| last.id())
-            .filter(|last| !catalog.expired(&retention, *last).is_empty());
-        if self.prunable_by.is_none() {
-            self.monitor.set(Problem::Prune, None);
-        }
-        let is_restored = self.state().origin.lineage.parent.is_some();
-        self.monitor.check_content(catalog, own, is_restored, (now, current.time));
-        // A chain that is being written or deleted looks damaged.
-        if peers.iter().any(|peer| peer.is_backing_up) {
-            return;
-        }
-        if catalog.problems.len() > self.status.damaged_chains
-            && let Some(problem) = catalog.problems.last()
-        {
-            tracing::warn!(
-                %problem,
-                damaged_chains = catalog.problems.len(),
-                "the backup store has damaged chains; `etcdutl snapshot list` shows what can be restored"
-            );
-        }
-        self.status.damaged_chains = catalog.problems.len();
-        self.monitor.set(Problem::Damage, catalog.problems.last().map(ToString::to_string));
-    }
-
     fn published(&mut self, manifest: &Manifest, now: Duration) {
         let Step::Publishing { chain, began, prunes } = self.step else { return };
         self.step = if prunes { Step::Verified(chain) } else { Step::Idle };
+        self.backup_retry = Retry::new(BACKUP_DELAY_MAX.min(self.settings.interval));
+        if manifest.base.is_some() || self.chains.live().is_some() {
+            self.continuation_retry.succeeded("the archived log continues");
+        }
         self.chains.published(chain, now);
         self.identity.published(manifest);
         self.monitor.set(Problem::Backup, None);
-        self.respond(Ok(manifest.clone()));
         let is_archiving = self.chains.live().is_some();
         if is_archiving {
-            self.vacant_since = None;
+            (self.vacant_since, self.store_lag) = (None, None);
         }
+        if let Some(base) = manifest.base {
+            let entries = manifest.point.index - base.point.index;
+            return tracing::info!(%chain, after = %base.chain, entries, "continued the archived log from the WAL");
+        }
+        self.respond(Ok(manifest.clone()));
         tracing::info!(
             %chain,
             revision = manifest.point.revision,
@@ -554,7 +468,6 @@ impl Backups {
             archives_log = is_archiving,
             "saved and verified a backup"
         );
-        self.backup_retry = Retry::new(BACKUP_DELAY_MAX.min(self.settings.interval));
         self.backed_up_at = Some(began);
         self.survey_at = began + self.settings.interval.min(SURVEY_INTERVAL_MAX);
         self.status.backups += 1;
@@ -584,7 +497,12 @@ impl Backups {
         self.status.is_archiving = self.chains.live().is_some()
             && now - self.current_at <= TAKEOVER_GRACE
             && waiting_since.is_none_or(|since| now - since <= lag_max);
-        self.status.unarchived_since = waiting_since.into_iter().chain(self.vacant_since).min();
+        // The segments of an ended chain no longer matter once a peer has continued it.
+        let waiting_since =
+            waiting_since.filter(|_| self.chains.live().is_some() || self.vacant_since.is_some());
+        let own_lag =
+            waiting_since.into_iter().chain(self.vacant_since).min().map(|since| now - since);
+        self.status.log_lag = own_lag.max(self.store_lag.map(|(at, lag)| lag + (now - at)));
         self.status.interruptions = self.chains.interruptions;
         self.status.archived_revision = self.chains.archived_revision;
     }

@@ -1,13 +1,14 @@
-//! Reads committed entries from a log that is in use, for a follower that lacks them.
+//! Reads committed entries from a log that is in use, for a follower or a backup store that lacks them.
 //!
 //! The log also has entries that a later leader replaced. The caller knows the term of each committed entry, and raft never has two
 //! entries with the same index and term. So the reader skips all records but those with the next index and that term.
 //!
 //! A reader remembers where it stopped, so that it reads a long range only once. It takes no lock, and keeps no file open.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use proto::raftpb;
+use proto::{raftpb, walpb};
 use vfs::{Dir, OpenMode};
 
 use crate::Error;
@@ -82,6 +83,39 @@ impl EntryReader {
         }
     }
 
+    /// Returns the entries from `first` to the committed entry `last`, as ranges with their terms. `first` may be that of a snapshot.
+    ///
+    /// When the record of `last` was written, the log before it was the committed one, by raft's log matching property.
+    ///
+    /// # Errors
+    /// The log lacks one of the entries, because it was purged or a snapshot took its place. Or a segment cannot be read.
+    pub fn terms(
+        &self,
+        first: u64,
+        (last, last_term): (u64, u64),
+    ) -> Result<Vec<(RangeInclusive<u64>, u64)>, Error> {
+        let (mut terms, mut chain) = (Terms::default(), 0);
+        for name in recover::select(&self.dir, &segment::list(&self.dir)?, first)? {
+            let (segment, mut reader) = self.open(Position { segment: name, offset: 0, chain })?;
+            while let Some(record) = reader
+                .next(&mut chain)
+                .map_err(|damage| damage.into_error(&segment, reader.offset()))?
+            {
+                if record.kind == kind::SNAPSHOT {
+                    let snapshot: walpb::Snapshot = decode(&record, &segment, "walpb.Snapshot")?;
+                    terms.add_snapshot(snapshot.index, snapshot.term);
+                } else if record.kind == kind::ENTRY {
+                    let entry: raftpb::Entry = decode(&record, &segment, "raftpb.Entry")?;
+                    terms.add_entry(entry.index, entry.term);
+                    if (entry.index, entry.term) == (last, last_term) {
+                        return terms.since(first).ok_or_else(|| self.not_found(first));
+                    }
+                }
+            }
+        }
+        Err(self.not_found(last))
+    }
+
     fn open(&self, position: Position) -> Result<(Segment, SegmentReader), Error> {
         let segment = recover::open_segment(&self.dir, position.segment, OpenMode::Read)?;
         let reader = SegmentReader::from_offset(Arc::clone(&segment.file), position.offset)
@@ -95,6 +129,43 @@ impl EntryReader {
     }
 }
 
+/// The consecutive entries at the end of a log, as ranges with their terms.
+#[derive(Default)]
+struct Terms(Vec<(RangeInclusive<u64>, u64)>);
+
+impl Terms {
+    fn add_entry(&mut self, index: u64, term: u64) {
+        while self.0.pop_if(|(range, _)| *range.start() >= index).is_some() {}
+        match self.0.last_mut() {
+            Some((range, _)) if *range.end() < index - 1 => self.0.clear(),
+            Some((range, previous)) if *previous == term => {
+                *range = *range.start()..=index;
+                return;
+            }
+            Some((range, _)) => *range = *range.start()..=index - 1,
+            None => {}
+        }
+        self.0.push((index..=index, term));
+    }
+
+    /// A snapshot that does not match the log came from a leader. The entries before it may never have been committed.
+    fn add_snapshot(&mut self, index: u64, term: u64) {
+        let is_older = self.0.first().is_some_and(|(range, _)| index < *range.start());
+        if !is_older
+            && !self.0.iter().any(|(range, found)| range.contains(&index) && *found == term)
+        {
+            self.0 = vec![(index..=index, term)];
+        }
+    }
+
+    fn since(mut self, first: u64) -> Option<Vec<(RangeInclusive<u64>, u64)>> {
+        self.0.retain(|(range, _)| *range.end() >= first);
+        let (range, _) = self.0.first_mut().filter(|(range, _)| range.contains(&first))?;
+        *range = first..=*range.end();
+        Some(self.0)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -103,7 +174,7 @@ mod tests {
     use super::*;
     use crate::{Batch, Options, Wal};
 
-    fn append(wal: &mut Wal, term: u64, indexes: std::ops::RangeInclusive<u64>) {
+    fn append(wal: &mut Wal, term: u64, indexes: RangeInclusive<u64>) {
         for index in indexes {
             let entry = raftpb::Entry { term, index, data: Some(vec![7; 50].into()), r#type: 0 };
             wal.append(&Batch { entries: &[entry], hard_state: None }).unwrap();
@@ -117,6 +188,17 @@ mod tests {
     }
 
     #[test]
+    fn entries_before_a_snapshot_from_the_leader_do_not_count() {
+        for (snapshot_term, expected) in [(1, Some(vec![(3..=5, 1), (6..=6, 2)])), (2, None)] {
+            let mut terms = Terms::default();
+            (1..=9).for_each(|index| terms.add_entry(index, 1));
+            terms.add_snapshot(5, snapshot_term);
+            terms.add_entry(6, 2);
+            assert_eq!(terms.since(3), expected);
+        }
+    }
+
+    #[test]
     fn committed_entries_are_read_across_segments_without_the_replaced_ones() {
         let dir = SimDisk::new().dir();
         let options = Options { segment_bytes: 300 };
@@ -124,6 +206,8 @@ mod tests {
         append(&mut wal, 1, 1..=12);
         append(&mut wal, 2, 3..=9);
         let mut reader = wal.entry_reader();
+        assert_eq!(reader.terms(2, (8, 2)).unwrap(), [(2..=2, 1), (3..=8, 2)]);
+        assert!(reader.terms(2, (10, 2)).is_err());
         assert_eq!(read(&mut reader, (1, 2), 1, u64::MAX), [1, 2]);
         assert_eq!(read(&mut reader, (3, 9), 2, 100), [3, 4]);
         assert_eq!(read(&mut reader, (5, 9), 2, u64::MAX), [5, 6, 7, 8, 9]);

@@ -10,7 +10,7 @@ use std::{fmt, io};
 
 use archive::Object;
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
@@ -68,6 +68,10 @@ impl Bucket {
         let builder = AmazonS3Builder::new()
             .with_bucket_name(name)
             .with_region(region)
+            .with_config(
+                AmazonS3ConfigKey::StsEndpoint,
+                format!("https://{}", amazon_host("sts", region)),
+            )
             // In this style, `object_store` takes the endpoint as the bucket's URL, which is complete for both styles.
             .with_virtual_hosted_style_request(true)
             .with_endpoint(url)
@@ -76,7 +80,7 @@ impl Bucket {
             .with_disable_bulk_delete(true)
             .with_http_connector(Transport::new(ca, options.timeout, env)?);
         let provider = credentials::provider(&builder, options.instance_credentials, env)?;
-        let builder = builder.with_credentials(provider);
+        let builder = with_encryption(builder.with_credentials(provider), env)?;
         let client = builder.clone().build().map_err(invalid_settings)?;
         let with_checksums =
             builder.with_checksum_algorithm(Checksum::SHA256).build().map_err(invalid_settings)?;
@@ -162,6 +166,46 @@ impl fmt::Debug for Bucket {
     }
 }
 
+/// Returns the host of a service, in the partition of AWS that has this region.
+fn amazon_host(service: &str, region: &str) -> String {
+    let partitions = [
+        ("cn-", "amazonaws.com.cn"),
+        ("eusc-", "amazonaws.eu"),
+        ("eu-isoe-", "cloud.adc-e.uk"),
+        ("us-iso-", "c2s.ic.gov"),
+        ("us-isob-", "sc2s.sgov.gov"),
+        ("us-isof-", "csp.hci.ic.gov"),
+    ];
+    let partition = partitions.into_iter().find(|(prefix, _)| region.starts_with(prefix));
+    format!("{service}.{region}.{}", partition.map_or("amazonaws.com", |(_, domain)| domain))
+}
+
+/// Adds the headers of server-side encryption to uploads.
+fn with_encryption(
+    mut builder: AmazonS3Builder,
+    env: Environment<'_>,
+) -> Result<AmazonS3Builder, Error> {
+    if env("AWS_SERVER_SIDE_ENCRYPTION")
+        .is_some_and(|kind| !["AES256", "aws:kms", "aws:kms:dsse"].contains(&kind.as_str()))
+    {
+        return Err(Error::Settings(
+            "invalid AWS_SERVER_SIDE_ENCRYPTION: use AES256, aws:kms or aws:kms:dsse".into(),
+        ));
+    }
+    if let Some(key) = env("AWS_SSE_KMS_KEY_ID") {
+        builder = builder.with_sse_kms_encryption(key);
+    }
+    for variable in ["AWS_SERVER_SIDE_ENCRYPTION", "AWS_SSE_BUCKET_KEY_ENABLED"] {
+        if let Some(value) = env(variable) {
+            builder = builder.with_config(
+                variable.to_ascii_lowercase().parse().map_err(invalid_settings)?,
+                value,
+            );
+        }
+    }
+    Ok(builder)
+}
+
 /// Returns the URL below which the bucket's objects are, without a final slash.
 fn bucket_url(
     bucket: &str,
@@ -169,7 +213,7 @@ fn bucket_url(
     endpoint: Option<&str>,
     path_style: Option<bool>,
 ) -> Result<String, Error> {
-    let amazon = format!("s3.{region}.amazonaws.com");
+    let amazon = amazon_host("s3", region);
     let server = checked_url("S3 endpoint", endpoint.unwrap_or(&amazon))?;
     // Amazon's wildcard certificate does not cover a bucket name with dots.
     let url = if path_style.unwrap_or(endpoint.is_some() || bucket.contains('.')) {
@@ -222,6 +266,7 @@ fn to_io(error: object_store::Error) -> io::Error {
     let has = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     let kind = match root.downcast_ref::<io::Error>() {
         Some(cause) if cause.kind() == io::ErrorKind::TimedOut => io::ErrorKind::TimedOut,
+        _ if has(&["NoSuchBucket"]) => io::ErrorKind::Other,
         _ if matches!(error, object_store::Error::NotFound { .. }) => io::ErrorKind::NotFound,
         _ if has(&["status 507", "QuotaExceeded", "StorageFull"]) => io::ErrorKind::StorageFull,
         _ if has(&["status 501", "certificate"]) => io::ErrorKind::Other,
@@ -243,6 +288,10 @@ mod tests {
         let url = |bucket, endpoint, style| bucket_url(bucket, "eu-west-1", endpoint, style).ok();
         let cases = [
             (url("b", None, None), "https://b.s3.eu-west-1.amazonaws.com"),
+            (
+                bucket_url("b", "cn-north-1", None, None).ok(),
+                "https://b.s3.cn-north-1.amazonaws.com.cn",
+            ),
             (url("b.c", None, None), "https://s3.eu-west-1.amazonaws.com/b.c"),
             (url("b", Some("s3.test:9000/"), None), "https://s3.test:9000/b"),
             (url("b", Some("http://[::1]:9000"), None), "http://[::1]:9000/b"),

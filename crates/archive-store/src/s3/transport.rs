@@ -1,7 +1,9 @@
 //! Sends the requests of `object_store` through `httpclient`.
 //!
-//! Each response is read completely, with a limit on its size and on the time of the whole exchange. Error responses are reduced
-//! to their code, since servers echo the access key and the signed headers, including the session token.
+//! Each response is read completely, with a limit on its size and on the time of the whole exchange. The completion of a
+//! multipart upload can take minutes, during which S3 sends white space, so there the timeout applies to silence.
+//!
+//! Error responses are reduced to their code, since servers echo the access key and the signed headers, including the session token.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,21 +14,26 @@ use bytes::Bytes;
 use dial::Proxies;
 use http::header::{HOST, USER_AGENT};
 use http::{HeaderValue, Method, Response, Uri};
+use http_body_util::BodyExt as _;
 use httpclient::{Address, Connection, Dialler, HeaderCase, Proxy, Server};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpService,
 };
+use tokio::sync::Notify;
 
 use super::BoxFuture;
-use crate::{Environment, Error, PIECE_BYTES, REQUESTS_MAX};
+use crate::{Environment, Error, PIECE_BYTES, READ_AHEAD_MAX};
 
 /// Time to resolve a host and connect to it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection is kept. Amazon closes idle connections after about 20 seconds.
 const IDLE_MAX: Duration = Duration::from_secs(15);
+
+/// Longest time for the completion of a multipart upload.
+const COMPLETION_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// Explanations of S3's error codes.
 const HINTS: &[(&str, &str)] = &[
@@ -36,7 +43,9 @@ const HINTS: &[(&str, &str)] = &[
     ("InvalidAccessKeyId", "check the access key and the endpoint"),
     ("InvalidObjectState", "restore the object from cold storage"),
     ("NoSuchBucket", "create the bucket"),
+    ("PathStyleDomainForbidden", "set the S3 addressing style to virtual"),
     ("RequestTimeTooSkewed", "check this machine's clock"),
+    ("SecondLevelDomainForbidden", "set the S3 addressing style to virtual"),
     ("SignatureDoesNotMatch", "check the secret key"),
 ];
 
@@ -71,7 +80,11 @@ impl Transport {
         Ok(Self { tls, proxies: Proxies::from_variables(env), timeout, idle: Arc::default() })
     }
 
-    async fn exchange(&self, mut request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
+    async fn exchange(
+        &self,
+        mut request: HttpRequest,
+        received: &Notify,
+    ) -> Result<Response<Bytes>, HttpError> {
         let uri = request.uri().clone();
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let origin = format!("{}://{authority}", uri.scheme_str().unwrap_or_default());
@@ -102,11 +115,15 @@ impl Transport {
                 return Err(failure(HttpErrorKind::Request, connection.cause(failed.error).await));
             }
         };
+        let body = body.map_frame(|frame| {
+            received.notify_one();
+            frame
+        });
         let body = httpclient::read_body(body, 2 * PIECE_BYTES).await;
         let body = body.map_err(|error| failure(HttpErrorKind::Interrupted, error))?;
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|idle| idle.since.elapsed() < IDLE_MAX);
-        idle.truncate(REQUESTS_MAX - 1);
+        idle.truncate(READ_AHEAD_MAX - 1);
         idle.push(Idle { origin, since: Instant::now(), connection });
         Ok(Response::from_parts(head, body))
     }
@@ -131,15 +148,28 @@ impl Transport {
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_post = request.method() == Method::POST;
+        let is_upload = is_post || request.method() == Method::PUT;
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type=2"));
         let path = request.uri().path();
         let is_word = path == "/latest/api/token" || path.ends_with("/iam/security-credentials/");
-        let response = tokio::time::timeout(self.timeout, self.exchange(request)).await;
-        let timed_out = |_| HttpError::new(HttpErrorKind::Timeout, crate::timed_out(self.timeout));
-        let (head, mut body) = response.map_err(timed_out)??.into_parts();
+        let is_completion =
+            is_post && request.uri().query().is_some_and(|query| query.contains("uploadId="));
+        let received = Notify::new();
+        let silence = async {
+            while tokio::time::timeout(self.timeout, received.notified()).await.is_ok() {}
+        };
+        let limit = if is_completion { COMPLETION_TIME_MAX } else { self.timeout };
+        let timed_out =
+            |after| Err(HttpError::new(HttpErrorKind::Timeout, crate::timed_out(after)));
+        let (head, mut body) = tokio::select! {
+            biased;
+            response = self.exchange(request, &received) => response?.into_parts(),
+            () = silence => return timed_out(self.timeout),
+            () = tokio::time::sleep(limit) => return timed_out(limit),
+        };
         // Completing a multipart upload can fail with status 200.
         if !head.status.is_success() || (is_post && element(&body, "Code").is_some()) {
-            body = summary(&body).into();
+            body = summary(&body, is_upload).into();
         } else if is_listing {
             let page = super::listing::checked_page(&body);
             body = page.map_err(|reason| failure(HttpErrorKind::Decode, reason))?.into();
@@ -197,9 +227,12 @@ fn is_metadata_word(body: &[u8]) -> bool {
 }
 
 /// Returns the code of an error response, with a hint.
-fn summary(body: &[u8]) -> String {
+fn summary(body: &[u8], is_upload: bool) -> String {
     let Some(code) = element(body, "Code") else { return String::new() };
     match HINTS.iter().find(|(known, _)| *known == code) {
+        Some((_, hint)) if is_upload && code == "AccessDenied" => {
+            format!("{code} ({hint}, and whether the bucket demands AWS_SERVER_SIDE_ENCRYPTION)")
+        }
         Some((_, hint)) => format!("{code} ({hint})"),
         None => code.to_owned(),
     }

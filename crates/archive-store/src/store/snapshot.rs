@@ -28,7 +28,7 @@ impl Store {
         manifest: &Manifest,
         snapshot: impl Read + Send + 'static,
     ) -> Result<Manifest, Error> {
-        let snapshot_name = Name::Snapshot(manifest.chain, self.codec.encoding()).to_string();
+        let snapshot_name = manifest.snapshot_name_in(self.codec.encoding()).to_string();
         let manifest_name = Name::Manifest(manifest.chain).to_string();
         let failed = |cause| self.failed("write", &snapshot_name, cause);
         let mut upload = self.backend.upload(&snapshot_name).await.map_err(failed)?;

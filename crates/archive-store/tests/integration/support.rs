@@ -26,6 +26,8 @@ pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
         empty_at: None,
         origin: None,
         stored: None,
+        base: None,
+        writer: None,
         history_ids: archive::HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256,

@@ -79,6 +79,14 @@ pub enum PlanError {
         /// A chain of each timeline that has the target.
         choices: Vec<Choice>,
     },
+    /// The store refuses a request. The archive may well have the target, so no other point is offered.
+    #[error("cannot restore {target}: {reason}")]
+    Unreadable {
+        /// The target.
+        target: Target,
+        /// The request and its error.
+        reason: String,
+    },
     /// An object that the target needs is missing or damaged.
     #[error("cannot restore {target}: {reason}{}", mention("last restorable point", *last))]
     Broken {

@@ -23,6 +23,8 @@ fn golden_archive_of_format_1_is_read_and_written_unchanged() {
         empty_at: None,
         origin: None,
         stored: None,
+        base: None,
+        writer: None,
         history_ids: HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256: *snapshot.last_chunk().unwrap(),
@@ -138,7 +140,7 @@ fn damaged_or_surplus_history_ids_are_ignored() {
 
 #[test]
 fn newer_formats_and_oversized_manifests_are_refused_and_new_fields_are_ignored() {
-    assert_eq!(Manifest::decode(br#"{"format": 3}"#), Err(FormatError::Version(3)));
+    assert_eq!(Manifest::decode(br#"{"format": 4}"#), Err(FormatError::Version(4)));
     let large = vec![b' '; MANIFEST_BYTES_MAX + 1];
     assert_eq!(Manifest::decode(&large), Err(FormatError::TooLarge(MANIFEST_BYTES_MAX)));
     let (manifest, _) = backup(1, point(5, 2, 0));

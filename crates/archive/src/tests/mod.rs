@@ -1,5 +1,6 @@
 //! Tests of the format and of the decisions, on an archive in memory.
 
+mod continuation;
 mod format;
 mod plan;
 mod retention;
@@ -45,6 +46,8 @@ fn backup(cluster_id: u64, point: Point) -> (Manifest, Vec<u8>) {
         empty_at: None,
         origin: None,
         stored: None,
+        base: None,
+        writer: None,
         history_ids: HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256,

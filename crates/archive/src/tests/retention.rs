@@ -5,7 +5,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-const KEEP_TWO: Retention = Retention { keep: 2, min_age: Duration::ZERO, daily: 0, weekly: 0 };
+const KEEP_TWO: Retention =
+    Retention { keep: 2, min_age: Duration::ZERO, daily: 0, weekly: 0, keeps_unrecorded: false };
 
 /// Takes a backup with a log and prunes, as the server does. No step of the deletion may look like damage.
 fn back_up(archive: &mut Archive, retention: Retention, cluster_id: u64, start: Point) -> ChainId {

@@ -49,6 +49,8 @@ impl Live {
             empty_at: None,
             origin: None,
             stored: None,
+            base: None,
+            writer: None,
             history_ids: archive::HistoryIds::default(),
             size_bytes: 0,
             sha256: [0; 32],
@@ -80,7 +82,8 @@ impl Live {
         let file = dir.open(backend::DB_FILE, OpenMode::Create).unwrap();
         file.write_at(&[&self.backup[..], &[7; 32]].concat(), 0).unwrap();
         let segments = self.segments.iter().map(|segment| segment.name).collect();
-        let plan = Plan { manifest: self.manifest.clone(), segments, target };
+        let plan =
+            Plan { continuations: Vec::new(), manifest: self.manifest.clone(), segments, target };
         let mut replay = Replay::open(&dir, &plan)?;
         for segment in &self.segments {
             replay.apply(segment)?;
@@ -98,8 +101,8 @@ impl Live {
             let Point { index, revision, time } = state.0;
             assert_eq!(&self.replay(Target::Index(index)).unwrap(), state);
             assert_eq!(&self.replay(Target::Time(Time(time.0 + 999))).unwrap(), state);
-            let first = self.states.iter().find(|(point, _)| point.revision == revision);
-            assert_eq!(&self.replay(Target::Revision(revision)).unwrap(), first.unwrap());
+            let last = self.states.iter().rfind(|(point, _)| point.revision == revision);
+            assert_eq!(&self.replay(Target::Revision(revision)).unwrap(), last.unwrap());
         }
         assert_eq!(&self.replay(Target::Latest).unwrap(), self.states.last().unwrap());
     }
@@ -251,14 +254,14 @@ fn replay_commits_before_rows_fill_the_memory() {
     let dir = SimDisk::new().dir();
     dir.open(backend::DB_FILE, OpenMode::Create).unwrap().write_at(&live.backup, 0).unwrap();
     let (manifest, target) = (live.manifest, Target::Latest);
-    let plan = Plan { manifest, segments: Vec::new(), target };
+    let plan = Plan { continuations: Vec::new(), manifest, segments: Vec::new(), target };
     let mut replay = Replay::open(&dir, &plan).unwrap();
     let value = vec![0; 1 << 20].into();
     let data =
         encode(Op::Put(pb::PutRequest { key: "k".into(), value, ..Default::default() }), None);
     for index in 2..4 + (COMMIT_BYTES >> 20) {
         let entry = Entry { term: Term(2), index: LogIndex(index), ..Entry::normal(data.clone()) };
-        replay.apply_entry(&entry).unwrap();
+        replay.apply_marked(&[entry], &[], Point::default()).unwrap();
         assert!(replay.machine.writer().uncommitted_bytes() < COMMIT_BYTES);
     }
 }

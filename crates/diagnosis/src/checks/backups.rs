@@ -6,8 +6,11 @@ use super::Severity::Warning;
 use super::{Check, Cluster, Diagnosis, labels, span};
 use crate::command::command;
 
-/// Added to two intervals for the age of a backup. Also the limit on the lag of the archived log.
+/// Added to two intervals for the age of a backup.
 const BACKUP_MARGIN_SECONDS: f64 = 600.0;
+
+/// Added to the log interval for the age of a write that is not restorable yet. It covers a takeover.
+const LOG_MARGIN_SECONDS: f64 = 60.0;
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     problems(cluster, out);
@@ -85,7 +88,13 @@ fn age(cluster: &Cluster, out: &mut Diagnosis) {
         cluster.known().filter(|(_, facts)| facts.backups.is_some()).map(|(member, _)| member);
     let Some(taker) = taker.min_by_key(|member| member.endpoint.is_none()) else { return };
     let failures = all().map(|backups| backups.failures).fold(0, u64::saturating_add);
-    let lag = all().filter_map(|backups| backups.log_lag_seconds).reduce(f64::min);
+    // Only the member that archives knows of a late upload. A member that is cut off does not know who archives.
+    let connected = cluster.known().filter(|(_, facts)| facts.has_leader);
+    let lag =
+        connected.filter_map(|(_, facts)| facts.backups.as_ref()?.log_lag_seconds).reduce(f64::max);
+    let log_interval = all().filter_map(|backups| backups.log_interval_seconds).reduce(f64::max);
+    let lag_max =
+        log_interval.map_or(BACKUP_MARGIN_SECONDS, |interval| interval + LOG_MARGIN_SECONDS);
     let evidence = match all().filter_map(|backups| backups.age_seconds).reduce(f64::min) {
         None if failures > 0 => "there is no backup".to_owned(),
         // Without failures, a backup may just take long.
@@ -94,7 +103,7 @@ fn age(cluster: &Cluster, out: &mut Diagnosis) {
         {
             format!("the newest is {} old, and one is due every {}", span(age), span(interval))
         }
-        None | Some(_) => match lag.filter(|lag| *lag > BACKUP_MARGIN_SECONDS) {
+        None | Some(_) => match lag.filter(|lag| *lag > lag_max) {
             Some(lag) => format!("the archived log is {} behind", span(lag)),
             None => return,
         },

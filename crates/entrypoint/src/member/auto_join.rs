@@ -14,7 +14,7 @@ const PREFIX: &str = "ETCD_RESTORE_";
 const POINT_FLAGS: [&str; 6] =
     ["to-revision", "to-time", "to-index", "allow-earlier", "chain", "identity"];
 /// Its flags for S3. Their defaults are the member's `--backup-` flags.
-const S3_FLAGS: [&str; 3] = ["s3-endpoint", "s3-endpoint-ca", "s3-region"];
+const S3_FLAGS: [&str; 4] = ["s3-addressing-style", "s3-endpoint", "s3-endpoint-ca", "s3-region"];
 /// For a snapshot file. A restore from a URL does this by default, so that clients notice it.
 const BUMP: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
 

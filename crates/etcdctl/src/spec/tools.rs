@@ -47,6 +47,7 @@ const REVERT: &[Flag] = &[
     STORE_FLAGS[4],
     STORE_FLAGS[5],
     STORE_FLAGS[6],
+    STORE_FLAGS[7],
 ];
 
 const LOAD: Flag = flag("load", Kind::Text, "s", "workload size: s, m, l or xl");

@@ -11,7 +11,7 @@ use crate::{Invocation, Outcome, only_argument, print};
 const DRY_RUN: Flag =
     flag("dry-run", Kind::Bool, "false", "list the backups without deleting them");
 
-pub(crate) const PRUNE_FLAGS: &[Flag] = &join::<11>(
+pub(crate) const PRUNE_FLAGS: &[Flag] = &join::<12>(
     &[
         DRY_RUN,
         flag(
@@ -26,7 +26,7 @@ pub(crate) const PRUNE_FLAGS: &[Flag] = &join::<11>(
     &STORE_FLAGS,
 );
 
-pub(crate) const DELETE_FLAGS: &[Flag] = &join::<10>(
+pub(crate) const DELETE_FLAGS: &[Flag] = &join::<11>(
     &[
         DRY_RUN,
         flag("force", Kind::Bool, "false", "delete even if no newer backup replaces it"),
@@ -52,7 +52,12 @@ pub(crate) fn prune(invocation: &Invocation<'_>) -> Outcome {
     let chosen =
         archive.plan(Target::Latest)?.map_err(|error| archive.explain(&error))?.manifest.chain;
     archive.list_logs(Scope::Timeline(chosen))?;
-    let newest = archive.catalog.timeline_of(chosen).last().map_or(chosen, |chain| chain.id());
+    let newest = archive
+        .catalog
+        .timeline_of(chosen)
+        .into_iter()
+        .rfind(|chain| chain.is_full_backup())
+        .map_or(chosen, |chain| chain.id());
     carry_out(invocation, &archive, &archive.catalog.prune(&retention, newest), Some(newest))
 }
 
@@ -75,7 +80,7 @@ pub(crate) fn delete(invocation: &Invocation<'_>) -> Outcome {
     let catalog = &archive.catalog;
     let timeline = catalog.timeline_of(chain);
     let ids: Vec<ChainId> = if flags.bool("timeline") {
-        timeline.iter().map(|chain| chain.id()).collect()
+        timeline.iter().filter(|chain| chain.is_full_backup()).map(|chain| chain.id()).collect()
     } else {
         vec![chain]
     };
@@ -93,10 +98,15 @@ pub(crate) fn delete(invocation: &Invocation<'_>) -> Outcome {
     // The newest backup of the same timeline replaces them, or else that of a timeline that was restored from it.
     let current =
         catalog.current_timeline().map(|current| catalog.timeline(current)).unwrap_or_default();
+    let is_deleted = |other: ChainId| ids.iter().any(|id| catalog.depends_on(other, *id));
     // Only its snapshot is verified, so an older backup with a longer log does not count.
     let latest = |chains: &[&Chain]| {
         let furthest = chains.iter().max_by_key(|chain| chain.end().index)?;
-        chains.last().filter(|_| !ids.contains(&furthest.id())).map(|chain| chain.id())
+        chains
+            .iter()
+            .rfind(|chain| chain.is_full_backup())
+            .filter(|_| !is_deleted(furthest.id()))
+            .map(|chain| chain.id())
     };
     let is_older = |kept: &ChainId| timeline.is_empty() && *kept < chain;
     let replacement = [latest(&timeline), latest(&current)]
@@ -104,7 +114,9 @@ pub(crate) fn delete(invocation: &Invocation<'_>) -> Outcome {
         .flatten()
         .find(|kept| !ids.contains(kept) && !is_older(kept));
     let is_live = !flags.bool("timeline")
-        && timeline.first().is_some_and(|first| catalog.live_logs(first.timeline).contains(&chain));
+        && timeline
+            .first()
+            .is_some_and(|first| catalog.live_logs(first.timeline).into_iter().any(is_deleted));
     let refusal = match replacement {
         None => Some("this deletes the latest backup of a cluster, and no other backup replaces it; add --force if that is intended"),
         Some(_) => is_live.then_some("a member may still write the log of this backup; wait until a newer backup has a log, or add --force"),

@@ -14,6 +14,7 @@ use serde_json::json;
 use sha256::Sha256;
 use vfs::real::RealDir;
 
+use super::interrupt::RemoveOnSignal;
 use super::list::point_json;
 use super::target::{POINT_FLAGS, describe, open_and_plan};
 use crate::files::failure;
@@ -44,6 +45,7 @@ pub(crate) fn export(invocation: &Invocation<'_>) -> Outcome {
         .permissions(Permissions::from_mode(0o700))
         .tempdir_in(parent)
         .map_err(failed)?;
+    let _cleanup = RemoveOnSignal::new(folder.path())?;
     let point = archive.write_database(&plan, &RealDir::open(folder.path()).map_err(failed)?)?;
     let built = folder.path().join(backend::DB_FILE);
     append_hash(&built).map_err(failed)?;

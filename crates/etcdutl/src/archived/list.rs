@@ -2,7 +2,7 @@
 //!
 //! The catalogue needs only names and manifests. `--verify` also downloads and replays every chain, as a restore would.
 
-use archive::{Catalog, Chain, Damage, Encoding, Gap, Point, Scope, Target};
+use archive::{Catalog, Chain, Damage, Encoding, Gap, PlanError, Point, Scope, Target};
 use pflag::{Exit, Failure, Flag, Kind, flag};
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ const VERIFY: Flag = flag(
     "download and replay everything in $TMPDIR, and fail if anything is damaged or missing",
 );
 
-pub(crate) const LIST_FLAGS: &[Flag] = &join::<8>(&[VERIFY], &STORE_FLAGS);
+pub(crate) const LIST_FLAGS: &[Flag] = &join::<9>(&[VERIFY], &STORE_FLAGS);
 
 /// The result of the command.
 struct Listing<'a> {
@@ -39,11 +39,12 @@ pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
     let scope = if invocation.flags.bool("verify") { Scope::All } else { Scope::Overview };
     archive.list_logs(archive.chain.map_or(scope, Scope::Chain))?;
     let catalog = &archive.catalog;
-    let is_selected = |chain: &&Chain| archive.chain.is_none_or(|id| id == chain.manifest.chain);
+    let is_selected =
+        |chain: &&Chain| archive.chain.is_none_or(|id| catalog.depends_on(chain.id(), id));
     let problems = catalog
         .problems
         .iter()
-        .filter(|problem| archive.chain.is_none_or(|id| id == problem.chain));
+        .filter(|problem| archive.chain.is_none_or(|id| catalog.depends_on(problem.chain, id)));
     let mut has_damage =
         problems.clone().any(|problem| !matches!(problem.damage, Damage::Unreadable(_)));
     let mut listing = Listing {
@@ -54,7 +55,14 @@ pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
         is_verified: invocation.flags.bool("verify"),
     };
     if listing.is_verified {
-        for chain in &listing.chains {
+        // The replay of a continuation covers the chains before it.
+        let bases = Vec::from_iter(listing.chains.iter().filter_map(|chain| chain.manifest.base));
+        let is_covered = |chain: &Chain| {
+            bases
+                .iter()
+                .any(|base| base.chain == chain.id() && base.point.index == chain.end().index)
+        };
+        for chain in listing.chains.iter().filter(|chain| !is_covered(chain)) {
             if let Some((problem, is_damage)) = verify(&archive, chain)? {
                 listing.problems.push(problem);
                 has_damage |= is_damage;
@@ -85,7 +93,9 @@ fn verify(archive: &Archive, chain: &Chain) -> Result<Option<(String, bool)>, Fa
         Err(ReadError::Backup { reason, is_damage }) => {
             Ok(Some((format!("backup {id} cannot be restored: {reason}"), is_damage)))
         }
-        Err(ReadError::Log { error, is_damage }) => Ok(Some((error.to_string(), is_damage))),
+        Err(ReadError::Log(error)) => {
+            Ok(Some((error.to_string(), matches!(*error, PlanError::Broken { .. }))))
+        }
         Err(ReadError::Other(failure)) => Err(failure),
     }
 }
@@ -137,6 +147,10 @@ impl Listing<'_> {
     fn json(&self) -> String {
         let chain = |chain: &&Chain| {
             let manifest = &chain.manifest;
+            // Each item is a full backup, with all of its log.
+            let logs =
+                || self.chains.iter().filter(|log| self.catalog.depends_on(log.id(), chain.id()));
+            let continuations = logs().filter(|log| log.id() != chain.id()).map(|log| log.id());
             json!({
                 "chain": manifest.chain.to_string(),
                 "timeline": chain.timeline,
@@ -144,14 +158,15 @@ impl Listing<'_> {
                 "member": manifest.member_name,
                 "version": manifest.version,
                 "from": point_json(chain.start()),
-                "to": point_json(chain.end()),
+                "to": point_json(logs().map(|log| log.end()).fold(chain.end(), Point::max)),
                 "size": manifest.size_bytes,
-                "segments": chain.log.segments,
+                "segments": logs().map(|log| log.log.segments).fold(0, u64::saturating_add),
                 "storedSize": manifest.stored_bytes(),
-                "encrypted": is_encrypted(chain),
+                "encrypted": logs().all(|log| is_encrypted(log)),
                 "recipients": manifest.recipients(),
                 "restoredFrom": manifest.origin.as_ref().and_then(|origin| Some(origin.lineage.parent.as_ref()?.chain)),
-                "logSize": chain.log.bytes,
+                "logSize": logs().map(|log| log_bytes(log)).fold(0, u64::saturating_add),
+                "continuations": Vec::from_iter(continuations),
             })
         };
         let gap = |gap: &Gap| {
@@ -161,8 +176,14 @@ impl Listing<'_> {
                 "before": point_json(gap.before),
             })
         };
+        let is_first = |chain: &&&Chain| {
+            chain
+                .manifest
+                .base
+                .is_none_or(|base| self.chains.iter().all(|other| other.id() != base.chain))
+        };
         let document = json!({
-            "chains": self.chains.iter().map(chain).collect::<Vec<_>>(),
+            "chains": self.chains.iter().filter(is_first).map(chain).collect::<Vec<_>>(),
             "gaps": self.gaps.iter().map(gap).collect::<Vec<_>>(),
             "problems": self.problems,
         });
@@ -170,12 +191,20 @@ impl Listing<'_> {
     }
 }
 
+fn log_bytes(chain: &Chain) -> u64 {
+    chain.log.bytes.saturating_add(if chain.is_full_backup() {
+        0
+    } else {
+        chain.manifest.stored_bytes()
+    })
+}
+
 fn is_encrypted(chain: &Chain) -> bool {
     chain.manifest.encoding() == Encoding::ZstdAge
 }
 
 fn row(chain: &Chain) -> Vec<String> {
-    let (manifest, start, end) = (&chain.manifest, chain.start(), chain.end());
+    let (manifest, start, end) = (&chain.manifest, chain.manifest.first(), chain.end());
     let revisions = match start.revision == end.revision {
         true => start.revision.to_string(),
         false => format!("{}-{}", start.revision, end.revision),
@@ -187,10 +216,14 @@ fn row(chain: &Chain) -> Vec<String> {
         // The name comes from the store, and must not control the terminal.
         manifest.member_name.escape_debug().to_string(),
         revisions,
-        start.time.to_string(),
+        chain.start().time.to_string(),
         end.time.to_string(),
-        gotext::format_bytes(manifest.stored_bytes()),
-        gotext::format_bytes(chain.log.bytes),
+        if chain.is_full_backup() {
+            gotext::format_bytes(manifest.stored_bytes())
+        } else {
+            "continued".to_owned()
+        },
+        gotext::format_bytes(log_bytes(chain)),
     ]
 }
 

@@ -12,6 +12,7 @@
 mod database;
 mod delete;
 mod export;
+mod interrupt;
 mod list;
 mod read;
 mod restore;
@@ -48,7 +49,7 @@ const RESTORE_RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags of all commands that read backups from a URL.
-pub const STORE_FLAGS: [Flag; 7] = [
+pub const STORE_FLAGS: [Flag; 8] = [
     flag(
         "identity",
         Kind::List,
@@ -63,6 +64,12 @@ pub const STORE_FLAGS: [Flag; 7] = [
     ),
     flag("s3-endpoint", Kind::Text, "", "URL of the S3 server (default: AWS_ENDPOINT_URL, or AWS)"),
     flag("s3-endpoint-ca", Kind::Text, "", "CA certificates for the S3 server, as a PEM file"),
+    flag(
+        "s3-addressing-style",
+        Kind::Text,
+        "auto",
+        "where requests name the S3 bucket: path, virtual (in the host name) or auto",
+    ),
     flag("s3-region", Kind::Text, "", "region of the S3 bucket (default: AWS_REGION)"),
     flag(
         "s3-instance-credentials",
@@ -121,6 +128,8 @@ impl Archive {
             endpoint: optional("s3-endpoint"),
             endpoint_ca: optional("s3-endpoint-ca").map(Into::into),
             region: optional("s3-region"),
+            path_style: Options::parse_addressing_style(&flags.text("s3-addressing-style"))
+                .map_err(Failure::arguments)?,
             instance_credentials: flags.bool("s3-instance-credentials"),
             ..Options::default()
         };
@@ -174,7 +183,8 @@ impl Archive {
                     self.location
                 ));
             }
-            PlanError::Broken { last: Some(last), chain: Some(chain), .. } => {
+            PlanError::Unreadable { .. } => "The backups may be intact. Correct the credentials or the permissions, and try again.".to_owned(),
+PlanError::Broken { last: Some(last), chain: Some(chain), .. } => {
                 format!(
                     "'etcdutl snapshot restore' reaches that point with: --chain {chain} --to-index {}",
                     last.index

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use archive::{Plan, PlanError, Point};
+use archive::{EntryDecoder, Manifest, Plan, PlanError, Point, Target};
 use archive_store::Error;
-use bootstrap::Replay;
+use bootstrap::{Replay, ReplayError};
 use pflag::Failure;
 use vfs::{Dir, OpenMode};
 
@@ -20,8 +20,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) enum ReadError {
     /// The full backup is damaged, or the store refuses to return it.
     Backup { reason: String, is_damage: bool },
-    /// The same for a segment.
-    Log { error: Box<PlanError>, is_damage: bool },
+    /// The same for a part of the log.
+    Log(Box<PlanError>),
     /// The problem is not in this chain: an outage of the store, a missing key, or a full disk here.
     Other(Failure),
 }
@@ -31,6 +31,13 @@ impl Archive {
     pub(super) fn write_database(&self, plan: &Plan, dir: &Arc<dyn Dir>) -> Result<Point, Failure> {
         let replay = self.replay(plan, dir).map_err(|error| self.explain_read(plan, error))?;
         let was_full = replay.was_full();
+        let end = self.catalog.chain(plan.last().chain).map(|chain| chain.end().time);
+        if replay.may_lack_auth_changes()
+            || matches!(plan.target, Target::Time(time) if Some(time) > end)
+        {
+            let message = "changes of users, roles and authentication after this state may be missing; check 'etcdctl auth status' and 'etcdctl user list'";
+            log::warn(CALLER, message, &[("state", text(&replay.point().to_string()))]);
+        }
         let point = replay.finish().map_err(Failure::error)?;
         if was_full && let Err(error) = defragment(dir) {
             let message =
@@ -49,32 +56,66 @@ impl Archive {
             false => ReadError::Other(Failure::error(error)),
         })?;
         let mut progress = Progress::start("replaying log", "segments", plan.segments.len() as u64);
-        for (name, done) in plan.segments.iter().zip(1..) {
-            let broken = |reason: String, is_damage| ReadError::Log {
-                error: Box::new(plan.broken(name, reason)),
-                is_damage,
-            };
-            let segment = self
-                .store
-                .segment(&plan.manifest, name)
-                .map_err(|error| classify(error, broken))?;
-            replay.apply(&segment).map_err(|error| match error.is_in_archive() {
-                true => broken(error.to_string(), true),
-                false => ReadError::Other(Failure::error(error)),
-            })?;
-            progress.report(done);
+        let mut done = 0;
+        for manifest in plan.manifests() {
+            self.replay_continuation(plan, manifest, &mut replay)?;
+            let names = plan
+                .segments_of(manifest.chain)
+                .map(|name| (*name, self.catalog.segment_bytes(name).unwrap_or(u64::MAX)));
+            for (name, segment) in self.store.segments(manifest, names) {
+                let broken = |reason| plan.broken(&name, reason);
+                let segment = segment.map_err(|error| download_error(plan, error, broken))?;
+                replay.apply(&segment).map_err(|error| replay_error(&error, broken))?;
+                done += 1;
+                progress.report(done);
+            }
         }
         Ok(replay)
     }
 
-    /// Checks that the plan's chain can be decrypted.
+    /// Applies the entries with which a chain starts, if it is a continuation.
+    fn replay_continuation(
+        &self,
+        plan: &Plan,
+        manifest: &Manifest,
+        replay: &mut Replay,
+    ) -> Result<(), ReadError> {
+        let Some(base) = manifest.base else { return Ok(()) };
+        let broken = |reason| PlanError::Broken {
+            target: plan.target,
+            reason: format!("chain {}: {reason}", manifest.chain),
+            last: Some(base.point),
+            chain: Some(base.chain),
+        };
+        let (mut decoder, mut applied) = (EntryDecoder::new(manifest), Ok(()));
+        let mut apply = |piece: &[u8]| {
+            let entries = decoder
+                .push(piece)
+                .map_err(|error| ReadError::Log(broken(error.to_string()).into()))?;
+            replay
+                .apply_continuation(manifest, &entries)
+                .map_err(|error| replay_error(&error, broken))
+        };
+        // The checksum comes last, and explains a failure best.
+        let downloaded = self.store.download(manifest, |piece| {
+            if applied.is_ok() {
+                applied = apply(piece);
+            }
+            Ok(())
+        });
+        downloaded.map_err(|error| download_error(plan, error, broken)).and(applied)
+    }
+
+    /// Checks that the plan's chains can be decrypted.
     pub(super) fn check_key(&self, plan: &Plan) -> Result<(), Failure> {
-        self.store.check_key(&plan.manifest).map_err(|error| {
-            let recipients = plan.manifest.recipients().join(" or ");
-            Failure::error(format!(
-                "{error}\nPass --identity FILE with the private key of {}.",
-                recipients.escape_debug()
-            ))
+        plan.manifests().try_for_each(|manifest| {
+            self.store.check_key(manifest).map_err(|error| {
+                let recipients = manifest.recipients().join(" or ");
+                Failure::error(format!(
+                    "{error}\nPass --identity FILE with the private key of {}.",
+                    recipients.escape_debug()
+                ))
+            })
         })
     }
 
@@ -82,7 +123,7 @@ impl Archive {
     pub(super) fn explain_read(&self, plan: &Plan, error: ReadError) -> Failure {
         match error {
             ReadError::Other(failure) => failure,
-            ReadError::Log { mut error, .. } => {
+            ReadError::Log(mut error) => {
                 if let PlanError::Broken { last: Some(last), chain: Some(chain), .. } = &mut *error
                     && let Some(other) = self.catalog.alternative(*chain, plan.target)
                     && other.0.index > last.index
@@ -90,6 +131,9 @@ impl Archive {
                     (*last, *chain) = other;
                 }
                 self.explain(&error)
+            }
+            ReadError::Backup { reason, is_damage: false } => {
+                self.explain(&PlanError::Unreadable { target: plan.target, reason })
             }
             ReadError::Backup { reason, .. } => Failure::error(format!(
                 "backup {} cannot be restored: {reason}\nTo restore another one, choose it with --chain. To check them all: {} --verify",
@@ -132,6 +176,28 @@ fn classify(error: Error, in_chain: impl FnOnce(String, bool) -> ReadError) -> R
         return ReadError::Other(store_failure(error));
     }
     in_chain(error.to_string(), error.is_not_found() || matches!(error, Error::Damaged { .. }))
+}
+
+/// Only damage makes an earlier point the last restorable one.
+fn download_error(
+    plan: &Plan,
+    error: Error,
+    broken: impl FnOnce(String) -> PlanError,
+) -> ReadError {
+    classify(error, |reason, is_damage| {
+        ReadError::Log(Box::new(if is_damage {
+            broken(reason)
+        } else {
+            PlanError::Unreadable { target: plan.target, reason }
+        }))
+    })
+}
+
+fn replay_error(error: &ReplayError, broken: impl FnOnce(String) -> PlanError) -> ReadError {
+    match error.is_in_archive() {
+        true => ReadError::Log(broken(error.to_string()).into()),
+        false => ReadError::Other(Failure::error(error)),
+    }
 }
 
 fn defragment(dir: &Arc<dyn Dir>) -> Result<(), String> {

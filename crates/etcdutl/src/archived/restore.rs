@@ -5,11 +5,15 @@
 //!
 //! The database is downloaded and replayed in `member.restore`, so a failed or killed restore is like that of a file.
 
+use std::sync::Arc;
+
 use archive::{Catalog, MemberState, Plan, Point};
 use bootstrap::{FoundingOptions, RestoreOptions};
 use pflag::{Failure, Flag, Flags};
 use serde_json::json;
+use vfs::Dir;
 
+use super::interrupt::RemoveOnSignal;
 use super::target::{POINT_FLAGS, describe, open_and_plan};
 use super::{is_archive, join, list::point_json};
 use crate::output::Format;
@@ -59,19 +63,22 @@ fn restore_archive(invocation: &Invocation<'_>, url: &[u8]) -> Outcome {
 
     let (mut point, mut revision_bump) = (plan.manifest.point, 0);
     let restored = places.create(|target| {
-        let write = |dir: &_| {
+        let write = |dir: &Arc<dyn Dir>| {
+            let _cleanup = RemoveOnSignal::new(dir.path())?;
             point = archive.write_database(&plan, dir)?;
             revision_bump = asked_bump.unwrap_or_else(|| {
                 default_bump(point.revision, highest_revision(&archive.catalog))
             });
             let cluster_token = format!(
                 "{}/{}/{}/{revision_bump}",
-                founding.cluster_token, plan.manifest.chain, point.index
+                founding.cluster_token,
+                plan.last().chain,
+                point.index
             );
             Ok(RestoreOptions {
                 revision_bump,
                 backup_state: Some(MemberState::restored_from(
-                    &plan.manifest,
+                    plan.last(),
                     point.revision.saturating_add(revision_bump),
                     &archive.catalog,
                 )),
@@ -132,7 +139,7 @@ struct Report<'p> {
 impl Report<'_> {
     /// Returns the flags that restore exactly this point again, even if the archive has grown.
     fn flags(&self) -> String {
-        let (chain, index) = (self.plan.manifest.chain, self.point.index);
+        let (chain, index) = (self.plan.last().chain, self.point.index);
         format!("--chain {chain} --to-index {index} --bump-revision {}", self.revision_bump)
     }
 

@@ -36,7 +36,7 @@ const PLAN_FLAGS: [Flag; 2] = [
 ];
 
 /// The flags of [`open_and_plan`].
-pub(super) const POINT_FLAGS: [Flag; 12] =
+pub(super) const POINT_FLAGS: [Flag; 13] =
     join(&join::<5>(&TARGET_FLAGS, &PLAN_FLAGS), &STORE_FLAGS);
 
 /// Lists the store, and plans the restore of the point that the flags choose.
@@ -52,8 +52,7 @@ pub(super) fn open_and_plan(url: &[u8], flags: &Flags) -> Result<(Archive, Plan)
         && allows_earlier
         && (archive.chain.is_some() || archive.catalog.timeline_count() == 1)
     {
-        let message =
-            "the archive does not contain the requested time; taking the last state before it";
+        let message = "the archive does not contain the requested time; taking the last state before it, without later changes of keys, users and roles";
         log::warn(CALLER, message, &[("state", text(&nearest.point.to_string()))]);
         archive.chain = Some(nearest.chain);
         planned = archive.plan(Target::Index(nearest.point.index))?;
@@ -65,9 +64,9 @@ pub(super) fn open_and_plan(url: &[u8], flags: &Flags) -> Result<(Archive, Plan)
 
 /// Returns the output of `--dry-run`.
 pub(super) fn describe(archive: &Archive, plan: &Plan, format: Format) -> String {
-    let Plan { manifest, segments, target } = plan;
+    let Plan { manifest, segments, target, .. } = plan;
     let timeline = archive.catalog.chain(manifest.chain).map_or(0, |chain| chain.timeline);
-    let end = segments.last().map_or(manifest.point, |segment| segment.end);
+    let end = plan.end();
     if format == Format::Json {
         let document = json!({
             "target": target.to_string(),
@@ -79,11 +78,11 @@ pub(super) fn describe(archive: &Archive, plan: &Plan, format: Format) -> String
             "segments": segments.len(),
             "size": manifest.size_bytes,
             "storedSize": manifest.stored_bytes(),
-            "encrypted": manifest.encoding() == Encoding::ZstdAge,
+            "encrypted": plan.manifests().any(|manifest| manifest.encoding() == Encoding::ZstdAge),
         });
         return format!("{document}\n");
     }
-    let log = match segments.len() {
+    let log = match segments.len() + plan.continuations.len() {
         0 => "none needed".to_owned(),
         1 => format!("1 segment, which reaches {end}"),
         count => format!("{count} segments, which reach {end}"),

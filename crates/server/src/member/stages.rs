@@ -105,6 +105,7 @@ impl Member {
         let (failures, failed) = Failures::channel(node_sender.clone());
         let preallocator = parts.wal.preallocator();
         let reader = WalReader::new(&parts.wal);
+        let backup_handles = backup::Handles::of(&server, parts.wal.entry_reader());
         let feed = backup::feed(config, &limits);
         let env = new_environment(
             &server,
@@ -178,7 +179,7 @@ impl Member {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
         }
         let member = Self {
-            backups: Some(BackupTask::start(&backup::Handles::of(&server), feed, snap_dir)),
+            backups: Some(BackupTask::start(&backup_handles, feed, snap_dir)),
             server,
             stages,
             failures: failed,

@@ -137,7 +137,8 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
                 .map(|(kind, evidence)| (kind.name().to_owned(), evidence))
                 .collect(),
             history_ids: jobs.history_ids.into(),
-            store_arguments: settings.tool_arguments(),
+            store_arguments: settings.tool_arguments(&config.backup_options),
+            log_interval_seconds: settings.log_interval.map(|interval| interval.as_secs_f64()),
             log_lag_seconds: settings
                 .log_interval
                 .map(|_| server.metrics.backup.lag().as_secs_f64()),

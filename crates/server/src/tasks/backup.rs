@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use archive::Time;
+use archive::{RetentionRules, Time};
 use archive_store::Location;
 use proto::etcdserverpb::AlarmType;
 use stages::backup::{self, Backups, Clock, Feed, Problem, Settings, Standing, Status};
@@ -42,10 +42,11 @@ pub(crate) struct Handles {
     runtime: Arc<RuntimeConfig>,
     backup_requests: Arc<BackupRequests>,
     buffer_bytes: usize,
+    wal: wal::EntryReader,
 }
 
 impl Handles {
-    pub(crate) fn of(server: &Server) -> Arc<Self> {
+    pub(crate) fn of(server: &Server, wal: wal::EntryReader) -> Arc<Self> {
         Arc::new(Self {
             raft: server.raft.clone(),
             reporter: StatusReporter::of(server),
@@ -53,6 +54,7 @@ impl Handles {
             runtime: Arc::clone(&server.runtime),
             backup_requests: Arc::clone(&server.backup_requests),
             buffer_bytes: buffer_bytes(&server.memory.limits),
+            wal,
         })
     }
 }
@@ -102,10 +104,9 @@ impl BackupTask {
                 feed.as_ref().inspect(|feed| feed.close());
                 settings = handles.runtime.get();
                 if settings.backup.is_none() {
-                    handles
-                        .reporter
-                        .jobs
-                        .send_modify(|jobs| jobs.history_ids = archive::HistoryIds::default());
+                    handles.reporter.jobs.send_modify(|jobs| {
+                        (jobs.history_ids, jobs.backup_policy) = Default::default()
+                    });
                 }
                 thread =
                     BackupThread::start(&handles, &settings, feed.clone(), Arc::clone(&snap_dir));
@@ -145,7 +146,6 @@ impl BackupThread {
             handles.raft.metrics.backup.set(
                 Status { backup_failures: 1, ..Status::default() },
                 &[(Problem::Backup, error.clone())].into(),
-                None,
             );
         };
         started.map_err(|error| error.to_string()).inspect_err(failed).ok()
@@ -171,7 +171,15 @@ impl BackupThread {
         );
         let files = Arc::new(HistoryFiles::load(&handles.raft.config));
         let (history_ids, state) = files.content.borrow().clone();
-        handles.reporter.jobs.send_modify(|jobs| jobs.history_ids = history_ids.clone());
+        let explicit = RetentionRules {
+            keep: options.is_explicit("backup-retention", &config.retention.to_string()),
+            daily: options.is_explicit("backup-keep-daily", &options.keep_daily.to_string()),
+            weekly: options.is_explicit("backup-keep-weekly", &options.keep_weekly.to_string()),
+            interval_ms: options.is_explicit(
+                "backup-interval",
+                gotext::format_duration(config.interval).trim_end_matches("0m0s"),
+            ),
+        };
         let settings = Settings {
             cluster_id: handles.raft.local.cluster_id,
             member_id: handles.raft.local.member_id,
@@ -180,6 +188,8 @@ impl BackupThread {
             state,
             location: location.to_string(),
             recipients: codec.recipients(),
+            allows_plain_text: options.allows_plain_text,
+            explicit,
             keep_daily: options.keep_daily,
             keep_weekly: options.keep_weekly,
             version: handles.raft.local.version.to_string(),
@@ -189,12 +199,23 @@ impl BackupThread {
             log_bytes_max: handles.buffer_bytes,
             password_hasher: Some(Passwords::hash_logged),
         };
+        handles.reporter.jobs.send_modify(|jobs| {
+            (jobs.history_ids, jobs.backup_policy) =
+                (settings.history_ids.clone(), Some(settings.policy()))
+        });
         let feed = feed.unwrap_or_else(|| Arc::new(Feed::new(0)));
         let backups = Backups::new(settings.clone(), feed, Duration::ZERO);
         let actions = Actions::new(
             handles,
             settings,
-            (location, config.store_options(), codec),
+            (
+                location,
+                archive_store::Options {
+                    path_style: options.s3_path_style,
+                    ..config.store_options()
+                },
+                codec,
+            ),
             files,
             snap_dir,
         );
@@ -267,7 +288,7 @@ async fn run(
         let due = backups.poll(&clocks, standing(&actions.handles));
         // Before the actions start, because a backup saves this state first.
         share_identity(&actions, &backups);
-        share(&actions.handles, backups.status(), &backups, &clocks);
+        share(&actions.handles, backups.status(), &backups);
         for action in next.take().into_iter().chain(due) {
             running.spawn(Arc::clone(&actions).run(action));
         }
@@ -312,7 +333,7 @@ async fn run(
     }
     actions.is_stopped.store(true, Ordering::Relaxed);
     let status = Status { is_backing_up: false, is_archiving: false, ..backups.status() };
-    share(&actions.handles, status, &backups, &clocks);
+    share(&actions.handles, status, &backups);
 }
 
 fn standing(handles: &Handles) -> Standing {
@@ -321,6 +342,7 @@ fn standing(handles: &Handles) -> Standing {
     Standing {
         is_current: leader != raft::NodeId::NONE && status.stalled().is_none(),
         is_damaged: is_damaged(handles),
+        has_mismatch: handles.reporter.status().has_mismatch,
         turn: backup::turn(handles.raft.local.member_id, leader.0, members),
     }
 }
@@ -334,12 +356,8 @@ fn is_damaged(handles: &Handles) -> bool {
 }
 
 /// Shows the status to the peers and on the metrics page.
-fn share(handles: &Handles, status: Status, backups: &Backups, clocks: &Clocks) {
-    handles.raft.metrics.backup.set(
-        status,
-        backups.problems(),
-        status.unarchived_since.map(|since| clocks.0 + since),
-    );
+fn share(handles: &Handles, status: Status, backups: &Backups) {
+    handles.raft.metrics.backup.set(status, backups.problems());
     handles.reporter.jobs.send_if_modified(|jobs| {
         jobs.store = backups.marker();
         let before = (jobs.is_backing_up, jobs.is_archiving);

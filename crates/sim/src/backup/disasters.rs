@@ -2,8 +2,8 @@
 //!
 //! Every second, a run restores three targets and reads the members' metrics. `SIM_BACKUP_SEEDS` sets the number of runs.
 
-use archive::Target;
-use stages::backup::{Problem, TIME_ERROR_MAX};
+use archive::{TIME_ERROR_MAX, Target};
+use stages::backup::Problem;
 
 use super::tests::seconds;
 use super::*;
@@ -33,11 +33,11 @@ impl World {
         }
     }
 
-    fn has_problem(&self, problem: Problem) -> bool {
+    pub(super) fn has_problem(&self, problem: Problem) -> bool {
         self.members.iter().any(|member| member.backups.problems().contains_key(&problem))
     }
 
-    fn pick(&mut self, count: usize) -> usize {
+    pub(super) fn pick(&mut self, count: usize) -> usize {
         usize::try_from(self.random.below(count as u64)).unwrap()
     }
 
@@ -63,7 +63,7 @@ impl World {
     }
 
     fn damage(&mut self) -> bool {
-        let suffix = [".db", ".json", ".seg"][self.pick(3)];
+        let suffix = [".db", ".json", ".seg", ".entries"][self.pick(4)];
         let names: Vec<_> =
             self.store.objects.keys().filter(|name| name.ends_with(suffix)).cloned().collect();
         let Some(name) = names.get(self.pick(names.len() + 1)) else { return false };

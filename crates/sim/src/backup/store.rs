@@ -1,10 +1,11 @@
 //! The simulated store, and the checks of its content.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use archive::{
-    Catalog, Chain, ChainId, Damage, Manifest, Name, Object, Plan, Point, Scope, Segment, Target,
-    Time,
+    Catalog, Chain, ChainId, Damage, EntryDecoder, Manifest, Name, Object, Plan, Point, Scope,
+    Segment, Target, Time,
 };
 use bootstrap::Replay;
 use bytes::Bytes;
@@ -56,24 +57,55 @@ impl Store {
 
     /// Restores like `etcdutl`, and compares the result with the model. Returns `None` if an object is damaged.
     pub(super) fn restore(&self, plan: &Plan, history: &[(Model, Time)]) -> Option<Point> {
-        let mut replay = self.open(plan)?;
-        for name in &plan.segments {
-            replay
-                .apply(&Segment::decode(name, self.objects[&name.to_string()].clone()).ok()?)
-                .unwrap();
+        let dir = SimDisk::new().dir();
+        let point = self.apply(plan, &dir, |_| ())?;
+        let manifest = Manifest { point, ..plan.manifest.clone() };
+        let restored = Replay::open(&dir, &Plan { manifest, ..plan.clone() }).unwrap();
+        compare(restored.machine(), &history[usize::try_from(point.index).unwrap()].0);
+        Some(point)
+    }
+
+    /// Replays a plan, and calls `check` at each index.
+    fn apply(
+        &self,
+        plan: &Plan,
+        dir: &Arc<dyn vfs::Dir>,
+        check: impl Fn(&Replay),
+    ) -> Option<Point> {
+        dir.open(backend::DB_FILE, OpenMode::Create)
+            .unwrap()
+            .write_at(self.verified(&plan.manifest)?, 0)
+            .unwrap();
+        let mut replay = Replay::open(dir, plan).unwrap();
+        check(&replay);
+        for manifest in plan.manifests() {
+            for entry in EntryDecoder::new(manifest).push(self.verified(manifest)?).unwrap() {
+                replay.apply_continuation(manifest, &[entry]).unwrap();
+                check(&replay);
+            }
+            for name in plan.segments_of(manifest.chain) {
+                let segment =
+                    Segment::decode(name, self.objects[&name.to_string()].clone()).ok()?;
+                for entry in segment.entries {
+                    replay
+                        .apply(&Segment {
+                            name: *name,
+                            entries: vec![entry],
+                            marks: segment.marks.clone(),
+                        })
+                        .unwrap();
+                    check(&replay);
+                }
+            }
         }
-        compare(replay.machine(), &history[usize::try_from(replay.point().index).unwrap()].0);
         Some(replay.finish().unwrap())
     }
 
-    fn open(&self, plan: &Plan) -> Option<Replay> {
-        let snapshot = &self.objects[&plan.manifest.snapshot_name().to_string()];
-        let mut check = plan.manifest.check();
+    fn verified(&self, manifest: &Manifest) -> Option<&Bytes> {
+        let snapshot = &self.objects[&manifest.snapshot_name().to_string()];
+        let mut check = manifest.check();
         check.update(snapshot);
-        check.finish().ok()?;
-        let dir = SimDisk::new().dir();
-        dir.open(backend::DB_FILE, OpenMode::Create).unwrap().write_at(snapshot, 0).unwrap();
-        Some(Replay::open(&dir, plan).unwrap())
+        check.finish().ok().map(|()| snapshot)
     }
 
     pub(super) fn remove(&mut self, name: &str) {
@@ -116,9 +148,7 @@ impl Store {
 
     fn replay(&self, chain: &Chain, history: &[(Model, Time)]) {
         assert_eq!(chain.stranded, [], "the chain has a hole");
-        let manifest = chain.manifest.clone();
-        let segments = chain.segments.clone();
-        let plan = Plan { manifest, segments, target: Target::Latest };
+        let plan = self.catalog().plan(Target::Index(chain.end().index), Some(chain.id())).unwrap();
         let at = |index: u64| &history[usize::try_from(index).unwrap()];
         let check_state = |replay: &Replay| {
             let point = replay.point();
@@ -126,19 +156,10 @@ impl Store {
             compare(replay.machine(), state);
             assert!(*applied_at <= point.time, "{point} precedes its entry");
         };
-        let mut replay = self.open(&plan).unwrap();
-        check_state(&replay);
-        for name in &plan.segments {
-            let segment = Segment::decode(name, self.objects[&name.to_string()].clone()).unwrap();
-            for entry in &segment.entries {
-                let entries = vec![entry.clone()];
-                replay
-                    .apply(&Segment { name: *name, entries, marks: segment.marks.clone() })
-                    .unwrap();
-                check_state(&replay);
-            }
-        }
-        assert_eq!(replay.finish().unwrap().index, chain.end().index);
+        assert_eq!(
+            self.apply(&plan, &SimDisk::new().dir(), check_state).unwrap().index,
+            chain.end().index
+        );
     }
 }
 

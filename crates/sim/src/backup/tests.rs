@@ -8,7 +8,7 @@ pub(super) fn seconds(count: u64) -> Duration {
 
 impl World {
     /// Stops the writes, and checks that one member has archived all of them.
-    fn check_recovery(&mut self) {
+    pub(super) fn check_recovery(&mut self) {
         let write_percent = std::mem::take(&mut self.write_percent);
         self.run_for(seconds(2));
         assert_eq!(self.archivers().len(), 1);
@@ -18,7 +18,7 @@ impl World {
     }
 
     /// Returns a world with rare full backups, and the place of its archiver.
-    fn archiving(change: impl Fn(&mut Settings)) -> (Self, usize) {
+    pub(super) fn archiving(change: impl Fn(&mut Settings)) -> (Self, usize) {
         let mut world = Self::new(1, |settings| {
             settings.interval = HOUR;
             change(settings);
@@ -39,6 +39,7 @@ fn member_that_archives_into_another_store_does_not_stop_the_log() {
         store: Some(ChainId::new(Time(1), 1).into()),
         history_ids: Default::default(),
         lineage: Default::default(),
+        policy: None,
     });
     world.run_for(seconds(10));
     world.check_recovery();
@@ -137,7 +138,7 @@ fn peer_takes_over_from_a_damaged_member() {
     let (mut world, archiver) = World::archiving(|_| ());
     world.members[archiver].is_damaged = true;
     world.run_for(seconds(4));
-    assert_eq!(world.copies, [2, 3]);
+    assert_eq!((&world.copies[..], world.archivers()), (&[2][..], vec![2]));
     world.check_recovery();
 }
 
@@ -154,7 +155,7 @@ fn snapshot_from_the_leader_starts_a_new_chain_even_without_later_entries() {
 }
 
 #[test]
-fn short_outage_continues_the_chain_and_overflow_starts_one_new_chain() {
+fn outage_leaves_no_gap_even_if_the_buffer_overflows() {
     let (mut world, archiver) =
         World::archiving(|settings| (settings.log_bytes_max, settings.retention) = (8192, 5));
     world.outage_until = world.now.0 + seconds(2);
@@ -166,12 +167,12 @@ fn short_outage_continues_the_chain_and_overflow_starts_one_new_chain() {
     world.run_for(seconds(40));
     let status = world.members[archiver].backups.status();
     assert_eq!((status.interruptions, status.is_archiving), (1, false));
-    assert!(world.now.0 - status.unarchived_since.unwrap() >= seconds(35));
+    assert!(status.log_lag.unwrap() >= seconds(35));
     assert_eq!(world.copies.len(), 1, "the database was copied while the store was down");
     world.write_percent = 2;
     world.run_for(seconds(35));
     world.check_recovery();
-    assert_eq!((world.copies.len(), world.store.catalog().gaps().len()), (2, 1));
+    assert_eq!((world.copies.len(), world.store.catalog().gaps().len()), (1, 0));
 }
 
 #[test]
@@ -208,7 +209,7 @@ fn store_that_refuses_writes_gets_few_full_backups() {
 }
 
 #[test]
-fn repeated_restarts_start_few_chains_and_displace_no_history() {
+fn repeated_restarts_leave_no_gap_and_take_no_full_backup() {
     let (mut world, _) = World::archiving(|settings| settings.retention = 2);
     let first = world.store.catalog().chains[0].manifest.chain;
     world.write_percent = 2;
@@ -219,7 +220,7 @@ fn repeated_restarts_start_few_chains_and_displace_no_history() {
         world.connect_taps();
         world.run_for(seconds(3));
     }
-    assert!((7..=11).contains(&world.copies.len()), "{}", world.copies.len());
+    assert_eq!((world.copies.len(), world.store.catalog().gaps()), (1, vec![]));
     assert_eq!(world.store.catalog().chains[0].manifest.chain, first);
     world.store.check(&world.history);
 }

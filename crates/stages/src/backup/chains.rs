@@ -13,10 +13,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{ChainId, FormatError, Name, Point, SegmentBuilder, Time};
+use archive::{ChainId, FormatError, Name, Point, SegmentBuilder, TIME_ERROR_MAX, Time};
 use bytes::Bytes;
 
-use super::coverage::{Coverage, TIME_ERROR_MAX};
+use super::coverage::Coverage;
 use super::feed::{AppliedEntry, Feed};
 use super::retry::Retry;
 use super::{Clock, Settings, secrets};
@@ -41,6 +41,8 @@ struct Chain {
     builder: Option<SegmentBuilder>,
     /// The state after the last entry.
     last: Point,
+    /// Term of the last entry.
+    term: u64,
     /// When the builder got its first entry.
     building_since: Duration,
     waiting: VecDeque<Waiting>,
@@ -71,6 +73,14 @@ impl Chain {
                 self.building_since = now;
             }
             builder.push(entry)?;
+            if std::mem::replace(&mut self.term, entry.term.0) != entry.term.0 {
+                let name = Name::Term(self.id, entry.index.0, entry.term.0);
+                self.waiting.push_back(Waiting {
+                    name,
+                    bytes: Bytes::new(),
+                    since: self.building_since,
+                });
+            }
             self.last = Point { index: entry.index.0, revision: *revision, time };
             if builder.is_full() || builder.len_bytes() >= segment_bytes {
                 self.cut();
@@ -226,13 +236,14 @@ impl Chains {
     }
 
     /// Starts the log of a captured backup, unless it was not prepared or was interrupted since.
-    pub(super) fn begin(&mut self, id: ChainId, start: Point, now: Duration) {
+    pub(super) fn begin(&mut self, id: ChainId, start: Point, term: u64, now: Duration) {
         let Some(held) = self.held.take() else { return };
         let mut chain = Chain {
             id,
             is_published: false,
             builder: Some(SegmentBuilder::new(id, start)),
             last: start,
+            term,
             building_since: now,
             waiting: VecDeque::new(),
             timed_until: start.time,
@@ -272,9 +283,15 @@ impl Chains {
     pub(super) fn interrupt(&mut self, reason: &str) {
         if self.wants_entries() {
             self.interruptions += 1;
-            tracing::warn!(reason, "log archiving is interrupted until the next full backup");
+            tracing::warn!(reason, "log archiving is interrupted until a member continues it");
             self.end_all();
         }
+    }
+
+    /// Ends the chains without further uploads.
+    pub(super) fn discard_all(&mut self) {
+        self.held = None;
+        self.chains.clear();
     }
 
     pub(super) fn end_all(&mut self) {

@@ -5,15 +5,12 @@
 
 use std::time::Duration;
 
-use archive::Time;
+use archive::{TIME_ERROR_MAX, Time};
 
 use super::Clock;
 
 /// Longest time between two confirmations.
 const CONFIRM_INTERVAL_MAX: Duration = Duration::from_secs(1);
-
-/// Age at which a confirmation no longer counts. It bounds the error of a restore to a time.
-pub const TIME_ERROR_MAX: Duration = Duration::from_secs(3);
 
 /// A reading of both clocks.
 #[derive(Debug, Clone, Copy, Default)]

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use archive::{
-    Catalog, ChainId, HistoryIds, Lineage, Manifest, Name, Point, Retention, StoreId, Time,
+    Base, Catalog, ChainId, HistoryIds, Lineage, Manifest, Name, Point, Policy, Retention, StoreId,
+    Time,
 };
 use bytes::Bytes;
 
@@ -26,6 +27,8 @@ pub struct Standing {
     pub is_current: bool,
     /// Whether the member's data is known to be damaged.
     pub is_damaged: bool,
+    /// Whether another voter has different data, so that this member's backups may be wrong.
+    pub has_mismatch: bool,
     /// Number of members that go first; see [`turn`].
     pub turn: u32,
 }
@@ -45,6 +48,15 @@ pub struct Peer {
     pub history_ids: HistoryIds,
     /// The lineage in its [`Backups::state`].
     pub lineage: Lineage,
+    /// `None` if it takes no backups, or runs an earlier release.
+    pub policy: Option<Policy>,
+}
+
+impl Peer {
+    /// Returns true if it takes backups, but reports no retention and cannot read continuations.
+    pub(super) fn runs_earlier_release(&self) -> bool {
+        self.policy.is_none() && !self.history_ids.is_empty()
+    }
 }
 
 /// The result of [`Action::Survey`].
@@ -56,6 +68,8 @@ pub struct Survey {
     pub current: Point,
     /// The other members.
     pub peers: Vec<Peer>,
+    /// Whether a voter has not responded.
+    pub has_silent_voter: bool,
     /// A random number.
     pub random: u32,
 }
@@ -67,8 +81,8 @@ pub enum Action {
     AskPeers,
     /// List the store, confirm a read index, and ask the other members, in this order.
     Survey,
-    /// Confirm a read index, commit the database, and call [`Capture::new`].
-    Capture,
+    /// Confirm a read index, commit the database, and call [`Capture::new`]. With a base, also call [`Capture::continuing`].
+    Capture(Option<Base>),
     /// Save [`Backups::state`], call [`Capture::spool`], upload the copy, read it back, and write its manifest. A folder must
     /// still have this marker. Without one, write the marker of the new chain.
     Publish(Box<Capture>, Option<StoreId>),
@@ -96,6 +110,8 @@ pub enum Event {
     Surveyed(Result<Survey, String>),
     /// The end of [`Action::Capture`].
     Captured(Result<Box<Capture>, String>),
+    /// The end of [`Action::Capture`], if [`Capture::continuing`] fails.
+    CannotContinue(Base, String),
     /// The end of [`Action::Publish`].
     Published(Result<Box<Manifest>, String>),
     /// The end of [`Action::Prune`], with the number of deleted objects.

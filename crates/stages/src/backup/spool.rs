@@ -1,4 +1,4 @@
-//! Copies a commit of the database to a local file, from which it is uploaded.
+//! Copies the start of a chain to a local file, from which it is uploaded: a commit of the database, or the entries of a continuation.
 //!
 //! The database cannot reuse the pages of a commit while it is being read, so reading at the store's pace would let it grow
 //! towards its quota. The copy has a name only while it is written; after a crash, the next start removes it.
@@ -6,12 +6,13 @@
 use std::io;
 use std::sync::Arc;
 
-use archive::{ChainId, HistoryIds, Manifest, Origin, Point, Time};
+use archive::{Base, ChainId, HistoryIds, Manifest, Origin, Point, Time, Writer};
 use backend::schema::meta;
 use sha256::Sha256;
 use vfs::{Dir, File, OpenMode};
 
 use super::Settings;
+use super::continuation::Backlog;
 
 /// Bytes between two syncs and checks of the free space. More unsynced data would delay the syncs of the WAL.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -37,6 +38,9 @@ pub enum SpoolError {
     /// The database cannot be read, or is damaged.
     #[error("read the database: {0}")]
     Backend(#[from] backend::Error),
+    /// The entries of a continuation cannot be read.
+    #[error("read the WAL: {0}")]
+    Wal(String),
     /// The caller cancelled the copy.
     #[error("cancelled")]
     Cancelled,
@@ -66,8 +70,15 @@ pub struct Capture {
     pub(super) empty_at: Option<Time>,
     pub(super) history_ids: HistoryIds,
     pub(super) origin: Origin,
-    term: u64,
-    database: backend::Snapshot,
+    pub(super) writer: Writer,
+    pub(super) term: u64,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    Database(Box<backend::Snapshot>),
+    Entries(Box<Backlog>),
 }
 
 impl Capture {
@@ -88,8 +99,18 @@ impl Capture {
             history_ids: HistoryIds::default(),
             origin: Origin::default(),
             term: meta::term(view)?,
-            database: view.checked_snapshot(),
+            writer: Writer::default(),
+            content: Content::Database(Box::new(view.checked_snapshot())),
         })
+    }
+
+    /// Replaces the database with the entries since `base`. Reads the WAL, and blocks.
+    ///
+    /// # Errors
+    /// The WAL lacks some of them, or has another history.
+    pub fn continuing(self, base: Base, wal: wal::EntryReader) -> Result<Self, String> {
+        let backlog = Backlog::find(wal, base, (self.point.index, self.term))?;
+        Ok(Self { content: Content::Entries(Box::new(backlog)), ..self })
     }
 
     /// Writes the database and its SHA-256 to a file in the database's directory, and checks its structure and its digest
@@ -103,17 +124,22 @@ impl Capture {
         dir: &Arc<dyn Dir>,
         between_steps: &mut dyn FnMut() -> bool,
     ) -> Result<(Manifest, Spool), SpoolError> {
-        let Self { chain, point, empty_at, history_ids, origin, term, database } = self;
+        let Self { chain, point, empty_at, history_ids, origin, writer, term, content } = self;
         // Both retcd and etcd remove files with this prefix when they start.
         let name = format!("db.tmp.backup-{chain}");
-        let len_bytes = database.len_bytes();
         let file = dir.open(&name, OpenMode::Truncate)?;
-        let copied = copy(database, &*file, &**dir, between_steps).and_then(|sha256| {
-            file.write_at(&sha256, len_bytes)?;
-            Ok(sha256)
-        });
+        let mut output =
+            Output { file: &*file, dir: &**dir, hash: Sha256::new(), len_bytes: 0, between_steps };
+        let (base, copied) = match content {
+            Content::Database(database) => (None, output.copy_database(*database)),
+            Content::Entries(backlog) => {
+                (Some(backlog.base), output.copy_entries(*backlog, settings))
+            }
+        };
+        let (sha256, len_bytes): ([u8; 32], _) = (output.hash.finalize(), output.len_bytes);
+        let copied = copied.and_then(|()| Ok(file.write_at(&sha256, len_bytes)?));
         let removed = dir.remove(&name);
-        let sha256 = copied?;
+        copied?;
         removed?;
         let manifest = Manifest {
             chain,
@@ -129,33 +155,59 @@ impl Capture {
             sha256,
             origin: Some(origin),
             stored: None,
+            base,
+            writer: Some(writer),
         };
         Ok((manifest, Spool { file, offset: 0 }))
     }
 }
 
-/// Copies the database, releases its pages, and returns its SHA-256.
-fn copy(
-    mut database: backend::Snapshot,
-    file: &dyn File,
-    dir: &dyn Dir,
-    between_steps: &mut dyn FnMut() -> bool,
-) -> Result<[u8; 32], SpoolError> {
-    let mut hash = Sha256::new();
-    let chunk_bytes = usize::try_from(database.len_bytes()).unwrap_or(usize::MAX).min(CHUNK_BYTES);
-    let mut chunk = vec![0; chunk_bytes];
-    while database.remaining_bytes() > 0 {
-        if !between_steps() {
+struct Output<'a> {
+    file: &'a dyn File,
+    dir: &'a dyn Dir,
+    hash: Sha256,
+    len_bytes: u64,
+    between_steps: &'a mut dyn FnMut() -> bool,
+}
+
+impl Output<'_> {
+    /// Releases the database's pages at the end.
+    fn copy_database(&mut self, mut database: backend::Snapshot) -> Result<(), SpoolError> {
+        let chunk_bytes =
+            usize::try_from(database.len_bytes()).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+        let mut chunk = vec![0; chunk_bytes];
+        while database.remaining_bytes() > 0 {
+            check_space(self.dir, database.remaining_bytes(), database.len_bytes())?;
+            let len = database.read(&mut chunk)?;
+            self.append(&chunk[..len])?;
+        }
+        Ok(())
+    }
+
+    fn copy_entries(
+        &mut self,
+        mut backlog: Backlog,
+        settings: &Settings,
+    ) -> Result<(), SpoolError> {
+        let unreadable = |error: Box<dyn std::error::Error>| SpoolError::Wal(error.to_string());
+        while let Some(chunk) =
+            backlog.read(CHUNK_BYTES as u64, settings.password_hasher).map_err(unreadable)?
+        {
+            check_space(self.dir, chunk.len() as u64, self.len_bytes + chunk.len() as u64)?;
+            self.append(&chunk)?;
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, chunk: &[u8]) -> Result<(), SpoolError> {
+        if !(self.between_steps)() {
             return Err(SpoolError::Cancelled);
         }
-        check_space(dir, database.remaining_bytes(), database.len_bytes())?;
-        let offset = database.len_bytes() - database.remaining_bytes();
-        let len = database.read(&mut chunk)?;
-        hash.update(&chunk[..len]);
-        file.write_at(&chunk[..len], offset)?;
-        file.sync_data()?;
+        self.hash.update(chunk);
+        self.file.write_at(chunk, self.len_bytes)?;
+        self.len_bytes += chunk.len() as u64;
+        Ok(self.file.sync_data()?)
     }
-    Ok(hash.finalize())
 }
 
 /// A copy in the format of `etcdctl snapshot save`. Dropping its last clone frees its disk space at once.

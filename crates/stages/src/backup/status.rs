@@ -29,8 +29,8 @@ pub struct Status {
     pub damaged_chains: usize,
     /// Number of chains that ended before their successor was published.
     pub interruptions: u64,
-    /// Time on the monotonic clock since which applied entries wait for an upload, or no member archives them.
-    pub unarchived_since: Option<Duration>,
+    /// Age of the oldest entry that may not be restorable yet, as far as this member knows; `None` if there is none.
+    pub log_lag: Option<Duration>,
     /// The last revision that this member has archived.
     pub archived_revision: i64,
 }

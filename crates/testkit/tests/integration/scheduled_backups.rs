@@ -267,6 +267,72 @@ fn peer_takes_over_archiving_in_a_cluster_with_a_go_member() {
 }
 
 #[test]
+fn log_continues_from_the_wal_after_a_crash_and_an_upgrade_without_its_secrets() {
+    let site = Site::new();
+    let start = |version: &str| {
+        let member = site.start(
+            "data",
+            &[
+                "--backup-log",
+                "--backup-log-interval=1h",
+                "--bcrypt-cost=4",
+                "--emulated-version",
+                version,
+            ],
+        );
+        reach(&member, ACTIVE, 1.0);
+        member
+    };
+    let member = start("3.5");
+    for line in [
+        "put k v",
+        "user add root:plain-password",
+        "auth enable",
+        "--user root:plain-password del k",
+    ] {
+        site.etcdctl(&member, line);
+    }
+    member.kill().unwrap();
+    let member = start("3.6");
+    until(&member, || get(&member.endpoint(), "/version").1.contains(r#""etcdcluster":"3.6"#));
+    stop(member);
+
+    assert_eq!(site.snapshots().len(), 1);
+    let listed = site.run(
+        site.ours.etcdutl.as_deref().unwrap(),
+        &format!("snapshot list {} --verify", site.url),
+    );
+    assert!(listed.contains("continued") && !listed.contains("Gap"), "{listed}");
+    let stored: Vec<u8> = site.files().iter().flat_map(|path| fs::read(path).unwrap()).collect();
+    assert!(!String::from_utf8_lossy(&stored).contains("plain-password"));
+    let restored = site.restore(&format!("{} --to-revision 2", site.url), &site.ours.etcd);
+    assert_eq!(site.etcdctl(&restored, "--user root:plain-password get k"), "k\nv\n");
+    assert!(site.etcdctl(&restored, "--user root:plain-password auth status").contains("true"));
+}
+
+#[test]
+fn member_that_has_lost_its_settings_deletes_nothing_and_writes_no_plain_text() {
+    let site = Site::new();
+    let interval = "--backup-interval=300ms";
+    let recipient =
+        "--backup-recipient=age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+    let member = site.start("data", &[interval, recipient, "--backup-retention=1000"]);
+    reach(&member, SUCCESSES, 7.0);
+    stop(member);
+    let files = site.files();
+    let member = site.start("data", &[interval]);
+    reach(&member, FAILURES, 2.0);
+    assert!(stop(member).contains("has no --backup-recipient"));
+    assert_eq!(site.files(), files);
+    let member = site.start("data", &[interval, "--backup-recipient=none"]);
+    reach(&member, SUCCESSES, 2.0);
+    stop(member);
+    assert!(files.iter().all(|path| path.exists()));
+    let member = site.start("data", &[interval, recipient, "--backup-retention=5"]);
+    until(&member, || !files[0].exists());
+}
+
+#[test]
 fn member_without_a_quorum_takes_no_backup() {
     let mut site = Site::new();
     // A member without a leader makes no attempt, so the leader must outlast the delay between two attempts.

@@ -54,6 +54,8 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
         empty_at: None,
         origin: None,
         stored: None,
+        base: None,
+        writer: None,
         history_ids: archive::HistoryIds::default(),
         size_bytes: backup.len() as u64,
         sha256,

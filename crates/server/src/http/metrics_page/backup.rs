@@ -91,7 +91,7 @@ pub(super) const BACKUPS: &[Metric] = &[
         Kind::Gauge,
         "retcd_backup_log_lag_seconds",
         &[],
-        "Age of the oldest entry that waits for its upload, or the time for which no member has archived the log.",
+        "Age of the oldest write that may not be restorable yet. Take the maximum over the members.",
         |s, out| out.optional(log(s).map(|_| s.metrics.backup.lag().as_secs_f64())),
     )
     .appears(&[WITH_LOG]),
@@ -107,7 +107,7 @@ pub(super) const BACKUPS: &[Metric] = &[
         Kind::Counter,
         "retcd_backup_log_interruptions_total",
         &[],
-        "Chains that ended early, for example because the buffer was full. Each may leave a gap.",
+        "Chains that ended early, for example because the buffer was full. A member continues them from its WAL.",
         |s, out| out.optional(log(s).map(|b| b.interruptions as f64)),
     )
     .appears(&[WITH_LOG]),

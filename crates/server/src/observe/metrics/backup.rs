@@ -5,19 +5,14 @@ use std::time::{Duration, Instant};
 
 use stages::backup::{Problems, Status};
 
-/// The last status that the backup thread has shared, and the time since which applied entries are not archived.
+/// The last status that the backup thread has shared, and when it did so.
 #[derive(Debug, Default)]
 pub(crate) struct Backup(Mutex<(Status, Option<Instant>, Problems)>);
 
 impl Backup {
-    pub(crate) fn set(
-        &self,
-        status: Status,
-        problems: &Problems,
-        unarchived_since: Option<Instant>,
-    ) {
+    pub(crate) fn set(&self, status: Status, problems: &Problems) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            (status, unarchived_since, problems.clone());
+            (status, Some(Instant::now()), problems.clone());
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -28,8 +23,9 @@ impl Backup {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).2.clone()
     }
 
+    /// Returns the age of the oldest entry that is not restorable yet. It keeps growing if the backup thread hangs.
     pub(crate) fn lag(&self) -> Duration {
-        let since = self.0.lock().unwrap_or_else(PoisonError::into_inner).1;
-        since.map_or(Duration::ZERO, |since| since.elapsed())
+        let (status, shared_at, _) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        status.log_lag.zip(*shared_at).map_or(Duration::ZERO, |(lag, at)| lag + at.elapsed())
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use archive::{MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
+use archive::{Base, MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
 use archive_store::{Codec, Location, Options, Store};
 use automation::PeerStatus;
 use stages::backup::{
@@ -72,21 +72,17 @@ impl Actions {
             false => error.to_string(),
         };
         match action {
-            Action::AskPeers => Event::PeersAsked(self.peers().await),
+            Action::AskPeers => Event::PeersAsked(self.peers().await.0),
             Action::Survey => Event::Surveyed(self.survey().await.map_err(text)),
-            Action::Capture => Event::Captured(self.capture().await.map_err(text)),
+            Action::Capture(base) => {
+                self.capture(base).await.unwrap_or_else(|error| Event::Captured(Err(text(error))))
+            }
             Action::Confirm => {
                 let confirmed = self.confirm_state().await.ok();
                 Event::Confirmed(confirmed.map(|()| self.handles.raft.status.applied().0))
             }
             Action::Publish(capture, marker) => {
                 Event::Published(self.publish(capture, marker).await.map(Box::new).map_err(text))
-            }
-            Action::Prune { .. } if self.handles.reporter.status().has_mismatch => {
-                tracing::warn!(
-                    "kept the old backups, because the members have different data and the new ones may be wrong"
-                );
-                Event::Pruned(Ok(0))
             }
             Action::Prune { retention, newest, is_verified } => {
                 let pruned =
@@ -115,24 +111,31 @@ impl Actions {
         Ok(self.store.get_or_init(|| store))
     }
 
-    async fn peers(&self) -> Vec<Peer> {
+    /// Also returns whether a voter has not responded.
+    async fn peers(&self) -> (Vec<Peer>, bool) {
         let handles = Arc::clone(&self.handles);
         let fetching =
             self.runtime.spawn(async move { peer_status::fetch(&handles.raft.others()).await });
         // The task fails only when the member's runtime shuts down.
-        let responses = fetching.await.unwrap_or_default().into_iter();
-        let peers = responses.filter_map(|(id, response)| match response {
+        let Ok(responses) = fetching.await else { return (Vec::new(), true) };
+        let known = self.handles.raft.pipeline.cluster.get();
+        let is_voter = |id| known.membership.member(id).is_some_and(|member| !member.is_learner);
+        let has_silent_voter = responses
+            .iter()
+            .any(|(id, response)| *response == PeerStatus::Unreachable && is_voter(*id));
+        let peers = responses.into_iter().filter_map(|(id, response)| match response {
             PeerStatus::Known(jobs) => Some(Peer {
                 id,
                 is_backing_up: jobs.is_backing_up,
                 is_archiving: jobs.is_archiving,
                 store: jobs.store,
+                policy: jobs.backup_policy,
                 history_ids: jobs.history_ids,
                 lineage: *jobs.lineage.unwrap_or_default(),
             }),
             PeerStatus::Unsupported | PeerStatus::Unreachable => None,
         });
-        peers.collect()
+        (peers.collect(), has_silent_voter)
     }
 
     async fn survey(&self) -> Result<Survey, Error> {
@@ -147,7 +150,8 @@ impl Actions {
             revision: self.handles.storage.store.current_revision(),
             time: time_of_day(),
         };
-        Ok(Survey { catalog, current, peers: self.peers().await, random: rand::random() })
+        let (peers, has_silent_voter) = self.peers().await;
+        Ok(Survey { catalog, current, peers, has_silent_voter, random: rand::random() })
     }
 
     /// Waits until the member has applied everything that the cluster has committed. An isolated member fails here.
@@ -164,11 +168,17 @@ impl Actions {
         }
     }
 
-    async fn capture(&self) -> Result<Box<Capture>, Error> {
+    async fn capture(&self, base: Option<Base>) -> Result<Event, Error> {
         self.confirm_state().await?;
         self.handles.raft.commit().await?;
         let commit = self.handles.storage.backend.view().committed();
-        Ok(Box::new(Capture::new(&commit, time_of_day(), rand::random())?))
+        let capture = Capture::new(&commit, time_of_day(), rand::random())?;
+        let Some(base) = base else { return Ok(Event::Captured(Ok(Box::new(capture)))) };
+        let wal = self.handles.wal.clone();
+        Ok(match spawn_blocking(move || capture.continuing(base, wal)).await? {
+            Ok(capture) => Event::Captured(Ok(Box::new(capture))),
+            Err(error) => Event::CannotContinue(base, error),
+        })
     }
 
     async fn publish(

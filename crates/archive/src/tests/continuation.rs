@@ -1,0 +1,112 @@
+use super::*;
+
+impl Archive {
+    /// Adds a chain that continues another one after this many of its segments.
+    fn continuation(
+        &mut self,
+        (after, count): (ChainId, usize),
+        start: Point,
+        segments: u64,
+    ) -> ChainId {
+        let earlier = self.catalog().chain(after).unwrap().clone();
+        let base = Base { point: earlier.points().nth(count).unwrap(), ..earlier.as_base() };
+        let (id, (full, entries)) = (self.chain(1, start, segments), backup(1, start));
+        self.remove(full.snapshot_name());
+        let manifest = Manifest { base: Some(base), ..full };
+        self.put(manifest.snapshot_name(), entries);
+        self.put(Name::Manifest(id), manifest.encode());
+        id
+    }
+}
+
+/// The first writer has uploaded a segment after the takeover.
+fn continued_twice() -> (Archive, [ChainId; 3]) {
+    let mut archive = Archive::default();
+    let full = archive.chain(1, point(10, 10, 0), 2);
+    let second = archive.continuation((full, 1), point(35, 35, 25), 1);
+    let third = archive.continuation((second, 1), point(50, 50, 40), 1);
+    (archive, [full, second, third])
+}
+
+#[test]
+fn plan_follows_the_continuations_and_skips_late_segments() {
+    let (archive, ids) = continued_twice();
+    for only in [None, Some(ids[0]), Some(ids[2])] {
+        let catalog =
+            archive.list(only.map_or(Scope::Restore(Target::Latest), Scope::Chain), at(99)).0;
+        let plan = catalog.plan(Target::Latest, only).unwrap();
+        assert!(plan.manifests().map(|manifest| manifest.chain).eq(ids));
+        assert!(plan.segments.iter().map(|name| name.end.index).eq([20, 45, 60]));
+    }
+    let catalog = archive.catalog();
+    assert_eq!(catalog.gaps(), []);
+    assert!((10..=60).all(|revision| catalog.plan(Target::Revision(revision), None).is_ok()));
+    assert!(matches!(catalog.plan(Target::Time(at(38)), None), Err(PlanError::NotCovered { .. })));
+}
+
+#[test]
+fn lost_object_before_a_continuation_fails_the_restore() {
+    let (whole, [.., last]) = continued_twice();
+    let late = whole.catalog().chains[0].segments[1].to_string();
+    for name in whole.0.keys().filter(|name| **name != late && !name.starts_with(&last.to_string()))
+    {
+        let mut archive = whole.clone();
+        archive.remove(name);
+        assert!(
+            matches!(archive.catalog().plan(Target::Latest, None), Err(PlanError::Broken { .. })),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn refused_listing_offers_no_earlier_point() {
+    let (archive, ids) = continued_twice();
+    for id in ids {
+        let mut catalog = archive.list(Scope::Backups, at(99)).0;
+        catalog.add_log(id, Err("AccessDenied".to_owned()));
+        catalog.update();
+        for target in [Target::Latest, Target::Revision(55), Target::Time(at(45))] {
+            assert!(
+                matches!(catalog.plan(target, None), Err(PlanError::Unreadable { .. })),
+                "{id} {target}"
+            );
+        }
+    }
+}
+
+#[test]
+fn continuations_do_not_count_as_backups_and_are_deleted_first() {
+    let (mut archive, _) = continued_twice();
+    let new = archive.chain(1, point(70, 70, 60), 0);
+    let keep = |keep| Retention { keep, ..Retention::default() };
+    assert!(archive.prunable(&keep(2), new, at(HOUR)).is_empty());
+    assert!(
+        archive
+            .prunable(&Retention { keeps_unrecorded: true, ..keep(1) }, new, at(HOUR))
+            .is_empty()
+    );
+    for name in archive.prunable(&keep(1), new, at(HOUR)) {
+        archive.remove(name);
+        assert_eq!(archive.catalog().problems, []);
+    }
+    assert_eq!((archive.ids(), archive.0.len()), (vec![new], 2));
+}
+
+#[test]
+fn entries_are_decoded_from_pieces_of_any_size() {
+    let (archive, [.., last]) = continued_twice();
+    let manifest = archive.catalog().chain(last).unwrap().manifest.clone();
+    let entries = Vec::from_iter((46..=50).map(|index| entry(index, b"put")));
+    let mut bytes = Vec::new();
+    entries.iter().for_each(|entry| encode_entry(entry, &mut bytes).unwrap());
+    bytes.extend([0xff; 32]);
+    for size in 1..=bytes.len() {
+        let mut decoder = EntryDecoder::new(&manifest);
+        assert_eq!(
+            Vec::from_iter(bytes.chunks(size).flat_map(|piece| decoder.push(piece).unwrap())),
+            entries
+        );
+    }
+    assert!(EntryDecoder::new(&manifest).push(&[0xff; 13]).is_err());
+}

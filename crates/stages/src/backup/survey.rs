@@ -1,0 +1,145 @@
+//! Acts on a survey of the store: checks that the member may write there, notes its content, and starts the work that is due.
+
+use std::time::Duration;
+
+use archive::Chain;
+
+use super::schedule::{self, Decision, Situation};
+use super::{Action, Backups, Problem, SURVEY_INTERVAL_MAX, Step, Survey};
+
+impl Backups {
+    pub(super) fn surveyed(&mut self, mut survey: Survey, now: Duration) -> Option<Action> {
+        self.merge_identities(&survey.peers);
+        let request = self.request.filter(|request| request.has_begun);
+        let accepts_new_store = request.is_some_and(|request| request.accepts_new_store);
+        if let Err(error) = self.identity.check_store(&survey.catalog, accepts_new_store) {
+            self.survey_failed(Problem::StoreMissing, &error, now);
+            return None;
+        }
+        self.monitor.set(Problem::StoreMissing, None);
+        self.identity.find_markers(&survey);
+        self.identity.ignore_other_stores(&mut survey.peers);
+        let survey = &survey;
+        if let Some(chain) = self.identity.branch_off_if_copied(survey) {
+            tracing::warn!(%chain, "the store has a backup of a copy of this cluster, or of a state that it has lost; starting a new timeline");
+            self.chains.interrupt("this member has started a new timeline");
+        }
+        if let Step::Surveying { uploaded: Some((id, index)) } = self.step {
+            let mut chains = survey.catalog.chains.iter();
+            if !chains.any(|chain| chain.manifest.chain == id && chain.end().index >= index) {
+                self.chains.interrupt("a part of the chain is missing in the store");
+            }
+        }
+        self.step = Step::Idle;
+        self.note_archiver(&survey.peers, now);
+        let own = self.identity.own_chains(&survey.catalog);
+        self.note_content(survey, &own, now);
+        if let Err(error) = self.settings.check_encryption(
+            survey.catalog.has_encrypted(),
+            &survey.peers,
+            self.identity.marker,
+        ) {
+            self.chains.discard_all();
+            self.survey_failed(Problem::Backup, &error, now);
+            return None;
+        }
+        let situation = Situation {
+            live: self.chains.live().map(|(id, _)| id),
+            wal_lacks: self.wal_lacks,
+            own_backup_age: self.backed_up_at.map(|at| now - at),
+            deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
+            is_forced: request.is_some() || self.chains.is_ahead_of(survey.current.time),
+        };
+        let decision = schedule::decide(&self.settings, situation, survey, &own);
+        self.deferred_since =
+            (decision == Decision::Defer).then(|| self.deferred_since.unwrap_or(now));
+        let mut action = None;
+        match decision {
+            Decision::Refuse { stored_revision } => {
+                self.empty_at = Some(survey.current.time);
+                let error = format!(
+                    "the cluster is empty, but the store has a backup at revision {stored_revision}: restore it with `etcdutl \
+                     snapshot restore`, or use another --backup-url"
+                );
+                self.survey_failed(Problem::Backup, &error, now);
+                return None;
+            }
+            Decision::Wait(time) => {
+                self.survey_at = now + time.min(SURVEY_INTERVAL_MAX);
+                self.monitor.set(Problem::Backup, None);
+            }
+            Decision::Defer => self.not_before = now + self.settings.turn_duration(),
+            Decision::Continue(_) | Decision::BackUp { .. } if self.is_stopping => {}
+            Decision::Continue(base) => {
+                (self.step, action) = (
+                    Step::Capturing { prunes: false, with_log: true },
+                    Some(Action::Capture(Some(base))),
+                )
+            }
+            Decision::BackUp { with_log, prunes } => {
+                (self.step, action) =
+                    (Step::Capturing { prunes, with_log }, Some(Action::Capture(None)))
+            }
+        }
+        if let Step::Capturing { with_log, .. } = self.step {
+            if with_log {
+                self.chains.prepare(survey.current, now);
+            }
+            // A backup that fails stays due, and one may be due after a continuation.
+            self.survey_at = now;
+        }
+        self.survey_retry.succeeded("the backup store is usable again");
+        action
+    }
+
+    pub(super) fn survey_failed(&mut self, problem: Problem, error: &str, now: Duration) {
+        self.monitor.set(problem, Some(error.to_owned()));
+        self.respond(Err(error.to_owned()));
+        self.step = Step::Idle;
+        self.status.backup_failures += 1;
+        self.not_before = self.survey_retry.failed("cannot take backups", error, now);
+    }
+
+    /// Notes the newest backup, and the problems of the store.
+    fn note_content(&mut self, survey: &Survey, own: &[&Chain], now: Duration) {
+        let Survey { catalog, current, peers, .. } = survey;
+        let last = own
+            .iter()
+            .rfind(|chain| chain.is_full_backup() && !chain.start().time.is_future(current.time));
+        self.status.last_backup =
+            last.map(|last| (last.start().time, last.manifest.stored_bytes()));
+        let end = own.iter().map(|chain| chain.end()).max();
+        let unarchived = end.filter(|end| self.vacant_since.is_some() && end.index < current.index);
+        self.store_lag = unarchived.map(|end| (now, current.time.since(end.time)));
+        self.peer_count = u32::try_from(peers.len()).unwrap_or(0);
+        let (rules, retention) = self.settings.retention_in_force(survey);
+        if rules != self.rules && rules != self.settings.policy().retention {
+            tracing::warn!(retention = rules.keep, keep_daily = rules.daily, keep_weekly = rules.weekly, interval = ?Duration::from_millis(rules.interval_ms),
+"a longer retention than this member's is in force; to shorten it, set it explicitly on all members");
+        }
+        (self.rules, self.retention) = (rules, retention);
+        self.prunable_by = last
+            .map(|last| last.id())
+            .filter(|last| !catalog.expired(&retention, *last).is_empty());
+        if self.prunable_by.is_none() {
+            self.monitor.set(Problem::Prune, None);
+        }
+        let is_restored = self.state().origin.lineage.parent.is_some();
+        self.monitor.check_content(catalog, own, is_restored, (now, current.time));
+        // A chain that is being written or deleted looks damaged.
+        if peers.iter().any(|peer| peer.is_backing_up) {
+            return;
+        }
+        if catalog.problems.len() > self.status.damaged_chains
+            && let Some(problem) = catalog.problems.last()
+        {
+            tracing::warn!(
+                %problem,
+                damaged_chains = catalog.problems.len(),
+                "the backup store has damaged chains; `etcdutl snapshot list` shows what can be restored"
+            );
+        }
+        self.status.damaged_chains = catalog.problems.len();
+        self.monitor.set(Problem::Damage, catalog.problems.last().map(ToString::to_string));
+    }
+}
