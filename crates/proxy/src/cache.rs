@@ -9,6 +9,8 @@
 //! - The response to a read is not cached if such a write began or finished during the read ([`Ticket`]), since the
 //!   response may not include it.
 //!
+//! A lease ends without a write through this proxy, so a range that may have a key with a lease is not cached.
+//!
 //! Responses to reads at a fixed revision never change. They are removed when a client compacts that revision
 //! through this proxy.
 //!
@@ -174,6 +176,7 @@ impl Cache {
         let (key, end) =
             (Bytes::copy_from_slice(&request.key), Bytes::copy_from_slice(&request.range_end));
         let interval = Interval { key, end };
+        let may_expire = request.revision <= 0 && may_have_leases(request, response);
         let response = Bytes::from(response.encode_to_vec());
         let mut inner = self.lock();
         let is_compacted = request.revision > 0 && request.revision < inner.compacted_revision;
@@ -183,6 +186,9 @@ impl Cache {
         }
         if let Some(used) = inner.uses.get(&cache_key).copied() {
             inner.remove(used);
+        }
+        if may_expire {
+            return;
         }
         inner.last_use += 1;
         let now = inner.last_use;
@@ -265,6 +271,12 @@ impl Drop for Write<'_> {
     fn drop(&mut self) {
         self.cache.lock().invalidate(&self.intervals);
     }
+}
+
+/// Keys that are only counted show no lease, and neither does `keys_only` from etcd 3.7 on.
+fn may_have_leases(request: &RangeRequest, response: &RangeResponse) -> bool {
+    response.count.unsigned_abs() > response.kvs.len() as u64
+        || response.kvs.iter().any(|kv| kv.lease != 0 || request.keys_only)
 }
 
 /// Builds the key of a response. Linearizable and serializable reads share it, since the response to a linearizable

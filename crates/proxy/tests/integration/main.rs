@@ -354,6 +354,15 @@ async fn serializable_read_is_cached_until_a_write() {
     assert_eq!(value(&client, serializable("k")).await, "4");
     client.delete("k").await.unwrap();
     assert!(client.range(serializable("k")).await.unwrap().kvs.is_empty());
+
+    let lease = client.lease_grant(600, 0).await.unwrap().id;
+    client.put_with(PutRequest { key: "k".into(), lease, ..PutRequest::default() }).await.unwrap();
+    let count = async |count_only| {
+        client.range(RangeRequest { count_only, ..serializable("k") }).await.unwrap().count
+    };
+    assert_eq!((count(false).await, count(true).await), (1, 1));
+    client.lease_revoke(lease).await.unwrap();
+    assert_eq!((count(false).await, count(true).await), (0, 0));
 }
 
 #[tokio::test]
