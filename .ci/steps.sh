@@ -46,6 +46,10 @@ step_documentation() {
 step_library() {
     lower_priority
     tests/api/run
+    local smallest=(--locked --package retcd-client --no-default-features) count
+    count=$(cargo tree "${smallest[@]}" --edges normal,build --prefix none | sed 's/ (.*//' | sort -u | wc -l)
+    [ "$count" -le 130 ] || fail "retcd-client needs $count packages, which is more than 130"
+    cargo check "${smallest[@]}"
 }
 
 step_chores() {

@@ -184,7 +184,7 @@ const LAYERS: &[Layer] = &[
             "vfs",
             "rpc",
             "peer",
-            "client",
+            "retcd-client",
             "address",
             "dial",
             "memory",
@@ -197,7 +197,7 @@ const LAYERS: &[Layer] = &[
         kind: Kind::Shell,
     },
     Layer {
-        name: "client",
+        name: "retcd-client",
         uses: &["address", "httpclient", "dial", "rpc", "tls", "gotext", "proto"],
         kind: Kind::Shell,
     },
@@ -211,7 +211,7 @@ const LAYERS: &[Layer] = &[
         uses: &[
             "httpclient",
             "metrics",
-            "client",
+            "retcd-client",
             "dial",
             "memory",
             "rpc",
@@ -222,7 +222,7 @@ const LAYERS: &[Layer] = &[
         kind: Kind::Shell,
     },
     // The library for embedding: a small, stable API over `server` and `client`.
-    Layer { name: "retcd", uses: &["server", "client", "proto"], kind: Kind::Shell },
+    Layer { name: "retcd", uses: &["server", "retcd-client", "proto"], kind: Kind::Shell },
     // Uses `client` for v3 discovery, whose registry is another etcd cluster.
     Layer {
         name: "etcd",
@@ -238,7 +238,7 @@ const LAYERS: &[Layer] = &[
             "httpclient",
             "server",
             "proxy",
-            "client",
+            "retcd-client",
             "dial",
             "memory",
             "tls",
@@ -259,7 +259,7 @@ const LAYERS: &[Layer] = &[
             "archive",
             "archive-store",
             "address",
-            "client",
+            "retcd-client",
             "etcdutl",
             "rpc",
             "tls",

@@ -1,22 +1,26 @@
 //! The client, its options, and the code that all unary calls share.
 
-use std::future::Future;
-use std::pin::Pin;
+mod login;
+mod streaming;
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use proto::etcdserverpb::AuthenticateRequest;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, AsciiMetadataValue, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
 use tls::Connector;
 
+use crate::candidate::Places;
 use crate::endpoint::{Endpoint, Scheme};
 use crate::error::{Error, Result};
 use crate::metrics;
 use crate::retry::{self, FailedAttempt, Observer, Policy};
 use crate::transport::{ConnectionObserver, ConnectionSlot, Dialing, Transport, UsedConnection};
+use crate::watch::SharedWatchers;
+use login::{Login, parse_token};
+pub use streaming::Streaming;
 
 /// API version of this client; servers have a metric of requests by version.
 const CLIENT_API_VERSION: &str = "3.5";
@@ -93,7 +97,7 @@ impl std::fmt::Debug for Options {
 }
 
 /// A client of a cluster. Clones share the connections and are cheap.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
     timeout: Option<Duration>,
@@ -109,14 +113,28 @@ pub struct Client {
     is_observed: bool,
 }
 
-#[derive(Debug)]
+/// Omits the tokens.
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client")
+            .field("endpoints", &self.endpoints())
+            .field("options", &self.shared.options)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The metadata in which the streams of a client's clones can differ: `hasleader`, `token` and `authorization`.
+pub(crate) type StreamMetadata = (bool, [Option<MetadataValue<Ascii>>; 2]);
+
 struct Shared {
     /// Guards the list of endpoints, which is only replaced as a whole.
     endpoints: Mutex<Vec<Endpoint>>,
     options: Options,
     transport: Transport,
-    /// Guards the token of the last authentication.
-    token: Mutex<Option<MetadataValue<Ascii>>>,
+    pem: tls::Pem,
+    login: Login,
+    watchers: SharedWatchers,
+    places: Places,
 }
 
 impl Client {
@@ -128,20 +146,31 @@ impl Client {
         endpoints: impl IntoIterator<Item = S>,
         options: Options,
     ) -> Result<Self> {
-        let client = Self::start(endpoints, options)?;
-        if client.shared.options.user.is_some() {
-            client
-                .clone()
-                .with_timeout(Some(client.shared.options.dial_timeout))
-                .refresh_token()
-                .await?;
-        }
-        Ok(client)
+        Self::start(endpoints, options, tls::Pem::default())?.logged_in().await
+    }
+
+    /// Like [`Client::connect`], with certificates from memory. Endpoints without a scheme use TLS.
+    pub async fn connect_with_pem<S: AsRef<str>>(
+        endpoints: impl IntoIterator<Item = S>,
+        mut options: Options,
+        pem: tls::Pem,
+    ) -> Result<Self> {
+        options.tls.get_or_insert_default();
+        Self::start(endpoints, options, pem)?.logged_in().await
+    }
+
+    async fn logged_in(self) -> Result<Self> {
+        self.clone()
+            .with_timeout(Some(self.shared.options.dial_timeout))
+            .log_in(self.token_generation())
+            .await?;
+        Ok(self)
     }
 
     fn start<S: AsRef<str>>(
         endpoints: impl IntoIterator<Item = S>,
         options: Options,
+        pem: tls::Pem,
     ) -> Result<Self> {
         let endpoints: Vec<Endpoint> =
             endpoints.into_iter().map(|text| Endpoint::parse(text.as_ref())).collect();
@@ -149,8 +178,9 @@ impl Client {
             return Err(Error::NoEndpoints);
         }
         let tls_without_scheme = uses_tls_without_scheme(endpoints.first(), &options);
+        let uses_tls = endpoints.iter().any(|endpoint| endpoint.uses_tls(tls_without_scheme));
         let dialing = Dialing {
-            tls: connector(&endpoints, tls_without_scheme, &options)?,
+            tls: uses_tls.then(|| connector(&options, &pem, &["h2"])).transpose()?,
             tls_without_scheme,
             server_name: options.server_name.clone(),
             dial_timeout: options.dial_timeout,
@@ -163,7 +193,9 @@ impl Client {
         let transport = Transport::start(&endpoints, dialing);
         let timeout = options.timeout;
         let endpoints = Mutex::new(endpoints);
-        let shared = Shared { endpoints, options, transport, token: Mutex::new(token) };
+        let (login, watchers, places) = Default::default();
+        let shared = Shared { endpoints, options, transport, pem, login, watchers, places };
+        shared.login.set_token(token);
         let shared = Arc::new(shared);
         Ok(Self {
             shared,
@@ -189,10 +221,9 @@ impl Client {
     }
 
     fn for_endpoints<S: AsRef<str>>(&self, endpoints: impl IntoIterator<Item = S>) -> Result<Self> {
-        let mut other = Self::start(endpoints, self.shared.options.clone())?;
-        if let Some(shared) = Arc::get_mut(&mut other.shared) {
-            shared.token = Mutex::new(self.token());
-        }
+        let mut other =
+            Self::start(endpoints, self.shared.options.clone(), self.shared.pem.clone())?;
+        other.shared.login.set_token(self.token());
         other.timeout = self.timeout;
         other.deadline = self.deadline;
         Ok(other)
@@ -217,6 +248,23 @@ impl Client {
         Self { is_observed: false, ..self.clone() }
     }
 
+    pub(crate) fn without_time_limit(&self) -> Self {
+        Self { timeout: None, deadline: None, ..self.clone() }
+    }
+
+    pub(crate) fn has_other_endpoints(&self) -> bool {
+        self.lock_endpoints().len() > 1
+    }
+
+    pub(crate) fn places(&self) -> &Places {
+        &self.shared.places
+    }
+
+    pub(crate) fn shared_watcher(&self) -> crate::Watcher {
+        let metadata = (self.require_leader, [self.token.clone(), self.authorization.clone()]);
+        self.shared.watchers.get_or_start(metadata, || self.watcher())
+    }
+
     /// Returns the deadline of a unary call that starts now.
     fn call_deadline(&self) -> Option<Instant> {
         let of_call = self.timeout.map(|timeout| Instant::now() + timeout.min(TIMEOUT_MAX));
@@ -239,9 +287,7 @@ impl Client {
 
     /// Makes calls carry this metadata `authorization`. The Operations service accepts a password there, which needs no quorum.
     pub fn with_authorization(mut self, value: &str) -> Result<Self> {
-        let mut value = parse_token(value)?;
-        value.set_sensitive(true);
-        self.authorization = Some(value);
+        self.authorization = Some(parse_token(value)?);
         Ok(self)
     }
 
@@ -281,7 +327,8 @@ impl Client {
         let endpoint = self.lock_endpoints().first().cloned().ok_or(Error::NoEndpoints)?;
         let options = &self.shared.options;
         let is_secure = endpoint.uses_tls(uses_tls_without_scheme(Some(&endpoint), options));
-        let tls = is_secure.then(|| options.tls.clone().unwrap_or_default());
+        let tls =
+            is_secure.then(|| connector(options, &self.shared.pem, &["http/1.1"])).transpose()?;
         self.in_time(metrics::read(&endpoint, path, tls)).await
     }
 
@@ -316,22 +363,13 @@ impl Client {
         U: Future<Output = std::result::Result<Response<R>, Status>>,
     {
         let deadline = self.call_deadline();
-        let endpoints = self.lock_endpoints().len();
         let mut attempt = 0;
         loop {
-            if attempt > 0
-                && let Some(pause) = retry::pause_before(attempt, endpoints, jitter(attempt))
-            {
-                sleep_within(pause, deadline).await?;
-            }
-            let connection = ConnectionSlot::default();
+            let (connection, generation) = (ConnectionSlot::default(), self.token_generation());
             let outcome = self.attempt(&message, &invoke, deadline, &connection).await;
-            let limit_bytes = self.shared.options.response_bytes_max;
-            let outcome = outcome.and_then(|response| {
-                check_size(&response, limit_bytes)?;
-                Ok(response)
-            });
-            let error = match outcome {
+            let error = match outcome
+                .and_then(|response| self.check_response_size(&response).map(|()| response))
+            {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -340,19 +378,60 @@ impl Client {
                 self.observe(attempt, connection.get(), &error);
             }
             attempt += 1;
-            let out_of_attempts = attempt >= retry::ATTEMPTS_MAX;
-            if matches!(error, Error::DeadlineExceeded { .. }) || out_of_attempts {
-                return Err(error);
-            }
-            if self.token_is_refused(&error) {
-                // Boxed, since authentication uses this function too.
-                Box::pin(self.refresh_token()).await?;
-                continue;
-            }
-            if !retry::may_retry(&error, policy, endpoints) {
-                return Err(error);
-            }
+            self.clone()
+                .with_deadline(deadline)
+                .prepare_retry(error, policy, attempt, generation)
+                .await?;
         }
+    }
+
+    /// Logs in and pauses as the next attempt needs it. Returns the error that is final.
+    async fn prepare_retry(
+        &self,
+        error: Error,
+        policy: Policy,
+        attempt: u32,
+        generation: u64,
+    ) -> Result<()> {
+        let endpoints = self.lock_endpoints().len();
+        if attempt >= retry::ATTEMPTS_MAX {
+            return Err(error);
+        }
+        if self.token_is_refused(&error) {
+            // Boxed, since a login is a call too.
+            Box::pin(self.log_in(generation)).await?;
+        } else if !retry::may_retry(&error, policy, endpoints) {
+            return Err(error);
+        }
+        match retry::pause_before(attempt, endpoints, jitter(attempt)) {
+            Some(pause) => sleep_within(pause, self.deadline).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_request_size(&self, message: &impl prost::Message) -> Result<()> {
+        let length_bytes = message.encoded_len();
+        let limit_bytes = self.shared.options.request_bytes_max;
+        if length_bytes > limit_bytes {
+            let text = format!(
+                "trying to send message larger than max ({length_bytes} vs. {limit_bytes})"
+            );
+            return Err(Error::rpc(Code::ResourceExhausted, text));
+        }
+        Ok(())
+    }
+
+    /// Refuses a response above the limit, with gRPC's error.
+    pub(crate) fn check_response_size(&self, response: &impl prost::Message) -> Result<()> {
+        let limit_bytes = self.shared.options.response_bytes_max;
+        // Usually there is no limit, and the size need not be computed.
+        if limit_bytes == usize::MAX || response.encoded_len() <= limit_bytes {
+            return Ok(());
+        }
+        let length_bytes = response.encoded_len();
+        let text =
+            format!("grpc: received message larger than max ({length_bytes} vs. {limit_bytes})");
+        Err(Error::rpc(Code::ResourceExhausted, text))
     }
 
     async fn attempt<Q, R, F, U>(
@@ -368,14 +447,7 @@ impl Client {
         F: Fn(Transport, Request<Q>) -> U,
         U: Future<Output = std::result::Result<Response<R>, Status>>,
     {
-        let length_bytes = message.encoded_len();
-        let limit_bytes = self.shared.options.request_bytes_max;
-        if length_bytes > limit_bytes {
-            let text = format!(
-                "trying to send message larger than max ({length_bytes} vs. {limit_bytes})"
-            );
-            return Err(Error::rpc(Code::ResourceExhausted, text));
-        }
+        self.check_request_size(message)?;
         let mut request = self.request(message.clone());
         if self.shared.options.observer.is_some() {
             request.extensions_mut().insert(connection.clone());
@@ -398,7 +470,7 @@ impl Client {
     }
 
     /// Opens a stream of responses to a single request, within the time limit of a unary call. Repeats a request that the server
-    /// declared unprocessed.
+    /// declared unprocessed, or whose token it refused.
     pub(crate) async fn open_stream<Q, R, U>(
         &self,
         message: Q,
@@ -414,18 +486,12 @@ impl Client {
         let opening = async {
             let mut attempt = 0;
             loop {
+                let generation = self.token_generation();
                 let call = invoke(self.transport(), self.request(message.clone()));
                 let mut stream = Streaming::new(self, call);
                 attempt += 1;
-                match stream.opened().await {
-                    Err(error)
-                        if retry::is_unprocessed(&error) && attempt < retry::ATTEMPTS_MAX => {}
-                    opened => return opened.map(|()| stream),
-                }
-                let endpoints = self.lock_endpoints().len();
-                if let Some(pause) = retry::pause_before(attempt, endpoints, jitter(attempt)) {
-                    tokio::time::sleep(pause).await;
-                }
+                let Err(error) = stream.opened().await else { return Ok(stream) };
+                self.prepare_retry(error, Policy::NonRepeatable, attempt, generation).await?;
             }
         };
         self.in_time(opening).await
@@ -434,11 +500,14 @@ impl Client {
     fn deadline_error(&self, connection: Option<&UsedConnection>) -> Error {
         let last_connect_error =
             if connection.is_some() { None } else { self.shared.transport.last_connect_error() };
-        let detail = match last_connect_error {
-            Some(text) => format!("latest balancer error: connection error: desc = {text:?}"),
-            None => "context deadline exceeded".to_owned(),
-        };
-        Error::DeadlineExceeded { detail }
+        let cause = last_connect_error
+            .map(|text| format!("latest balancer error: connection error: desc = {text:?}"));
+        match cause {
+            Some(cause) if self.shared.options.observer.is_none() => Error::timed_out(&cause),
+            cause => Error::DeadlineExceeded {
+                detail: cause.unwrap_or_else(|| "context deadline exceeded".to_owned()),
+            },
+        }
     }
 
     /// Waits until an endpoint is connected, within the time limit of a unary call.
@@ -473,81 +542,6 @@ impl Client {
             });
         }
     }
-
-    fn token(&self) -> Option<MetadataValue<Ascii>> {
-        if self.is_anonymous {
-            return None;
-        }
-        if self.token.is_some() {
-            return self.token.clone();
-        }
-        self.shared.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Whether the server may accept the call after [`Client::refresh_token`].
-    pub(crate) fn token_is_refused(&self, error: &Error) -> bool {
-        use rpc::errors::Error as Etcd;
-        let has_user = self.shared.options.user.is_some();
-        match error.etcd() {
-            Some(Etcd::UserEmpty) => has_user && self.token().is_none(),
-            Some(Etcd::InvalidAuthToken) => has_user,
-            // Users or rights changed while the call was under way. If a certificate names the user, there is no token to
-            // renew, and repeating the call is enough. A token from outside stays as old as it is.
-            Some(Etcd::AuthOldRevision) => has_user || self.token().is_none(),
-            Some(_) | None => false,
-        }
-    }
-
-    /// After a stream has failed, decides whether another one may be opened. If the server refused the token, gets a new one
-    /// first: tokens expire, and a member that restarts may not know them any more.
-    pub(crate) async fn can_reopen_after(&self, error: &Error) -> bool {
-        // Another endpoint may be a voter.
-        if error.etcd() == Some(rpc::errors::Error::NotSupportedForLearner) {
-            return self.lock_endpoints().len() > 1;
-        }
-        if !self.token_is_refused(error) {
-            return error.is_resumable();
-        }
-        match self.refresh_token().await {
-            Ok(()) => true,
-            // The next stream is refused too, and leads here again.
-            Err(error) => error.is_resumable(),
-        }
-    }
-
-    /// Authenticates, and stores the token. Without authentication in the cluster there is no token, and no error.
-    async fn refresh_token(&self) -> Result<()> {
-        let Some((name, password)) = self.shared.options.user.clone() else { return Ok(()) };
-        // Other calls keep the old token meanwhile. Without one they would fail, or run as the user of the certificate.
-        let anonymous = Self { is_anonymous: true, ..self.clone() };
-        let token = match anonymous.authenticate(AuthenticateRequest { name, password }).await {
-            Ok(response) => Some(parse_token(&response.token)?),
-            Err(error) if error.etcd() == Some(rpc::errors::Error::AuthNotEnabled) => None,
-            Err(error) => return Err(error),
-        };
-        self.store_token(token);
-        Ok(())
-    }
-
-    fn store_token(&self, token: Option<MetadataValue<Ascii>>) {
-        *self.shared.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
-    }
-}
-
-fn parse_token(token: &str) -> Result<MetadataValue<Ascii>> {
-    let invalid = |_| Error::rpc(Code::Unauthenticated, "the token is not a valid header value");
-    token.parse().map_err(invalid)
-}
-
-/// Refuses a response above the limit, with gRPC's error.
-fn check_size(response: &impl prost::Message, limit_bytes: usize) -> Result<()> {
-    // Usually there is no limit, and the size need not be computed.
-    if limit_bytes == usize::MAX || response.encoded_len() <= limit_bytes {
-        return Ok(());
-    }
-    let length_bytes = response.encoded_len();
-    let text = format!("grpc: received message larger than max ({length_bytes} vs. {limit_bytes})");
-    Err(Error::rpc(Code::ResourceExhausted, text))
 }
 
 /// Whether endpoints without a scheme use TLS. The first endpoint decides.
@@ -559,84 +553,10 @@ fn uses_tls_without_scheme(first: Option<&Endpoint>, options: &Options) -> bool 
     }
 }
 
-/// Creates the TLS connector, if an endpoint uses TLS.
-fn connector(
-    endpoints: &[Endpoint],
-    tls_without_scheme: bool,
-    options: &Options,
-) -> Result<Option<Connector>> {
-    if !endpoints.iter().any(|endpoint| endpoint.uses_tls(tls_without_scheme)) {
-        return Ok(None);
-    }
+fn connector(options: &Options, pem: &tls::Pem, protocols: &[&str]) -> Result<Connector> {
     let settings = options.tls.clone().unwrap_or_default();
-    Connector::new(&settings, &["h2"]).map(Some).map_err(|error| Error::Tls(error.to_string()))
-}
-
-/// A stream of responses. It keeps the connection open.
-///
-/// The stream may not be open yet: a server may accept it only after the first request, so the client must be able
-/// to send that first.
-pub struct Streaming<T> {
-    state: StreamState<T>,
-    /// Connections are closed with their last client, so keep one.
-    client: Client,
-}
-
-enum StreamState<T> {
-    Opening(Opening<T>),
-    Open(tonic::Streaming<T>),
-    Failed(Error),
-}
-
-/// The call that opens the stream.
-type Opening<T> = Pin<
-    Box<dyn Future<Output = std::result::Result<Response<tonic::Streaming<T>>, Status>> + Send>,
->;
-
-impl<T: prost::Message> Streaming<T> {
-    pub(crate) fn new(
-        client: &Client,
-        opening: impl Future<Output = std::result::Result<Response<tonic::Streaming<T>>, Status>>
-        + Send
-        + 'static,
-    ) -> Self {
-        Self { state: StreamState::Opening(Box::pin(opening)), client: client.clone() }
-    }
-
-    /// Waits until the server has accepted the stream. Only use this if the server does so without a request.
-    pub async fn opened(&mut self) -> Result<()> {
-        if let StreamState::Opening(opening) = &mut self.state {
-            self.state = match opening.await {
-                Ok(response) => StreamState::Open(response.into_inner()),
-                Err(status) => StreamState::Failed(status.into()),
-            };
-        }
-        match &self.state {
-            StreamState::Failed(error) => Err(error.clone()),
-            StreamState::Opening(_) | StreamState::Open(_) => Ok(()),
-        }
-    }
-
-    /// Returns the next message; `None` at the end of the stream. Cancel-safe: dropping the future loses no message.
-    pub async fn message(&mut self) -> Result<Option<T>> {
-        self.opened().await?;
-        match &mut self.state {
-            StreamState::Open(stream) => {
-                let message = stream.message().await?;
-                let limit_bytes = self.client.shared.options.response_bytes_max;
-                message.iter().try_for_each(|message| check_size(message, limit_bytes))?;
-                Ok(message)
-            }
-            StreamState::Failed(error) => Err(error.clone()),
-            StreamState::Opening(_) => Ok(None),
-        }
-    }
-}
-
-impl<T> std::fmt::Debug for Streaming<T> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Streaming").finish_non_exhaustive()
-    }
+    Connector::with_pem(&settings, pem.clone(), protocols)
+        .map_err(|error| Error::Tls(error.to_string()))
 }
 
 /// Whether the deadline has been reached, give or take 20 ms for the server's clock and the scheduler.
@@ -665,37 +585,4 @@ fn jitter(attempt: u32) -> f64 {
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(0, |since| since.subsec_nanos());
     f64::from(nanos.wrapping_add(attempt) % 1000) / 1000.0
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn calls_keep_their_token_while_another_call_renews_it() {
-        // It never answers, so the authentication does not end.
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (user, token) = (Some(("u".to_owned(), "p".to_owned())), Some("old".to_owned()));
-        let options = Options { user, token, ..Options::default() };
-        let client = Client::start([silent.local_addr().unwrap().to_string()], options).unwrap();
-        tokio::select! {
-            biased;
-            renewed = client.refresh_token() => panic!("{renewed:?}"),
-            () = async {} => {}
-        }
-        assert_eq!(client.request(()).metadata().get("token").unwrap(), "old");
-    }
-
-    #[tokio::test]
-    async fn call_or_stream_that_a_learner_refused_tries_the_other_endpoints() {
-        let refusal = rpc::errors::Error::NotSupportedForLearner.message();
-        let refusal = Error::rpc(Code::FailedPrecondition, refusal);
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        for count in [1, 2] {
-            let endpoints = vec![silent.local_addr().unwrap().to_string(); count];
-            let client = Client::start(endpoints, Options::default()).unwrap();
-            assert_eq!(client.can_reopen_after(&refusal).await, count > 1);
-            assert_eq!(retry::may_retry(&refusal, Policy::NonRepeatable, count), count > 1);
-        }
-    }
 }

@@ -9,36 +9,30 @@
 //!
 //! Upstream: client/v3/concurrency (3.5).
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{
-    RangeRequest, RangeResponse, ResponseHeader, TxnRequest, WatchCreateRequest, WatchResponse,
-    response_op,
+    RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use rpc::errors::Error as Etcd;
-use rpc::etcdserverpb::kv_client::KvClient;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Code;
 
-use crate::client::Client;
-use crate::error::{Error, Result};
-use crate::kv::prefix_end;
-use crate::requests::{Condition, Get, Put, Txn};
-use crate::retry::Policy;
-use crate::watch::Watch;
+use crate::candidate::{self, Candidate};
+use crate::lease::ASSUMED_TTL;
+use crate::{Client, Error, Get, Result, Watch, prefix_end};
 
-/// Pause before reading again after a member has lost its leader.
-const LEADERLESS_PAUSE: Duration = Duration::from_millis(100);
+/// Pause before a request is repeated during an outage.
+pub(crate) const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Interval between reads of a key that is being watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Time after which a read without a response is repeated, so that it can reach another member.
+/// Time after which a request without a response is repeated, so that it can reach another member.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// A candidate that holds the lock, or is the leader.
@@ -50,30 +44,49 @@ pub struct Held {
     pub revision: i64,
 }
 
+/// The reaction of a candidate to an older one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contention {
+    Wait,
+    GiveUp,
+}
+
 impl Client {
     /// Waits until the lease holds the lock, or leads the election, of this name. `value` is what a leader proclaims. Returns
     /// `None` as soon as the candidate's key is gone, for example because the lease has ended.
     ///
-    /// The caller has to renew the lease meanwhile. To give up, or to release the lock, revoke it: the key may exist even if
-    /// this call fails, or its future is dropped.
+    /// The caller has to renew the lease meanwhile, and revokes it to release the lock; [`Lock`](crate::Lock) does both. The wait outlasts
+    /// outages and the client's timeout, but not its deadline. If it fails or is cancelled, the key is deleted in the background.
     pub async fn acquire(&self, name: &[u8], lease: i64, value: Bytes) -> Result<Option<Held>> {
-        let prefix = [name, b"/"].concat();
-        let sign = if lease < 0 { "-" } else { "" };
-        let own = format!("{sign}{:x}", lease.unsigned_abs());
-        let key = Bytes::from([prefix.as_slice(), own.as_bytes()].concat());
-        let created = self.join(key.clone(), lease, value).await?;
+        let waiting = async {
+            let candidate = Candidate::join(self, name, lease, value).await?;
+            Ok(self.take_turn(&candidate, Contention::Wait).await?.inspect(|_| candidate.keep()))
+        };
+        self.clone().with_timeout(None).in_time(waiting).await
+    }
+
+    /// Returns `None` if the candidate's key is gone, or if it gives up.
+    pub(crate) async fn take_turn(
+        &self,
+        candidate: &Candidate,
+        contention: Contention,
+    ) -> Result<Option<Held>> {
+        let (key, created) = (candidate.key.clone(), candidate.create_revision);
         let older = RangeRequest {
             limit: 1,
             // If the candidates leave in order, the newest of the older keys is the last to go.
             sort_order: SortOrder::Descend.into(),
             max_create_revision: created - 1,
-            ..keys_below(&prefix)
+            ..keys_below(&candidate.prefix)
         };
         loop {
             let other = first_of(self.repeated_range(&older).await?);
             // Read second: a key that exists now has existed all the time.
             let Some(revision) = self.still_exists(&key, created).await? else { return Ok(None) };
             let Some((header, other)) = other else { return Ok(Some(Held { key, revision })) };
+            if contention == Contention::GiveUp {
+                return Ok(None);
+            }
             tokio::select! {
                 deleted = self.wait_until_deleted(other.key, revision_of(header)) => deleted?,
                 deleted = self.wait_until_deleted(key.clone(), revision) => deleted?,
@@ -81,9 +94,54 @@ impl Client {
         }
     }
 
-    /// Waits until the key of a holder is deleted, by a client or with its lease. Without a connection to the cluster this cannot
-    /// notice anything, so the holder must also stop when its lease was not renewed in time.
+    /// Waits until the key of a holder is deleted, by a client or with its lease. Also returns when no member has responded for so long
+    /// that the lease may have expired.
     pub async fn wait_until_lost(&self, held: &Held) -> Result<()> {
+        tokio::select! {
+            deleted = self.wait_until_key_is_gone(held) => deleted,
+            () = self.wait_until_lease_may_end(held) => Ok(()),
+        }
+    }
+
+    /// The caller renews the lease, so only the cluster knows for how long it lasts.
+    async fn wait_until_lease_may_end(&self, held: &Held) {
+        let Some(lease) = candidate::lease_of(&held.key).filter(|lease| *lease != 0) else {
+            return std::future::pending().await;
+        };
+        let client = self.without_time_limit().unobserved();
+        let mut end = Instant::now() + ASSUMED_TTL;
+        // Requests overlap, so that a frozen member does not use up the time.
+        let (mut requests, mut next) = (tokio::task::JoinSet::new(), Instant::now());
+        let mut known_end = None;
+        while Instant::now() < end {
+            let now = Instant::now();
+            if next <= now {
+                let client = client.clone().with_deadline(Some(end));
+                requests.spawn(async move {
+                    client
+                        .lease_time_to_live(lease, false)
+                        .await
+                        .map(|response| (now, response.ttl))
+                });
+                next = now + OUTAGE_PAUSE.max((end - now) / 4);
+            }
+            match timeout_at(next.min(end), requests.join_next()).await {
+                Ok(Some(Ok(Ok((asked, ttl))))) => {
+                    // The server rounds down, so 0 is a fraction of a second. A lease that is gone has -1.
+                    let Ok(seconds) = u32::try_from(ttl.min(u32::MAX.into())) else { return };
+                    known_end = known_end.max(Some(
+                        asked + Duration::from_secs(seconds.into()).max(5 * OUTAGE_PAUSE),
+                    ));
+                    end = known_end.unwrap_or(end);
+                    next = next.min(asked + (end - asked) / 4);
+                }
+                Ok(None) => tokio::time::sleep_until(next.min(end)).await,
+                Ok(Some(_)) | Err(_) => {}
+            }
+        }
+    }
+
+    pub(crate) async fn wait_until_key_is_gone(&self, held: &Held) -> Result<()> {
         while let Some(revision) = self.still_exists(&held.key, held.revision).await? {
             self.wait_until_deleted(held.key.clone(), revision).await?;
         }
@@ -98,38 +156,9 @@ impl Client {
             .map(|(header, _)| revision_of(header)))
     }
 
-    /// Returns the first response to a read or to its repetitions. The original is never given up, because the link may only be slow.
-    async fn repeated_range(&self, request: &RangeRequest) -> Result<RangeResponse> {
-        let repeated = async {
-            sleep(REPEAT_AFTER).await;
-            loop {
-                if let Ok(result) = timeout(REPEAT_AFTER, self.range(request.clone())).await {
-                    return result;
-                }
-            }
-        };
-        tokio::select! {
-            result = self.range(request.clone()) => result,
-            result = repeated => result,
-        }
-    }
-
-    /// Creates a candidate's key, unless it exists. Returns the key's create revision.
-    async fn join(&self, key: Bytes, lease: i64, value: Bytes) -> Result<i64> {
-        let put = Put::new(&key, value).lease(lease);
-        let txn = Txn::new().when(Condition::absent(&key)).and_then(put).or_else(Get::new(&key));
-        let request = TxnRequest::from(txn);
-        // A repetition finds the key that the first attempt has created.
-        let joined = self.call(Policy::Repeatable, request, |transport, request| async move {
-            KvClient::new(transport).txn(request).await
-        });
-        let joined = joined.await?;
-        let revision = revision_of(joined.header);
-        let found = match joined.responses.into_iter().next().and_then(|op| op.response) {
-            Some(response_op::Response::ResponseRange(range)) => first_of(range),
-            _ => None,
-        };
-        Ok(found.map_or(revision, |(_, kv)| kv.create_revision))
+    pub(crate) async fn repeated_range(&self, request: &RangeRequest) -> Result<RangeResponse> {
+        let client = self.without_time_limit();
+        persist(|| client.range(request.clone())).await
     }
 
     /// Waits until a key that existed at `revision` is deleted. May return earlier, so the caller must read again.
@@ -160,7 +189,7 @@ impl Client {
     }
 
     /// Starts a watch that ends if its member has no leader.
-    async fn watch_range(
+    pub(crate) async fn watch_range(
         &self,
         key: Bytes,
         range_end: Bytes,
@@ -170,86 +199,35 @@ impl Client {
             WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
         self.clone().require_leader().watch(request).await
     }
-
-    /// Returns a handle that follows the leaders of an election.
-    pub fn leaders(&self, name: &[u8]) -> Leaders {
-        let prefix = [name, b"/"].concat();
-        let client = self.clone();
-        Leaders { client, prefix, leader: None, last: None, found: VecDeque::new() }
-    }
 }
 
-/// Follows the leaders of an election, and the values that they proclaim.
-#[derive(Debug)]
-pub struct Leaders {
-    client: Client,
-    /// Prefix of the candidates' keys.
-    prefix: Vec<u8>,
-    /// Watch of the leader's key; `None` until there is a leader.
-    leader: Option<Watch>,
-    /// Key and mod revision of the last value that was found, so that reading it again does not repeat it.
-    last: Option<(Bytes, i64)>,
-    /// Values that the caller has not got yet.
-    found: VecDeque<RangeResponse>,
-}
-
-impl Leaders {
-    /// Returns the leader's key with its value, then every value that it proclaims, then the next leader's.
-    pub async fn next(&mut self) -> Result<RangeResponse> {
-        loop {
-            if let Some(found) = self.found.pop_front() {
-                return Ok(found);
-            }
-            let Some(watch) = &mut self.leader else {
-                self.find_leader().await?;
-                continue;
-            };
-            let Some(response) = next_response(watch).await? else {
-                self.leader = None;
-                continue;
-            };
-            for event in response.events {
-                if event.r#type() == EventType::Delete {
-                    self.leader = None;
-                    break;
+/// Repeats a request through any outage. It must be harmless to repeat. A request without a response is never given up, because the link
+/// may only be slow.
+pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
+    request: impl Fn() -> F,
+) -> Result<T> {
+    loop {
+        let repeated = async {
+            sleep(REPEAT_AFTER).await;
+            loop {
+                if let Ok(result) = timeout(REPEAT_AFTER, request()).await {
+                    return result;
                 }
-                let kvs = event.kv.into_iter().collect();
-                self.add(RangeResponse {
-                    header: response.header,
-                    kvs,
-                    ..RangeResponse::default()
-                });
             }
+        };
+        let result = tokio::select! {
+            result = request() => result,
+            result = repeated => result,
+        };
+        if !result.as_ref().is_err_and(Error::is_resumable) {
+            return result;
         }
-    }
-
-    /// Reads the oldest candidate's key and starts to watch it. Without a candidate, waits for the first one.
-    async fn find_leader(&mut self) -> Result<()> {
-        let oldest = RangeRequest { limit: 1, ..keys_below(&self.prefix) };
-        let found = self.client.range(oldest).await?;
-        let next = revision_of(found.header) + 1;
-        if let Some(kv) = found.kvs.first() {
-            self.leader = Some(self.client.watch_range(kv.key.clone(), Bytes::new(), next).await?);
-            self.add(found);
-            return Ok(());
-        }
-        let (key, end) = (self.prefix.clone().into(), prefix_end(&self.prefix));
-        let mut watch = self.client.watch_range(key, end, next).await?;
-        while next_response(&mut watch).await?.is_some_and(|response| response.events.is_empty()) {}
-        Ok(())
-    }
-
-    fn add(&mut self, found: RangeResponse) {
-        let value = found.kvs.first().map(|kv| (kv.key.clone(), kv.mod_revision));
-        if value != self.last {
-            self.last = value;
-            self.found.push_back(found);
-        }
+        sleep(OUTAGE_PAUSE).await;
     }
 }
 
 /// Returns a request for the keys of all candidates, the oldest first.
-fn keys_below(prefix: &[u8]) -> RangeRequest {
+pub(crate) fn keys_below(prefix: &[u8]) -> RangeRequest {
     RangeRequest {
         key: Bytes::copy_from_slice(prefix),
         range_end: prefix_end(prefix),
@@ -263,13 +241,9 @@ fn keys_below(prefix: &[u8]) -> RangeRequest {
 /// is compacted, or the member has lost its leader.
 async fn next_response(watch: &mut Watch) -> Result<Option<WatchResponse>> {
     match watch.next().await {
-        Some(Ok(response)) if response.compact_revision != 0 => Ok(None),
-        Some(Ok(response)) if response.canceled => {
-            Err(Error::rpc(Code::Unknown, response.cancel_reason))
-        }
         Some(Ok(response)) => Ok(Some(response)),
-        Some(Err(error)) if error.etcd() == Some(Etcd::NoLeader) => {
-            sleep(LEADERLESS_PAUSE).await;
+        Some(Err(error)) if error.etcd() == Some(Etcd::Compacted) || error.is_resumable() => {
+            sleep(OUTAGE_PAUSE).await;
             Ok(None)
         }
         Some(Err(error)) => Err(error),
@@ -277,10 +251,10 @@ async fn next_response(watch: &mut Watch) -> Result<Option<WatchResponse>> {
     }
 }
 
-fn first_of(found: RangeResponse) -> Option<(Option<ResponseHeader>, KeyValue)> {
+pub(crate) fn first_of(found: RangeResponse) -> Option<(Option<ResponseHeader>, KeyValue)> {
     found.kvs.into_iter().next().map(|kv| (found.header, kv))
 }
 
-fn revision_of(header: Option<ResponseHeader>) -> i64 {
+pub(crate) fn revision_of(header: Option<ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }

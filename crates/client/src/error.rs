@@ -4,10 +4,14 @@ use std::error::Error as _;
 
 use tonic::{Code, Status};
 
+/// Begins the `detail` of a timeout whose cause is displayed.
+const WITH_CAUSE: &str = "context deadline exceeded: ";
+
 /// The result of a call.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a call failed. `Display` is what etcd's tools print.
+/// Why a call failed. `Display` is what etcd's tools print. After a timeout it adds the cause, unless the client has an
+/// [`Observer`](crate::Observer) to report that.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The list of endpoints is empty.
@@ -25,7 +29,7 @@ pub enum Error {
         message: String,
     },
     /// The caller's deadline has passed. A write may or may not have taken effect.
-    #[error("context deadline exceeded")]
+    #[error("{}", if detail.starts_with(WITH_CAUSE) { detail } else { "context deadline exceeded" })]
     DeadlineExceeded {
         /// The reason for waiting, as gRPC would describe it.
         detail: String,
@@ -53,7 +57,9 @@ impl Error {
         match self {
             Self::NoEndpoints | Self::Tls(_) => self.to_string(),
             Self::Rpc { message, .. } => message.clone(),
-            Self::DeadlineExceeded { detail } => detail.clone(),
+            Self::DeadlineExceeded { detail } => {
+                detail.strip_prefix(WITH_CAUSE).unwrap_or(detail).to_owned()
+            }
         }
     }
 
@@ -70,9 +76,20 @@ impl Error {
         long_text(self.code(), &self.message())
     }
 
-    /// Whether a stream that ended with this error can be reopened.
+    pub(crate) fn timed_out(cause: &str) -> Self {
+        Self::DeadlineExceeded { detail: format!("{WITH_CAUSE}{cause}") }
+    }
+
+    pub(crate) fn of_etcd(error: rpc::errors::Error) -> Self {
+        Self::rpc(error.code(rpc::errors::DEFAULT_MINOR), error.message())
+    }
+
+    /// Whether the error can pass by itself, so that a stream or a wait goes on.
     pub(crate) fn is_resumable(&self) -> bool {
-        matches!(self, Self::Rpc { code: Code::Unavailable | Code::Internal, .. })
+        // etcd gives its own timeouts the code Unknown.
+        matches!(self.code(), Code::Unavailable | Code::Internal | Code::DeadlineExceeded)
+            || [rpc::errors::Error::RequestTooManyRequests.message(), "context deadline exceeded"]
+                .contains(&self.message().as_str())
     }
 }
 

@@ -9,6 +9,7 @@ use proto::etcdserverpb::{
 };
 use rpc::etcdserverpb::lease_client::LeaseClient;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
@@ -24,6 +25,9 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 /// live, so that three attempts fit, and a third after a failure; but not less than [`RESPONSE_TIMEOUT_MIN`].
 const RESPONSE_TIMEOUT_FIRST: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Stands for the time to live until a server has reported it. Same as in etcd's client.
+pub(crate) const ASSUMED_TTL: Duration = Duration::from_secs(5);
 
 /// Capacity of the request queue of a keep-alive stream.
 const STREAM_REQUESTS_MAX: usize = 64;
@@ -74,14 +78,13 @@ impl Client {
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse> {
         self.in_time(async {
             loop {
+                let generation = self.token_generation();
                 let error = match self.renew_once(id).await {
                     Ok(response) if response.ttl > 0 => return Ok(response),
                     Ok(_) => return Err(lease_not_found()),
                     Err(error) => error,
                 };
-                if !self.can_reopen_after(&error).await {
-                    return Err(error);
-                }
+                self.prepare_reopening(error, generation).await?;
                 tokio::time::sleep(REOPEN_PAUSE).await;
             }
         })
@@ -120,10 +123,12 @@ impl Client {
             client,
             id,
             open: None,
-            next_in: None,
-            requested: tokio::time::Instant::now(),
-            response_timeout: RESPONSE_TIMEOUT_FIRST,
-            first_timeout: None,
+            token_generation: 0,
+            step: Step::Idle,
+            due: Instant::now(),
+            requested: Instant::now(),
+            ttl: None,
+            expires: None,
         }
     }
 }
@@ -149,69 +154,119 @@ pub struct KeepAlive {
     transport: Transport,
     id: i64,
     open: Option<(KeepAliveSender, Streaming<LeaseKeepAliveResponse>)>,
-    /// Time of the next renewal; `None` for at once.
-    next_in: Option<tokio::time::Instant>,
-    requested: tokio::time::Instant,
-    response_timeout: Duration,
-    /// Replaces `response_timeout` for the next attempt.
-    first_timeout: Option<Duration>,
+    token_generation: u64,
+    step: Step,
+    /// The time of the next attempt, or the end of the wait for a response.
+    due: Instant,
+    requested: Instant,
+    ttl: Option<Duration>,
+    /// When the lease may expire; `None` if that is unknown, or was reported.
+    expires: Option<Instant>,
+}
+
+/// The progress of a renewal. It outlasts a call of [`KeepAlive::next`] that is cancelled.
+#[derive(Debug)]
+enum Step {
+    Idle,
+    Sent,
+    Recovering(tokio::task::JoinSet<Result<()>>),
+    Retrying,
 }
 
 impl KeepAlive {
     /// Waits until the next renewal is due, renews the lease, and returns the response; `None` if the lease does not
-    /// exist any more.
+    /// exist any more. Cancel-safe.
     ///
-    /// Reopens the stream after a lost connection, and if the member does not answer. An error is final, unless the caller
-    /// decides to go on.
+    /// Reopens the stream after a lost connection, and if the member does not answer. Returns [`Error::DeadlineExceeded`] as soon as the
+    /// lease may have expired. An error is final, unless the caller decides to go on.
     pub async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse>> {
-        if let Some(due) = self.next_in {
-            tokio::time::sleep_until(due).await;
+        let now = Instant::now();
+        let expires = self.expires.get_or_insert(now + self.ttl.unwrap_or(ASSUMED_TTL));
+        // A caller that comes late gets one attempt, which usually shows whether the lease is gone.
+        if *expires <= now && matches!(self.step, Step::Idle) {
+            *expires = now + RESPONSE_TIMEOUT_MIN;
         }
-        loop {
-            match self.renew().await {
-                Ok(response) if response.ttl > 0 => {
-                    // A third of the time to live, as in etcd's client: two renewals can fail before the lease expires.
-                    let third =
-                        Duration::from_millis(response.ttl.unsigned_abs().saturating_mul(1000) / 3);
-                    self.next_in = Some(tokio::time::Instant::now() + third);
-                    self.response_timeout = third.max(RESPONSE_TIMEOUT_MIN);
-                    self.first_timeout = Some((third / 2).max(RESPONSE_TIMEOUT_MIN));
-                    return Some(Ok(response));
-                }
-                Ok(_) => return None,
-                Err(error) => {
-                    self.open = None;
-                    if !self.client.can_reopen_after(&error).await {
-                        return Some(Err(error));
-                    }
-                    tokio::time::sleep(REOPEN_PAUSE).await;
-                }
+        match timeout_at(*expires, self.renew()).await {
+            Ok(Ok(response)) if response.ttl > 0 => {
+                let ttl = Duration::from_secs(response.ttl.min(u32::MAX.into()).unsigned_abs());
+                // A third of the time to live, as in etcd's client: two renewals can fail before the lease expires.
+                (self.ttl, self.due, self.expires) =
+                    (Some(ttl), self.requested + ttl / 3, Some(self.requested + ttl));
+                Some(Ok(response))
+            }
+            Ok(Ok(_)) => None,
+            Ok(Err(error)) => Some(Err(error)),
+            Err(_) => {
+                self.expires = None;
+                let cause = self
+                    .transport
+                    .last_connect_error()
+                    .map(|text| format!(" ({text})"))
+                    .unwrap_or_default();
+                Some(Err(Error::timed_out(&format!(
+                    "the lease was not renewed in time, and may have expired{cause}"
+                ))))
             }
         }
     }
 
     /// Returns when the latest renewal was requested. If it succeeded, the lease lasts at least its time to live from then on.
     #[must_use]
-    pub fn requested_at(&self) -> tokio::time::Instant {
+    pub fn requested_at(&self) -> Instant {
         self.requested
     }
 
     async fn renew(&mut self) -> Result<LeaseKeepAliveResponse> {
-        self.requested = tokio::time::Instant::now();
-        if self.open.is_none() {
-            self.open = Some(self.client.open_keep_alive_stream(self.transport.clone()));
+        loop {
+            match &mut self.step {
+                Step::Idle | Step::Retrying => {
+                    sleep_until(self.due).await;
+                    self.send();
+                }
+                Step::Sent => match self.receive().await {
+                    Ok(response) => {
+                        (self.step, self.due) = (Step::Idle, Instant::now());
+                        return Ok(response);
+                    }
+                    Err(error) => {
+                        let (client, generation) = (self.client.clone(), self.token_generation);
+                        let recovery =
+                            async move { client.prepare_reopening(error, generation).await };
+                        (self.open, self.step) =
+                            (None, Step::Recovering([recovery].into_iter().collect()));
+                    }
+                },
+                Step::Recovering(task) => {
+                    let recovered = task.join_next().await;
+                    (self.step, self.due) = (Step::Retrying, Instant::now() + REOPEN_PAUSE);
+                    recovered.ok_or_else(ended)?.map_err(|_| ended())??;
+                }
+            }
         }
-        let Some((sender, stream)) = &mut self.open else { return Err(ended()) };
-        sender.send(self.id).await?;
-        let timeout = self.first_timeout.take().unwrap_or(self.response_timeout);
-        let response = tokio::time::timeout(timeout, stream.message()).await;
-        response.unwrap_or_else(|_| Err(ended()))?.ok_or_else(ended)
+    }
+
+    fn send(&mut self) {
+        let (requests, _) = self.open.get_or_insert_with(|| {
+            self.token_generation = self.client.token_generation();
+            self.client.open_keep_alive_stream(self.transport.clone())
+        });
+        // The queue is empty. If the stream is broken, its responses end with the reason.
+        let _ = requests.sender.try_send(LeaseKeepAliveRequest { id: self.id });
+        let share = if matches!(self.step, Step::Idle) { 6 } else { 3 };
+        let timeout =
+            self.ttl.map_or(RESPONSE_TIMEOUT_FIRST, |ttl| RESPONSE_TIMEOUT_MIN.max(ttl / share));
+        self.requested = Instant::now();
+        (self.step, self.due) = (Step::Sent, self.requested + timeout);
+    }
+
+    async fn receive(&mut self) -> Result<LeaseKeepAliveResponse> {
+        let (_, responses) = self.open.as_mut().ok_or_else(ended)?;
+        timeout_at(self.due, responses.message()).await.map_err(|_| ended())??.ok_or_else(ended)
     }
 }
 
 pub(crate) fn lease_not_found() -> Error {
-    let error = rpc::errors::Error::LeaseNotFound;
-    Error::rpc(error.code(rpc::errors::DEFAULT_MINOR), error.message())
+    Error::of_etcd(rpc::errors::Error::LeaseNotFound)
 }
 
 /// The server closed the stream without a status, which counts as a lost connection.

@@ -9,7 +9,8 @@
 //!   connection* until its deadline, so a server that is down shows as an expired deadline, never as "connection refused".
 //! - **Retries** follow etcd's rules (see [`retry`]): reads are repeated while the server is unavailable, writes
 //!   only if the server certainly never processed them, so that no write takes effect twice.
-//! - **Watches and lease keep-alives** resume after a lost connection, without gaps or duplicates.
+//! - **Watches and lease keep-alives** resume after a lost connection, without gaps or duplicates, or end with an error. The timeout
+//!   ends a request, never a watch, a keep-alive or the wait for a lock.
 //! - **Proxies**: connections go through `HTTPS_PROXY` unless `NO_PROXY` lists the host, and directly if the proxy fails.
 //! - **Metadata**: every call has `client-api-version`; calls that require a leader have `hasleader`.
 //!
@@ -18,8 +19,8 @@
 //!   all.
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), client::Error> {
-//! let client = client::Client::connect(["127.0.0.1:2379"], client::Options::default()).await?;
+//! # async fn example() -> Result<(), retcd_client::Error> {
+//! let client = retcd_client::Client::connect(["127.0.0.1:2379"], retcd_client::Options::default()).await?;
 //! client.put("key", "value").await?;
 //! let found = client.get("key").await?;
 //! # let _ = found; Ok(())
@@ -27,6 +28,7 @@
 //! ```
 
 mod auth;
+mod candidate;
 mod client;
 mod cluster;
 mod concurrency;
@@ -35,6 +37,7 @@ mod error;
 mod http1;
 mod keepalive;
 mod kv;
+mod leaders;
 mod lease;
 mod lock_services;
 mod maintenance;
@@ -50,22 +53,27 @@ mod watch;
 
 pub use bytes::Bytes;
 pub use client::{Client, Options, Streaming};
-pub use concurrency::{Held, Leaders};
+pub use concurrency::Held;
 pub use dial::{ProxyFailure, Service as SrvRecord, on_proxy_warning};
 pub use endpoint::{Address, Endpoint, Scheme};
 pub use error::{Error, Result};
 pub use http1::{HttpConnection, HttpError, HttpRequest, HttpResponse, send_http1};
 pub use kv::{prefix_end, range_of_prefix};
+pub use leaders::Leaders;
 pub use lease::{KeepAlive, KeepAliveSender};
 pub use proto::etcdserverpb::compare::CompareResult;
 pub use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+pub use proto::{authpb, etcdserverpb, mvccpb, v3electionpb, v3lockpb};
 pub use requests::{Condition, Delete, Get, Keys, Operation, Put, Txn, WatchKeys};
 pub use retry::{FailedAttempt, Observer};
 pub use rpc::errors::Error as EtcdError;
 pub use rpc::operations::UsageRequest;
 pub use session::{Leadership, Lock, Loss, Session};
 pub use srv::{DiscoveredEndpoint, find_endpoints, find_endpoints_with};
-pub use tls::{Connector as TlsConnector, Validity as CertificateValidity};
+pub use tls::{
+    Connector as TlsConnector, Pair as TlsPair, Pem as TlsPem, Settings as TlsSettings,
+    Validity as CertificateValidity,
+};
 pub use tokio_stream::Stream;
 pub use tonic::Code;
 pub use transport::{ConnectionEvent, ConnectionObserver, Transport};

@@ -14,14 +14,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the answer. That of a member has about 100 KB.
 const METRICS_BYTES_MAX: usize = 16 << 20;
 
-/// Reads a page such as `/metrics` over a connection of its own, with TLS if there are settings for it.
+/// Reads a page such as `/metrics` over a connection of its own, with TLS if there is a connector.
 pub(crate) async fn read(
     endpoint: &Endpoint,
     path: &str,
-    tls: Option<tls::Settings>,
+    connector: Option<Connector>,
 ) -> Result<(String, Option<tls::Validity>)> {
-    let connector = tls.map(|settings| Connector::new(&settings, &["http/1.1"])).transpose();
-    let connector = connector.map_err(|error| Error::Tls(error.to_string()))?;
     let connection =
         HttpConnection { tls: connector.as_ref(), server_name: None, timeout: CONNECT_TIMEOUT };
     let request = HttpRequest { method: "GET", target: path.to_owned(), ..HttpRequest::default() };

@@ -14,6 +14,8 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::candidate::Candidate;
+use crate::concurrency::Contention;
 use crate::lease::lease_not_found;
 use crate::{Client, Condition, Held, Put, Result, Txn};
 
@@ -106,13 +108,33 @@ impl Session {
         }
     }
 
-    /// Calls [`Client::acquire`] with this lease. If it fails or is cancelled, the session keeps its place in the queue until it ends.
-    /// The place belongs to the session, so two calls with one name do not exclude each other, and the first value stays.
+    /// Like [`Client::acquire`], with this lease. The place belongs to the session, so two calls with one name do not exclude each other, and
+    /// the first value stays.
     pub async fn acquire(&self, name: &[u8], value: Bytes) -> Result<Option<Held>> {
-        let held = self.client.acquire(name, self.lease, value).await?;
+        self.compete(name, value, Contention::Wait).await
+    }
+
+    /// Takes the lock if it is free, and otherwise returns `None`. The client's timeout applies.
+    pub async fn try_lock(&self, name: &[u8]) -> Result<Option<Held>> {
+        self.client.in_time(self.compete(name, Bytes::new(), Contention::GiveUp)).await
+    }
+
+    async fn compete(
+        &self,
+        name: &[u8],
+        value: Bytes,
+        contention: Contention,
+    ) -> Result<Option<Held>> {
+        let candidate = Candidate::join(&self.client, name, self.lease, value).await?;
+        let held = self.client.take_turn(&candidate, contention).await?;
         // A lease can outlast an outage during the wait. Its next renewal shows for how long the lock is safe.
-        let is_alive = self.renewed.clone().wait_for(|at| at.elapsed() < self.ttl).await.is_ok();
-        Ok(held.filter(|_| is_alive))
+        if held.is_some()
+            && self.renewed.clone().wait_for(|at| at.elapsed() < self.ttl).await.is_ok()
+        {
+            candidate.keep();
+            return Ok(held);
+        }
+        candidate.leave().await.map(|()| None)
     }
 
     /// Waits until the result of [`Session::acquire`] is lost, or may be.
@@ -120,7 +142,7 @@ impl Session {
         let deleted = async {
             // An error does not show that the key is gone, and the renewals still limit the time.
             let client = self.client.unobserved();
-            while client.wait_until_lost(held).await.is_err() {
+            while client.wait_until_key_is_gone(held).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
         };
@@ -176,6 +198,19 @@ impl Lock {
     /// Waits for the lock. If this process dies, the next one gets the lock after `ttl`. Fails if the lease ends during the wait.
     pub async fn acquire(client: &Client, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Self> {
         Self::with_value(client, name.as_ref(), Bytes::new(), ttl).await
+    }
+
+    /// Takes the lock if it is free, and otherwise returns `None`. The client's timeout applies.
+    pub async fn try_lock(
+        client: &Client,
+        name: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<Self>> {
+        let session = Session::open(client, ttl).await?;
+        Ok(client
+            .in_time(session.try_lock(name.as_ref()))
+            .await?
+            .map(|held| Self { session, held }))
     }
 
     async fn with_value(client: &Client, name: &[u8], value: Bytes, ttl: Duration) -> Result<Self> {

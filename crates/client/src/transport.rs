@@ -41,10 +41,10 @@ use crate::keepalive::SilenceTimer;
 use crate::preface::{FirstBytes, Watched};
 use crate::retry::UNPROCESSED;
 
-/// gRPC's connection backoff: 1 s, growing by 1.6 up to 120 s.
+/// gRPC's connection backoff: 1 s, growing by 1.6. gRPC goes up to 120 s, but a lease would then expire after the cluster is back.
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const BACKOFF_GROWTH: f64 = 1.6;
-const BACKOFF_MAX: Duration = Duration::from_secs(120);
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
 
 /// Timeout of a connection attempt: gRPC's minimum.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);

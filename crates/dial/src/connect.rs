@@ -10,7 +10,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::resolver::{Addresses, LookupError, Reason, Resolver, SYSTEM};
+use crate::lookup::{Addresses, LookupError, Reason};
+use crate::resolver::{Resolver, SYSTEM};
 
 /// How long an address may be silent before the next one is tried as well. The same as Go's delay between address families.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(300);

@@ -20,8 +20,8 @@ use tokio::time::timeout;
 
 use crate::exchange::Exchanges;
 use crate::hosts;
+use crate::lookup::Reason;
 use crate::network::Network;
-use crate::resolver::Reason;
 
 /// How long to wait for the other records of a name after the first ones have arrived. Some name servers never answer questions for
 /// IPv6 addresses.

@@ -21,21 +21,30 @@
 //! after the other, and waits for the answers about both families before it connects.
 
 mod connect;
+#[cfg(feature = "dns")]
 mod dns;
+#[cfg(feature = "dns")]
 mod exchange;
+#[cfg(feature = "dns")]
 mod hosts;
+mod lookup;
+#[cfg(feature = "dns")]
 mod network;
 mod proxy;
+#[cfg_attr(not(feature = "dns"), path = "libc_resolver.rs")]
 mod resolver;
 pub mod socket;
 #[cfg(test)]
+#[cfg(feature = "dns")]
 mod tests;
 mod timeouts;
 
 pub use connect::{DialError, connect, connect_from};
+pub use lookup::{LookupError, Service, names, resolve, services};
 pub use proxy::{
     Protocol, Proxies, ProxyFailure, Route, Target, Unreachable, basic_authorization,
     on_proxy_warning, request_tunnel,
 };
-pub use resolver::{LookupError, Service, names, resolve, resolve_blocking, services};
+#[cfg(feature = "dns")]
+pub use resolver::resolve_blocking;
 pub use timeouts::Timeouts;

@@ -1,13 +1,18 @@
 //! The application's handle of a member.
 
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use client::Client;
 use server::Config;
+use server::config::TlsSettings;
 use tokio::sync::{oneshot, watch};
 
 use crate::supervisor::{Bound, Phase, Supervisor};
 use crate::{Builder, Error};
+
+/// Time in which a member that serves has to accept a connection.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running member. See [`Member::builder`].
 ///
@@ -18,6 +23,8 @@ use crate::{Builder, Error};
 pub struct Member {
     client_url: String,
     peer_url: String,
+    /// The TLS settings of [`Member::client`].
+    tls: TlsSettings,
     phase: watch::Receiver<Phase>,
     thread: SupervisorThread,
 }
@@ -48,15 +55,28 @@ impl Member {
         wait_for(&self.phase, |phase| matches!(phase, Phase::Ready)).await
     }
 
-    /// Connects a client to this member, without TLS settings or credentials. For those, pass [`client_url`](Self::client_url) to
+    /// Connects a client to this member, without a password. For other options, pass [`client_url`](Self::client_url) to
     /// [`Client::connect`]. Must be called within a tokio runtime.
     ///
     /// As with any etcd client, a call waits while the member does not serve; [`Client::with_timeout`] limits that.
     ///
+    /// With TLS, the client does not verify the server, so use it only for this member. If the member demands a client certificate, the
+    /// client presents the member's own, and this call waits until the member is ready.
+    ///
     /// # Errors
-    /// Fails if [`Client::connect`] fails.
+    /// [`Client::connect`] fails, or the member refuses its own certificate.
     pub async fn client(&self) -> Result<Client, client::Error> {
-        Client::connect([&self.client_url], client::Options::default()).await
+        let tls = (client::Endpoint::parse(&self.client_url).scheme == client::Scheme::Tls)
+            .then(|| self.tls.clone());
+        let client = Client::connect(
+            [&self.client_url],
+            client::Options { tls, ..client::Options::default() },
+        )
+        .await?;
+        if self.tls.has_pair() && self.ready().await.is_ok() {
+            client.clone().with_timeout(Some(HANDSHAKE_TIMEOUT)).connected().await?;
+        }
+        Ok(client)
     }
 
     /// Waits until the member stops by itself, and returns the reason: [`Error::Failed`] or [`Error::Removed`]. Its ports and its data
@@ -85,6 +105,11 @@ impl Member {
 
     /// Starts a supervisor, and waits until it has bound the member's ports.
     pub(crate) async fn bind(config: Config) -> Result<(Self, Bound), Error> {
+        let own = &config.client_tls;
+        let pair =
+            own.client_pair.clone().or(own.pair.clone()).filter(|_| own.asks_for_certificates());
+        // This process has bound the port, and the certificate need not name that address.
+        let tls = TlsSettings { pair, skip_server_check: true, ..TlsSettings::default() };
         let (phase_sender, phase) = watch::channel(Phase::Starting);
         let (bound_sender, bound) = oneshot::channel();
         let (shutdown, shutdown_receiver) = oneshot::channel();
@@ -99,7 +124,7 @@ impl Member {
             return Err(ended.expect_err("nobody has asked for a shutdown"));
         };
         let (client_url, peer_url) = (bound.client_url.to_string(), bound.peer_url.to_string());
-        Ok((Self { client_url, peer_url, phase, thread }, bound))
+        Ok((Self { client_url, peer_url, tls, phase, thread }, bound))
     }
 
     /// Waits until the member has opened its data directory and runs.

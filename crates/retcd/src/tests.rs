@@ -48,7 +48,10 @@ fn member_and_its_futures_can_move_between_threads() {
 
 #[test]
 fn manual_shows_the_examples() {
-    let page = include_str!("../../../docs/embedding.md");
+    let page = concat!(
+        include_str!("../../../docs/embedding.md"),
+        include_str!("../../../docs/rust-client.md")
+    );
     let examples = [
         include_str!("../examples/single_member.rs"),
         include_str!("../examples/three_members.rs"),

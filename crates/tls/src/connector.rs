@@ -14,7 +14,7 @@ use crate::files::Files;
 use crate::rules::{self, Rules};
 use crate::x509::Purpose;
 use crate::{
-    Certificate, Error, FileStatus, HANDSHAKE_LIMIT, Settings, Socket, Stream, go_errors,
+    Certificate, Error, FileStatus, HANDSHAKE_LIMIT, Pem, Settings, Socket, Stream, go_errors,
     provider_with,
 };
 
@@ -39,7 +39,15 @@ impl Connector {
     /// # Errors
     /// A file is missing or has the wrong content.
     pub fn new(settings: &Settings, protocols: &[&str]) -> Result<Self, Error> {
-        Self::with_rules(settings, protocols, Rules::default())
+        Self::with_pem(settings, Pem::default(), protocols)
+    }
+
+    /// Like [`Connector::new`], with certificates from memory.
+    ///
+    /// # Errors
+    /// A file is missing, or a file or text has the wrong content.
+    pub fn with_pem(settings: &Settings, pem: Pem, protocols: &[&str]) -> Result<Self, Error> {
+        Self::with_rules(settings, pem, protocols, Rules::default())
     }
 
     /// Creates a connector for other members. Raft messages flow both ways on a connection, so the allowed names and the CRL
@@ -51,7 +59,7 @@ impl Connector {
         let skips_names = rules::names_only_clients(settings)?;
         let rules = Rules::for_servers(settings);
         let rules = if skips_names { rules.without_names() } else { rules };
-        Ok(Self { skips_names, ..Self::with_rules(settings, &[], rules)? })
+        Ok(Self { skips_names, ..Self::with_rules(settings, Pem::default(), &[], rules)? })
     }
 
     /// Returns true if names are restricted, but cannot be checked in server certificates: members have separate client
@@ -74,11 +82,16 @@ impl Connector {
             })
     }
 
-    fn with_rules(settings: &Settings, protocols: &[&str], rules: Rules) -> Result<Self, Error> {
+    fn with_rules(
+        settings: &Settings,
+        pem: Pem,
+        protocols: &[&str],
+        rules: Rules,
+    ) -> Result<Self, Error> {
         settings.ciphers.check(std::iter::empty())?;
         let protocols: Arc<[Vec<u8>]> =
             protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let files = Arc::new(Files::load(settings, Purpose::Server, rules)?);
+        let files = Arc::new(Files::with_pem(settings, pem, Purpose::Server, rules)?);
         config(&files, &protocols, "")?;
         Ok(Self { files, protocols, skips_names: false })
     }

@@ -11,7 +11,7 @@ use crate::pair::LoadedPair;
 use crate::rules::Rules;
 use crate::verify::{Trusted, Verifier};
 use crate::x509::Purpose;
-use crate::{Certificate, Error, Pair, Settings, Validity, fingerprint, generated, pem};
+use crate::{Certificate, Error, Pair, Pem, Settings, Validity, fingerprint, generated, pem};
 
 /// The setting that names a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +64,16 @@ pub(crate) struct Files {
 impl Files {
     /// Reads the files for connections whose other side has this purpose.
     pub(crate) fn load(settings: &Settings, other: Purpose, rules: Rules) -> Result<Self, Error> {
+        Self::with_pem(settings, Pem::default(), other, rules)
+    }
+
+    /// The same, but the parts of `texts` take the place of their files.
+    pub(crate) fn with_pem(
+        settings: &Settings,
+        texts: Pem,
+        other: Purpose,
+        rules: Rules,
+    ) -> Result<Self, Error> {
         let (client_pair, verifies) = match other {
             Purpose::Server => (settings.client_pair.clone(), !settings.skip_server_check),
             Purpose::Client => (None, settings.asks_for_certificates()),
@@ -83,14 +93,28 @@ impl Files {
         };
         let ca = settings.trusted_ca.clone();
         let trusted = verifies.then(|| {
+            if let Some(text) = texts.ca {
+                return FileBacked::new(Vec::new(), move |_| {
+                    trusted_in(
+                        pem::Source { path: Path::new("the CA in memory"), text: Some(&text) },
+                        other,
+                    )
+                });
+            }
             FileBacked::new(Vec::from_iter(ca.clone()), move |_| {
                 read_trusted(ca.as_deref(), other)
                     .inspect(|_| ca.iter().for_each(|path| pem::warn_if_skipped(path)))
             })
         });
+        let identity = texts.identity.map(|(certificate, key)| {
+            (
+                FileKind::ClientPair,
+                FileBacked::new(Vec::new(), move |_| LoadedPair::from_pem(&certificate, &key)),
+            )
+        });
         let files = Self {
             settings: settings.clone(),
-            pair: pair.map(|(kind, pair)| (kind, watch(pair))),
+            pair: identity.or(pair.map(|(kind, pair)| (kind, watch(pair)))),
             trusted,
             rules: Arc::new(rules),
         };
@@ -180,10 +204,14 @@ pub(crate) fn summary(what: &str, items: BTreeSet<impl AsRef<[u8]>>) -> Option<S
 
 pub(crate) fn read_trusted(file: Option<&Path>, purpose: Purpose) -> Result<Trusted, Error> {
     let Some(path) = file else { return Ok(Trusted::system()?) };
+    trusted_in(pem::Source::file(path), purpose)
+}
+
+fn trusted_in(source: pem::Source<'_>, purpose: Purpose) -> Result<Trusted, Error> {
     pem::load(|selection| {
-        let certificates = pem::authorities(path, purpose, selection)?
+        let certificates = pem::authorities(source, purpose, selection)?
             .into_iter()
-            .map(|der| Certificate::parse_in(path, &der));
+            .map(|der| Certificate::parse_in(source.path, &der));
         Ok(Trusted::new(certificates.collect::<Result<_, _>>()?))
     })
 }

@@ -66,7 +66,7 @@ pub use pem::{ENCRYPTED_KEY, is_encrypted_key, public_key};
 pub use reader::Reader;
 pub use refused::Refused;
 pub use rules::shared_ca;
-pub use settings::{Names, Pair, Settings};
+pub use settings::{Names, Pair, Pem, Settings};
 pub use socket::{Socket, unmapped};
 pub use stream::Stream;
 pub use subject::common_name;

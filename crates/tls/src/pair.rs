@@ -17,21 +17,36 @@ pub(crate) struct LoadedPair {
 impl LoadedPair {
     /// A certificate that is not valid yet does not replace one that is.
     pub(crate) fn load(pair: &Pair, previous: Option<&Self>) -> Result<Self, Error> {
-        pem::load(|selection| Self::load_blocks(pair, previous, selection))
+        pem::load(|selection| Self::load_blocks(pair, [None; 2], previous, selection))
             .inspect(|_| pem::warn_if_skipped(&pair.certificate))
+    }
+
+    pub(crate) fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, Error> {
+        let names = Pair {
+            certificate: "the certificate in memory".into(),
+            key: "the key in memory".into(),
+        };
+        pem::load(|selection| {
+            Self::load_blocks(&names, [Some(certificate), Some(key)], None, selection)
+        })
     }
 
     fn load_blocks(
         pair: &Pair,
+        [certificate, key]: [Option<&[u8]>; 2],
         previous: Option<&Self>,
         selection: pem::Selection,
     ) -> Result<Self, Error> {
-        let ders = pem::selected_certificates(&pair.certificate, selection)?;
+        let ders = pem::selected_certificates(
+            pem::Source { path: &pair.certificate, text: certificate },
+            selection,
+        )?;
         let leaf = Certificate::parse_in(&pair.certificate, &ders[0])?;
         let of_pair = |source| Error::Pair { pair: pair.clone(), source };
-        let key = provider()
-            .key_provider
-            .load_private_key(pem::selected_private_key(&pair.key, selection)?);
+        let key = provider().key_provider.load_private_key(pem::selected_private_key(
+            pem::Source { path: &pair.key, text: key },
+            selection,
+        )?);
         let key = key.map_err(|error| match leaf.differences().first() {
             Some(difference) => Error::content(&pair.certificate, difference),
             None => of_pair(error),

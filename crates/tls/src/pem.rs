@@ -33,6 +33,28 @@ pub(crate) enum Selection {
     Regular,
 }
 
+/// The origin of a PEM text.
+#[derive(Clone, Copy)]
+pub(crate) struct Source<'a> {
+    /// The file, or a name for error messages.
+    pub(crate) path: &'a Path,
+    /// The text, unless it is to be read from that file.
+    pub(crate) text: Option<&'a [u8]>,
+}
+
+impl<'a> Source<'a> {
+    pub(crate) fn file(path: &'a Path) -> Self {
+        Self { path, text: None }
+    }
+
+    fn read(self) -> Result<Vec<u8>, Error> {
+        self.text.map_or_else(
+            || read(self.path),
+            |text| Ok(textfile::to_utf8(text).unwrap_or(text.into()).into_owned()),
+        )
+    }
+}
+
 /// Loads files with all their blocks. If that fails, it uses only those that etcd reads, so that whatever starts with etcd starts here.
 pub(crate) fn load<T>(load: impl Fn(Selection) -> Result<T, Error>) -> Result<T, Error> {
     load(Selection::All).or_else(|error| {
@@ -91,14 +113,14 @@ type WithSettings = (CertificateDer<'static>, Vec<u8>);
 
 /// Returns all certificates of a PEM file. There is at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    selected_certificates(path, Selection::All)
+    selected_certificates(Source::file(path), Selection::All)
 }
 
 pub(crate) fn selected_certificates(
-    path: &Path,
+    source: Source<'_>,
     selection: Selection,
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
-    Ok(certificates_with_settings(path, selection)?
+    Ok(certificates_with_settings(source, selection)?
         .into_iter()
         .map(|(certificate, _)| certificate)
         .collect())
@@ -107,13 +129,13 @@ pub(crate) fn selected_certificates(
 /// Returns the certificates of a PEM file that are trusted to sign, or to be, certificates for this purpose. There is at
 /// least one.
 pub(crate) fn authorities(
-    path: &Path,
+    source: Source<'_>,
     purpose: Purpose,
     selection: Selection,
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
     let mut trusted = Vec::new();
-    for (certificate, settings) in certificates_with_settings(path, selection)? {
-        let damaged = || Error::content(path, "a certificate is followed by unknown data");
+    for (certificate, settings) in certificates_with_settings(source, selection)? {
+        let damaged = || Error::content(source.path, "a certificate is followed by unknown data");
         if settings.is_empty() || is_trusted(&settings, purpose).ok_or_else(damaged)? {
             trusted.push(certificate);
         }
@@ -124,7 +146,7 @@ pub(crate) fn authorities(
     };
     match trusted.is_empty() {
         true => Err(Error::content(
-            path,
+            source.path,
             format!("the trust settings of its certificates do not allow {usage}"),
         )),
         false => Ok(trusted),
@@ -132,12 +154,12 @@ pub(crate) fn authorities(
 }
 
 fn certificates_with_settings(
-    path: &Path,
+    source: Source<'_>,
     selection: Selection,
 ) -> Result<Vec<WithSettings>, Error> {
-    let Blocks { found, problem } = parse(&read(path)?);
+    let Blocks { found, problem } = parse(&source.read()?);
     let all = parse_certificates(select(found, selection));
-    if all.is_empty() { Err(missing(path, "certificate", problem)) } else { Ok(all) }
+    if all.is_empty() { Err(missing(source.path, "certificate", problem)) } else { Ok(all) }
 }
 
 fn parse_certificates(blocks: impl IntoIterator<Item = Block>) -> Vec<WithSettings> {
@@ -194,20 +216,20 @@ fn contains(mut usages: &[u8], purpose: Purpose) -> Option<bool> {
 /// # Errors
 /// The file cannot be read, or has no unencrypted key.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    selected_private_key(path, Selection::All)
+    selected_private_key(Source::file(path), Selection::All)
 }
 
 pub(crate) fn selected_private_key(
-    path: &Path,
+    source: Source<'_>,
     selection: Selection,
 ) -> Result<PrivateKeyDer<'static>, Error> {
-    let bytes = read(path)?;
+    let bytes = source.read()?;
     let Blocks { found, problem } = parse(&bytes);
     let mut keys = select(found, selection).filter(|block| block.label.ends_with("PRIVATE KEY"));
     keys.find_map(|block| PrivateKeyDer::try_from(block.der).ok()).ok_or_else(|| {
         match is_encrypted_key(&bytes) {
-            true => Error::content(path, ENCRYPTED_KEY),
-            false => missing(path, "block of the expected type", problem),
+            true => Error::content(source.path, ENCRYPTED_KEY),
+            false => missing(source.path, "block of the expected type", problem),
         }
     })
 }

@@ -117,3 +117,30 @@ impl Settings {
         )
     }
 }
+
+/// A client's certificates in memory, as PEM. Each part takes the place of its files in the [`Settings`].
+#[derive(Clone, Default)]
+#[must_use]
+pub struct Pem {
+    pub(crate) ca: Option<Vec<u8>>,
+    pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Pem {
+    /// Trusts these CAs.
+    pub fn ca(self, certificates: impl Into<Vec<u8>>) -> Self {
+        Self { ca: Some(certificates.into()), ..self }
+    }
+
+    /// Presents this certificate.
+    pub fn identity(self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
+        Self { identity: Some((certificate.into(), key.into())), ..self }
+    }
+}
+
+/// Omits the key.
+impl std::fmt::Debug for Pem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Pem").finish_non_exhaustive()
+    }
+}

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::{Client, Code, Error, Options};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::mvccpb::{Event, KeyValue};
+use retcd_client::{Client, Code, Error, Options};
 use rpc::etcdserverpb::kv_server::{Kv, KvServer};
 use rpc::etcdserverpb::lease_server::{Lease, LeaseServer};
 use rpc::etcdserverpb::watch_server::{Watch, WatchServer};
@@ -352,7 +352,7 @@ async fn endpoint_that_is_down_leads_to_an_expired_deadline() {
     let address = testenv::reserve_address().unwrap();
     let client = connect(&[address]).await.with_timeout(Some(Duration::from_millis(200)));
     let error = client.put("key", "value").await.unwrap_err();
-    assert_eq!(error.to_string(), "context deadline exceeded");
+    assert_eq!(error.to_string(), format!("context deadline exceeded: {}", error.message()));
     let expected = format!(
         "rpc error: code = DeadlineExceeded desc = latest balancer error: connection error: desc = \
          \"transport: Error while dialing: dial tcp {address}: connect: connection refused\""
@@ -421,7 +421,7 @@ fn events(revisions: &[i64], fragment: bool) -> pb::WatchResponse {
     }
 }
 
-async fn next_revisions(watch: &mut client::Watch) -> Vec<i64> {
+async fn next_revisions(watch: &mut retcd_client::Watch) -> Vec<i64> {
     let response = watch.next().await.unwrap().unwrap();
     response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect()
 }

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use client::{Client, ConnectionEvent, Options};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use retcd_client::{Client, ConnectionEvent, Options};
 use tls::{Acceptor, Pair, Settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixListener};

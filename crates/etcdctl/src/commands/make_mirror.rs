@@ -4,7 +4,7 @@
 //! of a revision are written in one transaction, unless they are too many or too large for that (`writer`).
 //!
 //! No change may get lost unnoticed. If a cluster cannot be reached, the call is repeated until it succeeds. A repeated write is
-//! harmless, since this program writes one transaction after the other. All other errors end the command. So does the compaction
+//! guarded, because the original may still arrive (`writer`). All other errors end the command. So does the compaction
 //! of changes that were not mirrored yet: it is unknown which keys they deleted, and only the operator knows whether the
 //! destination has keys of its own. A restore of the source ends it too (`history`).
 //!
@@ -28,6 +28,7 @@ use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
 use rpc::errors::Error as Etcd;
+use tokio::time::{Instant, timeout_at};
 
 use self::history::History;
 use self::writer::{Change, TXN_BYTES_MAX, Writer};
@@ -48,6 +49,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause before a call is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time between two calls of [`Writer::remove_late_puts`].
+const LATE_PUT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keys in the first page. Later pages are resized towards [`TXN_BYTES_MAX`].
 const FIRST_PAGE_KEYS: i64 = 16;
@@ -233,8 +237,14 @@ impl Mirror {
         let mut quiet_from = next;
         // Whether the server has not confirmed the current watch yet.
         let mut is_new = true;
+        let mut check_at = Instant::now();
         loop {
-            let response = match watch.next().await {
+            if check_at <= Instant::now() {
+                self.writer.remove_late_puts().await?;
+                check_at = Instant::now() + LATE_PUT_INTERVAL;
+            }
+            let Ok(response) = timeout_at(check_at, watch.next()).await else { continue };
+            let response = match response {
                 Some(Ok(response)) => response,
                 Some(Err(error)) if may_pass(&error) => {
                     Line::new("warn", None, CALLER, "lost the watch of the source; watching again")

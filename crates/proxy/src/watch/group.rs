@@ -293,14 +293,17 @@ async fn pump(
     inputs: mpsc::Sender<Input>,
 ) {
     let watch = match &connection {
-        Ok(connection) => connection.client.clone().with_token(token).watch(request).await,
+        Ok(connection) => {
+            connection.client.clone().with_token(token).watcher().watch(request).await
+        }
         Err(error) => Err(error.clone()),
     };
     match watch {
         Ok(mut watch) => {
             while let Some(outcome) = watch.next().await {
-                if inputs.send(Input::Responded(number, outcome)).await.is_err() {
-                    return;
+                let is_last = outcome.as_ref().is_ok_and(|response| response.canceled);
+                if inputs.send(Input::Responded(number, outcome)).await.is_err() || is_last {
+                    break;
                 }
             }
         }

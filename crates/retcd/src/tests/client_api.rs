@@ -221,3 +221,39 @@ async fn lock_is_acquired_although_responses_take_longer_than_the_repetition_of_
     let held = timeout(TIMEOUT, client.acquire(b"lock", lease, "".into())).await.unwrap();
     assert!(held.unwrap().is_some());
 }
+
+#[tokio::test]
+async fn try_lock_leaves_no_key_and_a_cancelled_call_keeps_that_of_a_holder() {
+    let member = ready(Member::builder()).await;
+    let client = connect(&member).await;
+    let count = async || client.execute(Get::new(Keys::prefix("lock/"))).await.unwrap().count;
+    let (holder, other) =
+        (Session::open(&client, TTL).await.unwrap(), Session::open(&client, TTL).await.unwrap());
+    holder.try_lock(b"lock").await.unwrap().unwrap();
+    for micros in (0..10).map(|step| 30 << step) {
+        for session in [&holder, &other] {
+            let _ =
+                timeout(Duration::from_micros(micros), session.acquire(b"lock", "".into())).await;
+        }
+        assert_eq!((other.try_lock(b"lock").await.unwrap(), count().await), (None, 1));
+    }
+    holder.close().await.unwrap();
+    assert!(Lock::try_lock(&client, "lock", TTL).await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn leaders_include_those_that_have_resigned_before_the_next_call() {
+    let member = ready(Member::builder()).await;
+    let client = connect(&member).await;
+    let mut leaders = client.leaders(b"election");
+    for name in ["a", "b", "c"] {
+        let leader = Leadership::campaign(&client, "election", name, TTL).await.unwrap();
+        if name == "a" {
+            leaders.next().await.unwrap();
+        }
+        leader.resign().await.unwrap();
+    }
+    for name in ["b", "c"] {
+        assert_eq!(timeout(TIMEOUT, leaders.next()).await.unwrap().unwrap().kvs[0].value, name);
+    }
+}

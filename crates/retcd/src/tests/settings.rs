@@ -43,6 +43,20 @@ async fn builder_sets_mutual_tls_and_refuses_a_url_without_it() {
     let options = client::Options { tls, timeout: Some(TIMEOUT), ..client::Options::default() };
     let client = client::Client::connect([members[0].client_url()], options).await.unwrap();
     client.put("key", "value").await.unwrap();
+    members[1].client().await.unwrap().with_timeout(Some(TIMEOUT)).get("key").await.unwrap();
+    let pem = client::TlsPem::default()
+        .ca(generated.cert.pem())
+        .identity(generated.cert.pem(), generated.signing_key.serialize_pem());
+    let client = client::Client::connect_with_pem(
+        [members[0].client_url()],
+        client::Options::default(),
+        pem,
+    )
+    .await
+    .unwrap();
+    let client = client.with_timeout(Some(TIMEOUT)).at(members[1].client_url()).unwrap();
+    client.get("key").await.unwrap();
+    client.metrics().await.unwrap();
 }
 
 #[tokio::test]

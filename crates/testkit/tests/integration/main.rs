@@ -6,6 +6,7 @@ mod auth;
 mod auto_defrag;
 mod auto_join;
 mod cli;
+mod client_faults;
 mod cluster;
 mod commands;
 mod common;

@@ -1,0 +1,135 @@
+//! Creates a candidate's key, and deletes it if the wait ends without the lock.
+//!
+//! A task does both, because the caller can be cancelled at any moment, even while the key is being created. Calls with the same name
+//! and lease share a key. It is deleted only if one of them created it, none has got the lock, and none still waits.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use bytes::Bytes;
+use proto::etcdserverpb::response_op::Response;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+use crate::concurrency::{first_of, persist, revision_of};
+use crate::{Client, Code, CompareResult, Condition, Delete, Error, Get, Put, Result, Txn};
+
+/// The keys for which a client has candidates. A place is locked while its key is written.
+#[derive(Default)]
+pub(crate) struct Places(Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Place>>>>);
+
+impl Places {
+    fn get(&self, key: &Bytes) -> Arc<tokio::sync::Mutex<Place>> {
+        let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if places.len() == places.capacity() {
+            places.retain(|_, place| place.strong_count() > 0);
+        }
+        let place = places.get(key).and_then(Weak::upgrade).unwrap_or_default();
+        places.insert(key.clone(), Arc::downgrade(&place));
+        place
+    }
+}
+
+#[derive(Default)]
+struct Place {
+    /// Whether each candidate has got the lock. The channel closes when it stops waiting.
+    candidates: Vec<watch::Receiver<bool>>,
+    /// The create revision of the key, if these candidates have created it and none has got the lock.
+    unclaimed: Option<i64>,
+}
+
+impl Place {
+    /// Creates the key, unless it exists. Returns its create revision.
+    async fn join(&mut self, client: &Client, key: &Bytes, put: Put) -> Result<i64> {
+        self.clean_up(client, key).await?;
+        // The transaction alone could not tell an earlier holder's key from that of its own first attempt.
+        if let Some((_, found)) = first_of(persist(|| client.get(key.clone())).await?) {
+            return Ok(found.create_revision);
+        }
+        let txn = Txn::new().when(Condition::absent(key)).and_then(put).or_else(Get::new(key));
+        let joined = persist(|| client.txn(txn.clone().into())).await?;
+        let found = match joined.responses.into_iter().next().and_then(|op| op.response) {
+            Some(Response::ResponseRange(range)) => first_of(range),
+            _ => None,
+        };
+        Ok(*self
+            .unclaimed
+            .insert(found.map_or(revision_of(joined.header), |(_, kv)| kv.create_revision)))
+    }
+
+    async fn clean_up(&mut self, client: &Client, key: &Bytes) -> Result<()> {
+        self.candidates.retain(|has_lock| {
+            let is_waiting = has_lock.has_changed().is_ok();
+            self.unclaimed.take_if(|_| *has_lock.borrow());
+            is_waiting
+        });
+        if let Some(created) = self.unclaimed.take_if(|_| self.candidates.is_empty()) {
+            let txn = Txn::new()
+                .when(Condition::create_revision(key, CompareResult::Equal, created))
+                .and_then(Delete::new(key));
+            let client = client.unobserved();
+            persist(|| client.txn(txn.clone().into())).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A place in the queue of a lock or an election. Dropping it gives up the place in the background.
+pub(crate) struct Candidate {
+    /// The prefix of all candidates' keys.
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) key: Bytes,
+    pub(crate) create_revision: i64,
+    has_lock: watch::Sender<bool>,
+    task: JoinHandle<Result<()>>,
+}
+
+impl Candidate {
+    pub(crate) async fn join(
+        client: &Client,
+        name: &[u8],
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Self> {
+        let prefix = [name, b"/"].concat();
+        let own = format!("{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+        let key = Bytes::from([&prefix, own.as_bytes()].concat());
+        let place = client.places().get(&key);
+        let mut locked = Arc::clone(&place).lock_owned().await;
+        let ((has_lock, mut outcome), (report, joined)) =
+            (watch::channel(false), oneshot::channel());
+        let (client, own_key) = (client.without_time_limit(), key.clone());
+        let task = tokio::spawn(async move {
+            let result =
+                locked.join(&client, &own_key, Put::new(&own_key, value).lease(lease)).await;
+            locked.candidates.push(outcome.clone());
+            drop(locked);
+            // Both errors mean that the candidate has given up.
+            let _ = report.send(result);
+            let _ = outcome.changed().await;
+            place.lock().await.clean_up(&client, &own_key).await
+        });
+        let create_revision = joined.await.map_err(|_| shut_down())??;
+        Ok(Self { prefix, key, create_revision, has_lock, task })
+    }
+
+    /// Leaves the key to the holder.
+    pub(crate) fn keep(self) {
+        self.has_lock.send_replace(true);
+    }
+
+    /// Gives up the place, and waits until the key is deleted.
+    pub(crate) async fn leave(self) -> Result<()> {
+        drop(self.has_lock);
+        self.task.await.map_err(|_| shut_down())?
+    }
+}
+
+/// Returns the lease in the key of a candidate.
+pub(crate) fn lease_of(key: &[u8]) -> Option<i64> {
+    i64::from_str_radix(str::from_utf8(key.rsplit(|byte| *byte == b'/').next()?).ok()?, 16).ok()
+}
+
+fn shut_down() -> Error {
+    Error::rpc(Code::Cancelled, "the runtime shuts down")
+}
