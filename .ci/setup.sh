@@ -103,6 +103,7 @@ step_tools() {
     cargo --version
     local missing=()
     installed age || missing+=(age)
+    installed rsync || missing+=(rsync)
     installed zstd || missing+=(zstd)
     installed cc || missing+=(gcc libc6-dev)
     installed openssl || missing+=(openssl)
