@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::flag::{Agreement, Flag, Kind, Secret};
 use crate::table::{FLAGS, find};
 use crate::value::{Value, list};
-use crate::{AutoCompaction, Config, go};
+use crate::{AutoCompaction, Config, Url, go};
 
 /// The value of a flag that is empty.
 pub const NONE: &str = "none";
@@ -83,6 +83,21 @@ pub(crate) fn gates(config: &Config) -> String {
             .map(|gate| gate.name.to_owned()),
     )
     .show()
+}
+
+/// Each member has its own addresses, but one listener without TLS opens the whole cluster.
+pub(crate) fn exposure<'u>(mut urls: impl Iterator<Item = &'u Url>) -> String {
+    let is_local = |url: &Url| {
+        url.socket_path().is_some()
+            || url.host() == "localhost"
+            || url.tls_name().parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+    };
+    if urls.all(|url| url.is_secure() || is_local(url)) {
+        "only https or local URLs"
+    } else {
+        "an http URL that other machines reach"
+    }
+    .to_owned()
 }
 
 /// Each member lists its own names.

@@ -37,8 +37,10 @@ expand::settings! {
             .compared_as(|config| config.election.as_millis().to_string());
         flag("initial-election-tick-advance", Bool, "true", "Start the first election early instead of after a whole timeout.")
             .may_differ() => initial_election_tick_advance: bool;
-        flag("listen-peer-urls", Urls, "http://localhost:2380", "URLs to listen on for other members.").per_member();
-        flag("listen-client-urls", Urls, "http://localhost:2379", "URLs to listen on for clients.").per_member();
+        flag("listen-peer-urls", Urls, "http://localhost:2380", "URLs to listen on for other members.")
+            .compared_as(|config| shared::exposure(config.listen_peer_urls.iter()));
+        flag("listen-client-urls", Urls, "http://localhost:2379", "URLs to listen on for clients.")
+            .compared_as(|config| shared::exposure(config.listen_client_urls.iter().chain(&config.listen_client_http_urls)));
         flag("listen-client-http-urls", Urls, "", "URLs that serve only HTTP to clients.").per_member();
         flag("listen-metrics-urls", Urls, "", "URLs that serve only metrics and health.").per_member();
         flag("max-snapshots", Unsigned(64), "5", "Raft snapshot files to keep (0: all).").may_differ() => max_snapshots: usize;

@@ -78,6 +78,11 @@ pub struct Globals {
 }
 
 impl Globals {
+    /// Gives the next step of a command the whole timeout.
+    pub(crate) fn restart_deadline(&mut self) {
+        self.deadline = Instant::now() + self.command_timeout;
+    }
+
     /// Reads flags and environment. Problems with the latter are printed on standard error.
     pub fn read(invocation: &Invocation<'_>) -> Result<Self, Failure> {
         let flags = &invocation.flags;

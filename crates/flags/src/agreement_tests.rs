@@ -12,6 +12,8 @@ fn changed(flag: &Flag) -> String {
         ("election-timeout", _) => "2000",
         ("auth-token", _) => "jwt,sign-method=HS256,priv-key=secret",
         ("backup-recipient", _) => "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
+        ("backup-s3-addressing-style", _) => "virtual",
+        ("listen-client-urls" | "listen-peer-urls", _) => "http://0.0.0.0:7",
         ("backup-url", _) => "s3://bucket/prefix",
         ("backup-s3-endpoint" | "cors", _) => "http://a.example:7",
         ("cipher-suites", _) => "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
@@ -52,8 +54,11 @@ fn differences(arguments: [Vec<String>; 2]) -> (Vec<String>, Vec<String>) {
 #[test]
 fn doctor_reports_each_setting_unless_its_declaration_opts_out() {
     for flag in FLAGS.iter().filter(|flag| flag.agreement != Agreement::Unchecked) {
-        let mut both =
-            vec!["--log-outputs=file".to_owned(), "--auto-join-password=secret".to_owned()];
+        let mut both = vec![
+            "--log-outputs=file".to_owned(),
+            "--advertise-client-urls=http://a:1".to_owned(),
+            "--auto-join-password=secret".to_owned(),
+        ];
         both.extend(flag.needs.and_then(find).map(changed));
         let (warnings, notes) = differences([both.clone(), [both, vec![changed(flag)]].concat()]);
         let (reported, other) = if flag.agreement == Agreement::Expected {

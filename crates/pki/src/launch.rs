@@ -103,12 +103,16 @@ impl Launch {
 
     /// Adds flags, and the assignments among them.
     pub(crate) fn add_words(&mut self, words: Vec<String>, kind: Words) {
-        let mut words = words.into_iter();
+        let (mut words, mut is_switch) = (words.into_iter(), false);
         while let Some(word) = words.next() {
             let (name, inline) = word
                 .split_once('=')
                 .map_or((&*word, None), |(name, value)| (name, Some(value.to_owned())));
             let flag = name.strip_prefix("--").or(name.strip_prefix('-')).unwrap_or_default();
+            let follows_switch = std::mem::replace(
+                &mut is_switch,
+                flags::find(flag).is_some_and(|known| known.kind == Kind::Bool),
+            );
             let mut value = |is_switch: bool| {
                 inline
                     .clone()
@@ -129,6 +133,9 @@ impl Launch {
             } else if let Some(value) = inline.filter(|_| is_variable_name(name)) {
                 self.variables.insert(name.to_owned(), value);
             } else if kind == Words::WithClient {
+                self.arguments.push(word);
+            } else if ["true", "false"].contains(&name) && follows_switch {
+                // A member takes it for a stray argument.
                 self.arguments.push(word);
             } else if name.starts_with("--") && flag.starts_with(char::is_alphabetic) {
                 self.notes.push((
@@ -190,6 +197,15 @@ impl Launch {
         while let Some(command) = script.next_command(&self.variables) {
             match command {
                 Ok(words) if words.iter().any(|word| word == "--version") => {}
+                Ok(words) if words.len() > 1 && [".", "source"].contains(&&*words[0]) => {
+                    self.notes.push((
+                        Outcome::Unchecked,
+                        format!(
+                            "the settings in {:?}; pass that file too",
+                            words[1].replace(UNKNOWN, "$")
+                        ),
+                    ));
+                }
                 Ok(words) => {
                     let is_export = words.first().is_some_and(|first| first == "export");
                     exported.extend(

@@ -37,7 +37,14 @@ impl Party {
         }
         let mut launch = Launch::of_file(path, &bytes)?;
         // The files of a folder of `pki` may not be installed yet.
-        if bytes.starts_with(HEADER.as_bytes()) && path.with_file_name("client-ca.pem").exists() {
+        let is_installed = launch.variables.values().any(|value| {
+            Path::new(value).is_absolute()
+                && is_same_file(Path::new(value), &path.with_file_name("client-ca.pem"))
+        });
+        if !is_installed
+            && bytes.trim_ascii_start().starts_with(HEADER.as_bytes())
+            && path.with_file_name("client-ca.pem").exists()
+        {
             for value in launch
                 .variables
                 .values_mut()
@@ -165,6 +172,10 @@ impl Party {
         }
         files
     }
+}
+
+fn is_same_file(a: &Path, b: &Path) -> bool {
+    a.canonicalize().is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b))
 }
 
 /// Returns the flag of an argument or a variable.

@@ -12,8 +12,10 @@ pub(crate) const HEADER: &str = "# Written by etcdutl pki.";
 /// Returns the settings that add TLS to a member's configuration.
 pub(crate) fn tls(state: &State, name: &str) -> String {
     let dir = state.install_dir.replace("{name}", name);
+    // The file to which this is appended may lack its final newline.
     format!(
-        "{HEADER}
+        "
+{HEADER}
 ETCD_CERT_FILE={dir}/server.pem
 ETCD_KEY_FILE={dir}/server-key.pem
 ETCD_TRUSTED_CA_FILE={dir}/client-ca.pem

@@ -31,6 +31,9 @@ impl Crl {
         let rest = Self::decode_all(bytes, &mut lists);
         let pem::Blocks { found, problem } = pem::parse(rest);
         problem.map_or(Ok(()), Err)?;
+        if found.iter().any(|block| ["PKCS7", "CMS"].contains(&&*block.label)) {
+            return Err("it has a PKCS #7 block; convert that with `openssl pkcs7 -print_certs`");
+        }
         for pem::Block { der, .. } in found.iter().filter(|block| block.label.ends_with("CRL")) {
             let before = lists.len();
             Self::decode_all(der, &mut lists);

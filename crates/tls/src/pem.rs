@@ -80,13 +80,19 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
     Ok(if let Ok(Cow::Owned(converted)) = textfile::to_utf8(&bytes) { converted } else { bytes })
 }
 
-/// Logs why a part of a file that is in use was skipped, if one was.
+/// Logs if this program or etcd skips a part of a file that is in use.
 pub(crate) fn warn_if_skipped(path: &Path) {
     // Opening a named pipe again would wait for a writer.
-    if path.is_file()
-        && let Some(reason) = read(path).ok().and_then(|bytes| parse(&bytes).problem)
-    {
+    let Some(Ok(Blocks { found, problem })) =
+        path.is_file().then(|| read(path).map(|bytes| parse(&bytes)))
+    else {
+        return;
+    };
+    if let Some(reason) = problem {
         tracing::warn!(path = %path.display(), reason, "skipped a part of a PEM file");
+    }
+    if found.iter().any(|block| !block.is_regular) {
+        tracing::warn!(path = %path.display(), "read a PEM block that etcd skips, after a BOM, an indentation or a missing newline");
     }
 }
 

@@ -30,6 +30,8 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
         };
         let advice = if flag.ends_with("-file") {
             "Copy the file to all members from where you issue certificates; another member may have an old one"
+        } else if flag.starts_with("listen-") {
+            "Remove the http URL, or use http on all members"
         } else {
             "Give all members the same value"
         };

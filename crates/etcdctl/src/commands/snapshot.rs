@@ -30,7 +30,7 @@ const SHA256_BYTES: u64 = 32;
 const OPENING_HEAD_START: Duration = Duration::from_millis(5);
 
 /// Time for the response of each further endpoint, once one is chosen.
-const OTHERS_TIMEOUT: Duration = Duration::from_secs(5);
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
     let path = text(only_argument(invocation, "snapshot save expects one argument")?);
@@ -38,6 +38,7 @@ pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
         // etcd refuses these too. But a flag cannot override the variable, which all other commands need.
         if globals.endpoints.len() > 1 && !invocation.flags.is_given("endpoints") {
             globals.endpoints = vec![current_endpoint(&globals).await?];
+            globals.restart_deadline();
         }
         let [endpoint] = globals.endpoints.as_slice() else {
             let endpoints = globals.endpoints.join(" ");

@@ -31,6 +31,7 @@ impl<'a> Script<'a> {
                     while self.0.next_if(|next| *next != '\n').is_some() {}
                 }
                 (None, '\n' | ';') => break,
+                (None, '|' | '&') if word.is_none() => break,
                 (None | Some('"'), '\\') => {
                     match self.0.next_if(|next| quote.is_none() || "\"\\$`\n".contains(*next)) {
                         Some('\n') => {}

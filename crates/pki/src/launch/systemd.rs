@@ -95,8 +95,14 @@ fn drop_ins(unit: &Path) -> Result<Vec<PathBuf>, Error> {
         vec![parent]
     };
     let mut by_name = BTreeMap::new();
-    for dir in
-        dirs.iter().map(|dir| dir.join(name).with_added_extension("d")).filter(|dir| dir.is_dir())
+    // Drop-ins of all services and of the unit's template apply too.
+    let name = name.to_string_lossy();
+    let template = name.split_once('@').map(|(prefix, _)| format!("{prefix}@.service"));
+    let names = Vec::from_iter(["service"].into_iter().chain(template.as_deref()).chain([&*name]));
+    for dir in dirs
+        .iter()
+        .flat_map(|dir| names.iter().map(|name| dir.join(format!("{name}.d"))))
+        .filter(|dir| dir.is_dir())
     {
         for entry in dir.read_dir().map_err(io_error("list", &dir))? {
             let entry = entry.map_err(io_error("list", &dir))?;

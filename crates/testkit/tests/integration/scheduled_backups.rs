@@ -333,6 +333,25 @@ fn member_that_has_lost_its_settings_deletes_nothing_and_writes_no_plain_text() 
 }
 
 #[test]
+fn snapshot_save_skips_an_endpoint_that_is_down_and_refuses_two_clusters() {
+    let site = Site::new();
+    let [first, second] = ["a", "b"].map(|name| {
+        Member::start(&Options::new(&site.ours.etcd, &site.folder.path().join(name))).unwrap()
+    });
+    let endpoints = format!("{},{}", first.url(), second.url());
+    let save = || {
+        Command::new(&site.ours.etcdctl)
+            .args(["snapshot", "save", &site.url])
+            .env("ETCDCTL_ENDPOINTS", &endpoints)
+            .timed_output()
+            .unwrap()
+    };
+    until(&first, || String::from_utf8_lossy(&save().stderr).contains("different clusters"));
+    second.kill().unwrap();
+    until(&first, || save().status.success());
+}
+
+#[test]
 fn member_without_a_quorum_takes_no_backup() {
     let mut site = Site::new();
     // A member without a leader makes no attempt, so the leader must outlast the delay between two attempts.
