@@ -103,6 +103,7 @@ pub(crate) struct Listed {
     /// Whether the chain is a continuation, or has one.
     pub(crate) is_continued: bool,
     pub(crate) log_bytes: u64,
+    pub(crate) requests: Vec<crate::RequestMark>,
     pub(crate) idle: Vec<Point>,
     pub(crate) untimed: Vec<(Time, Time)>,
     pub(crate) summaries: Vec<LogSummary>,
@@ -252,6 +253,7 @@ impl Catalog {
                 chain.segments.insert(segment, object.size_bytes);
                 chain.log_bytes = chain.log_bytes.saturating_add(object.size_bytes);
             }
+            Name::Request(_, mark) => chain.requests.push(mark),
             Name::Idle(_, point) => chain.idle.push(point),
             Name::Untimed(_, from, to) => chain.untimed.push((from, to)),
             Name::Summary(_, summary) => chain.summaries.push(summary),

@@ -21,6 +21,7 @@ pub struct Chain {
     untimed: Vec<(Time, Time)>,
     /// Term of the last restorable entry.
     term: u64,
+    request: Option<crate::RequestMark>,
 }
 
 /// The extent of a chain's log.
@@ -58,7 +59,9 @@ impl Chain {
         let untimed = listed.untimed.clone();
         let term =
             listed.terms.range(..=end.index).next_back().map_or(manifest.term, |(_, term)| *term);
-        Self { manifest, term, timeline: 0, segments, stranded, log, furthest, untimed }
+        let marks = listed.requests.iter().copied().filter(|mark| mark.index <= end.index);
+        let request = marks.max().or(manifest.writer.and_then(|writer| writer.request));
+        Self { manifest, term, request, timeline: 0, segments, stranded, log, furthest, untimed }
     }
 
     /// Returns the chain's id.
@@ -81,6 +84,7 @@ impl Chain {
             chain: self.id(),
             point: self.end(),
             term: self.term,
+            request: self.request,
         }
     }
 

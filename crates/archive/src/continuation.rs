@@ -29,6 +29,18 @@ pub struct Base {
     pub point: Point,
     /// Term of the entry at that point.
     pub term: u64,
+    /// The last request up to that point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<RequestMark>,
+}
+
+/// Identifies a history. A cluster that was rolled back repeats indexes and terms, but the id of a request includes the time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RequestMark {
+    /// Index of the request's entry.
+    pub index: u64,
+    /// Its id.
+    pub id: u64,
 }
 
 impl Catalog {

@@ -38,7 +38,7 @@ mod timeline;
 
 pub use catalog::{Catalog, Damage, Object, Problem};
 pub use chain::{Chain, LogSummary};
-pub use continuation::{Base, EntryDecoder};
+pub use continuation::{Base, EntryDecoder, RequestMark};
 pub use history::HistoryIds;
 pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent, Predecessor};
 pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck, Stored, Writer};

@@ -58,6 +58,8 @@ pub struct Writer {
     pub retention: RetentionRules,
     /// Whether the writer meant to append a log.
     pub archives_log: bool,
+    /// The last request in the chain's first state.
+    pub request: Option<crate::RequestMark>,
 }
 
 /// Describes the object of a compressed snapshot, so that it can be verified without a private key.

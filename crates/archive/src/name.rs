@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FormatError, LogSummary, Point, Time};
+use crate::{FormatError, LogSummary, Point, RequestMark, Time};
 
 /// Ends the name of a file in a folder while it is being written.
 pub const TEMPORARY_SUFFIX: &str = ".tmp";
@@ -167,6 +167,8 @@ pub enum Name {
     Entries(ChainId, Encoding),
     /// An empty object: the entries from this index on have this term. A member cannot read the terms in an encrypted segment.
     Term(ChainId, u64, u64),
+    /// An empty object: the last request in the next segment.
+    Request(ChainId, RequestMark),
     /// The manifest of a chain.
     Manifest(ChainId),
     /// A part of a chain's log.
@@ -204,6 +206,10 @@ impl Name {
                     let [index, term] = numbers(stem)?;
                     Self::Term(chain, index, term)
                 }
+                (stem, "request") => {
+                    let [index, id] = numbers(stem)?;
+                    Self::Request(chain, RequestMark { index, id })
+                }
                 (stem, "summary") => {
                     let [index, revision, time, segments, bytes] = numbers(stem)?;
                     let end = point([index, revision, time])?;
@@ -228,6 +234,7 @@ impl Name {
             Self::Snapshot(chain, _)
             | Self::Entries(chain, _)
             | Self::Term(chain, ..)
+            | Self::Request(chain, _)
             | Self::Manifest(chain)
             | Self::Idle(chain, _)
             | Self::Untimed(chain, ..)
@@ -241,6 +248,7 @@ impl Name {
         match self {
             Self::Snapshot(..)
             | Self::Entries(..)
+            | Self::Request(..)
             | Self::Term(..)
             | Self::Manifest(_)
             | Self::Untimed(..) => self.chain().created(),
@@ -257,6 +265,9 @@ impl fmt::Display for Name {
             Self::Snapshot(chain, encoding) => write!(f, "{chain}.db{}", encoding.suffix()),
             Self::Entries(chain, encoding) => write!(f, "{chain}.entries{}", encoding.suffix()),
             Self::Term(chain, index, term) => write!(f, "{chain}.log/{index:020}-{term}.term"),
+            Self::Request(chain, RequestMark { index, id }) => {
+                write!(f, "{chain}.log/{index:020}-{id}.request")
+            }
             Self::Manifest(chain) => write!(f, "{chain}.json"),
             Self::Segment(segment) => segment.fmt(f),
             Self::Idle(chain, Point { index, revision, time }) => {

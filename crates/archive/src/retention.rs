@@ -219,5 +219,6 @@ fn log_names(chain: ChainId, listed: &Listed) -> impl Iterator<Item = Name> {
         .chain(listed.idle.iter().map(move |point| Name::Idle(chain, *point)))
         .chain(listed.segments.keys().rev().copied().map(Name::Segment))
         .chain(listed.terms.iter().map(move |(index, term)| Name::Term(chain, *index, *term)))
+        .chain(listed.requests.iter().map(move |mark| Name::Request(chain, *mark)))
         .chain(listed.untimed.iter().map(move |(from, to)| Name::Untimed(chain, *from, *to)))
 }

@@ -174,6 +174,7 @@ struct World {
     /// Until then, the members see an empty folder instead of the store.
     unmounted_until: Duration,
     is_store_read_only: bool,
+    refuses_continuations: bool,
     has_mismatch: bool,
     /// A further member, which only reports this status.
     other_peer: Option<Peer>,
@@ -233,6 +234,7 @@ impl World {
             unmounted_until: Duration::ZERO,
             other_peer: None,
             is_store_read_only: false,
+            refuses_continuations: false,
             has_mismatch: false,
             steps: 0,
             disk_steps: Vec::new(),
@@ -468,18 +470,22 @@ impl World {
             Task::Commit(commit, base) => {
                 let capture = Capture::new(&commit, time, self.random.bits()).unwrap();
                 match base {
-                    None => Event::Captured(Ok(Box::new(capture))),
                     Some(base) if base.point.index < self.members[at].wal_start => {
-                        Event::CannotContinue(base, "replaced by a snapshot".to_owned())
+                        Event::CannotContinue(base.point.index, "replaced by a snapshot".to_owned())
                     }
-                    Some(base) => match capture.continuing(base, self.solo.entry_reader()) {
+                    Some(_) | None => match capture.with_log(base, self.solo.entry_reader()) {
                         Ok(capture) => Event::Captured(Ok(Box::new(capture))),
-                        Err(error) => Event::CannotContinue(base, error),
+                        Err((index, error)) => Event::CannotContinue(index, error),
                     },
                 }
             }
             Task::Begin(Action::Publish(capture, marker)) => {
                 return self.spool(at, *capture, marker);
+            }
+            Task::PutSnapshot(manifest, ..)
+                if self.refuses_continuations && manifest.base.is_some() =>
+            {
+                return Err("the store is full".to_owned());
             }
             Task::PutSnapshot(manifest, bytes, marker) => {
                 self.store

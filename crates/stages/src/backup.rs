@@ -44,8 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use archive::{
-    Base, ChainId, HistoryIds, Manifest, MemberState, Retention, RetentionRules, StoreId, Time,
-    Writer,
+    ChainId, HistoryIds, Manifest, MemberState, Retention, RetentionRules, StoreId, Time, Writer,
 };
 
 use chains::Chains;
@@ -67,6 +66,9 @@ const SURVEY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Longest delay after a failed backup, which has copied the whole database.
 const BACKUP_DELAY_MAX: Duration = Duration::from_secs(900);
+
+/// Number of failures after which each failed continuation is followed by a full backup, which may be much smaller.
+const CONTINUATION_ATTEMPTS: u32 = 3;
 
 /// Longest time between two requests for the peers' status.
 const PEER_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -122,6 +124,10 @@ pub struct Backups {
     continuation_retry: Retry,
     /// The last entry from which this member could not continue the log.
     wal_lacks: Option<u64>,
+    /// Whether the current or last attempt is a continuation.
+    continues: bool,
+    /// Whether the next attempt is a full backup in any case.
+    skips_continuation: bool,
     /// The retention in force at the last survey.
     rules: RetentionRules,
     retention: Retention,
@@ -166,6 +172,8 @@ impl Backups {
             backup_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
             continuation_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
             wal_lacks: None,
+            continues: false,
+            skips_continuation: false,
             rules: settings.policy().retention,
             retention: settings.policy().retention.retention(),
             peer_count: 0,
@@ -324,7 +332,8 @@ impl Backups {
                 capture.history_ids = self.identity.history_ids.clone();
                 capture.origin = self.identity.begin_backup(capture.chain, capture.point.time);
                 let Step::Capturing { prunes, with_log } = self.step else { return None };
-                capture.writer = Writer { retention: self.rules, archives_log: with_log };
+                capture.writer =
+                    Writer { retention: self.rules, archives_log: with_log, ..capture.writer };
                 self.step = Step::Publishing { chain: capture.chain, began: now, prunes };
                 self.chains.begin(capture.chain, capture.point, capture.term, now);
                 return Some(Action::Publish(capture, self.identity.marker));
@@ -332,7 +341,7 @@ impl Backups {
             Event::Captured(Err(error)) | Event::Published(Err(error)) => {
                 return self.backup_failed(error, now);
             }
-            Event::CannotContinue(base, error) => self.cannot_continue(base, &error, now),
+            Event::CannotContinue(index, error) => self.cannot_continue(index, &error, now),
             Event::Confirmed(applied) => self.chains.coverage.end(applied),
             Event::Published(Ok(manifest)) => self.published(&manifest, now),
             Event::Pruned(result) => self.pruned(result),
@@ -407,9 +416,13 @@ impl Backups {
         self.step = Step::Idle;
         self.chains.abandon_unpublished();
         self.status.backup_failures += 1;
-        self.not_before = self.backup_retry.failed("failed to take a backup", &error, now);
         self.monitor.set(Problem::Backup, Some(error.clone()));
-        self.respond(Err(error));
+        self.skips_continuation = self.continues
+            && (self.request.is_some() || self.backup_retry.failures() >= CONTINUATION_ATTEMPTS);
+        if !self.skips_continuation {
+            self.not_before = self.backup_retry.failed("failed to take a backup", &error, now);
+            self.respond(Err(error));
+        }
         self.prunable_by.filter(|_| prunes).and_then(|newest| self.prune(newest, false))
     }
 
@@ -426,8 +439,8 @@ impl Backups {
     }
 
     /// Gives the peers their turns, because their WALs may reach further back.
-    fn cannot_continue(&mut self, base: Base, error: &str, now: Duration) {
-        (self.step, self.wal_lacks) = (Step::Idle, Some(base.point.index));
+    fn cannot_continue(&mut self, index: u64, error: &str, now: Duration) {
+        (self.step, self.wal_lacks) = (Step::Idle, Some(index));
         self.chains.abandon_unpublished();
         let message = "cannot continue the archived log; unless another member can, a full backup follows after a gap";
         let turns = self.settings.turn_duration() * 2 * self.peer_count;
@@ -442,7 +455,8 @@ impl Backups {
 
     fn published(&mut self, manifest: &Manifest, now: Duration) {
         let Step::Publishing { chain, began, prunes } = self.step else { return };
-        self.step = if prunes { Step::Verified(chain) } else { Step::Idle };
+        self.step =
+            if prunes && manifest.base.is_none() { Step::Verified(chain) } else { Step::Idle };
         self.backup_retry = Retry::new(BACKUP_DELAY_MAX.min(self.settings.interval));
         if manifest.base.is_some() || self.chains.live().is_some() {
             self.continuation_retry.succeeded("the archived log continues");

@@ -193,6 +193,11 @@ fn with_encryption(
         ));
     }
     if let Some(key) = env("AWS_SSE_KMS_KEY_ID") {
+        if env("AWS_SERVER_SIDE_ENCRYPTION").as_deref() == Some("AES256") {
+            return Err(Error::Settings(
+                "AWS_SSE_KMS_KEY_ID needs AWS_SERVER_SIDE_ENCRYPTION=aws:kms".into(),
+            ));
+        }
         builder = builder.with_sse_kms_encryption(key);
     }
     for variable in ["AWS_SERVER_SIDE_ENCRYPTION", "AWS_SSE_BUCKET_KEY_ENABLED"] {

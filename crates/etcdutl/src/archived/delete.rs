@@ -157,11 +157,22 @@ fn carry_out(
             Part::Log => ("log", "the log of chain"),
             Part::Leftovers => ("leftovers", "the leftovers of chain"),
         };
+        let catalog = &archive.catalog;
+        let is_included = |other: &&Chain| {
+            *part != Part::Leftovers
+                && other.id() != *chain
+                && catalog.depends_on(other.id(), *chain)
+        };
+        let continuations = Vec::from_iter(catalog.chains.iter().filter(is_included));
+        let ids = Vec::from_iter(continuations.iter().map(|other| other.id()));
         let line = match is_json {
-            true => json!({ "chain": chain.to_string(), "part": name, "objects": names.len(), "dryRun": is_dry_run }).to_string(),
+            true => json!({ "chain": chain.to_string(), "part": name, "objects": names.len(), "continuations": ids, "dryRun": is_dry_run }).to_string(),
             false => format!("{} {words} {chain} (objects: {})", if is_dry_run { "Would delete" } else { "Deleted" }, names.len()),
         };
         print(&format!("{line}\n"))?;
+        for other in continuations.iter().filter(|_| !is_json) {
+            print(&format!("  with its continuation {}, up to {}\n", other.id(), other.end()))?;
+        }
     }
     Ok(())
 }

@@ -151,3 +151,25 @@ fn log_has_a_gap_only_if_no_member_has_the_entries() {
         assert_eq!((world.store.catalog().gaps().len(), world.copies.len()), (gaps, 1 + gaps));
     }
 }
+
+#[test]
+fn full_backup_follows_if_the_entries_do_not_fit_or_are_of_another_history() {
+    for is_other_history in [false, true] {
+        let (mut world, _) = World::archiving(|settings| settings.retention = KEEP);
+        let base = world.store.catalog().chains[0].as_base();
+        if is_other_history {
+            world.store.put(
+                Name::Request(
+                    base.chain,
+                    archive::RequestMark { id: u64::MAX, ..base.request.unwrap() },
+                ),
+                Bytes::new(),
+            );
+        }
+        world.refuses_continuations = !is_other_history;
+        (0..3).for_each(|at| world.restart_with(at, |_| ()));
+        world.run_for(seconds(15));
+        world.check_recovery();
+        assert!(world.store.catalog().chains.iter().all(Chain::is_full_backup));
+    }
+}

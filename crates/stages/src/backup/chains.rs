@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::coverage::Coverage;
 use super::feed::{AppliedEntry, Feed};
 use super::retry::Retry;
-use super::{Clock, Settings, secrets};
+use super::{Clock, Settings, continuation, secrets};
 
 /// Longest delay after a failed upload.
 const UPLOAD_DELAY_MAX: Duration = Duration::from_secs(10);
@@ -43,6 +43,8 @@ struct Chain {
     last: Point,
     /// Term of the last entry.
     term: u64,
+    /// The last entry of the current segment that has a request.
+    last_request: Option<raft::Entry>,
     /// When the builder got its first entry.
     building_since: Duration,
     waiting: VecDeque<Waiting>,
@@ -73,6 +75,9 @@ impl Chain {
                 self.building_since = now;
             }
             builder.push(entry)?;
+            if entry.kind == raft::EntryKind::Normal && !entry.data.is_empty() {
+                self.last_request = Some(entry.clone());
+            }
             if std::mem::replace(&mut self.term, entry.term.0) != entry.term.0 {
                 let name = Name::Term(self.id, entry.index.0, entry.term.0);
                 self.waiting.push_back(Waiting {
@@ -96,6 +101,12 @@ impl Chain {
         let Point { time, revision, .. } = self.last;
         let segment = self.builder.as_mut().and_then(|builder| builder.finish(time, revision));
         if let Some((name, bytes)) = segment {
+            let mark = self.last_request.take().as_ref().and_then(continuation::request_mark);
+            self.waiting.extend(mark.map(|mark| Waiting {
+                name: Name::Request(self.id, mark),
+                bytes: Bytes::new(),
+                since: self.building_since,
+            }));
             self.queue(
                 Waiting { name: Name::Segment(name), bytes, since: self.building_since },
                 name.end.time,
@@ -243,6 +254,7 @@ impl Chains {
             is_published: false,
             builder: Some(SegmentBuilder::new(id, start)),
             last: start,
+            last_request: None,
             term,
             building_since: now,
             waiting: VecDeque::new(),
@@ -332,7 +344,7 @@ impl Chains {
         self.limit_memory();
         // Cut early enough that the upload ends within the interval.
         let interval = self.log_interval();
-        let margin = (2 * (self.settings.tick() + self.upload_took)).min(interval / 2);
+        let margin = (2 * self.settings.tick() + 3 * self.upload_took).min(interval / 2);
         for chain in self.chains.iter_mut().filter(|chain| chain.is_published) {
             let is_due =
                 chain.waiting.is_empty() && now + margin >= chain.building_since + interval;

@@ -1,15 +1,19 @@
 //! Continues the archived log from the member's WAL, after a restart, a takeover or an interruption.
 //!
-//! The chain must be in the member's own timeline, and the WAL must have the chain's last entry with the same term.
+//! The chain must be in the member's own timeline, and the WAL must have the chain's last entry with the same term, and its last
+//! request with the same id.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use archive::{Base, Chain};
-use machine::PasswordHasher;
+use archive::{Base, Chain, RequestMark};
+use machine::{DecodedRequest, PasswordHasher};
 use wal::EntryReader;
 
 use super::{Peer, Survey, secrets};
+
+/// Most entries that are searched for the last request. Only elections and changes of the membership have none.
+const SEARCHED_ENTRIES_MAX: u64 = 16;
 
 /// Returns the point from which the log should continue. The member's WAL is known to lack the entry `lacks`.
 pub(super) fn base(survey: &Survey, own: &[&Chain], lacks: Option<u64>) -> Option<Base> {
@@ -37,6 +41,39 @@ pub(super) fn base(survey: &Survey, own: &[&Chain], lacks: Option<u64>) -> Optio
         .map(|chain| chain.as_base())
 }
 
+pub(super) fn request_mark(entry: &raft::Entry) -> Option<RequestMark> {
+    if entry.kind != raft::EntryKind::Normal || entry.data.is_empty() {
+        return None;
+    }
+    let id = match machine::decode_request(entry.index.0, entry.data.clone()).ok()? {
+        DecodedRequest::Request(request) => {
+            request.header.as_ref().map_or(request.id, |header| header.id)
+        }
+        DecodedRequest::V2(request) => request.id,
+    };
+    Some(RequestMark { index: entry.index.0, id })
+}
+
+/// Returns the last request up to the applied entry `last`, if the WAL still has it.
+pub(super) fn last_request(wal: &mut EntryReader, last: (u64, u64)) -> Option<RequestMark> {
+    let indexes = last.0.saturating_sub(SEARCHED_ENTRIES_MAX)..=last.0;
+    indexes.rev().map_while(|index| request_at(wal, index, last).ok()).flatten().next()
+}
+
+fn request_at(
+    wal: &mut EntryReader,
+    index: u64,
+    last: (u64, u64),
+) -> Result<Option<RequestMark>, wal::Error> {
+    let term = if index == last.0 {
+        last.1
+    } else {
+        wal.terms(index, last)?.first().map_or(0, |(_, term)| *term)
+    };
+    let entry = wal.read((index, index), term, 0)?.pop();
+    Ok(entry.and_then(|entry| request_mark(&raft::codec::entry_from_proto(entry).ok()?)))
+}
+
 /// The applied entries after a base.
 #[derive(Debug)]
 pub(super) struct Backlog {
@@ -48,7 +85,16 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// `last` is the index and term of an applied entry.
-    pub(super) fn find(wal: EntryReader, base: Base, last: (u64, u64)) -> Result<Self, String> {
+    pub(super) fn find(mut wal: EntryReader, base: Base, last: (u64, u64)) -> Result<Self, String> {
+        if let Some(mark) = base.request
+            && request_at(&mut wal, mark.index, last).map_err(|error| error.to_string())?
+                != Some(mark)
+        {
+            return Err(format!(
+                "entry {} is not the archived one: this cluster was copied or rolled back",
+                mark.index
+            ));
+        }
         let first = base.point.index;
         let mut ranges = match first == last.0 {
             true => vec![(first..=first, last.1)],

@@ -81,7 +81,7 @@ pub enum Action {
     AskPeers,
     /// List the store, confirm a read index, and ask the other members, in this order.
     Survey,
-    /// Confirm a read index, commit the database, and call [`Capture::new`]. With a base, also call [`Capture::continuing`].
+    /// Confirm a read index, commit the database, and call [`Capture::new`]. With log archiving, also call [`Capture::with_log`].
     Capture(Option<Base>),
     /// Save [`Backups::state`], call [`Capture::spool`], upload the copy, read it back, and write its manifest. A folder must
     /// still have this marker. Without one, write the marker of the new chain.
@@ -110,8 +110,8 @@ pub enum Event {
     Surveyed(Result<Survey, String>),
     /// The end of [`Action::Capture`].
     Captured(Result<Box<Capture>, String>),
-    /// The end of [`Action::Capture`], if [`Capture::continuing`] fails.
-    CannotContinue(Base, String),
+    /// The end of [`Action::Capture`], if [`Capture::with_log`] fails to continue from this index.
+    CannotContinue(u64, String),
     /// The end of [`Action::Publish`].
     Published(Result<Box<Manifest>, String>),
     /// The end of [`Action::Prune`], with the number of deleted objects.

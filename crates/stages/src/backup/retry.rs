@@ -24,6 +24,10 @@ impl Retry {
         Self { delay_max, failures: 0, logged_at: None, is_logged: false }
     }
 
+    pub(super) fn failures(&self) -> u32 {
+        self.failures
+    }
+
     pub(super) fn is_failing(&self) -> bool {
         self.failures > 0
     }

@@ -49,6 +49,8 @@ pub(super) struct Situation {
     pub(super) live: Option<ChainId>,
     /// An entry from which the member could not continue the log.
     pub(super) wal_lacks: Option<u64>,
+    /// False just after a continuation has failed for another reason.
+    pub(super) may_continue: bool,
     /// Time since this process began its last successful backup.
     pub(super) own_backup_age: Option<Duration>,
     /// Time for which the member has left the backup to a peer.
@@ -83,7 +85,8 @@ pub(super) fn decide(
     own: &[&Chain],
 ) -> Decision {
     let Survey { catalog, current, peers, .. } = survey;
-    let Situation { live, wal_lacks, own_backup_age, deferred_for, is_forced } = situation;
+    let Situation { live, wal_lacks, may_continue, own_backup_age, deferred_for, is_forced } =
+        situation;
     let is_archiving = live.is_some();
     let stored_revision = catalog.chains.iter().map(|chain| chain.end().revision).max();
     if current.revision <= mvcc::FIRST_REVISION
@@ -103,6 +106,7 @@ pub(super) fn decide(
     // Even if a full backup is due: the entries before it would be lost.
     if with_log
         && !is_archiving
+        && may_continue
         && let Some(base) = continuation::base(survey, own, wal_lacks)
     {
         return if defers(LOG_DEFERRAL_MAX) { Decision::Defer } else { Decision::Continue(base) };

@@ -12,7 +12,7 @@ use sha256::Sha256;
 use vfs::{Dir, File, OpenMode};
 
 use super::Settings;
-use super::continuation::Backlog;
+use super::continuation::{self, Backlog};
 
 /// Bytes between two syncs and checks of the free space. More unsynced data would delay the syncs of the WAL.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -104,13 +104,23 @@ impl Capture {
         })
     }
 
-    /// Replaces the database with the entries since `base`. Reads the WAL, and blocks.
+    /// Prepares a chain with a log. With a base, the entries since then replace the database. Reads the WAL, and blocks.
     ///
     /// # Errors
-    /// The WAL lacks some of them, or has another history.
-    pub fn continuing(self, base: Base, wal: wal::EntryReader) -> Result<Self, String> {
-        let backlog = Backlog::find(wal, base, (self.point.index, self.term))?;
-        Ok(Self { content: Content::Entries(Box::new(backlog)), ..self })
+    /// The WAL lacks some of these entries, or has another history.
+    pub fn with_log(
+        mut self,
+        base: Option<Base>,
+        mut wal: wal::EntryReader,
+    ) -> Result<Self, (u64, String)> {
+        let last = (self.point.index, self.term);
+        self.writer.request = continuation::last_request(&mut wal, last);
+        if let Some(base) = base {
+            self.content = Content::Entries(
+                Backlog::find(wal, base, last).map_err(|error| (base.point.index, error))?.into(),
+            );
+        }
+        Ok(self)
     }
 
     /// Writes the database and its SHA-256 to a file in the database's directory, and checks its structure and its digest

@@ -46,6 +46,7 @@ impl Backups {
         let situation = Situation {
             live: self.chains.live().map(|(id, _)| id),
             wal_lacks: self.wal_lacks,
+            may_continue: !std::mem::take(&mut self.skips_continuation),
             own_backup_age: self.backed_up_at.map(|at| now - at),
             deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
             is_forced: request.is_some() || self.chains.is_ahead_of(survey.current.time),
@@ -53,6 +54,7 @@ impl Backups {
         let decision = schedule::decide(&self.settings, situation, survey, &own);
         self.deferred_since =
             (decision == Decision::Defer).then(|| self.deferred_since.unwrap_or(now));
+        self.continues = matches!(decision, Decision::Continue(_));
         let mut action = None;
         match decision {
             Decision::Refuse { stored_revision } => {
@@ -72,7 +74,7 @@ impl Backups {
             Decision::Continue(_) | Decision::BackUp { .. } if self.is_stopping => {}
             Decision::Continue(base) => {
                 (self.step, action) = (
-                    Step::Capturing { prunes: false, with_log: true },
+                    Step::Capturing { prunes: true, with_log: true },
                     Some(Action::Capture(Some(base))),
                 )
             }
@@ -96,6 +98,7 @@ impl Backups {
         self.monitor.set(problem, Some(error.to_owned()));
         self.respond(Err(error.to_owned()));
         self.step = Step::Idle;
+        self.skips_continuation = false;
         self.status.backup_failures += 1;
         self.not_before = self.survey_retry.failed("cannot take backups", error, now);
     }

@@ -173,11 +173,13 @@ impl Actions {
         self.handles.raft.commit().await?;
         let commit = self.handles.storage.backend.view().committed();
         let capture = Capture::new(&commit, time_of_day(), rand::random())?;
-        let Some(base) = base else { return Ok(Event::Captured(Ok(Box::new(capture)))) };
+        if self.settings.log_interval.is_none() {
+            return Ok(Event::Captured(Ok(Box::new(capture))));
+        }
         let wal = self.handles.wal.clone();
-        Ok(match spawn_blocking(move || capture.continuing(base, wal)).await? {
+        Ok(match spawn_blocking(move || capture.with_log(base, wal)).await? {
             Ok(capture) => Event::Captured(Ok(Box::new(capture))),
-            Err(error) => Event::CannotContinue(base, error),
+            Err((index, error)) => Event::CannotContinue(index, error),
         })
     }
 
