@@ -25,6 +25,8 @@ pub enum OwnFile {
     DamagedDatabase,
     /// The version that the member has bootstrapped its cluster with.
     InitialVersion,
+    /// The voters whose data has differed from this member's.
+    Mismatch,
     /// The digest of release 0.1.0. Only its finding and its provenance are still read.
     OldDigest,
     /// A marker of release 0.1.0. It becomes [`Self::Unconfirmed`].
@@ -46,6 +48,7 @@ impl OwnFile {
             Self::Unconfirmed => "UNCONFIRMED",
             Self::DamagedDatabase => "db.damaged",
             Self::InitialVersion => "INITIAL_VERSION",
+            Self::Mismatch => "MISMATCH",
             Self::OldDigest => "digest",
             Self::OldSuspect => "SUSPECT",
             Self::Quarantined => "QUARANTINED",

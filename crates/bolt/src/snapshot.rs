@@ -301,11 +301,14 @@ impl Snapshot {
         if self.file.file.is_cold() {
             self.fetch(id, on_miss)?;
         }
-        let page = match self.purpose != Purpose::Rewrite && self.view.verified.contains(id) {
-            true => self.page_unvalidated(id),
-            false => self.checked_page(id, place),
-        };
-        page.map_err(|damage| self.corrupt(damage))
+        if self.purpose != Purpose::Rewrite && self.view.verified.contains(id) {
+            let page = self.page_unvalidated(id).map_err(|damage| self.corrupt(damage))?;
+            // A transaction that compares a wrong value would make the members differ for good.
+            if self.purpose == Purpose::Read || page.kind == crate::page::Kind::Branch {
+                return Ok(page);
+            }
+        }
+        self.checked_page(id, place).map_err(|damage| self.corrupt(damage))
     }
 
     fn checked_page(

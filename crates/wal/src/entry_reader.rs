@@ -3,10 +3,10 @@
 //! The log also has entries that a later leader replaced. The caller knows the term of each committed entry, and raft never has two
 //! entries with the same index and term. So the reader skips all records but those with the next index and that term.
 //!
-//! A reader remembers where it stopped, so that it reads a long range only once. It takes no lock, and keeps no file open.
+//! A reader remembers where it stopped, so that it reads a long range only once. It never waits for the writer, and keeps no file open.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use proto::{raftpb, walpb};
 use vfs::{Dir, OpenMode};
@@ -22,19 +22,37 @@ pub struct EntryReader {
     dir: Arc<dyn Dir>,
     /// The index after the last entry that was read, and the position after its record.
     last: Option<(u64, Position)>,
+    /// The same for the end of the log at [`EntryReader::skip_written`].
+    skipped: Option<(u64, Position)>,
+    tail: Tail,
+}
+
+/// The next index and the end of the log at its last sync. The lock is only held to copy or replace the value.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Tail(Arc<Mutex<Option<(u64, Position)>>>);
+
+impl Tail {
+    pub(crate) fn set(&self, next_index: u64, position: Position) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((next_index, position));
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Position {
-    segment: SegmentName,
-    offset: u64,
+pub(crate) struct Position {
+    pub(crate) segment: SegmentName,
+    pub(crate) offset: u64,
     /// The checksum of the records before.
-    chain: u32,
+    pub(crate) chain: u32,
 }
 
 impl EntryReader {
-    pub(crate) fn new(dir: Arc<dyn Dir>) -> Self {
-        Self { dir, last: None }
+    pub(crate) fn new(dir: Arc<dyn Dir>, tail: Tail) -> Self {
+        Self { dir, last: None, skipped: None, tail }
+    }
+
+    /// Makes the reading of later entries independent of the records that the log has now, which may be damaged.
+    pub fn skip_written(&mut self) {
+        self.skipped = *self.tail.0.lock().unwrap_or_else(PoisonError::into_inner);
     }
 
     /// Returns the entries of `term` from `first` to `last`, or fewer once they have `max_bytes`. They must be committed and durable.
@@ -52,7 +70,10 @@ impl EntryReader {
             Some(_) | None => {
                 let names = recover::select(&self.dir, &segment::list(&self.dir)?, first)?;
                 let segment = *names.first().ok_or_else(|| self.not_found(first))?;
-                Position { segment, offset: 0, chain: 0 }
+                let skipped = self
+                    .skipped
+                    .filter(|(next, position)| *next <= first && position.segment == segment);
+                skipped.map_or(Position { segment, offset: 0, chain: 0 }, |(_, position)| position)
             }
         };
         let (mut entries, mut next, mut bytes) = (Vec::new(), first, 0);
@@ -185,6 +206,26 @@ mod tests {
         let entries = reader.read(range, term, max_bytes).unwrap();
         assert!(entries.iter().all(|entry| entry.term == term));
         entries.iter().map(|entry| entry.index).collect()
+    }
+
+    #[test]
+    fn later_entries_are_read_despite_damage_in_the_skipped_ones() {
+        let dir = SimDisk::new().dir();
+        let mut wal = Wal::create(
+            &dir,
+            "wal",
+            Bytes::from_static(b"\x08\x01"),
+            &Options { segment_bytes: 1 << 16 },
+        )
+        .unwrap();
+        append(&mut wal, 1, 1..=9);
+        let mut reader = wal.entry_reader();
+        reader.skip_written();
+        append(&mut wal, 1, 10..=12);
+        let name = segment::list(&reader.dir).unwrap()[0].to_string();
+        reader.dir.open(&name, OpenMode::ReadWrite).unwrap().write_at(&[1; 64], 200).unwrap();
+        assert!(wal.entry_reader().read((11, 12), 1, u64::MAX).is_err());
+        assert_eq!(read(&mut reader, (11, 12), 1, u64::MAX), [11, 12]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use proto::{raftpb, walpb};
 use vfs::{Dir, OpenMode};
 
 pub use self::repair::Unrepaired;
+use crate::entry_reader::{Position, Tail};
 use crate::frame::Encoder;
 use crate::prealloc::{Preallocator, Reserved};
 use crate::purging::purge_dir;
@@ -148,6 +149,7 @@ pub struct Wal {
     preallocator: Preallocator,
     /// Receives the end of the durable records, if the log is scrubbed.
     scrubber: Option<Scrubber>,
+    tail: Tail,
     /// Receives the names of `older` and `current`.
     needed: NeededSegments,
 }
@@ -207,6 +209,7 @@ impl Wal {
             is_unsynced: false,
             has_failed: false,
             scrubber: None,
+            tail: Tail::default(),
             needed: NeededSegments::default(),
         })
     }
@@ -287,6 +290,7 @@ impl Wal {
             is_unsynced: false,
             has_failed: false,
             scrubber: None,
+            tail: Tail::default(),
             needed: NeededSegments::default(),
         };
         let recovered = Recovered {
@@ -510,7 +514,7 @@ impl Wal {
     /// Returns a reader of entries, for another thread.
     #[must_use]
     pub fn entry_reader(&self) -> EntryReader {
-        EntryReader::new(self.dir.clone())
+        EntryReader::new(self.dir.clone(), self.tail.clone())
     }
 
     /// Returns the index that each segment in the directory begins with, oldest first.
@@ -587,6 +591,10 @@ impl Wal {
         self.take_staged();
         self.must_sync = false;
         self.is_unsynced = false;
+        self.tail.set(
+            self.last_index.saturating_add(1),
+            Position { segment: self.current.name, offset: self.offset, chain: self.staged.chain },
+        );
         if let Some(scrubber) = &self.scrubber {
             scrubber.set_end((self.current.name, self.offset));
         }

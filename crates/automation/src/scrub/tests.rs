@@ -115,3 +115,20 @@ fn copy_outvotes_nobody_until_all_members_have_had_its_hash() {
         [true, false, false]
     );
 }
+
+#[test]
+fn mismatch_lasts_until_that_voter_agrees_or_is_removed() {
+    let mut differing = std::collections::BTreeSet::new();
+    let mut count = |round: Round| {
+        round.update_mismatch(&round.verdict().unwrap(), &mut differing);
+        differing.len()
+    };
+    let mut damaged = round(&[1, 0]);
+    damaged.witnesses[1].status =
+        PeerStatus::Known(MemberStatus { is_quarantined: true, is_damaged: true, ..healthy() });
+    assert_eq!(
+        [round(&[1, 7]), round(&[1, 0]), damaged, round(&[1, 1])].map(&mut count),
+        [1, 1, 1, 0]
+    );
+    assert_eq!([round(&[1, 7]), round(&[1])].map(count), [1, 0]);
+}

@@ -3,7 +3,7 @@
 //! A member judges only itself. It is wrong if a majority of the voters has valid checksums, and agrees on other data. Members that run etcd
 //! have no checksums, and an unconfirmed database may be a copy of a wrong one, so their hashes are only reported.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{MemberStatus, PeerStatus, Provenance};
 
@@ -112,6 +112,24 @@ impl Round {
             self.testimony(witness) == Some(Testimony::Same)
                 || witness.status.known().is_some_and(MemberStatus::has_wrong_data)
         })
+    }
+
+    /// Updates the voters whose data is known to differ. A voter stays among them until it has the same hash, is outvoted or is removed:
+    /// neither silence nor a wrong checksum shows which side was right.
+    pub fn update_mismatch(&self, verdict: &Verdict, differing: &mut BTreeSet<u64>) {
+        let is_unsettled = |witness: &Witness| {
+            let is_outvoted = witness
+                .status
+                .known()
+                .is_some_and(|status| status.is_quarantined && !status.is_damaged);
+            self.testimony(witness) != Some(Testimony::Same) && !is_outvoted
+        };
+        differing.retain(|id| {
+            self.witnesses.iter().any(|witness| witness.id == *id && is_unsettled(witness))
+        });
+        if let Verdict::Differ(ids) | Verdict::Outvoted(ids) = verdict {
+            differing.extend(ids);
+        }
     }
 
     /// Returns `None` if no other voter has a hash that can be compared.

@@ -10,6 +10,7 @@
 
 mod files;
 mod hashes;
+mod mismatch;
 mod wal_healing;
 
 use std::convert::Infallible;
@@ -25,6 +26,7 @@ use crate::config::Config;
 use crate::observe::metrics::Metrics;
 use crate::pipeline::Pipeline;
 use crate::state::{Others, RaftNode, Server, Storage};
+use mismatch::Mismatch;
 
 /// The handles that the task uses.
 pub(crate) struct Scrubber {
@@ -68,15 +70,17 @@ pub(crate) async fn run(task: Scrubber, wal: Option<wal::Scrubber>) {
 
 /// Compares once per interval. After a mismatch, a failure or the installation of a copy, it compares again soon.
 async fn compare(task: &Scrubber, interval: Duration, delay: Duration) -> Infallible {
-    let backend = &task.storage.backend;
+    let (backend, mut mismatch) = (&task.storage.backend, Mismatch::load(task));
     sleep(delay).await;
     loop {
         let (generation, mut pause) = (backend.generation(), interval.min(SOON));
         if hashes::is_only_voter(task) {
-            task.metrics.scrubbing.hash.is_damaged.set(0);
-        } else if backend.damage().is_none() && compare_once(task, generation).await {
+            mismatch.voters.clear();
+        } else if backend.damage().is_none() && compare_once(task, generation, &mut mismatch).await
+        {
             pause = interval;
         }
+        mismatch.save(task).await;
         let compared = Instant::now();
         while let Some(left) = pause.checked_sub(compared.elapsed())
             && backend.generation() == generation
@@ -87,7 +91,7 @@ async fn compare(task: &Scrubber, interval: Duration, delay: Duration) -> Infall
 }
 
 /// Returns whether all hashes were equal.
-async fn compare_once(task: &Scrubber, generation: u64) -> bool {
+async fn compare_once(task: &Scrubber, generation: u64, mismatch: &mut Mismatch) -> bool {
     let mut comparison = Comparison::default();
     let (verdict, round) = loop {
         let round = hashes::round(task, generation).await;
@@ -101,7 +105,17 @@ async fn compare_once(task: &Scrubber, generation: u64) -> bool {
         }
     };
     let revision = round.as_ref().map_or(0, |round| round.hashed.current);
-    if task.storage.backend.is_unconfirmed() && round.is_ok_and(|round| round.is_unanimous()) {
+    round.iter().for_each(|round| round.update_mismatch(&verdict, &mut mismatch.voters));
+    let verdict = match verdict {
+        Verdict::Equal if !mismatch.voters.is_empty() => {
+            Verdict::Differ(mismatch.voters.iter().copied().collect())
+        }
+        Verdict::Equal | Verdict::Differ(_) | Verdict::Outvoted(_) => verdict,
+    };
+    if verdict == Verdict::Equal
+        && task.storage.backend.is_unconfirmed()
+        && round.is_ok_and(|round| round.is_unanimous())
+    {
         task.pipeline.node.send_all([Request::ConfirmDatabase(generation).into()]);
     }
     task.metrics.scrubbing.hash.complete(verdict != Verdict::Equal);

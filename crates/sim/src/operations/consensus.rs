@@ -164,8 +164,7 @@ impl World {
         let now = self.now;
         let (member, volume) = self.parts(at);
         volume.is_unconfirmed = true;
-        (volume.adopted, member.comparison, member.has_mismatch) =
-            (volume.store.flaw, Comparison::default(), false);
+        (volume.adopted, member.comparison) = (volume.store.flaw, Comparison::default());
         if volume.finding.take().is_some() {
             member.repairs += 1;
             member.next_repair =

@@ -43,6 +43,8 @@ pub(super) struct Volume {
     /// The flaw that the database had when it got its checksums.
     pub(super) adopted: u32,
     pub(super) is_unconfirmed: bool,
+    /// The voters whose data has differed.
+    pub(super) mismatch: std::collections::BTreeSet<u64>,
     /// A member with a finding is quarantined.
     pub(super) finding: Option<Cause>,
     /// The member has added itself, and is not promoted yet.
@@ -72,8 +74,6 @@ pub(super) struct Running {
     pub(super) repairs: u32,
     pub(super) next_repair: Duration,
     pub(super) offers_to_lead: bool,
-    /// Whether the last comparison found a difference.
-    pub(super) has_mismatch: bool,
     pub(super) is_replacement_until: Duration,
 }
 
@@ -130,7 +130,7 @@ impl Host {
             repairs: 0,
             next_repair: Duration::ZERO,
             offers_to_lead: false,
-            has_mismatch: false,
+
             is_replacement_until: Duration::ZERO,
         });
     }

@@ -83,11 +83,13 @@ impl World {
     }
 
     fn failed_checks(&self, at: usize) -> Vec<String> {
-        let Some(member) = &self.hosts[at].member else { return Vec::new() };
+        if self.hosts[at].member.is_none() {
+            return Vec::new();
+        }
         let hash = if self.has_bug(PlantedBug::ReporterIsBlamed) { "database" } else { "hash" };
         let volume = self.volume(at);
         let checks = [
-            (member.has_mismatch, hash),
+            (!volume.mismatch.is_empty(), hash),
             (volume.finding == Some(backend::Cause::Checksum), "digest"),
             (volume.finding.is_some(), "quarantine"),
         ];

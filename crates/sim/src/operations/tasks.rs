@@ -55,7 +55,7 @@ impl World {
             is_stalled: host.stalled_since.is_some_and(|since| self.now > since + 2 * ELECTION),
             is_damaged: volume.finding == Some(Cause::Checksum),
             provenance: automation::Provenance::of(volume.is_unconfirmed),
-            has_mismatch: member.has_mismatch,
+            has_mismatch: !self.volume(at).mismatch.is_empty(),
             wants_repair: volume.finding.is_some_and(|cause| {
                 repair::objection(cause, self.auto_repair, self.now < member.next_repair).is_none()
             }),
@@ -193,8 +193,11 @@ impl World {
         let Some(result) = member.comparison.add(round.as_ref().ok_or("")) else { return Ok(()) };
         (member.comparison, member.next_scrub) = (Comparison::default(), now + interval);
         let Ok(verdict) = result else { return Ok(()) };
-        member.has_mismatch = verdict != Verdict::Equal;
-        self.parts(at).1.is_unconfirmed &= !round.is_some_and(|round| round.is_unanimous());
+        if let Some(round) = round {
+            let volume = self.parts(at).1;
+            round.update_mismatch(&verdict, &mut volume.mismatch);
+            volume.is_unconfirmed &= !(volume.mismatch.is_empty() && round.is_unanimous());
+        }
         if matches!(verdict, Verdict::Outvoted(_)) {
             self.mark(at, Mark::Outvoted);
             self.quarantine(at, Cause::Majority)?;

@@ -167,6 +167,8 @@ impl<W> ApplyStage<W> {
         } else if self.machine.is_suspended() {
             return Ok(());
         }
+        // The same disk may have damaged the WAL, which can be healed only after the repair.
+        self.repair.wal.skip_written();
         self.disk_space.alarms.forget();
         if let Err(error) = damage.store(&*self.repair.member_dir) {
             tracing::error!(%error, "failed to write member/QUARANTINED; after a restart, this member may serve wrong data");

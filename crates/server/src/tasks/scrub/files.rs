@@ -61,6 +61,14 @@ pub(super) async fn watch(task: &Scrubber, wal: &wal::Scrubber, interval: Durati
         }
         if let Err(Failure::Damage(error)) = check(task, "wal", &metrics.wal, begin_wal).await {
             tracing::error!(error, "scrubbing found damage in the WAL");
+            if matches!(database, Err(Failure::Damage(_))) {
+                // Healing needs the repaired database.
+                sleep(task.config.election).await;
+                while task.storage.backend.damage().is_some() && started.elapsed() < interval {
+                    sleep(task.config.election).await;
+                }
+                continue;
+            }
             if database.is_ok()
                 && wal_healing::run(task, wal).await
                 && let Err(Failure::Damage(error)) =
