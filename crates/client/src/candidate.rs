@@ -2,9 +2,13 @@
 //!
 //! A task does both, because the caller can be cancelled at any moment, even while the key is being created. Calls with the same name
 //! and lease share a key. It is deleted only if one of them created it, none has got the lock, and none still waits.
+//!
+//! If the creation had to be repeated, its original can arrive after that deletion. A task then looks for the key until the lease ends.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::etcdserverpb::response_op::Response;
@@ -13,6 +17,9 @@ use tokio::task::JoinHandle;
 
 use crate::concurrency::{first_of, persist, revision_of};
 use crate::{Client, Code, CompareResult, Condition, Delete, Error, Get, Put, Result, Txn};
+
+/// Time between two looks for a key that a late request may create.
+const LATE_KEY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The keys for which a client has candidates. A place is locked while its key is written.
 #[derive(Default)]
@@ -36,6 +43,10 @@ struct Place {
     candidates: Vec<watch::Receiver<bool>>,
     /// The create revision of the key, if these candidates have created it and none has got the lock.
     unclaimed: Option<i64>,
+    /// Whether the key was deleted, and no candidate has come since.
+    is_abandoned: bool,
+    /// Whether a request that creates the key may still arrive.
+    has_late_request: bool,
 }
 
 impl Place {
@@ -44,10 +55,21 @@ impl Place {
         self.clean_up(client, key).await?;
         // The transaction alone could not tell an earlier holder's key from that of its own first attempt.
         if let Some((_, found)) = first_of(persist(|| client.get(key.clone())).await?) {
+            if std::mem::take(&mut self.is_abandoned) {
+                self.unclaimed = Some(found.create_revision);
+            }
             return Ok(found.create_revision);
         }
         let txn = Txn::new().when(Condition::absent(key)).and_then(put).or_else(Get::new(key));
-        let joined = persist(|| client.txn(txn.clone().into())).await?;
+        let attempts = AtomicUsize::new(0);
+        let joined = persist(|| {
+            attempts.fetch_add(1, Ordering::Relaxed);
+            client.txn(txn.clone().into())
+        })
+        .await;
+        self.has_late_request |= attempts.into_inner() > 1;
+        self.is_abandoned = joined.is_err();
+        let joined = joined?;
         let found = match joined.responses.into_iter().next().and_then(|op| op.response) {
             Some(Response::ResponseRange(range)) => first_of(range),
             _ => None,
@@ -67,11 +89,30 @@ impl Place {
             let txn = Txn::new()
                 .when(Condition::create_revision(key, CompareResult::Equal, created))
                 .and_then(Delete::new(key));
+            self.is_abandoned = true;
             let client = client.unobserved();
             persist(|| client.txn(txn.clone().into())).await?;
         }
         Ok(())
     }
+}
+
+async fn delete_late_keys(
+    client: Client,
+    place: Arc<tokio::sync::Mutex<Place>>,
+    key: Bytes,
+    lease: i64,
+) -> Result<()> {
+    while persist(|| client.lease_time_to_live(lease, false)).await?.ttl >= 0 {
+        tokio::time::sleep(LATE_KEY_INTERVAL).await;
+        let mut place = place.lock().await;
+        if place.is_abandoned {
+            place.unclaimed = first_of(persist(|| client.get(key.clone())).await?)
+                .map(|(_, kv)| kv.create_revision);
+            place.clean_up(&client, &key).await?;
+        }
+    }
+    Ok(())
 }
 
 /// A place in the queue of a lock or an election. Dropping it gives up the place in the background.
@@ -99,9 +140,18 @@ impl Candidate {
         let ((has_lock, mut outcome), (report, joined)) =
             (watch::channel(false), oneshot::channel());
         let (client, own_key) = (client.without_time_limit(), key.clone());
-        let task = tokio::spawn(async move {
+        let task = client.runtime().clone().spawn(async move {
+            let had_late_request = locked.has_late_request;
             let result =
                 locked.join(&client, &own_key, Put::new(&own_key, value).lease(lease)).await;
+            if locked.has_late_request && !had_late_request {
+                tokio::spawn(delete_late_keys(
+                    client.unobserved(),
+                    Arc::clone(&place),
+                    own_key.clone(),
+                    lease,
+                ));
+            }
             locked.candidates.push(outcome.clone());
             drop(locked);
             // Both errors mean that the candidate has given up.

@@ -135,6 +135,8 @@ struct Shared {
     login: Login,
     watchers: SharedWatchers,
     places: Places,
+    /// It runs the connections, and the tasks that the clones share. A caller's runtime may be idle.
+    runtime: tokio::runtime::Handle,
 }
 
 impl Client {
@@ -194,7 +196,16 @@ impl Client {
         let timeout = options.timeout;
         let endpoints = Mutex::new(endpoints);
         let (login, watchers, places) = Default::default();
-        let shared = Shared { endpoints, options, transport, pem, login, watchers, places };
+        let shared = Shared {
+            endpoints,
+            options,
+            transport,
+            pem,
+            login,
+            watchers,
+            places,
+            runtime: tokio::runtime::Handle::current(),
+        };
         shared.login.set_token(token);
         let shared = Arc::new(shared);
         Ok(Self {
@@ -254,6 +265,10 @@ impl Client {
 
     pub(crate) fn has_other_endpoints(&self) -> bool {
         self.lock_endpoints().len() > 1
+    }
+
+    pub(crate) fn runtime(&self) -> &tokio::runtime::Handle {
+        &self.shared.runtime
     }
 
     pub(crate) fn places(&self) -> &Places {

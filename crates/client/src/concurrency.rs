@@ -95,7 +95,7 @@ impl Client {
     }
 
     /// Waits until the key of a holder is deleted, by a client or with its lease. Also returns when no member has responded for so long
-    /// that the lease may have expired.
+    /// that the lease may have expired; before the first response, that is 5 s.
     pub async fn wait_until_lost(&self, held: &Held) -> Result<()> {
         tokio::select! {
             deleted = self.wait_until_key_is_gone(held) => deleted,

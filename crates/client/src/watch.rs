@@ -46,7 +46,7 @@ impl Client {
     /// Creates a watcher with a stream of its own, which is opened with the first watch.
     pub fn watcher(&self) -> Watcher {
         let (commands, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(Multiplexer::new(self.clone()).run(receiver));
+        self.runtime().spawn(Multiplexer::new(self.clone()).run(receiver));
         Watcher { commands }
     }
 
@@ -141,7 +141,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// Starts a watch. `watch_id` in the request is ignored: the server chooses the id.
+    /// Starts a watch. `watch_id` in the request is ignored.
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<Watch> {
         self.start(request, false).await
     }
@@ -154,8 +154,7 @@ impl Watcher {
     async fn start(&self, request: WatchCreateRequest, reports_resumptions: bool) -> Result<Watch> {
         let (id, (queue, items)) =
             (NEXT_ID.fetch_add(1, Ordering::Relaxed), Queue::new(reports_resumptions));
-        self.send(Command::Create(id, WatchCreateRequest { watch_id: 0, ..request }, queue))
-            .await?;
+        self.send(Command::Create(id, request, queue)).await?;
         Ok(Watch { id, confirmation: None, items, has_ended: false, watcher: self.clone() })
     }
 

@@ -305,7 +305,8 @@ mod tests {
     }
 
     fn fill(cache: &Cache, request: &RangeRequest) {
-        let response = RangeResponse { count: 1, ..RangeResponse::default() };
+        let response =
+            RangeResponse { count: 1, kvs: vec![Default::default()], ..RangeResponse::default() };
         cache.add(cache.ticket(), &Bytes::new(), request, &response);
     }
 

@@ -61,8 +61,7 @@ impl Client {
         let has_user =
             self.shared.options.user.is_some() && self.token.is_none() && !self.is_anonymous;
         match error.etcd() {
-            Some(Etcd::UserEmpty) => has_user && self.token().is_none(),
-            Some(Etcd::InvalidAuthToken) => has_user,
+            Some(Etcd::UserEmpty | Etcd::InvalidAuthToken) => has_user,
             // Users or rights changed while the call was under way. If a certificate names the user, there is no token to
             // renew, and repeating the call is enough. A token from outside stays as old as it is.
             Some(Etcd::AuthOldRevision) => has_user || self.token().is_none(),

@@ -22,18 +22,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::queue::{Item, Queue, Usage};
 use super::stream::WatchStream;
 use super::{WatchId, cancellation, closed};
-use crate::{Client, Error, EtcdError, Result, Transport};
+use crate::{Client, Code, Error, EtcdError, Result, Transport};
 
-/// Most unconfirmed watches on a stream, and most progress requests that wait for one.
-const PENDING_MAX: usize = 256;
-
-/// Most streams. Beyond it, the watches of the oldest one move. HTTP/2 proxies allow about 100 on a connection.
-const STREAMS_MAX: usize = 32;
+/// Most progress requests that wait for a stream.
+const PROGRESS_REQUESTS_MAX: usize = 256;
 
 /// Pause before a stream replaces another.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
-/// A member that owes a confirmation, and sends nothing for this long, loses its watches to another endpoint.
+/// A member that owes a confirmation, and sends nothing for this long, loses its pending watches to another endpoint.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Number of tokens in a row that the server may refuse before the waiting watches fail.
@@ -104,7 +101,7 @@ impl Multiplexer {
         loop {
             self.send_requests();
             let owing = self.streams.iter().find(|(_, stream)| {
-                !stream.pending.is_empty() && self.client.has_other_endpoints()
+                stream.pending().next().is_some() && self.client.has_other_endpoints()
             });
             let silence =
                 deadline(owing.map(|(id, stream)| (*id, stream.silent_since + SILENCE_MAX)));
@@ -120,7 +117,7 @@ impl Multiplexer {
                     Ok(response) => self.handle_response(stream, response),
                     Err(error) => self.close_stream(stream, error),
                 },
-                stream = silence => self.close_stream(stream, closed()),
+                stream = silence => self.move_pending(stream),
                 Some(prepared) = self.reopening.join_next() => match prepared {
                     Ok((Ok(()), _)) => {}
                     Ok((Err(error), ids)) => ids.into_iter().for_each(|id| self.end(id, &error)),
@@ -133,7 +130,9 @@ impl Multiplexer {
 
     fn send_requests(&mut self) {
         self.streams.retain(|_, stream| stream.watches().next().is_some());
-        if self.streams.len() > STREAMS_MAX
+        // Half of the streams that a connection allows stay free for other calls.
+        if self.streams.len() > 1
+            && self.transport.streams_max().is_some_and(|max| self.streams.len() > max / 2)
             && let Some(&oldest) = self.streams.keys().next()
         {
             self.close_stream(oldest, closed());
@@ -141,7 +140,7 @@ impl Multiplexer {
         if !self.waiting.is_empty() && self.reopening.is_empty() {
             let open = || WatchStream::open(&self.client, self.transport.clone());
             let stream = self.streams.entry(self.current).or_insert_with(open);
-            while stream.pending.len() < PENDING_MAX
+            while stream.has_room()
                 && let Some(id) = self.waiting.pop_first()
             {
                 let Some(watch) = self.watches.get_mut(&id) else { continue };
@@ -180,7 +179,7 @@ impl Multiplexer {
             Command::Resume(id) => self.wait_for_stream(id),
             Command::Cancel(id) => self.end(id, &closed()),
             Command::Progress => {
-                self.progress_requests = PENDING_MAX.min(self.progress_requests + 1)
+                self.progress_requests = PROGRESS_REQUESTS_MAX.min(self.progress_requests + 1)
             }
         }
     }
@@ -204,12 +203,16 @@ impl Multiplexer {
 
     fn handle_creation(&mut self, stream_id: StreamId, response: WatchResponse) {
         let Some(stream) = self.streams.get_mut(&stream_id) else { return };
-        let Some(id) = stream.pending.pop_front() else { return };
+        let wanted =
+            stream.confirm(response.watch_id).and_then(|id| Some((id, self.watches.get_mut(&id)?)));
+        let Some((id, watch)) = wanted else {
+            if !response.canceled {
+                stream.cancel(response.watch_id);
+            }
+            return;
+        };
         if !response.canceled {
             self.refused_tokens.clear();
-            let Some(watch) = self.watches.get_mut(&id) else {
-                return stream.cancel(response.watch_id);
-            };
             stream.active.insert(response.watch_id, id);
             watch.place = Some((stream_id, response.watch_id));
             if watch.request.start_revision == 0 {
@@ -253,11 +256,24 @@ impl Multiplexer {
         }
     }
 
-    fn close_stream(&mut self, id: StreamId, error: Error) {
+    fn move_pending(&mut self, stream: StreamId) {
+        self.current = self.current.max(stream + 1);
+        for id in self.streams.get_mut(&stream).map(WatchStream::take_pending).unwrap_or_default() {
+            self.wait_for_stream(id);
+        }
+    }
+
+    fn close_stream(&mut self, id: StreamId, mut error: Error) {
         let Some(stream) = self.streams.remove(&id) else { return };
         // Only a client that requires a leader gets this error, and it has asked for it.
         if error.etcd() == Some(EtcdError::NoLeader) {
             return stream.watches().for_each(|id| self.end(id, &error));
+        }
+        // The server has refused the next request for its size.
+        if error.code() == Code::ResourceExhausted
+            && let Some(refused) = stream.pending().next()
+        {
+            self.end(refused, &std::mem::replace(&mut error, closed()));
         }
         self.reopen(stream.watches().collect(), error, stream.token_generation);
     }

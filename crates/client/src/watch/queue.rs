@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use crate::Error;
 
 /// Size at which a queue is full.
-const QUEUE_BYTES_MAX: usize = 8 << 20;
+const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// While all queues of a multiplexer together have this size, each is full at [`QUEUE_BYTES_MIN`].
 const TOTAL_BYTES_MAX: usize = 64 << 20;

@@ -345,8 +345,8 @@ async fn many_watches_resume_with_one_login_and_unread_ones_are_paused() {
         writer.compact(CompactionRequest { revision, physical: false }).await.unwrap();
         sleep(TOKEN_EXPIRY).await;
         let mut unread = client.execute(WatchKeys::new("large")).await.unwrap();
-        for _ in 0..20 {
-            writer.put("large", vec![0; 1 << 20]).await.unwrap();
+        for _ in 0..40 {
+            writer.put("large", vec![0; 1 << 40]).await.unwrap();
         }
         until("the unread watch keeps buffering", async || site.watches() == count as f64).await;
         writer.put("key", "").await.unwrap();
@@ -357,7 +357,7 @@ async fn many_watches_resume_with_one_login_and_unread_ones_are_paused() {
         while late.len() < 20 {
             late.extend(timeout(TIMEOUT, versions(&mut unread)).await.unwrap().unwrap());
         }
-        assert!(late.into_iter().eq(1..=20));
+        assert!(late.into_iter().eq(1..=40));
     }
 }
 
@@ -463,4 +463,43 @@ async fn withhold(near: &mut TcpStream, far: &mut TcpStream, value: &[u8], key: 
         far.write_all(&request).await.unwrap();
         near.write_all(&response).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn watches_get_their_own_events_through_the_proxy_of_etcd_and_after_auth_enable() {
+    let site = Site::start(&programs::ours().unwrap().etcd, 1).await;
+    site.connect().await.0.auth_disable(Default::default()).await.unwrap();
+    let client = site.connect().await.0;
+    let _anonymous = client.execute(WatchKeys::new("key")).await.unwrap();
+    if let Some(real) = programs::real_or_skip() {
+        let address = testenv::reserve_address().unwrap().to_string();
+        let arguments = [
+            "grpc-proxy",
+            "start",
+            "--endpoints",
+            &site.members[0].endpoint(),
+            "--listen-addr",
+            &address,
+        ];
+        let _proxy = tokio::process::Command::new(real.etcd)
+            .args(arguments)
+            .stderr(std::process::Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let (proxied, mut watches) =
+            (Client::connect([address], client::Options::default()).await.unwrap(), Vec::new());
+        for number in 0..40 {
+            watches.push(proxied.watch(WatchKeys::new(number.to_string()).into()).await.unwrap());
+        }
+        for (number, watch) in watches.iter_mut().enumerate() {
+            let mut next = async || timeout(TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
+            assert!(next().await.created);
+            client.put(number.to_string(), "").await.unwrap();
+            assert_eq!(next().await.events[0].kv.as_ref().unwrap().key, number.to_string());
+        }
+    }
+    client.auth_enable(Default::default()).await.unwrap();
+    client.get("key").await.unwrap();
+    client.execute(WatchKeys::new("key")).await.unwrap();
 }

@@ -7,7 +7,8 @@
 //! has changed since the destination's last response. A key that was deleted meanwhile passes any guard that it passed before its creation,
 //! so the writer looks for such keys, and deletes them again.
 //!
-//! A guard needs the permission to read, and a few bytes. Without either, an unknown outcome ends the command, as in etcd.
+//! A guard needs the permission to read, a few bytes, and keys that no other client keeps writing. Otherwise an unknown outcome
+//! ends the command, as in etcd.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -31,6 +32,9 @@ pub(super) const TXN_BYTES_MAX: usize = 1 << 20;
 
 /// Upper bound of the bytes that the encoding adds to the key and value of a change, with its guard.
 const CHANGE_OVERHEAD_BYTES: usize = 40;
+
+/// A guard that fails this often is about a key that another client keeps writing.
+const GUARD_FAILURES_MAX: usize = 4;
 
 /// A change of a key.
 pub(super) struct Change {
@@ -163,7 +167,7 @@ impl Writer {
     }
 
     async fn send(&self, changes: &[Change]) -> client::Result<()> {
-        while self.may_read.get() {
+        for _ in (0..GUARD_FAILURES_MAX).take_while(|_| self.may_read.get()) {
             match repeat(async || self.send_guarded(changes).await).await {
                 Ok(true) => return Ok(()),
                 // An earlier attempt or another client has written one of the keys.
