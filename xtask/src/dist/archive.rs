@@ -25,11 +25,13 @@ pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
     tools::copy(&root.join("packaging/chart/alerts.yaml"), &folder.join("alerts.yaml"))?;
     tools::copy(&root.join("LICENSE"), &folder.join("LICENSE"))?;
     tools::put(&folder.join("LICENSES-third-party.txt"), &content.licences)?;
-    for entry in fs::read_dir(root.join("docs")).context("list docs")? {
-        let entry = entry?;
-        // The folder `dev` is for developers.
-        if entry.file_type()?.is_file() {
-            tools::copy(&entry.path(), &folder.join("Documentation").join(entry.file_name()))?;
+    // The manual links to the pages for developers.
+    for (from, to) in [("docs", "Documentation"), ("docs/dev", "Documentation/dev")] {
+        for entry in fs::read_dir(root.join(from)).with_context(|| format!("list {from}"))? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                tools::copy(&entry.path(), &folder.join(to).join(entry.file_name()))?;
+            }
         }
     }
     tools::tar(scratch, &name, &Owner::ROOT, release, &output.join(format!("{name}.tar.gz")))

@@ -1,5 +1,5 @@
 //! The files of the image that etcd's image gets from its base, `gcr.io/distroless/static`: CA certificates, time zones, users and
-//! directories. `docs/install.md` compares the two images.
+//! directories. `docs/dev/packaging.md` compares the two images.
 //!
 //! The certificates and zones come from crates, so `Cargo.lock` pins them. The files of the building machine would differ between
 //! builds, and its trust store may have private CAs.
