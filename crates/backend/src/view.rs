@@ -198,8 +198,9 @@ impl View {
     }
 
     /// Returns this view for applying an entry. See [`bolt::Purpose::Apply`].
-    pub(crate) fn for_apply(self) -> Self {
-        Self { tree: self.tree.with_purpose(bolt::Purpose::Apply), ..self }
+    pub(crate) fn for_apply(self, is_only_voter: bool) -> Self {
+        let purpose = if is_only_voter { bolt::Purpose::ApplyAlone } else { bolt::Purpose::Apply };
+        Self { tree: self.tree.with_purpose(purpose), ..self }
     }
 
     /// Also shows unpublished writes up to `watermark`. For [`Writer::view`](crate::Writer::view).

@@ -106,10 +106,7 @@ impl Writer {
     /// Returns a view that includes unpublished writes.
     #[must_use]
     pub fn view(&self) -> View {
-        let mut view = self.shared.view();
-        if self.is_only_voter {
-            view = view.for_apply();
-        }
+        let mut view = self.shared.view().for_apply(self.is_only_voter);
         view.include_unpublished(self.watermark);
         view
     }

@@ -251,8 +251,10 @@ pub(crate) struct Snapshot {
 pub enum Purpose {
     /// A read that may fail.
     Read,
-    /// A read that decides a write. In the last copy it goes on.
+    /// A read that decides a write, so each access to a leaf is verified.
     Apply,
+    /// The same in the only voter. In the last copy it goes on.
+    ApplyAlone,
     /// The caller writes or deletes what it reads, so each access is verified. In the last copy it goes on.
     Rewrite,
 }
@@ -318,13 +320,13 @@ impl Snapshot {
     ) -> Result<Page<'_>, Damage> {
         let page = match self.verified_page(id) {
             Err(damage)
-                if self.purpose != Purpose::Read
+                if matches!(self.purpose, Purpose::ApplyAlone | Purpose::Rewrite)
                     && self.file.is_last_copy.load(Ordering::Relaxed) =>
             {
                 drop(self.corrupt(damage));
                 self.file
                     .has_damaged_read
-                    .fetch_or(self.purpose == Purpose::Apply, Ordering::Relaxed);
+                    .fetch_or(self.purpose == Purpose::ApplyAlone, Ordering::Relaxed);
                 let page = self.page_unvalidated(id)?;
                 return page.validate().map(|()| page);
             }
@@ -528,7 +530,7 @@ impl ReadTx {
         }
     }
 
-    /// Returns whether [`Purpose::Apply`] has read a damaged node since the last call.
+    /// Returns whether [`Purpose::ApplyAlone`] has read a damaged node since the last call.
     #[must_use]
     pub fn take_damaged_read(&self) -> bool {
         self.snapshot.file.has_damaged_read.swap(false, Ordering::Relaxed)

@@ -130,5 +130,6 @@ fn mismatch_lasts_until_that_voter_agrees_or_is_removed() {
         [round(&[1, 7]), round(&[1, 0]), damaged, round(&[1, 1])].map(&mut count),
         [1, 1, 1, 0]
     );
+    assert_eq!([round(&[1, 7]), round(&[7, 7])].map(&mut count), [1, 0]);
     assert_eq!([round(&[1, 7]), round(&[1])].map(count), [1, 0]);
 }

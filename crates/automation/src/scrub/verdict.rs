@@ -114,8 +114,8 @@ impl Round {
         })
     }
 
-    /// Updates the voters whose data is known to differ. A voter stays among them until it has the same hash, is outvoted or is removed:
-    /// neither silence nor a wrong checksum shows which side was right.
+    /// Updates the voters whose data is known to differ. A voter stays among them until it has the same hash or is removed, or either side
+    /// is outvoted: neither silence nor a wrong checksum shows which side was right.
     pub fn update_mismatch(&self, verdict: &Verdict, differing: &mut BTreeSet<u64>) {
         let is_unsettled = |witness: &Witness| {
             let is_outvoted = witness
@@ -127,8 +127,10 @@ impl Round {
         differing.retain(|id| {
             self.witnesses.iter().any(|witness| witness.id == *id && is_unsettled(witness))
         });
-        if let Verdict::Differ(ids) | Verdict::Outvoted(ids) = verdict {
-            differing.extend(ids);
+        match verdict {
+            Verdict::Equal => {}
+            Verdict::Differ(ids) => differing.extend(ids),
+            Verdict::Outvoted(_) => differing.clear(),
         }
     }
 

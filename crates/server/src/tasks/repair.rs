@@ -93,7 +93,9 @@ async fn watch(task: &Repairer) {
         }
         task.jobs.send_modify(|jobs| jobs.wants_repair = false);
         task.pipeline.node.send_all([Request::AllDamaged(false).into()]);
-        metrics.hash.is_damaged.set(0);
+        if damage.cause == Cause::Majority {
+            metrics.hash.is_damaged.set(0);
+        }
         metrics.repairs.count();
         repairs += 1;
         next_repair = Instant::now() + repair::backoff(repairs, task.config.election);

@@ -76,6 +76,7 @@ async fn compare(task: &Scrubber, interval: Duration, delay: Duration) -> Infall
         let (generation, mut pause) = (backend.generation(), interval.min(SOON));
         if hashes::is_only_voter(task) {
             mismatch.voters.clear();
+            task.metrics.scrubbing.hash.is_damaged.set(0);
         } else if backend.damage().is_none() && compare_once(task, generation, &mut mismatch).await
         {
             pause = interval;

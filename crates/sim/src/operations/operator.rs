@@ -89,7 +89,7 @@ impl World {
         let hash = if self.has_bug(PlantedBug::ReporterIsBlamed) { "database" } else { "hash" };
         let volume = self.volume(at);
         let checks = [
-            (!volume.mismatch.is_empty(), hash),
+            (!volume.mismatch.is_empty() || volume.finding == Some(backend::Cause::Majority), hash),
             (volume.finding == Some(backend::Cause::Checksum), "digest"),
             (volume.finding.is_some(), "quarantine"),
         ];

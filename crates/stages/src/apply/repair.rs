@@ -88,6 +88,23 @@ impl Repair {
         }
     }
 
+    /// Returns whether the WAL has the skipped entries after this index intact. A replay cannot be abandoned halfway.
+    fn can_replay(&mut self, mut index: u64) -> bool {
+        for last in &self.skipped {
+            while index < last.index.0 {
+                match self.wal.read((index + 1, last.index.0), last.term.0, REPLAY_BYTES) {
+                    Ok(entries) => index += entries.len() as u64,
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to read the skipped entries from the WAL; waiting for a newer database");
+                        self.wal.skip_written();
+                        return false;
+                    }
+                }
+            }
+        }
+        true
+    }
+
     fn skip(&mut self, entry: EntryId) {
         match self.skipped.back_mut() {
             Some(last) if last.index >= entry.index => {}
@@ -177,6 +194,10 @@ impl<W> ApplyStage<W> {
     }
 
     fn resume(&mut self, env: &mut impl Environment) -> Result<(), Fatal> {
+        if !self.repair.can_replay(self.machine.visible()) {
+            self.repair.can_resume = false;
+            return Ok(());
+        }
         self.machine.resume()?;
         env.resumed(&self.machine);
         if let Err(error) = OwnFile::Quarantined.remove(&*self.repair.member_dir) {
@@ -244,10 +265,10 @@ impl<W> ApplyStage<W> {
         let index = snapshot.metadata.index.0;
         // The WAL must have all entries after the database, and reads that were confirmed earlier must find theirs in it.
         if self.machine.is_suspended() && index >= self.last_snapshot.max(self.machine.visible()) {
-            match self
-                .receive(&snapshot)
-                .map(|mut received| (received.consistent_index() <= applied).then_some(received))
-            {
+            match self.receive(&snapshot).map(|mut received| {
+                let index = received.consistent_index();
+                (index <= applied && self.repair.can_replay(index)).then_some(received)
+            }) {
                 Ok(Some(received)) => {
                     env.install_begins(snapshot.metadata.index, &self.machine);
                     return self.take_over(received, env, output);

@@ -380,6 +380,25 @@ fn copy_of_a_wrong_leader_does_not_outvote_the_right_member() {
 }
 
 #[test]
+fn transaction_notices_damage_in_a_page_that_a_read_has_just_verified() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        restart(cluster, 0, false).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        cluster.move_leader(1).await?;
+        cluster.wait_revision(0, 10).await?;
+        api(cluster, 0).defragment().await.unwrap();
+        api(cluster, 0).range(read_victim()).await.unwrap();
+        flip(&file(cluster, 0, "snap/db"), |value| value);
+        let txn = client::Txn::new()
+            .when(client::Condition::value("victim", client::CompareResult::Equal, VALUE))
+            .and_then(client::Put::new("found", ""));
+        api(cluster, 1).call(Request::Txn(txn.into())).await.unwrap();
+        check_repair(cluster, 0).await?;
+        cluster.equal_hashes().await.map(drop)
+    });
+}
+
+#[test]
 fn member_is_repaired_twice_without_a_restart() {
     with_cluster(&["ours"; 3], async |cluster| {
         for repairs in [1, 2] {

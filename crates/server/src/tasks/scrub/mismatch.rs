@@ -25,12 +25,10 @@ impl Mismatch {
         Self { saved: voters.clone(), voters }
     }
 
-    /// Updates the metric and the file.
     pub(super) async fn save(&mut self, task: &Scrubber) {
         if self.voters == self.saved {
             return;
         }
-        task.metrics.scrubbing.hash.is_damaged.set((!self.voters.is_empty()).into());
         let (dir, voters) = (task.config.member_dir(), self.voters.clone());
         let write = move || match voters.is_empty() {
             true => OwnFile::Mismatch.remove(&*RealDir::open(dir)?),
