@@ -3,7 +3,7 @@
 //! A task does both, because the caller can be cancelled at any moment, even while the key is being created. Calls with the same name
 //! and lease share a key. It is deleted only if one of them created it, none has got the lock, and none still waits.
 //!
-//! If the creation had to be repeated, its original can arrive after that deletion. A task then looks for the key until the lease ends.
+//! If the creation had to be repeated, its original can arrive after the key is deleted. A task then looks for such a key until the lease ends.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -43,8 +43,8 @@ struct Place {
     candidates: Vec<watch::Receiver<bool>>,
     /// The create revision of the key, if these candidates have created it and none has got the lock.
     unclaimed: Option<i64>,
-    /// Whether the key was deleted, and no candidate has come since.
-    is_abandoned: bool,
+    /// The create revision that the last candidate got. A key with another one is from a late request.
+    joined: Option<i64>,
     /// Whether a request that creates the key may still arrive.
     has_late_request: bool,
 }
@@ -55,7 +55,7 @@ impl Place {
         self.clean_up(client, key).await?;
         // The transaction alone could not tell an earlier holder's key from that of its own first attempt.
         if let Some((_, found)) = first_of(persist(|| client.get(key.clone())).await?) {
-            if std::mem::take(&mut self.is_abandoned) {
+            if self.has_late_request && self.joined != Some(found.create_revision) {
                 self.unclaimed = Some(found.create_revision);
             }
             return Ok(found.create_revision);
@@ -68,7 +68,6 @@ impl Place {
         })
         .await;
         self.has_late_request |= attempts.into_inner() > 1;
-        self.is_abandoned = joined.is_err();
         let joined = joined?;
         let found = match joined.responses.into_iter().next().and_then(|op| op.response) {
             Some(Response::ResponseRange(range)) => first_of(range),
@@ -85,13 +84,13 @@ impl Place {
             self.unclaimed.take_if(|_| *has_lock.borrow());
             is_waiting
         });
-        if let Some(created) = self.unclaimed.take_if(|_| self.candidates.is_empty()) {
+        if let Some(created) = self.unclaimed.filter(|_| self.candidates.is_empty()) {
             let txn = Txn::new()
                 .when(Condition::create_revision(key, CompareResult::Equal, created))
                 .and_then(Delete::new(key));
-            self.is_abandoned = true;
             let client = client.unobserved();
             persist(|| client.txn(txn.clone().into())).await?;
+            self.unclaimed = None;
         }
         Ok(())
     }
@@ -106,9 +105,10 @@ async fn delete_late_keys(
     while persist(|| client.lease_time_to_live(lease, false)).await?.ttl >= 0 {
         tokio::time::sleep(LATE_KEY_INTERVAL).await;
         let mut place = place.lock().await;
-        if place.is_abandoned {
-            place.unclaimed = first_of(persist(|| client.get(key.clone())).await?)
-                .map(|(_, kv)| kv.create_revision);
+        let found =
+            first_of(persist(|| client.get(key.clone())).await?).map(|(_, kv)| kv.create_revision);
+        if found.is_some() && found != place.joined {
+            place.unclaimed = found;
             place.clean_up(&client, &key).await?;
         }
     }
@@ -144,6 +144,7 @@ impl Candidate {
             let had_late_request = locked.has_late_request;
             let result =
                 locked.join(&client, &own_key, Put::new(&own_key, value).lease(lease)).await;
+            locked.joined = result.as_ref().ok().copied().or(locked.joined);
             if locked.has_late_request && !had_late_request {
                 tokio::spawn(delete_late_keys(
                     client.unobserved(),

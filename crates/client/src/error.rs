@@ -90,6 +90,7 @@ impl Error {
         matches!(self.code(), Code::Unavailable | Code::Internal | Code::DeadlineExceeded)
             || [rpc::errors::Error::RequestTooManyRequests.message(), "context deadline exceeded"]
                 .contains(&self.message().as_str())
+            || self.message().starts_with("etcdserver: rate limit exceeded")
     }
 }
 

@@ -66,7 +66,7 @@ impl Session {
         let client = client.clone().with_deadline(None);
         let mut renewals = client.lease_keep_alive(granted.id);
         let (renewal, renewed) = watch::channel(requested);
-        let renewer = tokio::spawn(async move {
+        let renewer = client.runtime().spawn(async move {
             // An error does not show that the lease has ended.
             while let Some(response) = renewals.next().await {
                 match response {
@@ -177,11 +177,9 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         self.renewer.abort();
-        if !self.is_closed
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
+        if !self.is_closed {
             // After a failure the lease expires by itself.
-            runtime.spawn(self.revoke(self.ttl));
+            self.client.runtime().spawn(self.revoke(self.ttl));
         }
     }
 }

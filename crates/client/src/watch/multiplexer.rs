@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use prost::Message as _;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
 use tokio::sync::mpsc;
@@ -130,9 +131,9 @@ impl Multiplexer {
 
     fn send_requests(&mut self) {
         self.streams.retain(|_, stream| stream.watches().next().is_some());
-        // Half of the streams that a connection allows stay free for other calls.
+        // A client has two multiplexers, and half of the connection's streams stay free for other calls.
         if self.streams.len() > 1
-            && self.transport.streams_max().is_some_and(|max| self.streams.len() > max / 2)
+            && self.transport.streams_max().is_some_and(|max| self.streams.len() > max / 4)
             && let Some(&oldest) = self.streams.keys().next()
         {
             self.close_stream(oldest, closed());
@@ -269,9 +270,11 @@ impl Multiplexer {
         if error.etcd() == Some(EtcdError::NoLeader) {
             return stream.watches().for_each(|id| self.end(id, &error));
         }
-        // The server has refused the next request for its size.
+        // The server has refused a request for its size.
         if error.code() == Code::ResourceExhausted
-            && let Some(refused) = stream.pending().next()
+            && let Some(refused) = stream
+                .pending()
+                .max_by_key(|id| self.watches.get(id).map(|watch| watch.request.encoded_len()))
         {
             self.end(refused, &std::mem::replace(&mut error, closed()));
         }

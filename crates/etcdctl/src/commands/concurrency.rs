@@ -162,6 +162,12 @@ impl Session {
     /// Revokes the lease, and with it the lock, the leadership, or the place in the queue. Returns `ended`, or why that
     /// failed.
     async fn close(self, ended: Outcome) -> Outcome {
+        // The next holder may already work, and the exit is the only sign of that. So it must not wait for an unreachable cluster.
+        if ended.is_err()
+            && tokio::time::timeout(Duration::ZERO, self.lease.expired()).await.is_ok()
+        {
+            return ended;
+        }
         let has_expired = self.lease.has_ended();
         match self.lease.close_within(self.close_timeout).await {
             Ok(was_alive) => {

@@ -346,7 +346,7 @@ async fn many_watches_resume_with_one_login_and_unread_ones_are_paused() {
         sleep(TOKEN_EXPIRY).await;
         let mut unread = client.execute(WatchKeys::new("large")).await.unwrap();
         for _ in 0..40 {
-            writer.put("large", vec![0; 1 << 40]).await.unwrap();
+            writer.put("large", vec![0; 1 << 20]).await.unwrap();
         }
         until("the unread watch keeps buffering", async || site.watches() == count as f64).await;
         writer.put("key", "").await.unwrap();
@@ -354,7 +354,7 @@ async fn many_watches_resume_with_one_login_and_unread_ones_are_paused() {
             assert_eq!(timeout(TIMEOUT, versions(watch)).await.unwrap().unwrap(), [2]);
         }
         let mut late = Vec::new();
-        while late.len() < 20 {
+        while late.len() < 40 {
             late.extend(timeout(TIMEOUT, versions(&mut unread)).await.unwrap().unwrap());
         }
         assert!(late.into_iter().eq(1..=40));
@@ -386,6 +386,28 @@ async fn holder_of_a_bare_lease_learns_that_it_is_cut_off() {
     lost.unwrap();
     let token = client.request(()).metadata().get("token").unwrap().to_str().unwrap().to_owned();
     assert!(!format!("{renewals:?}").contains(&token));
+}
+
+#[tokio::test]
+async fn rate_limit_leaves_no_key_of_a_failed_attempt() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = Options::new(&programs::ours().unwrap().etcd, &folder.path().join("data"))
+        .with(&["--rate-limits=prefix:lock=7"]);
+    let member =
+        tokio::task::spawn_blocking(move || Member::start(&options)).await.unwrap().unwrap();
+    let client = Client::connect(
+        [member.endpoint()],
+        client::Options { timeout: Some(TIMEOUT), ..Default::default() },
+    )
+    .await
+    .unwrap();
+    let open = async || Session::open(&client, TIMEOUT).await.unwrap();
+    let (holder, other) = (open().await, open().await);
+    assert!(holder.try_lock(b"lock").await.unwrap().is_some());
+    for _ in 0..3 {
+        assert_eq!(other.try_lock(b"lock").await.unwrap(), None);
+    }
+    assert!(client.lease_time_to_live(other.lease(), true).await.unwrap().keys.is_empty());
 }
 
 #[tokio::test]
@@ -443,7 +465,41 @@ async fn late_write_of_a_mirror_brings_back_no_older_value() {
     until("a deleted key is back", async || value("b/deleted").await.is_none()).await;
 }
 
-/// Relays until the mirror sends this value for this key, and returns those bytes instead.
+#[tokio::test]
+async fn late_request_does_not_bring_back_the_key_of_a_released_lock() {
+    let site = Site::start(&programs::ours().unwrap().etcd, 1).await;
+    let (direct, target) = (site.connect().await.0, site.members[0].endpoint());
+    direct.auth_disable(Default::default()).await.unwrap();
+    let lease = direct.lease_grant(600, 0).await.unwrap().id;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let candidate = async {
+        let client = Client::connect(
+            [listener.local_addr().unwrap().to_string()],
+            client::Options::default(),
+        )
+        .await
+        .unwrap();
+        client.acquire(b"lock", lease, "late value".into()).await.unwrap().unwrap()
+    };
+    let link = watch::Sender::new(Link::Up);
+    let network = async {
+        let mut far = TcpStream::connect(&target).await.unwrap();
+        let request =
+            withhold(&mut listener.accept().await.unwrap().0, &mut far, b"late value", "lock")
+                .await;
+        tokio::spawn(relay(listener.accept().await.unwrap().0, target.clone(), link.subscribe()));
+        (far, request)
+    };
+    let (held, (mut far, request)) =
+        timeout(TIMEOUT, async { tokio::join!(candidate, network) }).await.unwrap();
+    direct.delete(held.key.clone()).await.unwrap();
+    let mut watch = direct.execute(WatchKeys::new(held.key)).await.unwrap();
+    far.write_all(&request).await.unwrap();
+    // A deletion has version 0.
+    while timeout(TIMEOUT, versions(&mut watch)).await.unwrap().unwrap().last() != Some(&0) {}
+}
+
+/// Relays until the client sends this value for this key, and returns those bytes instead.
 async fn withhold(near: &mut TcpStream, far: &mut TcpStream, value: &[u8], key: &str) -> Vec<u8> {
     loop {
         let (mut request, mut response) =
