@@ -16,6 +16,28 @@ pub fn client_urls(config: &Config) -> Vec<Url> {
     all.into_iter().flatten().cloned().collect()
 }
 
+/// Returns whether other machines can reach this listener without TLS.
+pub(crate) fn is_exposed(url: &Url) -> bool {
+    let is_local = url.socket_path().is_some()
+        || url.host() == "localhost"
+        || url.tls_name().parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
+    !url.is_secure() && !is_local
+}
+
+/// Returns the flags with a listener that lets other machines in without the certificate that its port asks for.
+#[must_use]
+pub fn plaintext_flags(config: &Config) -> Vec<String> {
+    [
+        ("listen-client-urls", &config.listen_client_urls, &config.client_tls),
+        ("listen-client-http-urls", &config.listen_client_http_urls, &config.client_tls),
+        ("listen-peer-urls", &config.listen_peer_urls, &config.peer_tls),
+    ]
+    .into_iter()
+    .filter(|(_, urls, tls)| tls.asks_for_certificates() && urls.iter().any(is_exposed))
+    .map(|(flag, ..)| flag.to_owned())
+    .collect()
+}
+
 /// Returns whether the member needs a TLS connector for its peers.
 #[must_use]
 pub fn dials_securely(config: &Config) -> bool {

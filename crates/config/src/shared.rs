@@ -87,12 +87,7 @@ pub(crate) fn gates(config: &Config) -> String {
 
 /// Each member has its own addresses, but one listener without TLS opens the whole cluster.
 pub(crate) fn exposure<'u>(mut urls: impl Iterator<Item = &'u Url>) -> String {
-    let is_local = |url: &Url| {
-        url.socket_path().is_some()
-            || url.host() == "localhost"
-            || url.tls_name().parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
-    };
-    if urls.all(|url| url.is_secure() || is_local(url)) {
+    if !urls.any(crate::listeners::is_exposed) {
         "only https or local URLs"
     } else {
         "an http URL that other machines reach"

@@ -79,6 +79,8 @@ pub struct Facts {
     pub certificates: Vec<Certificate>,
     /// The reason why each TLS file that it cannot load is unusable, by flag.
     pub unusable_tls_files: BTreeMap<String, String>,
+    /// Its flags with a listener that lets other machines in without the certificate that the port asks for.
+    pub plaintext_flags: Vec<String>,
     /// The subject of a CA whose client certificates also open its peer port.
     pub shared_ca: Option<String>,
     /// Whether it signs JWTs with a secret, which is not compared.

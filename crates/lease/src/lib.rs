@@ -28,8 +28,8 @@
 //! - the cost of every operation except [`Lessor::leases`], promotion and the first call after a pause grows at most
 //!   logarithmically with the number of leases.
 //!
-//! Upstream: `server/lease/lessor.go` (3.5, 3.6). Differs: renewing does not touch a queue; negative ids survive a restart
-//! (upstream loads only ids from 0 on); a renewal always grants the full time to live, also after checkpoints were
+//! Upstream: `server/lease/lessor.go` (3.5, 3.6). Differs: renewing does not touch a queue; a renewal always grants
+//! the full time to live, also after checkpoints were
 //! disabled; after a promotion at most 750 leases expire in any second, where upstream spreads them a little less evenly;
 //! upstream counts the time of a pause.
 

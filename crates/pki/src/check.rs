@@ -60,6 +60,13 @@ pub fn check(parties: &[Party]) -> Result<Vec<Finding>, Error> {
         .for_each(|file| report.file(file));
     for party in parties {
         party.notes.iter().for_each(|(outcome, reason)| report.add(*outcome, &party.label, reason));
+        for flag in party.member.iter().flat_map(config::listeners::plaintext_flags) {
+            report.add(
+                Outcome::Warning,
+                &party.label,
+                format!("--{flag} has an http URL, which asks for no certificate"),
+            );
+        }
     }
     let peers = roles(parties, |party| {
         party.member.as_ref().map(|config| &config.peer_tls).filter(|port| port.has_pair())
@@ -181,6 +188,16 @@ impl Report {
         });
         let mut hosts: Vec<_> =
             urls.filter(|url| url.is_secure()).map(|url| url.tls_name().to_owned()).collect();
+        let mut listeners = server.party.member.iter().flat_map(|config| {
+            if is_peer { &config.listen_peer_urls } else { &config.listen_client_urls }
+        });
+        if !hosts.is_empty() && !listeners.any(|url| url.is_secure()) {
+            self.add(
+                Outcome::Warning,
+                &port,
+                format!("it advertises https, but --listen-{side}-urls has no https URL"),
+            );
+        }
         if hosts.is_empty() {
             self.add(
                 Outcome::Unchecked,

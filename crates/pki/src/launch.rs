@@ -90,6 +90,12 @@ impl Launch {
             launch.arguments.push(format!("--config-file={}", path.display()));
         } else {
             launch.check_encoding(path, bytes);
+            if bytes.starts_with(b"#!") && bytes.contains(&b'\r') {
+                launch.notes.push((
+                    Outcome::Failed,
+                    "the script has CRLF line ends, which a shell does not read".to_owned(),
+                ));
+            }
             launch.add_script(&text);
             launch.compare_with_systemd(&text);
             // The package's unit passes this variable as arguments.
@@ -134,7 +140,7 @@ impl Launch {
                 self.variables.insert(name.to_owned(), value);
             } else if kind == Words::WithClient {
                 self.arguments.push(word);
-            } else if ["true", "false"].contains(&name) && follows_switch {
+            } else if gotext::strconv::parse_bool(name).is_ok() && follows_switch {
                 // A member takes it for a stray argument.
                 self.arguments.push(word);
             } else if name.starts_with("--") && flag.starts_with(char::is_alphabetic) {
@@ -149,9 +155,10 @@ impl Launch {
     /// Adds a command line. The member's binary or a shell may follow a wrapper such as `ionice` or `docker run`, whose flags do not count.
     fn add_command(&mut self, words: &[String], kind: Words) {
         let takes_value = |word: &String| {
-            word.starts_with('-')
-                && flags::find(word.trim_start_matches('-'))
-                    .is_some_and(|flag| flag.kind != Kind::Bool)
+            word.ends_with('>')
+                || word.starts_with('-')
+                    && flags::find(word.trim_start_matches('-'))
+                        .is_some_and(|flag| flag.kind != Kind::Bool)
         };
         let is_program =
             |at: &usize| is_member(&words[*at]) && !words[..*at].last().is_some_and(takes_value);
@@ -194,14 +201,20 @@ impl Launch {
     fn add_script(&mut self, text: &str) {
         let (mut script, mut exported) =
             (shell::Script::new(text), Vec::from_iter(self.variables.keys().cloned()));
+        let mut follows_member = false;
         while let Some(command) = script.next_command(&self.variables) {
             match command {
+                Ok(words) if words.is_empty() => {}
+                Ok(words) if follows_member && words[0].starts_with('-') => self.notes.push((
+                    Outcome::Failed,
+                    format!("the member does not get {:?}: the line before it is a comment, or does not end with a backslash", words[0].split('=').next().unwrap_or_default()),
+                )),
                 Ok(words) if words.iter().any(|word| word == "--version") => {}
                 Ok(words) if words.len() > 1 && [".", "source"].contains(&&*words[0]) => {
                     self.notes.push((
                         Outcome::Unchecked,
                         format!(
-                            "the settings in {:?}; pass that file too",
+                            "the settings in {:?}; check a copy of the script with that file pasted in",
                             words[1].replace(UNKNOWN, "$")
                         ),
                     ));
@@ -215,7 +228,8 @@ impl Launch {
                             .filter_map(|word| word.split('=').next())
                             .map(str::to_owned),
                     );
-                    self.add_command(&words, Words::Mixed);
+follows_member = !words[0].starts_with('-') && words.iter().any(|word| is_member(word));
+self.add_command(&words, Words::Mixed);
                 }
                 Err(reason) => self.notes.push((Outcome::Failed, reason.to_owned())),
             }
@@ -361,6 +375,19 @@ mod tests {
     }
 
     #[test]
+    fn flags_after_a_broken_continuation_line_fail() {
+        for gap in ["\\\n# --name a \\\n", "\n", "\\ \n", "\\\r\n", "\\\n"] {
+            let text = format!("#!/bin/sh\nexec etcd {gap} --client-cert-auth\n");
+            let notes = Launch::of_file(Path::new("file"), text.as_bytes()).unwrap().notes;
+            assert_eq!(
+                notes.iter().any(|(outcome, _)| *outcome == Outcome::Failed),
+                gap != "\\\n",
+                "{text:?}"
+            );
+        }
+    }
+
+    #[test]
     fn member_is_found_behind_wrappers_sidecars_and_comments() {
         for text in [
             "[Service]\nExecStart=/usr/bin/ionice -c 2 /usr/bin/etcd --name etcd",
@@ -369,6 +396,7 @@ mod tests {
             "[Service]\nExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd --name=\\\"etcd\\\"\"",
             "spec:\n  containers:\n  - command: [sleep]\n  - command: [etcd, --name=etcd]",
             "#!/bin/sh\nETCD_NAME=etcd\netcd --version\nexec etcd --name=$ETCD_NAME",
+            "nohup etcd --name etcd >> /var/log/etcd",
             "; don't edit\n;ETCD_NAME=old\nDAEMON_ARGS='--name etcd'",
         ] {
             let launch = Launch::of_file(Path::new("file"), text.as_bytes()).unwrap();

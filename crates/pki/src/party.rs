@@ -36,12 +36,12 @@ impl Party {
             return Ok(Self { label, pem_file: Some(path.to_owned()), ..Self::default() });
         }
         let mut launch = Launch::of_file(path, &bytes)?;
-        // The files of a folder of `pki` may not be installed yet.
-        let is_installed = launch.variables.values().any(|value| {
-            Path::new(value).is_absolute()
-                && is_same_file(Path::new(value), &path.with_file_name("client-ca.pem"))
+        // The files in a folder of `pki` are not installed yet. A client's folder works in any place.
+        let is_in_folder = path.canonicalize().is_ok_and(|path| {
+            path.ancestors().nth(3).is_some_and(|folder| folder.join("members").is_dir())
         });
-        if !is_installed
+        let is_member = launch.variables.keys().any(|name| name.starts_with("ETCD_"));
+        if (is_in_folder || !is_member)
             && bytes.trim_ascii_start().starts_with(HEADER.as_bytes())
             && path.with_file_name("client-ca.pem").exists()
         {
@@ -172,10 +172,6 @@ impl Party {
         }
         files
     }
-}
-
-fn is_same_file(a: &Path, b: &Path) -> bool {
-    a.canonicalize().is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b))
 }
 
 /// Returns the flag of an argument or a variable.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use x509_parser::asn1_rs::{Any, Class, Tag};
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 use crate::{Certificate, Error, InUse, Validity, pem};
@@ -31,8 +32,10 @@ impl Crl {
         let rest = Self::decode_all(bytes, &mut lists);
         let pem::Blocks { found, problem } = pem::parse(rest);
         problem.map_or(Ok(()), Err)?;
-        if found.iter().any(|block| ["PKCS7", "CMS"].contains(&&*block.label)) {
-            return Err("it has a PKCS #7 block; convert that with `openssl pkcs7 -print_certs`");
+        for block in found.iter().filter(|block| ["PKCS7", "CMS"].contains(&&*block.label)) {
+            pkcs7_lists(&block.der)
+                .filter(|der| Self::decode_all(der, &mut lists).is_empty())
+                .ok_or("a PKCS #7 block cannot be read")?;
         }
         for pem::Block { der, .. } in found.iter().filter(|block| block.label.ends_with("CRL")) {
             let before = lists.len();
@@ -84,6 +87,21 @@ impl Crl {
         };
         Some((decoded, rest))
     }
+}
+
+/// Returns the content of the field `crls` in PKCS #7 signed data (RFC 2315, section 9.1).
+fn pkcs7_lists(der: &[u8]) -> Option<&[u8]> {
+    let content = |der| Any::from_der(der).ok().map(|(_, element)| element.data);
+    let (after_type, _) = Any::from_der(content(der)?).ok()?;
+    let mut fields = content(content(after_type)?)?;
+    while !fields.is_empty() {
+        let (rest, field) = Any::from_der(fields).ok()?;
+        if (field.class(), field.tag()) == (Class::ContextSpecific, Tag(1)) {
+            return Some(field.data);
+        }
+        fields = rest;
+    }
+    Some(&[])
 }
 
 #[cfg(test)]
@@ -139,6 +157,9 @@ mod tests {
             ),
             Ok(2)
         );
+        // From `openssl crl2pkcs7`, with a CRL and a certificate.
+        let pkcs7 = include_bytes!("../tests/fixtures/crl.p7b");
+        assert_eq!(count(text.as_bytes(), pkcs7), Ok(2));
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for broken in [&text.as_bytes()[..100], &text.as_bytes()[100..], &utf16, &der[..100]] {
             assert!(

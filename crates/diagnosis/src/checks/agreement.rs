@@ -31,7 +31,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
         let advice = if flag.ends_with("-file") {
             "Copy the file to all members from where you issue certificates; another member may have an old one"
         } else if flag.starts_with("listen-") {
-            "Remove the http URL, or use http on all members"
+            "Remove the http URL, which asks for no certificate"
         } else {
             "Give all members the same value"
         };

@@ -36,8 +36,26 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
             }
         }
     }
+    plaintext(cluster, out);
     shared_ca(cluster, out);
     versions(cluster, out);
+}
+
+fn plaintext(cluster: &Cluster, out: &mut Diagnosis) {
+    for (member, facts) in cluster.known() {
+        for flag in &facts.plaintext_flags {
+            out.found(
+                (Check::Plaintext, Warning),
+                Some(member),
+                format!("{} can be reached without a certificate", labels([member])),
+                format!("the port asks for certificates, but --{flag} has an http URL"),
+                (
+                    "Once all callers use https, remove that URL and restart the member. To see it",
+                    cluster.etcdctl_at(member, &["config", "show", flag]),
+                ),
+            );
+        }
+    }
 }
 
 fn shared_ca(cluster: &Cluster, out: &mut Diagnosis) {

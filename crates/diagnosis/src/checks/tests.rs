@@ -46,6 +46,14 @@ fn member_that_only_its_peers_reach_is_unchecked_and_not_down() {
 }
 
 #[test]
+fn http_listener_beside_certificates_is_reported() {
+    assert_eq!(
+        findings(|facts| facts.plaintext_flags.push("listen-peer-urls".into())),
+        ["plaintext a"]
+    );
+}
+
+#[test]
 fn link_is_broken_if_one_side_cannot_dial_but_not_while_raft_reconnects() {
     assert_eq!(findings(|facts| facts.links.iter_mut().for_each(|link| link.is_up = false)), NONE);
     let refused = Link { to: "b".into(), error: Some("refused".into()), ..Link::default() };

@@ -71,6 +71,12 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
     launch.directory = values("WorkingDirectory")
         .next_back()
         .map_or("/".into(), |dir| dir.trim_start_matches('-').into());
+    if values("ExecStart").count() > 1 && values("Type").next_back().as_deref() != Some("oneshot") {
+        launch.notes.push((
+            Outcome::Failed,
+            "systemd refuses a second ExecStart=; put an empty ExecStart= before it".to_owned(),
+        ));
+    }
     if let Some(line) = values("ExecStart").next_back() {
         launch.add_command(&command(&line, &launch.variables), Words::Arguments);
     }

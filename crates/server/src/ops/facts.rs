@@ -121,6 +121,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
             .filter_map(|(flag, file)| Some((flag, file.error?)))
             .collect(),
         has_hmac_key: server.access.tokens().signing().is_some_and(|(_, is_hmac)| is_hmac),
+        plaintext_flags: ::config::listeners::plaintext_flags(&server.config),
         shared_ca: tls.shared_ca,
         backups: config.backup.as_ref().map(|settings| Backups {
             interval_seconds: settings.interval.as_secs_f64(),
