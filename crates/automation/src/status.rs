@@ -1,6 +1,6 @@
 //! The jobs and the health of a member, as its peers see them (`GET /retcd/status` on the peer port).
 
-use archive::{HistoryIds, Lineage, Policy, StoreId};
+use archive::{ChainId, HistoryIds, Lineage, Policy, StoreId};
 use serde::{Deserialize, Serialize};
 
 /// The path of the status on the peer port.
@@ -61,6 +61,8 @@ pub struct MemberStatus {
     pub is_backing_up: bool,
     /// The member archives its applied entries.
     pub is_archiving: bool,
+    /// The full backup that its log follows. Earlier releases send none.
+    pub log_backup: Option<ChainId>,
     /// The marker of the store into which it archives. Earlier releases send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreId>,

@@ -471,11 +471,13 @@ impl World {
                 let capture = Capture::new(&commit, time, self.random.bits()).unwrap();
                 match base {
                     Some(base) if base.point.index < self.members[at].wal_start => {
-                        Event::CannotContinue(base.point.index, "replaced by a snapshot".to_owned())
+                        Event::CannotContinue(backup::ContinueError::Wal(
+                            "replaced by a snapshot".to_owned(),
+                        ))
                     }
                     Some(_) | None => match capture.with_log(base, self.solo.entry_reader()) {
                         Ok(capture) => Event::Captured(Ok(Box::new(capture))),
-                        Err((index, error)) => Event::CannotContinue(index, error),
+                        Err(error) => Event::CannotContinue(error),
                     },
                 }
             }
@@ -534,12 +536,15 @@ impl World {
                 && peer.isolated_until.or(own.isolated_until).is_none()
         });
         let peer = |member: &Member| {
-            let backup::Status { is_backing_up, is_archiving, .. } = member.backups.status();
+            let backup::Status { is_backing_up, is_archiving, log_backup, .. } =
+                member.backups.status();
             let history_ids = member.backups.history_ids().clone();
             Peer {
                 id: member.settings.member_id,
                 is_backing_up,
                 is_archiving,
+                log_backup,
+                has_mismatch: false,
                 store: member.backups.marker(),
                 policy: Some(member.settings.policy()),
                 history_ids,

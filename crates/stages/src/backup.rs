@@ -48,6 +48,7 @@ use archive::{
 };
 
 use chains::Chains;
+pub use continuation::ContinueError;
 pub use feed::{Feed, Tap};
 use identity::Identity;
 pub use interface::{Action, Clock, Event, Peer, Standing, Survey};
@@ -99,6 +100,18 @@ enum Step {
     Pruning,
 }
 
+/// The work that the last survey has started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// A continuation from this entry.
+    Continuation(u64),
+    /// That continuation has failed too often, so the next survey skips it.
+    GivenUp(u64),
+    /// A full backup in its place. If that succeeds, the store may just have come back, so the continuation gets one more attempt.
+    Fallback,
+    Other,
+}
+
 /// An operator's request for a backup.
 #[derive(Debug, Clone, Copy)]
 struct Request {
@@ -124,10 +137,9 @@ pub struct Backups {
     continuation_retry: Retry,
     /// The last entry from which this member could not continue the log.
     wal_lacks: Option<u64>,
-    /// Whether the current or last attempt is a continuation.
-    continues: bool,
-    /// Whether the next attempt is a full backup in any case.
-    skips_continuation: bool,
+    attempt: Attempt,
+    /// See [`Survey::random`].
+    random: u32,
     /// The retention in force at the last survey.
     rules: RetentionRules,
     retention: Retention,
@@ -137,6 +149,8 @@ pub struct Backups {
     store_lag: Option<(Duration, Duration)>,
     /// See [`Standing::has_mismatch`].
     has_mismatch: bool,
+    /// The same for any peer, at the last survey. A peer may scrub a day earlier than this member.
+    peer_has_mismatch: bool,
     /// When this member began its last successful backup.
     backed_up_at: Option<Duration>,
     /// Since when this member leaves a due backup to a peer.
@@ -172,13 +186,14 @@ impl Backups {
             backup_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
             continuation_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
             wal_lacks: None,
-            continues: false,
-            skips_continuation: false,
+            attempt: Attempt::Other,
+            random: 0,
             rules: settings.policy().retention,
             retention: settings.policy().retention.retention(),
             peer_count: 0,
             store_lag: None,
             has_mismatch: false,
+            peer_has_mismatch: false,
             backed_up_at: None,
             deferred_since: None,
             ask_peers_at: Some(now),
@@ -341,7 +356,7 @@ impl Backups {
             Event::Captured(Err(error)) | Event::Published(Err(error)) => {
                 return self.backup_failed(error, now);
             }
-            Event::CannotContinue(index, error) => self.cannot_continue(index, &error, now),
+            Event::CannotContinue(error) => self.cannot_continue(&error, now),
             Event::Confirmed(applied) => self.chains.coverage.end(applied),
             Event::Published(Ok(manifest)) => self.published(&manifest, now),
             Event::Pruned(result) => self.pruned(result),
@@ -393,19 +408,22 @@ impl Backups {
         }
     }
 
-    /// Notes whether a member archives. If two do, the one with the higher id stops.
+    /// Notes whether a member archives. If two do, the one with the older full backup stops, or else the one with the higher id.
     fn note_archiver(&mut self, peers: &[Peer], now: Duration) {
         if self.settings.log_interval.is_none() {
             return;
         }
-        let archiver = peers.iter().filter(|peer| peer.is_archiving).map(|peer| peer.id).min();
-        if let Some(id) = archiver.filter(|id| *id < self.settings.member_id)
+        let archivers = || peers.iter().filter(|peer| peer.is_archiving);
+        let (own_id, own_backup) = (self.settings.member_id, self.status.log_backup);
+        let goes_on =
+            |peer: &&Peer| (peer.log_backup.or(own_backup), own_id) > (own_backup, peer.id);
+        if let Some(Peer { id, .. }) = archivers().find(goes_on)
             && self.chains.live().is_some()
         {
             tracing::info!(member_id = format!("{id:x}"), "another member archives the log");
             self.chains.end_all();
         }
-        let is_vacant = archiver.is_none() && self.chains.live().is_none();
+        let is_vacant = archivers().next().is_none() && self.chains.live().is_none();
         self.vacant_since = is_vacant.then(|| self.vacant_since.unwrap_or(now));
         self.store_lag.take_if(|_| !is_vacant);
     }
@@ -417,9 +435,11 @@ impl Backups {
         self.chains.abandon_unpublished();
         self.status.backup_failures += 1;
         self.monitor.set(Problem::Backup, Some(error.clone()));
-        self.skips_continuation = self.continues
-            && (self.request.is_some() || self.backup_retry.failures() >= CONTINUATION_ATTEMPTS);
-        if !self.skips_continuation {
+        if let Attempt::Continuation(index) = self.attempt
+            && (self.request.is_some() || self.backup_retry.failures() >= CONTINUATION_ATTEMPTS)
+        {
+            self.attempt = Attempt::GivenUp(index);
+        } else {
             self.not_before = self.backup_retry.failed("failed to take a backup", &error, now);
             self.respond(Err(error));
         }
@@ -427,7 +447,7 @@ impl Backups {
     }
 
     fn prune(&mut self, newest: ChainId, is_verified: bool) -> Option<Action> {
-        if self.has_mismatch {
+        if self.has_mismatch || self.peer_has_mismatch {
             tracing::warn!(
                 "kept the old backups, because the members have different data and the new ones may be wrong"
             );
@@ -438,12 +458,20 @@ impl Backups {
         Some(Action::Prune { retention: self.retention, newest, is_verified })
     }
 
-    /// Gives the peers their turns, because their WALs may reach further back.
-    fn cannot_continue(&mut self, index: u64, error: &str, now: Duration) {
-        (self.step, self.wal_lacks) = (Step::Idle, Some(index));
+    fn cannot_continue(&mut self, error: &ContinueError, now: Duration) {
+        let Attempt::Continuation(index) = self.attempt else { return };
+        self.step = Step::Idle;
         self.chains.abandon_unpublished();
-        let message = "cannot continue the archived log; unless another member can, a full backup follows after a gap";
-        let turns = self.settings.turn_duration() * 2 * self.peer_count;
+        let ContinueError::Wal(error) = error else {
+            tracing::warn!(%error, "the store has a log of another history; starting a new timeline");
+            self.identity.state.origin.lineage.branch_off(self.random);
+            return self.chains.interrupt("this member has started a new timeline");
+        };
+        self.wal_lacks = Some(index);
+        let message = "cannot continue the archived log; unless another member can, a gap remains";
+        // The peers get their turns, because their WALs may reach further back. After an outage, their next surveys may be delayed.
+        let delay = SURVEY_DELAY_MAX.min(self.settings.interval) * self.peer_count.min(1);
+        let turns = delay + self.settings.turn_duration() * 2 * self.peer_count;
         self.not_before = self.continuation_retry.failed(message, error, now).max(now + turns);
     }
 
@@ -467,6 +495,7 @@ impl Backups {
         let is_archiving = self.chains.live().is_some();
         if is_archiving {
             (self.vacant_since, self.store_lag) = (None, None);
+            self.status.log_backup = Some(manifest.backup());
         }
         if let Some(base) = manifest.base {
             let entries = manifest.point.index - base.point.index;
@@ -483,7 +512,9 @@ impl Backups {
             "saved and verified a backup"
         );
         self.backed_up_at = Some(began);
-        self.survey_at = began + self.settings.interval.min(SURVEY_INTERVAL_MAX);
+        if self.attempt != Attempt::Fallback {
+            self.survey_at = began + self.settings.interval.min(SURVEY_INTERVAL_MAX);
+        }
         self.status.backups += 1;
         self.status.last_backup = Some((manifest.point.time, manifest.stored_bytes()));
     }

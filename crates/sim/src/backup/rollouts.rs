@@ -119,7 +119,31 @@ fn retention_gets_shorter_only_when_all_voters_say_so_and_have_the_same_data() {
     world.has_mismatch = true;
     assert!(count_later(&mut world) > KEEP);
     world.has_mismatch = false;
+    world.other_peer = Some(Peer {
+        id: 9,
+        is_backing_up: false,
+        is_archiving: false,
+        log_backup: None,
+        has_mismatch: true,
+        store: None,
+        history_ids: Default::default(),
+        lineage: Default::default(),
+        policy: None,
+    });
+    assert!(count_later(&mut world) > KEEP);
+    world.other_peer = None;
     assert!(count_later(&mut world) <= 2);
+}
+
+#[test]
+fn log_follows_a_requested_backup_on_any_member() {
+    let (mut world, _) = World::archiving(|settings| settings.retention = 9);
+    for at in [2, 0, 1] {
+        world.members[at].backups.request_backup(false);
+        world.run_for(seconds(4));
+        assert_eq!(world.archivers(), [at]);
+    }
+    assert_eq!(world.store.catalog().gaps(), []);
 }
 
 #[test]
@@ -146,7 +170,9 @@ fn log_has_a_gap_only_if_no_member_has_the_entries() {
         world.run_for(seconds(3));
         lacking.for_each(|at| world.members[at].wal_start = world.applied());
         (0..3).for_each(|at| world.restart_with(at, |_| ()));
-        world.run_for(seconds(5));
+        // The member with the entries is the last to reach the store.
+        world.isolate(0, seconds(10));
+        world.run_for(seconds(36));
         world.check_recovery();
         assert_eq!((world.store.catalog().gaps().len(), world.copies.len()), (gaps, 1 + gaps));
     }
@@ -171,5 +197,21 @@ fn full_backup_follows_if_the_entries_do_not_fit_or_are_of_another_history() {
         world.run_for(seconds(15));
         world.check_recovery();
         assert!(world.store.catalog().chains.iter().all(Chain::is_full_backup));
+        let timelines =
+            BTreeSet::from_iter(world.store.catalog().chains.iter().map(|chain| chain.timeline));
+        assert_eq!(timelines.len(), 1 + usize::from(is_other_history));
     }
+}
+
+#[test]
+fn gap_is_closed_if_the_store_recovers_during_the_full_backup() {
+    let (mut world, _) = World::archiving(|settings| settings.retention = KEEP);
+    world.refuses_continuations = true;
+    (0..3).for_each(|at| world.restart_with(at, |_| ()));
+    for _ in 0..3000 {
+        world.run_for(Duration::from_millis(10));
+        world.refuses_continuations = world.full_backups().len() < 2;
+    }
+    assert!(!world.refuses_continuations);
+    assert_eq!(world.store.catalog().gaps(), []);
 }

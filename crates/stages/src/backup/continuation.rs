@@ -15,8 +15,24 @@ use super::{Peer, Survey, secrets};
 /// Most entries that are searched for the last request. Only elections and changes of the membership have none.
 const SEARCHED_ENTRIES_MAX: u64 = 16;
 
-/// Returns the point from which the log should continue. The member's WAL is known to lack the entry `lacks`.
-pub(super) fn base(survey: &Survey, own: &[&Chain], lacks: Option<u64>) -> Option<Base> {
+/// Why a member cannot continue a chain.
+#[derive(Debug, thiserror::Error)]
+pub enum ContinueError {
+    /// Its WAL lacks the entries, or cannot be read.
+    #[error("{0}")]
+    Wal(String),
+    /// Its WAL has another entry at this index.
+    #[error("entry {0} is not the archived one: this cluster was copied or rolled back")]
+    OtherHistory(u64),
+}
+
+/// Returns the point from which the log should continue. It comes after the entry `after`.
+pub(super) fn base(
+    survey: &Survey,
+    own: &[&Chain],
+    after: Option<u64>,
+    follows_gap: bool,
+) -> Option<Base> {
     let catalog = &survey.catalog;
     // That member would report a continuation as damage.
     if survey.peers.iter().any(Peer::runs_earlier_release) {
@@ -33,11 +49,12 @@ pub(super) fn base(survey: &Survey, own: &[&Chain], lacks: Option<u64>) -> Optio
     let before_gap = logs.pop().filter(|chain| {
         last.is_full_backup()
             && chain.end().revision < last.start().revision
-            && catalog.has_log(chain.id())
+// Otherwise retention may have deleted its log on purpose.
+&& (follows_gap || catalog.has_log(chain.id()))
     });
     let mut candidates = before_gap.into_iter().chain([last]);
     candidates
-        .find(|chain| chain.manifest.writer.is_some() && Some(chain.end().index) > lacks)
+        .find(|chain| chain.manifest.writer.is_some() && Some(chain.end().index) > after)
         .map(|chain| chain.as_base())
 }
 
@@ -85,23 +102,24 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// `last` is the index and term of an applied entry.
-    pub(super) fn find(mut wal: EntryReader, base: Base, last: (u64, u64)) -> Result<Self, String> {
+    pub(super) fn find(
+        mut wal: EntryReader,
+        base: Base,
+        last: (u64, u64),
+    ) -> Result<Self, ContinueError> {
+        let unreadable = |error: wal::Error| ContinueError::Wal(error.to_string());
         if let Some(mark) = base.request
-            && request_at(&mut wal, mark.index, last).map_err(|error| error.to_string())?
-                != Some(mark)
+            && request_at(&mut wal, mark.index, last).map_err(unreadable)? != Some(mark)
         {
-            return Err(format!(
-                "entry {} is not the archived one: this cluster was copied or rolled back",
-                mark.index
-            ));
+            return Err(ContinueError::OtherHistory(mark.index));
         }
         let first = base.point.index;
         let mut ranges = match first == last.0 {
             true => vec![(first..=first, last.1)],
-            false => wal.terms(first, last).map_err(|error| error.to_string())?,
+            false => wal.terms(first, last).map_err(unreadable)?,
         };
         let Some((range, _)) = ranges.first_mut().filter(|(_, term)| *term == base.term) else {
-            return Err(format!("entry {first} has another term than the archived one"));
+            return Err(ContinueError::OtherHistory(first));
         };
         range.next();
         ranges.retain(|(range, _)| !range.is_empty());

@@ -8,9 +8,9 @@ use archive::{
 };
 use bytes::Bytes;
 
-use super::Capture;
 #[cfg(doc)]
 use super::{Backups, Status, turn};
+use super::{Capture, ContinueError};
 
 /// The clocks of the caller.
 pub trait Clock {
@@ -42,6 +42,10 @@ pub struct Peer {
     pub is_backing_up: bool,
     /// See [`Status::is_archiving`].
     pub is_archiving: bool,
+    /// See [`Status::log_backup`].
+    pub log_backup: Option<ChainId>,
+    /// See [`Standing::has_mismatch`].
+    pub has_mismatch: bool,
     /// See [`Backups::marker`].
     pub store: Option<StoreId>,
     /// See [`Backups::history_ids`].
@@ -110,8 +114,8 @@ pub enum Event {
     Surveyed(Result<Survey, String>),
     /// The end of [`Action::Capture`].
     Captured(Result<Box<Capture>, String>),
-    /// The end of [`Action::Capture`], if [`Capture::with_log`] fails to continue from this index.
-    CannotContinue(u64, String),
+    /// The end of [`Action::Capture`], if [`Capture::with_log`] fails.
+    CannotContinue(ContinueError),
     /// The end of [`Action::Publish`].
     Published(Result<Box<Manifest>, String>),
     /// The end of [`Action::Prune`], with the number of deleted objects.

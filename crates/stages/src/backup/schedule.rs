@@ -1,6 +1,7 @@
 //! Decides after a survey of the store whether this member takes a full backup or continues the log, and derives the timing from the
 //! settings.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use archive::{Base, Chain, ChainId, Time};
@@ -48,9 +49,9 @@ pub(super) struct Situation {
     /// The member's live chain.
     pub(super) live: Option<ChainId>,
     /// An entry from which the member could not continue the log.
-    pub(super) wal_lacks: Option<u64>,
-    /// False just after a continuation has failed for another reason.
-    pub(super) may_continue: bool,
+    pub(super) failed_base: Option<u64>,
+    /// Whether the live chain has just replaced a continuation that failed.
+    pub(super) follows_gap: bool,
     /// Time since this process began its last successful backup.
     pub(super) own_backup_age: Option<Duration>,
     /// Time for which the member has left the backup to a peer.
@@ -65,7 +66,7 @@ pub(super) enum Decision {
     Wait(Duration),
     /// A peer is taking a backup, perhaps to the same store.
     Defer,
-    /// No member archives the log.
+    /// No member archives the log, or it has a gap.
     Continue(Base),
     /// The cluster is empty, and the store has backups with keys. A backup would make the latest restore ambiguous.
     Refuse {
@@ -85,7 +86,7 @@ pub(super) fn decide(
     own: &[&Chain],
 ) -> Decision {
     let Survey { catalog, current, peers, .. } = survey;
-    let Situation { live, wal_lacks, may_continue, own_backup_age, deferred_for, is_forced } =
+    let Situation { live, failed_base, follows_gap, own_backup_age, deferred_for, is_forced } =
         situation;
     let is_archiving = live.is_some();
     let stored_revision = catalog.chains.iter().map(|chain| chain.end().revision).max();
@@ -96,7 +97,8 @@ pub(super) fn decide(
         return Decision::Refuse { stored_revision };
     }
     let peer_archives = peers.iter().any(|peer| peer.is_archiving);
-    let with_log = settings.log_interval.is_some() && (is_archiving || !peer_archives);
+    // An operator may ask for a backup because the last one is damaged, so the log has to follow the new one.
+    let with_log = settings.log_interval.is_some() && (is_archiving || !peer_archives || is_forced);
     let defers = |limit| {
         !is_archiving
             && !is_forced
@@ -105,9 +107,9 @@ pub(super) fn decide(
     };
     // Even if a full backup is due: the entries before it would be lost.
     if with_log
-        && !is_archiving
-        && may_continue
-        && let Some(base) = continuation::base(survey, own, wal_lacks)
+        && (follows_gap || !(is_archiving || peer_archives))
+        && let Some(base) = continuation::base(survey, own, failed_base, follows_gap)
+        && Some(base.chain) != live
     {
         return if defers(LOG_DEFERRAL_MAX) { Decision::Defer } else { Decision::Continue(base) };
     }
@@ -153,6 +155,8 @@ pub(super) fn decide(
 fn is_outdated(settings: &Settings, survey: &Survey, live: ChainId) -> bool {
     let mut manifests = survey.catalog.ancestry(live).enumerate();
     manifests.any(|(count, manifest)| {
-        count >= CONTINUATIONS_MAX || manifest.recipients() != settings.recipients
+        count >= CONTINUATIONS_MAX
+            || BTreeSet::from_iter(manifest.recipients())
+                != BTreeSet::from_iter(&settings.recipients)
     })
 }

@@ -12,7 +12,7 @@ use sha256::Sha256;
 use vfs::{Dir, File, OpenMode};
 
 use super::Settings;
-use super::continuation::{self, Backlog};
+use super::continuation::{self, Backlog, ContinueError};
 
 /// Bytes between two syncs and checks of the free space. More unsynced data would delay the syncs of the WAL.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -112,13 +112,11 @@ impl Capture {
         mut self,
         base: Option<Base>,
         mut wal: wal::EntryReader,
-    ) -> Result<Self, (u64, String)> {
+    ) -> Result<Self, ContinueError> {
         let last = (self.point.index, self.term);
         self.writer.request = continuation::last_request(&mut wal, last);
         if let Some(base) = base {
-            self.content = Content::Entries(
-                Backlog::find(wal, base, last).map_err(|error| (base.point.index, error))?.into(),
-            );
+            self.content = Content::Entries(Backlog::find(wal, base, last)?.into());
         }
         Ok(self)
     }

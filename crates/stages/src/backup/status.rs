@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use archive::{Catalog, Chain, Time};
+use archive::{Catalog, Chain, ChainId, Time};
 
 /// How long a jump of the clock stays a problem. It outlasts the delay of an alert.
 const JUMP_REPORTED_FOR: Duration = Duration::from_secs(3600);
@@ -15,6 +15,8 @@ pub struct Status {
     pub is_backing_up: bool,
     /// The member has a published chain, and keeps it current.
     pub is_archiving: bool,
+    /// The full backup that this chain follows.
+    pub log_backup: Option<ChainId>,
     /// Time and size of the cluster's newest backup in the store, whichever member took it.
     pub last_backup: Option<(Time, u64)>,
     /// Number of full backups that this member has published.

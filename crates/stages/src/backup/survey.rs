@@ -5,7 +5,7 @@ use std::time::Duration;
 use archive::Chain;
 
 use super::schedule::{self, Decision, Situation};
-use super::{Action, Backups, Problem, SURVEY_INTERVAL_MAX, Step, Survey};
+use super::{Action, Attempt, Backups, Problem, SURVEY_INTERVAL_MAX, Step, Survey};
 
 impl Backups {
     pub(super) fn surveyed(&mut self, mut survey: Survey, now: Duration) -> Option<Action> {
@@ -43,10 +43,11 @@ impl Backups {
             self.survey_failed(Problem::Backup, &error, now);
             return None;
         }
+        let skipped = if let Attempt::GivenUp(index) = self.attempt { Some(index) } else { None };
         let situation = Situation {
             live: self.chains.live().map(|(id, _)| id),
-            wal_lacks: self.wal_lacks,
-            may_continue: !std::mem::take(&mut self.skips_continuation),
+            failed_base: self.wal_lacks.max(skipped),
+            follows_gap: self.attempt == Attempt::Fallback,
             own_backup_age: self.backed_up_at.map(|at| now - at),
             deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
             is_forced: request.is_some() || self.chains.is_ahead_of(survey.current.time),
@@ -54,7 +55,14 @@ impl Backups {
         let decision = schedule::decide(&self.settings, situation, survey, &own);
         self.deferred_since =
             (decision == Decision::Defer).then(|| self.deferred_since.unwrap_or(now));
-        self.continues = matches!(decision, Decision::Continue(_));
+        self.attempt = match decision {
+            Decision::Continue(base) => Attempt::Continuation(base.point.index),
+            Decision::BackUp { .. } if skipped.is_some() => Attempt::Fallback,
+            Decision::BackUp { .. }
+            | Decision::Wait(_)
+            | Decision::Defer
+            | Decision::Refuse { .. } => Attempt::Other,
+        };
         let mut action = None;
         match decision {
             Decision::Refuse { stored_revision } => {
@@ -98,7 +106,9 @@ impl Backups {
         self.monitor.set(problem, Some(error.to_owned()));
         self.respond(Err(error.to_owned()));
         self.step = Step::Idle;
-        self.skips_continuation = false;
+        if let Attempt::GivenUp(_) = self.attempt {
+            self.attempt = Attempt::Other;
+        }
         self.status.backup_failures += 1;
         self.not_before = self.survey_retry.failed("cannot take backups", error, now);
     }
@@ -115,6 +125,8 @@ impl Backups {
         let unarchived = end.filter(|end| self.vacant_since.is_some() && end.index < current.index);
         self.store_lag = unarchived.map(|end| (now, current.time.since(end.time)));
         self.peer_count = u32::try_from(peers.len()).unwrap_or(0);
+        self.peer_has_mismatch = peers.iter().any(|peer| peer.has_mismatch);
+        self.random = survey.random;
         let (rules, retention) = self.settings.retention_in_force(survey);
         if rules != self.rules && rules != self.settings.policy().retention {
             tracing::warn!(retention = rules.keep, keep_daily = rules.daily, keep_weekly = rules.weekly, interval = ?Duration::from_millis(rules.interval_ms),

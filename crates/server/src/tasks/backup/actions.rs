@@ -128,6 +128,8 @@ impl Actions {
                 id,
                 is_backing_up: jobs.is_backing_up,
                 is_archiving: jobs.is_archiving,
+                log_backup: jobs.log_backup,
+                has_mismatch: jobs.has_mismatch,
                 store: jobs.store,
                 policy: jobs.backup_policy,
                 history_ids: jobs.history_ids,
@@ -179,7 +181,7 @@ impl Actions {
         let wal = self.handles.wal.clone();
         Ok(match spawn_blocking(move || capture.with_log(base, wal)).await? {
             Ok(capture) => Event::Captured(Ok(Box::new(capture))),
-            Err((index, error)) => Event::CannotContinue(index, error),
+            Err(error) => Event::CannotContinue(error),
         })
     }
 
