@@ -15,7 +15,7 @@ use proto::etcdserverpb::response_op::Response;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::concurrency::{first_of, persist, revision_of};
+use crate::concurrency::{first_of, revision_of};
 use crate::{Client, Code, CompareResult, Condition, Delete, Error, Get, Put, Result, Txn};
 
 /// Time between two looks for a key that a late request may create.
@@ -54,19 +54,22 @@ impl Place {
     async fn join(&mut self, client: &Client, key: &Bytes, put: Put) -> Result<i64> {
         self.clean_up(client, key).await?;
         // The transaction alone could not tell an earlier holder's key from that of its own first attempt.
-        if let Some((_, found)) = first_of(persist(|| client.get(key.clone())).await?) {
+        if let Some((_, found)) = first_of(client.persist(|| client.get(key.clone())).await?) {
             if self.has_late_request && self.joined != Some(found.create_revision) {
-                self.unclaimed = Some(found.create_revision);
+                // It has the value of an earlier call.
+                delete(client, key, found.create_revision).await?;
+            } else {
+                return Ok(found.create_revision);
             }
-            return Ok(found.create_revision);
         }
         let txn = Txn::new().when(Condition::absent(key)).and_then(put).or_else(Get::new(key));
         let attempts = AtomicUsize::new(0);
-        let joined = persist(|| {
-            attempts.fetch_add(1, Ordering::Relaxed);
-            client.txn(txn.clone().into())
-        })
-        .await;
+        let joined = client
+            .persist(|| {
+                attempts.fetch_add(1, Ordering::Relaxed);
+                client.txn(txn.clone().into())
+            })
+            .await;
         self.has_late_request |= attempts.into_inner() > 1;
         let joined = joined?;
         let found = match joined.responses.into_iter().next().and_then(|op| op.response) {
@@ -85,15 +88,19 @@ impl Place {
             is_waiting
         });
         if let Some(created) = self.unclaimed.filter(|_| self.candidates.is_empty()) {
-            let txn = Txn::new()
-                .when(Condition::create_revision(key, CompareResult::Equal, created))
-                .and_then(Delete::new(key));
-            let client = client.unobserved();
-            persist(|| client.txn(txn.clone().into())).await?;
+            delete(client, key, created).await?;
             self.unclaimed = None;
         }
         Ok(())
     }
+}
+
+async fn delete(client: &Client, key: &Bytes, created: i64) -> Result<()> {
+    let txn = Txn::new()
+        .when(Condition::create_revision(key, CompareResult::Equal, created))
+        .and_then(Delete::new(key));
+    let client = client.unobserved();
+    client.persist(|| client.txn(txn.clone().into())).await.map(drop)
 }
 
 async fn delete_late_keys(
@@ -102,14 +109,13 @@ async fn delete_late_keys(
     key: Bytes,
     lease: i64,
 ) -> Result<()> {
-    while persist(|| client.lease_time_to_live(lease, false)).await?.ttl >= 0 {
+    while client.persist(|| client.lease_time_to_live(lease, false)).await?.ttl >= 0 {
         tokio::time::sleep(LATE_KEY_INTERVAL).await;
-        let mut place = place.lock().await;
-        let found =
-            first_of(persist(|| client.get(key.clone())).await?).map(|(_, kv)| kv.create_revision);
-        if found.is_some() && found != place.joined {
-            place.unclaimed = found;
-            place.clean_up(&client, &key).await?;
+        let place = place.lock().await;
+        let found = first_of(client.persist(|| client.get(key.clone())).await?)
+            .map(|(_, kv)| kv.create_revision);
+        if let Some(created) = found.filter(|_| found != place.joined) {
+            delete(&client, &key, created).await?;
         }
     }
     Ok(())

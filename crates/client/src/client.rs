@@ -134,7 +134,7 @@ struct Shared {
     pem: tls::Pem,
     login: Login,
     watchers: SharedWatchers,
-    places: Places,
+    places: Arc<Places>,
     /// It runs the connections, and the tasks that the clones share. A caller's runtime may be idle.
     runtime: tokio::runtime::Handle,
 }
@@ -148,7 +148,7 @@ impl Client {
         endpoints: impl IntoIterator<Item = S>,
         options: Options,
     ) -> Result<Self> {
-        Self::start(endpoints, options, tls::Pem::default())?.logged_in().await
+        Self::start(endpoints, options, tls::Pem::default(), Arc::default())?.logged_in().await
     }
 
     /// Like [`Client::connect`], with certificates from memory. Endpoints without a scheme use TLS.
@@ -158,7 +158,7 @@ impl Client {
         pem: tls::Pem,
     ) -> Result<Self> {
         options.tls.get_or_insert_default();
-        Self::start(endpoints, options, pem)?.logged_in().await
+        Self::start(endpoints, options, pem, Arc::default())?.logged_in().await
     }
 
     async fn logged_in(self) -> Result<Self> {
@@ -173,6 +173,7 @@ impl Client {
         endpoints: impl IntoIterator<Item = S>,
         options: Options,
         pem: tls::Pem,
+        places: Arc<Places>,
     ) -> Result<Self> {
         let endpoints: Vec<Endpoint> =
             endpoints.into_iter().map(|text| Endpoint::parse(text.as_ref())).collect();
@@ -195,7 +196,7 @@ impl Client {
         let transport = Transport::start(&endpoints, dialing);
         let timeout = options.timeout;
         let endpoints = Mutex::new(endpoints);
-        let (login, watchers, places) = Default::default();
+        let (login, watchers) = Default::default();
         let shared = Shared {
             endpoints,
             options,
@@ -232,8 +233,12 @@ impl Client {
     }
 
     fn for_endpoints<S: AsRef<str>>(&self, endpoints: impl IntoIterator<Item = S>) -> Result<Self> {
-        let mut other =
-            Self::start(endpoints, self.shared.options.clone(), self.shared.pem.clone())?;
+        let mut other = Self::start(
+            endpoints,
+            self.shared.options.clone(),
+            self.shared.pem.clone(),
+            Arc::clone(&self.shared.places),
+        )?;
         other.shared.login.set_token(self.token());
         other.timeout = self.timeout;
         other.deadline = self.deadline;

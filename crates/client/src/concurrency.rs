@@ -28,6 +28,7 @@ use crate::{Client, Error, Get, Result, Watch, prefix_end};
 
 /// Pause before a request is repeated during an outage.
 pub(crate) const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
+const OUTAGE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Interval between reads of a key that is being watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -158,7 +159,7 @@ impl Client {
 
     pub(crate) async fn repeated_range(&self, request: &RangeRequest) -> Result<RangeResponse> {
         let client = self.without_time_limit();
-        persist(|| client.range(request.clone())).await
+        client.persist(|| client.range(request.clone())).await
     }
 
     /// Waits until a key that existed at `revision` is deleted. May return earlier, so the caller must read again.
@@ -199,30 +200,37 @@ impl Client {
             WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
         self.clone().require_leader().watch(request).await
     }
-}
 
-/// Repeats a request through any outage. It must be harmless to repeat. A request without a response is never given up, because the link
-/// may only be slow.
-pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
-    request: impl Fn() -> F,
-) -> Result<T> {
-    loop {
-        let repeated = async {
-            sleep(REPEAT_AFTER).await;
-            loop {
-                if let Ok(result) = timeout(REPEAT_AFTER, request()).await {
-                    return result;
+    /// Repeats a request through any outage. It must be harmless to repeat. A request without a response is never given up, because the link
+    /// may only be slow.
+    pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T> {
+        let mut pause = OUTAGE_PAUSE;
+        loop {
+            let repeated = async {
+                sleep(REPEAT_AFTER).await;
+                loop {
+                    if let Ok(result) = timeout(REPEAT_AFTER, request()).await {
+                        return result;
+                    }
                 }
+            };
+            let result = tokio::select! {
+                result = request() => result,
+                result = repeated => result,
+            };
+            if !result.as_ref().is_err_and(|error| {
+                error.is_resumable()
+                    || (error.etcd() == Some(Etcd::NotSupportedForLearner)
+                        && self.has_other_endpoints())
+            }) {
+                return result;
             }
-        };
-        let result = tokio::select! {
-            result = request() => result,
-            result = repeated => result,
-        };
-        if !result.as_ref().is_err_and(Error::is_resumable) {
-            return result;
+            sleep(pause).await;
+            pause = OUTAGE_PAUSE_MAX.min(pause * 2);
         }
-        sleep(OUTAGE_PAUSE).await;
     }
 }
 
@@ -238,11 +246,14 @@ pub(crate) fn keys_below(prefix: &[u8]) -> RangeRequest {
 }
 
 /// Returns the next response of a watch. Returns `None` if events may be missing, so that the caller must read again: the history
-/// is compacted, or the member has lost its leader.
+/// is compacted or restored, or the member has lost its leader.
 async fn next_response(watch: &mut Watch) -> Result<Option<WatchResponse>> {
     match watch.next().await {
         Some(Ok(response)) => Ok(Some(response)),
-        Some(Err(error)) if error.etcd() == Some(Etcd::Compacted) || error.is_resumable() => {
+        Some(Err(error))
+            if matches!(error.etcd(), Some(Etcd::Compacted | Etcd::FutureRev))
+                || error.is_resumable() =>
+        {
             sleep(OUTAGE_PAUSE).await;
             Ok(None)
         }

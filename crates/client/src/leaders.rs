@@ -65,7 +65,12 @@ impl Leaders {
             };
             match watch.next().await {
                 Some(Ok(response)) => self.apply(&response.events, response.header),
-                Some(Err(error)) if error.etcd() == Some(EtcdError::Compacted) => {
+                Some(Err(error))
+                    if matches!(
+                        error.etcd(),
+                        Some(EtcdError::Compacted | EtcdError::FutureRev)
+                    ) =>
+                {
                     self.revision = None
                 }
                 Some(Err(error)) if error.is_resumable() => tokio::time::sleep(OUTAGE_PAUSE).await,

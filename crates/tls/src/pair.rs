@@ -22,10 +22,7 @@ impl LoadedPair {
     }
 
     pub(crate) fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, Error> {
-        let names = Pair {
-            certificate: "the certificate in memory".into(),
-            key: "the key in memory".into(),
-        };
+        let names = Pair { certificate: "(in memory)".into(), key: "(in memory)".into() };
         pem::load(|selection| {
             Self::load_blocks(&names, [Some(certificate), Some(key)], None, selection)
         })

@@ -141,9 +141,13 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (user, token) = (Some(("u".to_owned(), "p".to_owned())), Some("old".to_owned()));
         let options = Options { user, token, ..Options::default() };
-        let client =
-            Client::start([silent.local_addr().unwrap().to_string()], options, tls::Pem::default())
-                .unwrap();
+        let client = Client::start(
+            [silent.local_addr().unwrap().to_string()],
+            options,
+            tls::Pem::default(),
+            Default::default(),
+        )
+        .unwrap();
         tokio::select! {
             biased;
             renewed = client.log_in(client.token_generation()) => panic!("{renewed:?}"),
@@ -159,7 +163,13 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         for count in [1, 2] {
             let endpoints = vec![silent.local_addr().unwrap().to_string(); count];
-            let client = Client::start(endpoints, Options::default(), tls::Pem::default()).unwrap();
+            let client = Client::start(
+                endpoints,
+                Options::default(),
+                tls::Pem::default(),
+                Default::default(),
+            )
+            .unwrap();
             assert_eq!(client.prepare_reopening(refusal.clone(), 0).await.is_ok(), count > 1);
             assert_eq!(retry::may_retry(&refusal, Policy::NonRepeatable, count), count > 1);
         }

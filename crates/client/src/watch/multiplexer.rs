@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
+use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -54,6 +54,8 @@ struct WatchState {
     /// `start_revision` is the next revision for the queue. It can be 0 until the first confirmation.
     request: WatchCreateRequest,
     queue: Queue,
+    /// The highest revision in the headers of its responses.
+    seen_revision: i64,
     /// The stream and the server's id, while the watch is active.
     place: Option<(StreamId, i64)>,
     /// Fragments of a response that is not complete yet.
@@ -75,6 +77,8 @@ pub(super) struct Multiplexer {
     last_read: StreamId,
     /// The logins and pauses before the next stream. An error ends these watches.
     reopening: JoinSet<(Result<()>, Vec<WatchId>)>,
+    /// At most one read, which returns the watches that are ahead of the cluster.
+    revision_check: JoinSet<Vec<WatchId>>,
     /// The token generations that were refused since the last confirmation.
     refused_tokens: BTreeSet<u64>,
     progress_requests: usize,
@@ -92,6 +96,7 @@ impl Multiplexer {
             current: 0,
             last_read: 0,
             reopening: JoinSet::new(),
+            revision_check: JoinSet::new(),
             refused_tokens: BTreeSet::new(),
             progress_requests: 0,
             usage: Usage::default(),
@@ -119,6 +124,10 @@ impl Multiplexer {
                     Err(error) => self.close_stream(stream, error),
                 },
                 stream = silence => self.move_pending(stream),
+                Some(ahead) = self.revision_check.join_next() => {
+                    let error = Error::rpc(Code::OutOfRange, EtcdError::FutureRev.message());
+                    ahead.into_iter().flatten().for_each(|id| self.end(id, &error));
+                }
                 Some(prepared) = self.reopening.join_next() => match prepared {
                     Ok((Ok(()), _)) => {}
                     Ok((Err(error), ids)) => ids.into_iter().for_each(|id| self.end(id, &error)),
@@ -170,6 +179,7 @@ impl Multiplexer {
                     WatchState {
                         request,
                         queue,
+                        seen_revision: 0,
                         place: None,
                         partial: None,
                         expects_progress: false,
@@ -219,12 +229,35 @@ impl Multiplexer {
             if watch.request.start_revision == 0 {
                 watch.request.start_revision = revision(&response).saturating_add(1);
             }
+            if revision(&response) < watch.seen_revision && self.revision_check.is_empty() {
+                let key = watch.request.key.clone();
+                self.check_revision(key);
+            }
         } else if self.client.token_is_refused(&cancellation(&response)) {
             self.current = self.current.max(stream_id + 1);
             let generation = stream.token_generation;
             return self.reopen(vec![id], cancellation(&response), generation);
         }
         self.deliver(id, response);
+    }
+
+    /// A member whose revision is behind that of a watch may only lag. If a linearizable read is behind too, the cluster was restored, and the
+    /// watch would skip its next events.
+    fn check_revision(&mut self, key: bytes::Bytes) {
+        // A leasing proxy would serve a single key from its cache.
+        let range_end = [&key[..], b"\0"].concat().into();
+        let read = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+        let seen =
+            Vec::from_iter(self.watches.iter().map(|(id, watch)| (*id, watch.seen_revision)));
+        let client = self.client.unobserved();
+        self.revision_check.spawn(async move {
+            // A refusal proves nothing.
+            let header = client.repeated_range(&read).await.ok().and_then(|found| found.header);
+            let ahead = seen
+                .into_iter()
+                .filter(|(_, seen)| header.is_some_and(|header| header.revision < *seen));
+            ahead.map(|(id, _)| id).collect()
+        });
     }
 
     fn deliver(&mut self, id: WatchId, mut response: WatchResponse) {
@@ -236,6 +269,10 @@ impl Multiplexer {
             let error = cancellation(&response);
             watch.queue.push(response, &self.usage);
             return self.end(id, &error);
+        }
+        // etcd's proxy confirms a watch with its start revision, which may be in the future.
+        if !response.created || revision(&response) < watch.request.start_revision {
+            watch.seen_revision = watch.seen_revision.max(revision(&response));
         }
         if let Some(mut partial) = watch.partial.take() {
             partial.events.append(&mut response.events);

@@ -411,6 +411,19 @@ async fn rate_limit_leaves_no_key_of_a_failed_attempt() {
 }
 
 #[tokio::test]
+async fn watch_ends_if_the_revision_has_gone_back() {
+    let program = programs::ours().unwrap().etcd;
+    let (before, after) = tokio::join!(Site::start(&program, 1), Site::start(&program, 1));
+    let (client, link) = before.connect().await;
+    client.put("key", "").await.unwrap();
+    let mut watch = client.execute(WatchKeys::new("key")).await.unwrap();
+    client.set_endpoints([after.members[0].endpoint()]);
+    link.send_replace(Link::Cut);
+    let error = timeout(TIMEOUT, versions(&mut watch)).await.unwrap().unwrap_err();
+    assert_eq!(error.etcd(), Some(EtcdError::FutureRev));
+}
+
+#[tokio::test]
 async fn late_write_of_a_mirror_brings_back_no_older_value() {
     let ours = programs::ours().unwrap();
     let site = Site::start(&ours.etcd, 1).await;

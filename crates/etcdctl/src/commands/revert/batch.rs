@@ -4,7 +4,7 @@
 //! leave the queue, so each response makes progress however busy other writers are.
 //!
 //! A transaction with an unknown outcome is sent again. If the first copy was applied, the guards of the second fail, and its read
-//! finds the old values in place. No key is written twice.
+//! finds the old values in place. A late first copy is harmless, unless all its guards say that a key is absent, which can become true again.
 //!
 //! Servers do not publish their limits. When one refuses a transaction as too long or too large, the limit here is halved.
 
@@ -165,6 +165,14 @@ impl Batch {
             queued.doubt = queued.doubt.max(doubt_after(error));
         }
         if may_pass(error) { Next::SendAfterPause } else { Next::Stop }
+    }
+
+    /// Returns the first and last key of the failed transaction, if its guards can hold a second time.
+    pub(super) fn unguarded(&self) -> Option<(&Bytes, &Bytes)> {
+        let mut sent = self.queue.iter().take(self.length());
+        let (first, last) = (sent.clone().next()?, sent.clone().next_back()?);
+        sent.all(|queued| queued.step.guard == 0 && queued.doubt == Doubt::InFlight)
+            .then_some((&first.step.key, &last.step.key))
     }
 
     /// Returns a read of the keys that may have been written, if there are any. Use it before [`Batch::stop`].

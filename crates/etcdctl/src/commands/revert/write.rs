@@ -92,6 +92,14 @@ impl Writer<'_> {
             self.check_signal()?;
             let error = match self.cluster.client.txn(self.batch.request()).await {
                 Ok(response) => {
+                    if response.succeeded
+                        && let Some((first, last)) = self.batch.unguarded()
+                    {
+                        let (first, last) = (first.escape_ascii(), last.escape_ascii());
+                        crate::terminal::error_line(&format!(
+                            "Warning: a request had to be repeated. If the keys from {first} to {last} are all deleted again soon, its original may still restore them."
+                        ));
+                    }
                     self.batch.on_response(&response).map_err(|error| error.to_string())?;
                     self.cluster.check(response.header.as_ref())?;
                     break;
