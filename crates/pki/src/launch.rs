@@ -90,7 +90,7 @@ impl Launch {
             launch.arguments.push(format!("--config-file={}", path.display()));
         } else {
             launch.check_encoding(path, bytes);
-            if bytes.starts_with(b"#!") && bytes.contains(&b'\r') {
+            if text.starts_with("#!") && bytes.contains(&b'\r') {
                 launch.notes.push((
                     Outcome::Failed,
                     "the script has CRLF line ends, which a shell does not read".to_owned(),
@@ -201,38 +201,36 @@ impl Launch {
     fn add_script(&mut self, text: &str) {
         let (mut script, mut exported) =
             (shell::Script::new(text), Vec::from_iter(self.variables.keys().cloned()));
-        let mut follows_member = false;
+        let (mut is_program, mut is_in_array) = (text.starts_with("#!"), false);
         while let Some(command) = script.next_command(&self.variables) {
-            match command {
-                Ok(words) if words.is_empty() => {}
-                Ok(words) if follows_member && words[0].starts_with('-') => self.notes.push((
-                    Outcome::Failed,
-                    format!("the member does not get {:?}: the line before it is a comment, or does not end with a backslash", words[0].split('=').next().unwrap_or_default()),
-                )),
-                Ok(words) if words.iter().any(|word| word == "--version") => {}
-                Ok(words) if words.len() > 1 && [".", "source"].contains(&&*words[0]) => {
-                    self.notes.push((
-                        Outcome::Unchecked,
-                        format!(
-                            "the settings in {:?}; check a copy of the script with that file pasted in",
-                            words[1].replace(UNKNOWN, "$")
-                        ),
-                    ));
+            let words = command
+                .inspect_err(|reason| self.notes.push((Outcome::Failed, (*reason).to_owned())))
+                .unwrap_or_default();
+            let name = |word: &String| word.split('=').next().unwrap_or_default().to_owned();
+            let Some(first) = words.first() else { continue };
+            if is_program && !is_in_array && first.starts_with("--") && !first.contains(')') {
+                let cause = "the line before it is a comment, or does not end with a backslash";
+                self.notes
+                    .push((Outcome::Failed, format!("no command gets {:?}: {cause}", name(first))));
+            } else if let ("." | "source", Some(file)) = (&**first, words.get(1)) {
+                let (file, advice) = (
+                    file.replace(UNKNOWN, "$"),
+                    "check a copy of the script with that file pasted in",
+                );
+                self.notes
+                    .push((Outcome::Unchecked, format!("the settings in {file:?}; {advice}")));
+            } else if !words.iter().any(|word| word == "--version") {
+                // `export`, or assignments before a command.
+                if !["local", "readonly"].contains(&&**first)
+                    && !words.iter().all(|word| word.contains('='))
+                {
+                    exported.extend(words.iter().map(name));
                 }
-                Ok(words) => {
-                    let is_export = words.first().is_some_and(|first| first == "export");
-                    exported.extend(
-                        words
-                            .iter()
-                            .filter(|_| is_export)
-                            .filter_map(|word| word.split('=').next())
-                            .map(str::to_owned),
-                    );
-follows_member = !words[0].starts_with('-') && words.iter().any(|word| is_member(word));
-self.add_command(&words, Words::Mixed);
-                }
-                Err(reason) => self.notes.push((Outcome::Failed, reason.to_owned())),
+                is_program |= !first.starts_with('-') && words.iter().any(|word| is_member(word));
+                self.add_command(&words, Words::Mixed);
             }
+            is_in_array |= words.iter().any(|word| word.contains("=("));
+            is_in_array &= !words.last().is_some_and(|word| word.ends_with(')'));
         }
         // A script may keep the value of a flag in a variable that the member does not get.
         let of_flags = self.arguments.iter().filter_map(|word| {
@@ -240,6 +238,21 @@ self.add_command(&words, Words::Mixed);
         });
         for name in of_flags.filter(|name| !exported.contains(name)) {
             self.variables.remove(&name);
+        }
+        if is_program {
+            let exports_all = ["set -a", "allexport"].iter().any(|option| text.contains(option));
+            let is_lost = |name: &&String| {
+                !exports_all
+                    && !exported.contains(name)
+                    && name.starts_with("ETCD_")
+                    && flags::find(&crate::party::flag_name(name)).is_some()
+            };
+            let lost = self.variables.keys().filter(is_lost);
+            self.notes.extend(lost.map(|name| {
+                (Outcome::Warning, format!("{name} is not exported, so the member does not get it"))
+            }));
+            let reason = "which of its settings the script passes to the member, because it is not run; see `etcdctl config show`";
+            self.notes.push((Outcome::Unchecked, reason.to_owned()));
         }
     }
 
@@ -388,6 +401,25 @@ mod tests {
     }
 
     #[test]
+    fn settings_that_do_not_reach_the_member_are_reported() {
+        for (text, expected) in [
+            ("[Service]\nExecStart=/usr/bin/etcd\n --client-cert-auth\n", Outcome::Failed),
+            ("#!/bin/sh\n${BIN:-etcd}\n --client-cert-auth\n", Outcome::Failed),
+            ("#!/bin/sh\nETCD_CLIENT_CERT_AUTH=true\netcd\n", Outcome::Warning),
+            (
+                "#!/bin/bash\nargs=(\n --name a\n)\nETCD_CLIENT_CERT_AUTH=true etcd ${args[@]}\n",
+                Outcome::Unchecked,
+            ),
+        ] {
+            assert_eq!(
+                Launch::of_file(Path::new("file"), text.as_bytes()).unwrap().notes[0].0,
+                expected,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn member_is_found_behind_wrappers_sidecars_and_comments() {
         for text in [
             "[Service]\nExecStart=/usr/bin/ionice -c 2 /usr/bin/etcd --name etcd",
@@ -402,7 +434,8 @@ mod tests {
             let launch = Launch::of_file(Path::new("file"), text.as_bytes()).unwrap();
             assert_eq!(launch.arguments, ["--name=etcd"], "{text}");
             assert!(
-                launch.notes.is_empty() && !launch.variables.contains_key("ETCD_NAME"),
+                launch.notes.iter().all(|(outcome, _)| *outcome == Outcome::Unchecked)
+                    && !launch.variables.contains_key("ETCD_NAME"),
                 "{launch:?}"
             );
         }

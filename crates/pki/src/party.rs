@@ -175,7 +175,7 @@ impl Party {
 }
 
 /// Returns the flag of an argument or a variable.
-fn flag_name(setting: &str) -> String {
+pub(crate) fn flag_name(setting: &str) -> String {
     let name = setting.split('=').next().unwrap_or_default();
     name.trim_start_matches('-').trim_start_matches("ETCD_").to_lowercase().replace('_', "-")
 }

@@ -62,6 +62,17 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
     for word in values("UnsetEnvironment").flat_map(|line| split(&line)) {
         launch.variables.retain(|name, value| *name != word && format!("{name}={value}") != word);
     }
+    for key in
+        service.0.keys().filter(|key| key.starts_with(['-', '"']) || key.starts_with("ETCD_"))
+    {
+        let key = key.split(' ').next().unwrap_or_default();
+        launch.notes.push((
+            Outcome::Failed,
+            format!(
+                "systemd ignores the line with {key:?}; does the line before it lack a backslash?"
+            ),
+        ));
+    }
     for key in NOT_FOLLOWED.into_iter().filter(|key| service.0.contains_key(*key)) {
         launch.notes.push((Outcome::Unchecked, format!("the effect of {key}=")));
     }
@@ -134,7 +145,11 @@ impl Service {
             .collect();
         let mut is_service = false;
         for line in lines.replace("\\\n", " ").lines().map(str::trim) {
-            match line.split_once('=').filter(|_| is_service) {
+            match line
+                .split_once('=')
+                .or(line.starts_with('-').then_some((line, line)))
+                .filter(|_| is_service)
+            {
                 _ if line.starts_with('[') => is_service = line == "[Service]",
                 Some((key, "")) => drop(self.0.remove(key.trim())),
                 Some((key, value)) => {
