@@ -16,7 +16,7 @@
 //! | a commit has written a page | the map shows the bytes that were written |
 //! | every access | the page has the right number and flags, and its elements and overflow pages are inside the file |
 //! | first access through a map | keys ascend, and lie between the keys of this and the next element in the parent |
-//! | first access since [`ReadTx::forget_verified`], and every access for a [rewrite](Purpose::Rewrite) | the [checksum](crate::checksum) |
+//! | first access since [`ReadTx::forget_verified`], and every access for a [write](Purpose) | the [checksum](crate::checksum) |
 //! | opening for writing | no page has two references; the digest |
 //!
 //! So the first commit detects a file system whose memory maps do not follow its writes. A get reads about five pages, and hashing them
@@ -251,7 +251,7 @@ pub(crate) struct Snapshot {
 pub enum Purpose {
     /// A read that may fail.
     Read,
-    /// A read that decides a write, so each access to a leaf is verified.
+    /// A read that decides a write, so each access is verified.
     Apply,
     /// The same in the only voter. In the last copy it goes on.
     ApplyAlone,
@@ -303,14 +303,12 @@ impl Snapshot {
         if self.file.file.is_cold() {
             self.fetch(id, on_miss)?;
         }
-        if self.purpose != Purpose::Rewrite && self.view.verified.contains(id) {
-            let page = self.page_unvalidated(id).map_err(|damage| self.corrupt(damage))?;
-            // A transaction that compares a wrong value would make the members differ for good.
-            if self.purpose == Purpose::Read || page.kind == crate::page::Kind::Branch {
-                return Ok(page);
-            }
-        }
-        self.checked_page(id, place).map_err(|damage| self.corrupt(damage))
+        // A transaction that compares a wrong value would make the members differ for good.
+        let page = match self.purpose == Purpose::Read && self.view.verified.contains(id) {
+            true => self.page_unvalidated(id),
+            false => self.checked_page(id, place),
+        };
+        page.map_err(|damage| self.corrupt(damage))
     }
 
     fn checked_page(
