@@ -60,6 +60,9 @@ pub struct Writer {
     pub archives_log: bool,
     /// The last request in the chain's first state.
     pub request: Option<crate::RequestMark>,
+    /// The last index of the archived log just before. If the log ends earlier now, somebody has deleted a part.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_end: Option<u64>,
 }
 
 /// Describes the object of a compressed snapshot, so that it can be verified without a private key.

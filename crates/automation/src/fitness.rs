@@ -58,7 +58,12 @@ impl MemberStatus {
     #[must_use]
     pub fn objection(&self, duty: Duty) -> Option<&'static str> {
         self.data_objection().or(first([
-(duty == Duty::BeCopied && self.has_mismatch && self.provenance == Provenance::Unverified, "its database is unconfirmed, and differs from that of another voter; run `etcdctl doctor`"),
+            (
+                duty == Duty::BeCopied
+                    && self.has_mismatch
+                    && self.provenance == Provenance::Unverified,
+                "its database is unconfirmed, and differs from that of another voter; run `etcdctl doctor`",
+            ),
             (self.is_stalled, "its disk is stalled"),
             (duty != Duty::BeCopied && self.is_short_of_space, "its volume is nearly full"),
             (self.is_stopping, "it is stopping"),

@@ -35,8 +35,8 @@ pub struct MemberStatus {
     pub is_damaged: bool,
     /// Whether its hash counts against other members.
     pub provenance: Provenance,
-    /// Its last comparison found a voter with another hash. It is not sent.
-    #[serde(skip)]
+    /// Its last comparison found a voter with another hash.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_mismatch: bool,
     /// Its database has malformed pages. Only release 0.1.0 sets this and the next field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -61,8 +61,8 @@ pub struct MemberStatus {
     pub is_backing_up: bool,
     /// The member archives its applied entries.
     pub is_archiving: bool,
-    /// The full backup that its log follows. Earlier releases send none.
-    pub log_backup: Option<ChainId>,
+    /// The first index and the id of its chain. Earlier releases send none.
+    pub log_start: Option<(u64, ChainId)>,
     /// The marker of the store into which it archives. Earlier releases send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreId>,

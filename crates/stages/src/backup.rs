@@ -71,6 +71,9 @@ const BACKUP_DELAY_MAX: Duration = Duration::from_secs(900);
 /// Number of failures after which each failed continuation is followed by a full backup, which may be much smaller.
 const CONTINUATION_ATTEMPTS: u32 = 3;
 
+/// Number of attempts to close a gap, whose entries may never fit into the store. They span about four minutes.
+const GAP_ATTEMPTS: u32 = 10;
+
 /// Longest time between two requests for the peers' status.
 const PEER_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
@@ -106,9 +109,11 @@ enum Attempt {
     /// A continuation from this entry.
     Continuation(u64),
     /// That continuation has failed too often, so the next survey skips it.
-    GivenUp(u64),
-    /// A full backup in its place. If that succeeds, the store may just have come back, so the continuation gets one more attempt.
+    GivenUp,
+    /// A full backup in place of a continuation. It leaves a gap.
     Fallback,
+    /// A continuation from this entry that only closes a gap.
+    Gap(u64),
     Other,
 }
 
@@ -135,6 +140,9 @@ pub struct Backups {
     backup_retry: Retry,
     /// Delays the full backups that replace a continuation. If the store cannot keep up, each would be followed by another.
     continuation_retry: Retry,
+    gap_retry: Retry,
+    /// See [`Writer::log_end`].
+    log_end: Option<u64>,
     /// The last entry from which this member could not continue the log.
     wal_lacks: Option<u64>,
     attempt: Attempt,
@@ -185,6 +193,8 @@ impl Backups {
             survey_retry: Retry::new(SURVEY_DELAY_MAX.min(settings.interval)),
             backup_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
             continuation_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
+            gap_retry: Retry::new(settings.interval),
+            log_end: None,
             wal_lacks: None,
             attempt: Attempt::Other,
             random: 0,
@@ -347,8 +357,12 @@ impl Backups {
                 capture.history_ids = self.identity.history_ids.clone();
                 capture.origin = self.identity.begin_backup(capture.chain, capture.point.time);
                 let Step::Capturing { prunes, with_log } = self.step else { return None };
-                capture.writer =
-                    Writer { retention: self.rules, archives_log: with_log, ..capture.writer };
+                capture.writer = Writer {
+                    retention: self.rules,
+                    archives_log: with_log,
+                    log_end: self.log_end,
+                    ..capture.writer
+                };
                 self.step = Step::Publishing { chain: capture.chain, began: now, prunes };
                 self.chains.begin(capture.chain, capture.point, capture.term, now);
                 return Some(Action::Publish(capture, self.identity.marker));
@@ -408,15 +422,14 @@ impl Backups {
         }
     }
 
-    /// Notes whether a member archives. If two do, the one with the older full backup stops, or else the one with the higher id.
+    /// Notes whether a member archives. If two do, the one whose chain began earlier stops, or else the one with the higher id.
     fn note_archiver(&mut self, peers: &[Peer], now: Duration) {
         if self.settings.log_interval.is_none() {
             return;
         }
         let archivers = || peers.iter().filter(|peer| peer.is_archiving);
-        let (own_id, own_backup) = (self.settings.member_id, self.status.log_backup);
-        let goes_on =
-            |peer: &&Peer| (peer.log_backup.or(own_backup), own_id) > (own_backup, peer.id);
+        let (own_id, own_start) = (self.settings.member_id, self.status.log_start);
+        let goes_on = |peer: &&Peer| (peer.log_start.or(own_start), own_id) > (own_start, peer.id);
         if let Some(Peer { id, .. }) = archivers().find(goes_on)
             && self.chains.live().is_some()
         {
@@ -424,6 +437,10 @@ impl Backups {
             self.chains.end_all();
         }
         let is_vacant = archivers().next().is_none() && self.chains.live().is_none();
+        if !is_vacant && self.vacant_since.is_some() {
+            // The member that has taken over may have left a gap.
+            self.survey_at = self.survey_at.min(now);
+        }
         self.vacant_since = is_vacant.then(|| self.vacant_since.unwrap_or(now));
         self.store_lag.take_if(|_| !is_vacant);
     }
@@ -433,12 +450,21 @@ impl Backups {
         let prunes = matches!(self.step, Step::Publishing { prunes: true, .. });
         self.step = Step::Idle;
         self.chains.abandon_unpublished();
+        if let Attempt::Gap(index) = self.attempt {
+            self.survey_at =
+                self.gap_retry.failed("failed to close a gap in the archived log", &error, now);
+            if self.gap_retry.failures() >= GAP_ATTEMPTS {
+                (self.wal_lacks, self.gap_retry) =
+                    (Some(index), Retry::new(self.settings.interval));
+            }
+            return None;
+        }
         self.status.backup_failures += 1;
         self.monitor.set(Problem::Backup, Some(error.clone()));
-        if let Attempt::Continuation(index) = self.attempt
+        if let Attempt::Continuation(_) = self.attempt
             && (self.request.is_some() || self.backup_retry.failures() >= CONTINUATION_ATTEMPTS)
         {
-            self.attempt = Attempt::GivenUp(index);
+            self.attempt = Attempt::GivenUp;
         } else {
             self.not_before = self.backup_retry.failed("failed to take a backup", &error, now);
             self.respond(Err(error));
@@ -459,7 +485,7 @@ impl Backups {
     }
 
     fn cannot_continue(&mut self, error: &ContinueError, now: Duration) {
-        let Attempt::Continuation(index) = self.attempt else { return };
+        let (Attempt::Continuation(index) | Attempt::Gap(index)) = self.attempt else { return };
         self.step = Step::Idle;
         self.chains.abandon_unpublished();
         let ContinueError::Wal(error) = error else {
@@ -469,9 +495,14 @@ impl Backups {
         };
         self.wal_lacks = Some(index);
         let message = "cannot continue the archived log; unless another member can, a gap remains";
-        // The peers get their turns, because their WALs may reach further back. After an outage, their next surveys may be delayed.
-        let delay = SURVEY_DELAY_MAX.min(self.settings.interval) * self.peer_count.min(1);
-        let turns = delay + self.settings.turn_duration() * 2 * self.peer_count;
+        if self.attempt == Attempt::Gap(index) {
+            return tracing::info!(
+                error,
+                "this member's WAL cannot close a gap in the archived log"
+            );
+        }
+        // The peers get their turns, because their WALs may reach further back.
+        let turns = self.settings.turn_duration() * 2 * self.peer_count;
         self.not_before = self.continuation_retry.failed(message, error, now).max(now + turns);
     }
 
@@ -492,12 +523,13 @@ impl Backups {
         self.chains.published(chain, now);
         self.identity.published(manifest);
         self.monitor.set(Problem::Backup, None);
-        let is_archiving = self.chains.live().is_some();
+        let is_archiving = self.chains.live().is_some_and(|(live, _)| live == chain);
         if is_archiving {
             (self.vacant_since, self.store_lag) = (None, None);
-            self.status.log_backup = Some(manifest.backup());
+            self.status.log_start = Some((manifest.point.index, chain));
         }
         if let Some(base) = manifest.base {
+            self.gap_retry.succeeded("the archived log continues");
             let entries = manifest.point.index - base.point.index;
             return tracing::info!(%chain, after = %base.chain, entries, "continued the archived log from the WAL");
         }

@@ -87,6 +87,16 @@ fn from_file(env: Environment<'_>) -> Result<Option<Source>, Error> {
 fn read_file(path: &Path, profile: &str) -> io::Result<AwsCredential> {
     let read = || {
         let text = textfile::read(path)?;
+        // Files that were joined may lack the newline before a section. The keys of AWS have no brackets.
+        let is_joined = |(line, next): (&str, &str)| {
+            line.starts_with("aws_")
+                && line.contains('[')
+                && line.ends_with(']')
+                && next.starts_with("aws_access_key_id")
+        };
+        if text.lines().zip(text.lines().skip(1)).any(is_joined) {
+            return Err(io::Error::other("a newline is missing before a section"));
+        }
         let credential = parse_profile(&text, profile).ok_or_else(|| {
             let keys = "aws_access_key_id and aws_secret_access_key";
             io::Error::new(io::ErrorKind::NotFound, format!("no section [{profile}] with {keys}"))
@@ -105,7 +115,8 @@ fn read_file(path: &Path, profile: &str) -> io::Result<AwsCredential> {
 fn parse_profile(text: &str, profile: &str) -> Option<AwsCredential> {
     let header = format!("[{profile}]");
     let get = |wanted: &str| {
-        let lines = text.lines().map(str::trim).skip_while(|line| *line != header).skip(1);
+        let lines =
+            text.lines().map(str::trim).skip_while(|line| !line.starts_with(&header)).skip(1);
         let section = lines.take_while(|line| !line.starts_with('['));
         let mut pairs = section.filter_map(|line| line.split_once('='));
         let (_, value) = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(wanted))?;

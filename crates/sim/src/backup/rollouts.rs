@@ -123,7 +123,7 @@ fn retention_gets_shorter_only_when_all_voters_say_so_and_have_the_same_data() {
         id: 9,
         is_backing_up: false,
         is_archiving: false,
-        log_backup: None,
+        log_start: None,
         has_mismatch: true,
         store: None,
         history_ids: Default::default(),
@@ -172,9 +172,9 @@ fn log_has_a_gap_only_if_no_member_has_the_entries() {
         (0..3).for_each(|at| world.restart_with(at, |_| ()));
         // The member with the entries is the last to reach the store.
         world.isolate(0, seconds(10));
-        world.run_for(seconds(36));
+        world.run_for(seconds(20));
         world.check_recovery();
-        assert_eq!((world.store.catalog().gaps().len(), world.copies.len()), (gaps, 1 + gaps));
+        assert_eq!((world.store.catalog().gaps().len(), world.copies.len()), (gaps, 2));
     }
 }
 
@@ -204,14 +204,14 @@ fn full_backup_follows_if_the_entries_do_not_fit_or_are_of_another_history() {
 }
 
 #[test]
-fn gap_is_closed_if_the_store_recovers_during_the_full_backup() {
+fn gap_is_closed_if_the_store_recovers_after_the_full_backup() {
     let (mut world, _) = World::archiving(|settings| settings.retention = KEEP);
     world.refuses_continuations = true;
     (0..3).for_each(|at| world.restart_with(at, |_| ()));
-    for _ in 0..3000 {
-        world.run_for(Duration::from_millis(10));
-        world.refuses_continuations = world.full_backups().len() < 2;
-    }
-    assert!(!world.refuses_continuations);
+    world.run_for(seconds(12));
+    assert_eq!(world.store.catalog().gaps().len(), 1);
+    world.refuses_continuations = false;
+    world.run_for(seconds(15));
+    world.check_recovery();
     assert_eq!(world.store.catalog().gaps(), []);
 }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use archive::{Base, Chain, RequestMark};
+use archive::{Base, Chain, Gap, RequestMark};
 use machine::{DecodedRequest, PasswordHasher};
 use wal::EntryReader;
 
@@ -26,36 +26,36 @@ pub enum ContinueError {
     OtherHistory(u64),
 }
 
-/// Returns the point from which the log should continue. It comes after the entry `after`.
-pub(super) fn base(
-    survey: &Survey,
-    own: &[&Chain],
-    after: Option<u64>,
-    follows_gap: bool,
-) -> Option<Base> {
+/// Returns the ends of the chains that can be continued. The last one is the end of the log.
+pub(super) fn bases(survey: &Survey, own: &[&Chain]) -> Vec<Base> {
     let catalog = &survey.catalog;
-    // That member would report a continuation as damage.
-    if survey.peers.iter().any(Peer::runs_earlier_release) {
-        return None;
-    }
     let is_log = |chain: &&&Chain| {
         chain.manifest.writer.map_or(catalog.has_log(chain.id()), |writer| writer.archives_log)
             && catalog.is_listed_with_ancestry(chain.id())
     };
     let mut logs = Vec::from_iter(own.iter().filter(is_log));
-    logs.sort_by_key(|chain| (chain.end().index, chain.manifest.backup()));
-    let last = logs.pop()?;
-    // A crash just after a full backup can lose the last segments before it.
-    let before_gap = logs.pop().filter(|chain| {
-        last.is_full_backup()
-            && chain.end().revision < last.start().revision
-// Otherwise retention may have deleted its log on purpose.
-&& (follows_gap || catalog.has_log(chain.id()))
-    });
-    let mut candidates = before_gap.into_iter().chain([last]);
-    candidates
-        .find(|chain| chain.manifest.writer.is_some() && Some(chain.end().index) > after)
-        .map(|chain| chain.as_base())
+    logs.sort_by_key(|chain| (chain.end().index, chain.start().index, chain.id()));
+    // Release 0.1.0 records no terms, and would report a continuation as damage.
+    let has_old_peer = survey.peers.iter().any(Peer::runs_earlier_release);
+    let first = logs.iter().rposition(|chain| has_old_peer || chain.manifest.writer.is_none());
+    logs[first.map_or(0, |at| at + 1)..].iter().map(|chain| chain.as_base()).collect()
+}
+
+/// Returns the start of the first gap after the entry `after`, unless a deletion has made that gap.
+pub(super) fn first_gap(survey: &Survey, own: &[&Chain], after: Option<u64>) -> Option<Base> {
+    let is_unintended = |gap: &Gap| {
+        let next = own
+            .iter()
+            .filter(|chain| chain.timeline == gap.timeline && chain.start() == gap.before);
+        next.filter_map(|chain| chain.manifest.writer?.log_end).any(|end| end <= gap.after.index)
+    };
+    let bases = bases(survey, own);
+    survey
+        .catalog
+        .gaps()
+        .into_iter()
+        .filter(|gap| Some(gap.after.index) > after && is_unintended(gap))
+        .find_map(|gap| bases.iter().rfind(|base| base.point.index == gap.after.index).copied())
 }
 
 pub(super) fn request_mark(entry: &raft::Entry) -> Option<RequestMark> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use archive::{Base, Chain, ChainId, Time};
 
-use super::{Settings, Survey, continuation};
+use super::{Settings, Survey};
 
 /// Longest time between the turns of two members. It exceeds a listing plus the timeout of a request to a peer that is down.
 const TURN_MAX: Duration = Duration::from_secs(3);
@@ -48,10 +48,10 @@ impl Settings {
 pub(super) struct Situation {
     /// The member's live chain.
     pub(super) live: Option<ChainId>,
-    /// An entry from which the member could not continue the log.
-    pub(super) failed_base: Option<u64>,
-    /// Whether the live chain has just replaced a continuation that failed.
-    pub(super) follows_gap: bool,
+    /// The end of the log, unless the member has failed to continue from there.
+    pub(super) log_end: Option<Base>,
+    /// The start of a gap that the member may be able to close.
+    pub(super) gap: Option<Base>,
     /// Time since this process began its last successful backup.
     pub(super) own_backup_age: Option<Duration>,
     /// Time for which the member has left the backup to a peer.
@@ -66,8 +66,10 @@ pub(super) enum Decision {
     Wait(Duration),
     /// A peer is taking a backup, perhaps to the same store.
     Defer,
-    /// No member archives the log, or it has a gap.
+    /// No member archives the log.
     Continue(Base),
+    /// Nothing else is due, and the log has a gap after this point.
+    CloseGap(Base),
     /// The cluster is empty, and the store has backups with keys. A backup would make the latest restore ambiguous.
     Refuse {
         stored_revision: i64,
@@ -86,8 +88,7 @@ pub(super) fn decide(
     own: &[&Chain],
 ) -> Decision {
     let Survey { catalog, current, peers, .. } = survey;
-    let Situation { live, failed_base, follows_gap, own_backup_age, deferred_for, is_forced } =
-        situation;
+    let Situation { live, log_end, gap, own_backup_age, deferred_for, is_forced } = situation;
     let is_archiving = live.is_some();
     let stored_revision = catalog.chains.iter().map(|chain| chain.end().revision).max();
     if current.revision <= mvcc::FIRST_REVISION
@@ -107,9 +108,9 @@ pub(super) fn decide(
     };
     // Even if a full backup is due: the entries before it would be lost.
     if with_log
-        && (follows_gap || !(is_archiving || peer_archives))
-        && let Some(base) = continuation::base(survey, own, failed_base, follows_gap)
-        && Some(base.chain) != live
+        && !is_archiving
+        && !peer_archives
+        && let Some(base) = log_end
     {
         return if defers(LOG_DEFERRAL_MAX) { Decision::Defer } else { Decision::Continue(base) };
     }
@@ -143,12 +144,22 @@ pub(super) fn decide(
     let grace = if is_standby { settings.turn_duration() } else { Duration::ZERO };
     let due_in = age.map_or(Duration::ZERO, |age| (settings.interval + grace).saturating_sub(age));
     if !due_in.is_zero() && (is_archiving || !with_log) {
-        return Decision::Wait(due_in);
+        return match gap {
+            None => Decision::Wait(due_in),
+            // That peer may be closing it, or uploading the last segments before its backup.
+            Some(_)
+                if deferred_for < LOG_DEFERRAL_MAX
+                    && peers.iter().any(|peer| peer.is_backing_up) =>
+            {
+                Decision::Defer
+            }
+            Some(base) => Decision::CloseGap(base),
+        };
     }
     if defers(DEFERRAL_MAX) {
         return Decision::Defer;
     }
-    Decision::BackUp { with_log, prunes: !is_standby }
+    Decision::BackUp { with_log, prunes: with_log || !is_standby }
 }
 
 /// Returns true if a new full backup has to replace this chain before its interval has passed.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use archive::Chain;
 
 use super::schedule::{self, Decision, Situation};
-use super::{Action, Attempt, Backups, Problem, SURVEY_INTERVAL_MAX, Step, Survey};
+use super::{Action, Attempt, Backups, Problem, SURVEY_INTERVAL_MAX, Step, Survey, continuation};
 
 impl Backups {
     pub(super) fn surveyed(&mut self, mut survey: Survey, now: Duration) -> Option<Action> {
@@ -43,11 +43,16 @@ impl Backups {
             self.survey_failed(Problem::Backup, &error, now);
             return None;
         }
-        let skipped = if let Attempt::GivenUp(index) = self.attempt { Some(index) } else { None };
+        let log_end = continuation::bases(survey, &own).pop();
+        self.log_end = log_end.map(|base| base.point.index);
         let situation = Situation {
             live: self.chains.live().map(|(id, _)| id),
-            failed_base: self.wal_lacks.max(skipped),
-            follows_gap: self.attempt == Attempt::Fallback,
+            log_end: log_end
+                .filter(|_| self.log_end > self.wal_lacks && self.attempt != Attempt::GivenUp),
+            gap: self
+                .settings
+                .log_interval
+                .and_then(|_| continuation::first_gap(survey, &own, self.wal_lacks)),
             own_backup_age: self.backed_up_at.map(|at| now - at),
             deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
             is_forced: request.is_some() || self.chains.is_ahead_of(survey.current.time),
@@ -55,14 +60,7 @@ impl Backups {
         let decision = schedule::decide(&self.settings, situation, survey, &own);
         self.deferred_since =
             (decision == Decision::Defer).then(|| self.deferred_since.unwrap_or(now));
-        self.attempt = match decision {
-            Decision::Continue(base) => Attempt::Continuation(base.point.index),
-            Decision::BackUp { .. } if skipped.is_some() => Attempt::Fallback,
-            Decision::BackUp { .. }
-            | Decision::Wait(_)
-            | Decision::Defer
-            | Decision::Refuse { .. } => Attempt::Other,
-        };
+        self.attempt = Attempt::Other;
         let mut action = None;
         match decision {
             Decision::Refuse { stored_revision } => {
@@ -79,14 +77,27 @@ impl Backups {
                 self.monitor.set(Problem::Backup, None);
             }
             Decision::Defer => self.not_before = now + self.settings.turn_duration(),
-            Decision::Continue(_) | Decision::BackUp { .. } if self.is_stopping => {}
+            Decision::Continue(_) | Decision::CloseGap(_) | Decision::BackUp { .. }
+                if self.is_stopping => {}
+            Decision::CloseGap(base) => {
+                self.attempt = Attempt::Gap(base.point.index);
+                self.monitor.set(Problem::Backup, None);
+                (self.step, action) = (
+                    Step::Capturing { prunes: false, with_log: false },
+                    Some(Action::Capture(Some(base))),
+                )
+            }
             Decision::Continue(base) => {
+                self.attempt = Attempt::Continuation(base.point.index);
                 (self.step, action) = (
                     Step::Capturing { prunes: true, with_log: true },
                     Some(Action::Capture(Some(base))),
                 )
             }
             Decision::BackUp { with_log, prunes } => {
+                if log_end.is_some() && self.vacant_since.is_some() {
+                    self.attempt = Attempt::Fallback;
+                }
                 (self.step, action) =
                     (Step::Capturing { prunes, with_log }, Some(Action::Capture(None)))
             }
@@ -106,9 +117,7 @@ impl Backups {
         self.monitor.set(problem, Some(error.to_owned()));
         self.respond(Err(error.to_owned()));
         self.step = Step::Idle;
-        if let Attempt::GivenUp(_) = self.attempt {
-            self.attempt = Attempt::Other;
-        }
+        self.attempt = Attempt::Other;
         self.status.backup_failures += 1;
         self.not_before = self.survey_retry.failed("cannot take backups", error, now);
     }
@@ -130,7 +139,7 @@ impl Backups {
         let (rules, retention) = self.settings.retention_in_force(survey);
         if rules != self.rules && rules != self.settings.policy().retention {
             tracing::warn!(retention = rules.keep, keep_daily = rules.daily, keep_weekly = rules.weekly, interval = ?Duration::from_millis(rules.interval_ms),
-"a longer retention than this member's is in force; to shorten it, set it explicitly on all members");
+                "a longer retention than this member's is in force; to shorten it, set it explicitly on all members");
         }
         (self.rules, self.retention) = (rules, retention);
         self.prunable_by = last

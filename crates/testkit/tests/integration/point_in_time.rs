@@ -353,7 +353,12 @@ async fn lose_and_restore(folder: &Path) -> Result<()> {
 
     let listed = backups.run("list", &["--verify"])?;
     let chains = backups.chains()?;
-    ensure!(chains.len() > 1, "the member that wrote the log was not killed: {listed}");
+    ensure!(listed["gaps"][0].is_null(), "the log has a gap: {listed}");
+    let is_continued = |chain: &Value| !chain["continuations"][0].is_null();
+    ensure!(
+        listed["chains"].as_array().unwrap().iter().any(is_continued),
+        "the member that wrote the log was not killed: {listed}"
+    );
     let restorable: BTreeSet<i64> = chains.into_iter().flat_map(|(span, _)| span).collect();
     let mut revisions: Vec<i64> = restorable.into_iter().collect();
     let count = usize::try_from(testenv::count("RETCD_RESTORES", 20, 100))?;

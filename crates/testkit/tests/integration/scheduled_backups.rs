@@ -336,7 +336,8 @@ fn member_that_has_lost_its_settings_deletes_nothing_and_writes_no_plain_text() 
 fn snapshot_save_skips_an_endpoint_that_is_down_and_refuses_two_clusters() {
     let site = Site::new();
     let [first, second] = ["a", "b"].map(|name| {
-        Member::start(&Options::new(&site.ours.etcd, &site.folder.path().join(name))).unwrap()
+        let options = Options::new(&site.ours.etcd, &site.folder.path().join(name));
+        Member::start(&Options { name: name.to_owned(), ..options }).unwrap()
     });
     let endpoints = format!("{},{}", first.url(), second.url());
     let save = || {

@@ -399,6 +399,18 @@ fn transaction_notices_damage_in_a_page_that_a_read_has_just_verified() {
 }
 
 #[test]
+fn member_that_does_not_scrub_keeps_its_backups_while_a_peer_reports_a_mismatch() {
+    with_cluster(&["ours"; 3], async |cluster| {
+        stop_and_damage(cluster, 2, |value| value).await?;
+        assert!(defrag(cluster, 2, &["--accept-damage"]));
+        cluster.set_flags(flags(false));
+        cluster.start_node(2)?;
+        restart_with_backups(cluster, 1, false).await?;
+        until_logged(cluster, 1, "kept the old backups, because the members have different data and the new ones may be wrong").await
+    });
+}
+
+#[test]
 fn member_is_repaired_twice_without_a_restart() {
     with_cluster(&["ours"; 3], async |cluster| {
         for repairs in [1, 2] {
