@@ -75,7 +75,14 @@ impl Leaders {
                 }
                 Some(Err(error)) if error.is_resumable() => tokio::time::sleep(OUTAGE_PAUSE).await,
                 Some(Err(error)) => return Err(error),
-                None => self.watch = None,
+                None => {
+                    // The outage may have ended with a restore.
+                    let listed = self.client.repeated_range(&keys_below(&self.prefix)).await?;
+                    if revision_of(listed.header) < revision {
+                        self.replace_candidates(listed);
+                    }
+                    self.watch = None;
+                }
             }
         }
     }
@@ -87,10 +94,14 @@ impl Leaders {
             None => self.client.range(request).await?,
             Some(_) => self.client.repeated_range(&request).await?,
         };
+        self.replace_candidates(listed);
+        Ok(())
+    }
+
+    fn replace_candidates(&mut self, listed: RangeResponse) {
         self.candidates = listed.kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
         self.revision = Some(revision_of(listed.header));
         self.note_leader(listed.header);
-        Ok(())
     }
 
     fn apply(&mut self, events: &[Event], header: Option<ResponseHeader>) {

@@ -111,26 +111,32 @@ impl Session {
     /// Like [`Client::acquire`], with this lease. The place belongs to the session, so two calls with one name do not exclude each other, and
     /// the first value stays.
     pub async fn acquire(&self, name: &[u8], value: Bytes) -> Result<Option<Held>> {
-        self.compete(name, value, Contention::Wait).await
+        Ok(self.compete(name, value, Contention::Wait).await?.map(|(held, _)| held))
     }
 
     /// Takes the lock if it is free, and otherwise returns `None`. The client's timeout applies.
     pub async fn try_lock(&self, name: &[u8]) -> Result<Option<Held>> {
-        self.client.in_time(self.compete(name, Bytes::new(), Contention::GiveUp)).await
+        Ok(self
+            .client
+            .in_time(self.compete(name, Bytes::new(), Contention::GiveUp))
+            .await?
+            .map(|(held, _)| held))
     }
 
+    /// Also returns the create revision of the holder's key.
     async fn compete(
         &self,
         name: &[u8],
         value: Bytes,
         contention: Contention,
-    ) -> Result<Option<Held>> {
+    ) -> Result<Option<(Held, i64)>> {
         let candidate = Candidate::join(&self.client, name, self.lease, value).await?;
         let held = self.client.take_turn(&candidate, contention).await?;
         // A lease can outlast an outage during the wait. Its next renewal shows for how long the lock is safe.
         if held.is_some()
             && self.renewed.clone().wait_for(|at| at.elapsed() < self.ttl).await.is_ok()
         {
+            let held = held.zip(Some(candidate.create_revision));
             candidate.keep();
             return Ok(held);
         }
@@ -190,6 +196,7 @@ impl Drop for Session {
 pub struct Lock {
     session: Session,
     held: Held,
+    create_revision: i64,
 }
 
 impl Lock {
@@ -206,15 +213,16 @@ impl Lock {
     ) -> Result<Option<Self>> {
         let session = Session::open(client, ttl).await?;
         Ok(client
-            .in_time(session.try_lock(name.as_ref()))
+            .in_time(session.compete(name.as_ref(), Bytes::new(), Contention::GiveUp))
             .await?
-            .map(|held| Self { session, held }))
+            .map(|(held, create_revision)| Self { session, held, create_revision }))
     }
 
     async fn with_value(client: &Client, name: &[u8], value: Bytes, ttl: Duration) -> Result<Self> {
         let session = Session::open(client, ttl).await?;
-        let held = session.acquire(name, value).await?.ok_or_else(lease_not_found)?;
-        Ok(Self { session, held })
+        let (held, create_revision) =
+            session.compete(name, value, Contention::Wait).await?.ok_or_else(lease_not_found)?;
+        Ok(Self { session, held, create_revision })
     }
 
     /// Returns the holder's key, and a revision that is higher than that of all earlier holders: a fencing token.
@@ -224,7 +232,7 @@ impl Lock {
 
     /// Returns a condition for a [`Txn`] that holds only while this is the holder.
     pub fn condition(&self) -> Condition {
-        Condition::lease(&self.held.key, CompareResult::Equal, self.session.lease)
+        Condition::create_revision(&self.held.key, CompareResult::Equal, self.create_revision)
     }
 
     /// Waits until the lock is lost, or may be.
@@ -256,7 +264,7 @@ impl Leadership {
 
     /// Replaces the proclaimed value. Returns false if the leadership is lost.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<bool> {
-        let Lock { session, held } = &self.0;
+        let Lock { session, held, .. } = &self.0;
         let put = Put::new(&held.key, value).lease(session.lease);
         Ok(session.client.execute(Txn::new().when(self.condition()).and_then(put)).await?.succeeded)
     }

@@ -270,8 +270,8 @@ impl Multiplexer {
             watch.queue.push(response, &self.usage);
             return self.end(id, &error);
         }
-        // etcd's proxy confirms a watch with its start revision, which may be in the future.
-        if !response.created || revision(&response) < watch.request.start_revision {
+        // etcd's proxy confirms a watch with its start revision, which may be in the future, and with no cluster ID.
+        if !response.created || response.header.is_some_and(|header| header.cluster_id != 0) {
             watch.seen_revision = watch.seen_revision.max(revision(&response));
         }
         if let Some(mut partial) = watch.partial.take() {

@@ -416,7 +416,7 @@ async fn watch_ends_if_the_revision_has_gone_back() {
     let (before, after) = tokio::join!(Site::start(&program, 1), Site::start(&program, 1));
     let (client, link) = before.connect().await;
     client.put("key", "").await.unwrap();
-    let mut watch = client.execute(WatchKeys::new("key")).await.unwrap();
+    let mut watch = client.execute(WatchKeys::new("quiet").start_revision(2)).await.unwrap();
     client.set_endpoints([after.members[0].endpoint()]);
     link.send_replace(Link::Cut);
     let error = timeout(TIMEOUT, versions(&mut watch)).await.unwrap().unwrap_err();
