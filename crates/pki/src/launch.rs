@@ -101,6 +101,13 @@ impl Launch {
             // The package's unit passes this variable as arguments.
             let more =
                 launch.variables.iter().filter(|(_, value)| value.trim_start().starts_with("--"));
+            let others = more.clone().filter(|(name, _)| *name != "DAEMON_ARGS");
+            launch.notes.extend(others.map(|(name, _)| {
+                (
+                    Outcome::Unchecked,
+                    format!("whether the member gets the flags in {name}; check its unit"),
+                )
+            }));
             let more: Vec<_> = more.flat_map(|(_, value)| systemd::split(value)).collect();
             launch.add_words(more, Words::Mixed);
         }
@@ -202,13 +209,19 @@ impl Launch {
         let (mut script, mut exported) =
             (shell::Script::new(text), Vec::from_iter(self.variables.keys().cloned()));
         let (mut is_program, mut is_in_array) = (text.starts_with("#!"), false);
+        let (mut has_only_flags, mut exports_all) = (!is_program, false);
         while let Some(command) = script.next_command(&self.variables) {
             let words = command
                 .inspect_err(|reason| self.notes.push((Outcome::Failed, (*reason).to_owned())))
                 .unwrap_or_default();
             let name = |word: &String| word.split('=').next().unwrap_or_default().to_owned();
             let Some(first) = words.first() else { continue };
-            if is_program && !is_in_array && first.starts_with("--") && !first.contains(')') {
+            let is_flag = first
+                .strip_prefix("--")
+                .is_some_and(|rest| rest.split('=').next().and_then(flags::find).is_some())
+                && first != "--version";
+            has_only_flags &= first.starts_with('-');
+            if is_flag && !has_only_flags && !is_in_array {
                 let cause = "the line before it is a comment, or does not end with a backslash";
                 self.notes
                     .push((Outcome::Failed, format!("no command gets {:?}: {cause}", name(first))));
@@ -226,7 +239,16 @@ impl Launch {
                 {
                     exported.extend(words.iter().map(name));
                 }
-                is_program |= !first.starts_with('-') && words.iter().any(|word| is_member(word));
+                // An environment file has only assignments, perhaps with spaces around the sign.
+                let program =
+                    words.iter().find(|word| !word.contains('=') && !word.starts_with("ETCD_"));
+                is_program |= !has_only_flags
+                    && !words.contains(&"=".to_owned())
+                    && program.is_some_and(|word| word != "export" && !word.starts_with('-'));
+                exports_all |= first == "set"
+                    && words.iter().any(|word| {
+                        word == "allexport" || (word.starts_with('-') && word.contains('a'))
+                    });
                 self.add_command(&words, Words::Mixed);
             }
             is_in_array |= words.iter().any(|word| word.contains("=("));
@@ -240,7 +262,6 @@ impl Launch {
             self.variables.remove(&name);
         }
         if is_program {
-            let exports_all = ["set -a", "allexport"].iter().any(|option| text.contains(option));
             let is_lost = |name: &&String| {
                 !exports_all
                     && !exported.contains(name)
@@ -404,6 +425,10 @@ mod tests {
     fn settings_that_do_not_reach_the_member_are_reported() {
         for (text, expected) in [
             ("[Service]\nExecStart=/usr/bin/etcd\n --client-cert-auth\n", Outcome::Failed),
+            ("[Service]\n[Install]\nEnvironment=ETCD_CLIENT_CERT_AUTH=true\n", Outcome::Failed),
+            ("[Service]\nExecStart=/opt/wrapper\n", Outcome::Unchecked),
+            ("DAEMON_ARGS='--name a'\n--client-cert-auth\n", Outcome::Failed),
+            ("DAEMON_OPTS=--client-cert-auth\n", Outcome::Unchecked),
             ("#!/bin/sh\n${BIN:-etcd}\n --client-cert-auth\n", Outcome::Failed),
             ("#!/bin/sh\nETCD_CLIENT_CERT_AUTH=true\netcd\n", Outcome::Warning),
             (

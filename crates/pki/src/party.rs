@@ -118,6 +118,17 @@ impl Party {
         for notice in parsed.notices {
             if let Notice::EnvironmentUnknown { name } | Notice::KeyUnknown { key: name } = notice {
                 self.notes.push((Outcome::Warning, format!("the member does not know {name:?}")));
+            } else if let Notice::Sources { ignored, .. } = notice {
+                // The package's unit always sets these two.
+                for name in ignored
+                    .iter()
+                    .filter(|name| !["ETCD_NAME", "ETCD_DATA_DIR"].contains(&name.as_str()))
+                {
+                    self.notes.push((
+                        Outcome::Warning,
+                        format!("the member ignores {name}, because it has a configuration file"),
+                    ));
+                }
             }
         }
         let config = self.member.insert(parsed.config);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::{Launch, UNKNOWN, Variables, Words, decode, is_variable_name};
+use super::{Launch, UNKNOWN, Variables, Words, decode, is_member, is_variable_name};
 use crate::{Error, Outcome, io_error};
 
 /// The directories of system units. A drop-in in a later one hides those of the same name.
@@ -23,9 +23,9 @@ const NOT_FOLLOWED: [&str; 5] =
 pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Result<(), Error> {
     let mut service = Service::default();
     launch.check_encoding(path, bytes);
-    service.add(&decode(path, bytes)?);
+    service.add(&decode(path, bytes)?, launch);
     for drop_in in drop_ins(path)? {
-        service.add(&read(launch, &drop_in)?);
+        service.add(&read(launch, &drop_in)?, launch);
     }
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let values =
@@ -55,23 +55,23 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
                         format!("systemd ignores the lines with export in EnvironmentFile={file}"),
                     ));
                 }
-                launch.variables.extend(environment(&text));
+                let variables = environment(&text);
+                for line in text
+                    .lines()
+                    .map(str::trim)
+                    .filter(|line| line.starts_with("--") || line.starts_with("ETCD_"))
+                {
+                    let key = line.split([' ', '=', '"', '\'', '\\']).next().unwrap_or_default();
+                    if !variables.iter().any(|(name, value)| name == key || value.contains(key)) {
+                        note_ignored(launch, line, "it is no assignment");
+                    }
+                }
+                launch.variables.extend(variables);
             }
         }
     }
     for word in values("UnsetEnvironment").flat_map(|line| split(&line)) {
         launch.variables.retain(|name, value| *name != word && format!("{name}={value}") != word);
-    }
-    for key in
-        service.0.keys().filter(|key| key.starts_with(['-', '"']) || key.starts_with("ETCD_"))
-    {
-        let key = key.split(' ').next().unwrap_or_default();
-        launch.notes.push((
-            Outcome::Failed,
-            format!(
-                "systemd ignores the line with {key:?}; does the line before it lack a backslash?"
-            ),
-        ));
     }
     for key in NOT_FOLLOWED.into_iter().filter(|key| service.0.contains_key(*key)) {
         launch.notes.push((Outcome::Unchecked, format!("the effect of {key}=")));
@@ -89,9 +89,24 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
         ));
     }
     if let Some(line) = values("ExecStart").next_back() {
-        launch.add_command(&command(&line, &launch.variables), Words::Arguments);
+        let words = command(&line, &launch.variables);
+        if let Some(program) = words.first().filter(|program| !is_member(program)) {
+            launch.notes.push((
+                Outcome::Unchecked,
+                format!(
+                    "which settings {program:?} passes to the member; see `etcdctl config show`"
+                ),
+            ));
+        }
+        launch.add_command(&words, Words::Arguments);
     }
     Ok(())
+}
+
+/// Names only the line's first word, because its value may be a secret.
+fn note_ignored(launch: &mut Launch, line: &str, cause: &str) {
+    let key = line.split([' ', '=']).next().unwrap_or_default();
+    launch.notes.push((Outcome::Failed, format!("systemd ignores the line with {key:?}: {cause}")));
 }
 
 fn read(launch: &mut Launch, path: &Path) -> Result<String, Error> {
@@ -137,7 +152,7 @@ fn drop_ins(unit: &Path) -> Result<Vec<PathBuf>, Error> {
 struct Service(BTreeMap<String, Vec<String>>);
 
 impl Service {
-    fn add(&mut self, text: &str) {
+    fn add(&mut self, text: &str, launch: &mut Launch) {
         // A comment does not end a continued line.
         let lines: String = text
             .split_inclusive('\n')
@@ -145,12 +160,21 @@ impl Service {
             .collect();
         let mut is_service = false;
         for line in lines.replace("\\\n", " ").lines().map(str::trim) {
-            match line
-                .split_once('=')
-                .or(line.starts_with('-').then_some((line, line)))
-                .filter(|_| is_service)
-            {
+            let has_setting = |starts: &[&str]| starts.iter().any(|start| line.starts_with(start));
+            match line.split_once('=').filter(|_| is_service) {
                 _ if line.starts_with('[') => is_service = line == "[Service]",
+                _ if has_setting(&["-", "\"", "ETCD_"]) => {
+                    note_ignored(launch, line, "the line before it may lack a backslash")
+                }
+                None if has_setting(&["Environment", "ExecStart"]) => {
+                    note_ignored(launch, line, "it is no assignment in [Service]")
+                }
+                Some((key, _))
+                    if key.to_lowercase().starts_with("env")
+                        && !["Environment", "EnvironmentFile"].contains(&key.trim()) =>
+                {
+                    note_ignored(launch, line, "it is misspelt")
+                }
                 Some((key, "")) => drop(self.0.remove(key.trim())),
                 Some((key, value)) => {
                     self.0.entry(key.trim().to_owned()).or_default().push(value.trim().to_owned())
