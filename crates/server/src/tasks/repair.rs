@@ -222,8 +222,9 @@ fn report(task: &Repairer, cause: Cause, waiting: Option<&str>) {
 
 pub(crate) fn replacement_steps(config: &Config, member_id: u64) -> String {
     let urls: Vec<_> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
-    let wal_dir =
-        config.has_dedicated_wal_dir().then(|| format!(" and {}", config.wal_path().display()));
+    let wal_dir = config
+        .has_dedicated_wal_dir()
+        .then(|| format!(" and the files in {}", config.wal_path().display()));
     let start = match config.auto_join {
         Some(_) => "and start it; --auto-join does the rest".to_owned(),
         None => format!(

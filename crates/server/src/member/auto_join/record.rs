@@ -64,7 +64,7 @@ pub(super) fn clear(config: &Config) -> Result<(), StartError> {
     allow_missing(removed).map_err(failed("delete the state of --auto-join", &path))
 }
 
-/// Moves the member's data to [`old_data_dir`], and a separate WAL directory to its name with `.removed`. They replace an earlier
+/// Moves the member's data to [`old_data_dir`], and a separate WAL to `removed` in its directory. They replace an earlier
 /// copy. The record moves last, so the next start completes an interrupted move.
 pub(super) fn move_data_aside(config: &Config) -> Result<(), StartError> {
     let replace = |from: &Path, to: &Path| {
@@ -73,19 +73,32 @@ pub(super) fn move_data_aside(config: &Config) -> Result<(), StartError> {
     };
     let old = old_data_dir(config);
     RealDir::create(&old).map_err(failed("create a directory for the old data", &old))?;
-    if config.has_dedicated_wal_dir() && config.has_log() {
-        let wal = config.wal_path();
-        let mut name = wal.file_name().unwrap_or_default().to_owned();
-        name.push(".removed");
-        replace(&wal, &wal.with_file_name(name))?;
+    let (wal, moving) = (config.wal_path(), config.wal_path().join("removing"));
+    if config.has_dedicated_wal_dir() && (config.has_log() || moving.exists()) {
+        move_segments(&wal, &moving)
+            .map_err(failed("move the old WAL aside; move it away yourself", &wal))?;
+        replace(&moving, &wal.join("removed"))?;
     }
     replace(&config.member_dir(), &old.join("member"))?;
     tracing::warn!(
         path = %old.display(),
+        wal_path = config.has_dedicated_wal_dir().then(|| wal.join("removed").display().to_string()),
         "auto-join: moved the data of the earlier membership aside; delete it when this member has joined"
     );
     // This creates the empty directories again.
     bootstrap::has_begun(config).map(drop)
+}
+
+/// The directory itself stays, because it may be a mount point or a link to another disk.
+fn move_segments(wal: &Path, to: &Path) -> io::Result<()> {
+    RealDir::create(to)?;
+    for entry in fs::read_dir(wal)? {
+        let entry = entry?;
+        if entry.path().extension().is_some_and(|end| end == "wal") {
+            rename(&entry.path(), &to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
@@ -121,6 +134,8 @@ mod tests {
     fn auto_join_keeps_only_the_latest_data_of_a_removed_member() {
         let dir = tempfile::tempdir().unwrap();
         let wal = dir.path().join("wal");
+        fs::create_dir(dir.path().join("disk")).unwrap();
+        std::os::unix::fs::symlink("disk", &wal).unwrap();
         let config = Config { wal_dir: Some(wal.clone()), ..Config::new(dir.path().join("data")) };
         for (content, is_interrupted) in [("first", false), ("second", true)] {
             for folder in [&wal, &config.member_dir().join("snap")] {
@@ -131,10 +146,10 @@ mod tests {
             write(&config, &Record::Removed).unwrap();
             assert_eq!(read(&config).unwrap(), Some(Record::Removed));
             if is_interrupted {
-                fs::rename(wal.join("0.wal"), dir.path().join("wal.removed/0.wal")).unwrap();
+                move_segments(&wal, &wal.join("removing")).unwrap();
             }
             move_data_aside(&config).unwrap();
-            for copy in ["data/removed/member/snap/db", "wal.removed/0.wal"] {
+            for copy in ["data/removed/member/snap/db", "disk/removed/0.wal"] {
                 assert_eq!(fs::read_to_string(dir.path().join(copy)).unwrap(), content);
             }
             assert!(!config.has_log() && !config.db_path().exists());
