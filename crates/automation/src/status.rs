@@ -61,8 +61,8 @@ pub struct MemberStatus {
     pub is_backing_up: bool,
     /// The member archives its applied entries.
     pub is_archiving: bool,
-    /// The first index and the id of its chain. Earlier releases send none.
-    pub log_start: Option<(u64, ChainId)>,
+    /// The index and the id of the full backup that its log follows. Earlier releases send none.
+    pub log_backup: Option<(u64, ChainId)>,
     /// The marker of the store into which it archives. Earlier releases send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreId>,

@@ -536,14 +536,14 @@ impl World {
                 && peer.isolated_until.or(own.isolated_until).is_none()
         });
         let peer = |member: &Member| {
-            let backup::Status { is_backing_up, is_archiving, log_start, .. } =
+            let backup::Status { is_backing_up, is_archiving, log_backup, .. } =
                 member.backups.status();
             let history_ids = member.backups.history_ids().clone();
             Peer {
                 id: member.settings.member_id,
                 is_backing_up,
                 is_archiving,
-                log_start,
+                log_backup,
                 has_mismatch: false,
                 store: member.backups.marker(),
                 policy: Some(member.settings.policy()),

@@ -71,9 +71,6 @@ const BACKUP_DELAY_MAX: Duration = Duration::from_secs(900);
 /// Number of failures after which each failed continuation is followed by a full backup, which may be much smaller.
 const CONTINUATION_ATTEMPTS: u32 = 3;
 
-/// Number of attempts to close a gap, whose entries may never fit into the store. They span about four minutes.
-const GAP_ATTEMPTS: u32 = 10;
-
 /// Longest time between two requests for the peers' status.
 const PEER_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
@@ -193,7 +190,7 @@ impl Backups {
             survey_retry: Retry::new(SURVEY_DELAY_MAX.min(settings.interval)),
             backup_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
             continuation_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
-            gap_retry: Retry::new(settings.interval),
+            gap_retry: Retry::new(SURVEY_INTERVAL_MAX.min(settings.interval / 4)),
             log_end: None,
             wal_lacks: None,
             attempt: Attempt::Other,
@@ -422,14 +419,15 @@ impl Backups {
         }
     }
 
-    /// Notes whether a member archives. If two do, the one whose chain began earlier stops, or else the one with the higher id.
+    /// Notes whether a member archives. If two do, the one with the older full backup stops, or else the one with the higher id.
     fn note_archiver(&mut self, peers: &[Peer], now: Duration) {
         if self.settings.log_interval.is_none() {
             return;
         }
         let archivers = || peers.iter().filter(|peer| peer.is_archiving);
-        let (own_id, own_start) = (self.settings.member_id, self.status.log_start);
-        let goes_on = |peer: &&Peer| (peer.log_start.or(own_start), own_id) > (own_start, peer.id);
+        let (own_id, own_backup) = (self.settings.member_id, self.status.log_backup);
+        let goes_on =
+            |peer: &&Peer| (peer.log_backup.or(own_backup), own_id) > (own_backup, peer.id);
         if let Some(Peer { id, .. }) = archivers().find(goes_on)
             && self.chains.live().is_some()
         {
@@ -450,13 +448,9 @@ impl Backups {
         let prunes = matches!(self.step, Step::Publishing { prunes: true, .. });
         self.step = Step::Idle;
         self.chains.abandon_unpublished();
-        if let Attempt::Gap(index) = self.attempt {
+        if let Attempt::Gap(_) = self.attempt {
             self.survey_at =
                 self.gap_retry.failed("failed to close a gap in the archived log", &error, now);
-            if self.gap_retry.failures() >= GAP_ATTEMPTS {
-                (self.wal_lacks, self.gap_retry) =
-                    (Some(index), Retry::new(self.settings.interval));
-            }
             return None;
         }
         self.status.backup_failures += 1;
@@ -526,7 +520,9 @@ impl Backups {
         let is_archiving = self.chains.live().is_some_and(|(live, _)| live == chain);
         if is_archiving {
             (self.vacant_since, self.store_lag) = (None, None);
-            self.status.log_start = Some((manifest.point.index, chain));
+            if manifest.base.is_none() {
+                self.status.log_backup = Some((manifest.point.index, chain));
+            }
         }
         if let Some(base) = manifest.base {
             self.gap_retry.succeeded("the archived log continues");

@@ -359,7 +359,7 @@ fn is_damaged(handles: &Handles) -> bool {
 fn share(handles: &Handles, status: Status, backups: &Backups) {
     handles.raft.metrics.backup.set(status, backups.problems());
     handles.reporter.jobs.send_if_modified(|jobs| {
-        (jobs.store, jobs.log_start) = (backups.marker(), status.log_start);
+        (jobs.store, jobs.log_backup) = (backups.marker(), status.log_backup);
         let before = (jobs.is_backing_up, jobs.is_archiving);
         (jobs.is_backing_up, jobs.is_archiving) = (status.is_backing_up, status.is_archiving);
         before != (status.is_backing_up, status.is_archiving)

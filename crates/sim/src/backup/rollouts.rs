@@ -123,7 +123,7 @@ fn retention_gets_shorter_only_when_all_voters_say_so_and_have_the_same_data() {
         id: 9,
         is_backing_up: false,
         is_archiving: false,
-        log_start: None,
+        log_backup: None,
         has_mismatch: true,
         store: None,
         history_ids: Default::default(),
@@ -171,8 +171,11 @@ fn log_has_a_gap_only_if_no_member_has_the_entries() {
         lacking.for_each(|at| world.members[at].wal_start = world.applied());
         (0..3).for_each(|at| world.restart_with(at, |_| ()));
         // The member with the entries is the last to reach the store.
-        world.isolate(0, seconds(10));
-        world.run_for(seconds(20));
+        world.isolate(0, seconds(60));
+        world.run_for(seconds(8));
+        world.members[0].isolated_until = None;
+        world.connect_taps();
+        world.run_for(seconds(12));
         world.check_recovery();
         assert_eq!((world.store.catalog().gaps().len(), world.copies.len()), (gaps, 2));
     }

@@ -36,7 +36,7 @@ fn member_that_archives_into_another_store_does_not_stop_the_log() {
         id: 0,
         is_backing_up: false,
         is_archiving: true,
-        log_start: None,
+        log_backup: None,
         has_mismatch: false,
         store: Some(ChainId::new(Time(1), 1).into()),
         history_ids: Default::default(),

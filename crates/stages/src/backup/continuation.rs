@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use archive::{Base, Chain, Gap, RequestMark};
+use archive::{Base, Catalog, Chain, ChainId, Gap, RequestMark};
 use machine::{DecodedRequest, PasswordHasher};
 use wal::EntryReader;
 
@@ -26,6 +26,11 @@ pub enum ContinueError {
     OtherHistory(u64),
 }
 
+/// Returns the index and the id of a chain's full backup. The log follows the highest, whatever the clocks say.
+pub(super) fn full_backup(catalog: &Catalog, chain: ChainId) -> Option<(u64, ChainId)> {
+    catalog.ancestry(chain).last().map(|manifest| (manifest.point.index, manifest.chain))
+}
+
 /// Returns the ends of the chains that can be continued. The last one is the end of the log.
 pub(super) fn bases(survey: &Survey, own: &[&Chain]) -> Vec<Base> {
     let catalog = &survey.catalog;
@@ -34,7 +39,7 @@ pub(super) fn bases(survey: &Survey, own: &[&Chain]) -> Vec<Base> {
             && catalog.is_listed_with_ancestry(chain.id())
     };
     let mut logs = Vec::from_iter(own.iter().filter(is_log));
-    logs.sort_by_key(|chain| (chain.end().index, chain.start().index, chain.id()));
+    logs.sort_by_key(|chain| (full_backup(catalog, chain.id()), chain.end().index));
     // Release 0.1.0 records no terms, and would report a continuation as damage.
     let has_old_peer = survey.peers.iter().any(Peer::runs_earlier_release);
     let first = logs.iter().rposition(|chain| has_old_peer || chain.manifest.writer.is_none());

@@ -42,8 +42,8 @@ pub struct Peer {
     pub is_backing_up: bool,
     /// See [`Status::is_archiving`].
     pub is_archiving: bool,
-    /// See [`Status::log_start`].
-    pub log_start: Option<(u64, ChainId)>,
+    /// See [`Status::log_backup`].
+    pub log_backup: Option<(u64, ChainId)>,
     /// See [`Standing::has_mismatch`].
     pub has_mismatch: bool,
     /// See [`Backups::marker`].

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use archive::{Base, Chain, ChainId, Time};
 
-use super::{Settings, Survey};
+use super::{Settings, Survey, continuation};
 
 /// Longest time between the turns of two members. It exceeds a listing plus the timeout of a request to a peer that is down.
 const TURN_MAX: Duration = Duration::from_secs(3);
@@ -130,7 +130,7 @@ pub(super) fn decide(
         _ if is_forced || seems_replaced => None,
         // Only a manifest keeps a longer retention in force while this member is down.
         _ if !catalog.records(&settings.policy()) => None,
-        _ if live.is_some_and(|live| is_outdated(settings, survey, live)) => None,
+        _ if live.is_some_and(|live| is_outdated(settings, survey, own, live)) => None,
         // The backups of other members do not limit the length of this member's chain.
         _ if is_archiving => continued.map_or(own_backup_age, |backup| age_of(backup.point.time)),
         Some(last) => age_of(last.point.time).into_iter().chain(own_backup_age).min(),
@@ -163,11 +163,17 @@ pub(super) fn decide(
 }
 
 /// Returns true if a new full backup has to replace this chain before its interval has passed.
-fn is_outdated(settings: &Settings, survey: &Survey, live: ChainId) -> bool {
+fn is_outdated(settings: &Settings, survey: &Survey, own: &[&Chain], live: ChainId) -> bool {
+    // The member that took that backup has stopped before this one noticed its log.
+    let backup = |chain| continuation::full_backup(&survey.catalog, chain);
+    let is_superseded = continuation::bases(survey, own)
+        .last()
+        .is_some_and(|base| backup(base.chain) > backup(live));
     let mut manifests = survey.catalog.ancestry(live).enumerate();
-    manifests.any(|(count, manifest)| {
-        count >= CONTINUATIONS_MAX
-            || BTreeSet::from_iter(manifest.recipients())
-                != BTreeSet::from_iter(&settings.recipients)
-    })
+    is_superseded
+        || manifests.any(|(count, manifest)| {
+            count >= CONTINUATIONS_MAX
+                || BTreeSet::from_iter(manifest.recipients())
+                    != BTreeSet::from_iter(&settings.recipients)
+        })
 }

@@ -15,8 +15,8 @@ pub struct Status {
     pub is_backing_up: bool,
     /// The member has a published chain, and keeps it current.
     pub is_archiving: bool,
-    /// The first index and the id of that chain.
-    pub log_start: Option<(u64, ChainId)>,
+    /// The index and the id of the full backup that this chain follows.
+    pub log_backup: Option<(u64, ChainId)>,
     /// Time and size of the cluster's newest backup in the store, whichever member took it.
     pub last_backup: Option<(Time, u64)>,
     /// Number of full backups that this member has published.

@@ -88,6 +88,7 @@ impl Backups {
                 )
             }
             Decision::Continue(base) => {
+                self.status.log_backup = continuation::full_backup(&survey.catalog, base.chain);
                 self.attempt = Attempt::Continuation(base.point.index);
                 (self.step, action) = (
                     Step::Capturing { prunes: true, with_log: true },

@@ -128,7 +128,7 @@ impl Actions {
                 id,
                 is_backing_up: jobs.is_backing_up,
                 is_archiving: jobs.is_archiving,
-                log_start: jobs.log_start,
+                log_backup: jobs.log_backup,
                 has_mismatch: jobs.has_mismatch,
                 store: jobs.store,
                 policy: jobs.backup_policy,
