@@ -78,7 +78,11 @@ impl Broadcast {
     fn suits(&self, watcher: &Watcher) -> bool {
         if self.is_confirmed {
             let is_ahead = watcher.start_revision == 0;
-            return self.is_current && (is_ahead || watcher.start_revision >= self.next_revision);
+            let is_in_future = self.next_revision.saturating_sub(1)
+                > self.header.revision.max(watcher.known_revision);
+            return self.is_current
+                && !is_in_future
+                && (is_ahead || watcher.start_revision >= self.next_revision);
         }
         self.start_revision == watcher.start_revision
     }

@@ -304,6 +304,18 @@ async fn watch_cancellations_never_block_the_stream() {
 }
 
 #[tokio::test]
+async fn watch_from_a_future_revision_does_not_make_later_watches_skip_events() {
+    let cluster = Cluster::start();
+    let proxy = cluster.proxy().await;
+    let client = proxy.client().await;
+    let watcher = client.watcher();
+    let _future = watch(&watcher, "k", 1000).await;
+    let mut current = watch(&watcher, "k", 0).await;
+    client.put("k", "").await.unwrap();
+    assert_eq!(next(&mut current).await.events.len(), 1);
+}
+
+#[tokio::test]
 async fn watch_from_a_compacted_revision_is_canceled() {
     let cluster = Cluster::start();
     let proxy = cluster.proxy().await;
