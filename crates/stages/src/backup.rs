@@ -540,7 +540,8 @@ impl Backups {
             "saved and verified a backup"
         );
         self.backed_up_at = Some(began);
-        if self.attempt != Attempt::Fallback {
+        // A gap needs a survey before the next backup is due.
+        if self.attempt != Attempt::Fallback && !self.gap_retry.is_failing() {
             self.survey_at = began + self.settings.interval.min(SURVEY_INTERVAL_MAX);
         }
         self.status.backups += 1;

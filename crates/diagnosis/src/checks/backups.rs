@@ -54,7 +54,7 @@ fn problems(cluster: &Cluster, out: &mut Diagnosis) {
             "damage" => (
                 "a backup is damaged or unreadable",
                 (
-                    "If the error is about a permission or the store, fix that and keep the backup. If the backup is damaged, take a new one, and delete the damaged one with `etcdutl snapshot delete`. To see all backups",
+                    "If the error is about a permission, the store or a newer format, fix that and keep the backup. If the backup is damaged, take a new one, and delete the damaged one with `etcdutl snapshot delete`. To see all backups",
                     list,
                 ),
             ),
