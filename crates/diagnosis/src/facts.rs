@@ -102,6 +102,10 @@ pub struct Facts {
     pub refuses_clients: bool,
     /// Its use of file descriptors.
     pub descriptors: Option<Descriptors>,
+    /// A random number that tells its process from a clone with the same ID, name and URLs.
+    pub process_nonce: Option<u32>,
+    /// Whether it has refused its last reload. A start may accept the same file.
+    pub has_refused_reload: bool,
     /// Why it would not start again, by [`DATA_DIR`] or another subject. `None` if that was not checked.
     pub restart_problems: Option<BTreeMap<String, String>>,
     /// Why its audit log loses records.

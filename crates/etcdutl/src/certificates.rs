@@ -181,7 +181,7 @@ pub(crate) fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
         (Action::Revoke, [folder, name]) => change(
             folder,
             |pki| pki.revoke(name),
-            "Open connections stay open: restart the members one at a time to close them.\n",
+            "Open connections stay open: restart the members and proxies one at a time to close them.\n",
         ),
         (Action::RotateCa, [folder, name]) => {
             let step = Step::ALL.into_iter().find(|step| step.name() == name);

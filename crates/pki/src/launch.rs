@@ -244,7 +244,11 @@ impl Launch {
                     words.iter().find(|word| !word.contains('=') && !word.starts_with("ETCD_"));
                 is_program |= !has_only_flags
                     && !words.contains(&"=".to_owned())
-                    && program.is_some_and(|word| word != "export" && !word.starts_with('-'));
+                    && program.is_some_and(|word| {
+                        word != "export"
+                            && !word.starts_with(['-', '['])
+                            && (!first.contains('=') || is_member(word))
+                    });
                 exports_all |= first == "set"
                     && words.iter().any(|word| {
                         word == "allexport" || (word.starts_with('-') && word.contains('a'))
@@ -334,6 +338,14 @@ impl Launch {
 
     /// Warns where a file that a shell has read would mean something else in `EnvironmentFile=`.
     fn compare_with_systemd(&mut self, text: &str) {
+        if !text.starts_with("#!")
+            && text.lines().any(|line| line.trim_start().starts_with("export ETCD_"))
+        {
+            self.notes.push((
+                Outcome::Unchecked,
+                "whether a shell reads this file: systemd ignores the lines with export".to_owned(),
+            ));
+        }
         for (name, value) in systemd::environment(text)
             .into_iter()
             .filter(|(name, _)| name.starts_with("ETCD_") && !text.starts_with("#!"))
@@ -428,6 +440,8 @@ mod tests {
             ("[Service]\n[Install]\nEnvironment=ETCD_CLIENT_CERT_AUTH=true\n", Outcome::Failed),
             ("[Service]\nExecStart=/opt/wrapper\n", Outcome::Unchecked),
             ("DAEMON_ARGS='--name a'\n--client-cert-auth\n", Outcome::Failed),
+            ("[Service]\nEnvironment=A=--name=a --client-cert-auth\n", Outcome::Failed),
+            ("[Service]\nEnvironment=A=--client-cert-auth\nExecStart=etcd $B\n", Outcome::Warning),
             ("DAEMON_OPTS=--client-cert-auth\n", Outcome::Unchecked),
             ("#!/bin/sh\n${BIN:-etcd}\n --client-cert-auth\n", Outcome::Failed),
             ("#!/bin/sh\nETCD_CLIENT_CERT_AUTH=true\netcd\n", Outcome::Warning),

@@ -93,7 +93,13 @@ pub fn diagnose_split(cluster: &Cluster, responses: &[(&String, &Facts)]) -> Opt
         })
     };
     // A follower may lag, but then the other member knows it.
-    let are_separate = |a: &Facts, b: &Facts| lacks(a, b) && (a.is_leader || lacks(b, a));
+    let are_separate = |a: &Facts, b: &Facts| {
+        let are_clones = a.id == b.id
+            && a.is_leader
+            && b.is_leader
+            && a.process_nonce.zip(b.process_nonce).is_some_and(|(a, b)| a != b);
+        are_clones || (lacks(a, b) && (a.is_leader || lacks(b, a)))
+    };
     if !working().any(|(_, a)| working().any(|(_, b)| are_separate(a, b))) {
         return None;
     }
@@ -141,7 +147,7 @@ mod tests {
     use super::*;
     use crate::MemberInfo;
 
-    /// The first member of a list is the one that responds. Each is an ID and a name, and `!` marks a leader.
+    /// The first member of a list is the one that responds. Each is an ID and a name, `!` marks a leader, and `*` a clone.
     fn is_split(lists: [&str; 2]) -> bool {
         let facts = lists.map(|list| {
             let info = |word: &str| MemberInfo {
@@ -155,6 +161,7 @@ mod tests {
                 members,
                 has_leader: true,
                 is_leader: list.contains('!'),
+                process_nonce: Some(list.contains('*').into()),
                 ..Facts::default()
             }
         });
@@ -165,7 +172,7 @@ mod tests {
 
     #[test]
     fn separate_clusters_are_told_from_a_follower_with_an_old_member_list() {
-        for split in [["1a!", "1b!"], ["1a!", "2b 1a 3c"], ["1a 2b", "3c 4d"]] {
+        for split in [["1a!", "1a!*"], ["1a!", "1b!"], ["1a!", "2b 1a 3c"], ["1a 2b", "3c 4d"]] {
             assert!(is_split(split), "{split:?}");
         }
         for whole in [["1a!", "1a!"], ["1a 2b", "3c! 1a 2b"], ["1a 2b", "2b! 1z"]] {

@@ -109,6 +109,18 @@ fn restart(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosi
             "whether it would start again: the member has not reported on its configuration and TLS files",
         );
     }
+    if facts.has_refused_reload && facts.restart_problems.iter().flatten().next().is_none() {
+        out.found(
+            (Check::Restart, Warning),
+            Some(member),
+            format!("{} has refused its last reload", member.label()),
+            "it still has its earlier settings, but a restart would use the file".to_owned(),
+            (
+                "Correct its runtime file. This reloads it, or shows the error",
+                cluster.etcdctl_at(member, &["config", "reload"]),
+            ),
+        );
+    }
     for (subject, error) in facts.restart_problems.iter().flatten() {
         let (severity, advice) = match subject.as_str() {
             DATA_DIR => (

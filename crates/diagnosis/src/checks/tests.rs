@@ -54,6 +54,11 @@ fn http_listener_beside_certificates_is_reported() {
 }
 
 #[test]
+fn refused_reload_is_reported() {
+    assert_eq!(findings(|facts| facts.has_refused_reload = true), ["restart a"]);
+}
+
+#[test]
 fn link_is_broken_if_one_side_cannot_dial_but_not_while_raft_reconnects() {
     assert_eq!(findings(|facts| facts.links.iter_mut().for_each(|link| link.is_up = false)), NONE);
     let refused = Link { to: "b".into(), error: Some("refused".into()), ..Link::default() };

@@ -31,9 +31,14 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
     let values =
         |key| service.0.get(key).into_iter().flatten().map(|value| with_specifiers(value, &name));
     for word in values("Environment").flat_map(|line| split(&line)) {
-        launch
-            .variables
-            .extend(word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())));
+        match word.split_once('=').filter(|(name, _)| is_variable_name(name)) {
+            Some((name, value)) => drop(launch.variables.insert(name.to_owned(), value.to_owned())),
+            None => launch.notes.push((
+                Outcome::Failed,
+                "systemd ignores a word in Environment=; quote each assignment that has spaces"
+                    .to_owned(),
+            )),
+        }
     }
     // The files override `Environment=`, whatever their order.
     for file in values("EnvironmentFile") {
@@ -89,6 +94,13 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
         ));
     }
     if let Some(line) = values("ExecStart").next_back() {
+        let unused = launch
+            .variables
+            .iter()
+            .filter(|(name, value)| value.trim_start().starts_with("--") && !line.contains(*name));
+        launch.notes.extend(unused.map(|(name, _)| {
+            (Outcome::Warning, format!("ExecStart= does not use the flags in {name}"))
+        }));
         let words = command(&line, &launch.variables);
         if let Some(program) = words.first().filter(|program| !is_member(program)) {
             launch.notes.push((

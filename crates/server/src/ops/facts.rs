@@ -23,6 +23,8 @@ use crate::state::{RaftNode, Server, Storage};
 /// The path of the facts on the peer port.
 pub(crate) const PATH: &str = "/retcd/facts";
 
+static PROCESS_NONCE: std::sync::LazyLock<u32> = std::sync::LazyLock::new(rand::random);
+
 /// Returns the facts for the peer port, which has no authentication. An error about a configuration file may quote a user name or a prefix.
 pub(crate) async fn collect_for_peers(server: &Arc<Server>) -> Facts {
     let mut facts = collect(server).await;
@@ -113,6 +115,8 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         refuses_clients: *server.refuses_clients.borrow(),
         descriptors: files.descriptors,
         restart_problems: files.restart_problems,
+        has_refused_reload: server.runtime.error().is_some(),
+        process_nonce: Some(*PROCESS_NONCE),
         audit_problem: server.audit.problem(),
         is_status_only: false,
         unusable_tls_files: tls
