@@ -10,12 +10,13 @@
 mod shell;
 mod systemd;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use config::flag::Kind;
 use flags::yaml::{self, Node};
 
+use crate::party::flag_name;
 use crate::{Error, Outcome, io_error};
 
 /// Marks a part of a value that is known only when the member starts, such as the output of a command. No text file has it.
@@ -52,6 +53,8 @@ pub(crate) struct Launch {
     pub(crate) variables: Variables,
     /// The working directory; empty for that of this process.
     pub(crate) directory: PathBuf,
+    /// The flags of access control that its files name outside of comments, as flags or as variables.
+    mentioned: BTreeSet<String>,
     /// Findings about the file itself.
     pub(crate) notes: Vec<(Outcome, String)>,
 }
@@ -96,6 +99,7 @@ impl Launch {
                     "the script has CRLF line ends, which a shell does not read".to_owned(),
                 ));
             }
+            launch.note_mentions(&text);
             launch.add_script(&text);
             launch.compare_with_systemd(&text);
             // The package's unit passes this variable as arguments.
@@ -111,7 +115,35 @@ impl Launch {
             let more: Vec<_> = more.flat_map(|(_, value)| systemd::split(value)).collect();
             launch.add_words(more, Words::Mixed);
         }
+        launch.report_lost_settings();
         Ok(launch)
+    }
+
+    fn note_mentions(&mut self, text: &str) {
+        let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
+        let words =
+            lines.flat_map(|line| line.split(|next| !is_name_character(next) && next != '-'));
+        let is_access_control = |flag: &String| {
+            flags::find(flag).is_some()
+                && ["crl", "-ca-", "cert-"].iter().any(|part| flag.contains(part))
+        };
+        self.mentioned.extend(
+            words
+                .filter(|word| word.starts_with('-') || word.starts_with("ETCD_"))
+                .map(flag_name)
+                .filter(is_access_control),
+        );
+    }
+
+    /// There are many ways to lose a setting on its way to the member, so this compares only the text with the result.
+    fn report_lost_settings(&mut self) {
+        let variables =
+            self.variables.keys().filter(|name| **name == flags::variable(&flag_name(name)));
+        let given = self.arguments.iter().chain(variables).map(|word| flag_name(word)).collect();
+        for flag in self.mentioned.difference(&given) {
+            let reason = format!("its files mention --{flag}, but the member does not get it");
+            self.notes.push((Outcome::Warning, reason));
+        }
     }
 
     /// Adds flags, and the assignments among them.
@@ -247,7 +279,7 @@ impl Launch {
                     && program.is_some_and(|word| {
                         word != "export"
                             && !word.starts_with(['-', '['])
-                            && (!first.contains('=') || is_member(word))
+                            && (!first.contains('=') || word.contains("etcd"))
                     });
                 exports_all |= first == "set"
                     && words.iter().any(|word| {
@@ -270,7 +302,7 @@ impl Launch {
                 !exports_all
                     && !exported.contains(name)
                     && name.starts_with("ETCD_")
-                    && flags::find(&crate::party::flag_name(name)).is_some()
+                    && flags::find(&flag_name(name)).is_some()
             };
             let lost = self.variables.keys().filter(is_lost);
             self.notes.extend(lost.map(|name| {
@@ -440,8 +472,12 @@ mod tests {
             ("[Service]\n[Install]\nEnvironment=ETCD_CLIENT_CERT_AUTH=true\n", Outcome::Failed),
             ("[Service]\nExecStart=/opt/wrapper\n", Outcome::Unchecked),
             ("DAEMON_ARGS='--name a'\n--client-cert-auth\n", Outcome::Failed),
-            ("[Service]\nEnvironment=A=--name=a --client-cert-auth\n", Outcome::Failed),
+            ("[Service]\nEnvironment=A=--name=a --client-cert-auth\n", Outcome::Warning),
             ("[Service]\nEnvironment=A=--client-cert-auth\nExecStart=etcd $B\n", Outcome::Warning),
+            (
+                "[Service]\nEnvironment='A=--name=a --client-crl-file=f'\nExecStart=etcd ${A}\n",
+                Outcome::Warning,
+            ),
             ("DAEMON_OPTS=--client-cert-auth\n", Outcome::Unchecked),
             ("#!/bin/sh\n${BIN:-etcd}\n --client-cert-auth\n", Outcome::Failed),
             ("#!/bin/sh\nETCD_CLIENT_CERT_AUTH=true\netcd\n", Outcome::Warning),

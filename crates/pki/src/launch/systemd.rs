@@ -34,7 +34,7 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
         match word.split_once('=').filter(|(name, _)| is_variable_name(name)) {
             Some((name, value)) => drop(launch.variables.insert(name.to_owned(), value.to_owned())),
             None => launch.notes.push((
-                Outcome::Failed,
+                Outcome::Warning,
                 "systemd ignores a word in Environment=; quote each assignment that has spaces"
                     .to_owned(),
             )),
@@ -54,6 +54,7 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
                 if file.starts_with('-') && source.kind() == ErrorKind::NotFound => {}
             text => {
                 let text = text?;
+                launch.note_mentions(&text);
                 if text.lines().any(|line| line.trim_start().starts_with("export ETCD_")) {
                     launch.notes.push((
                         Outcome::Warning,
@@ -94,10 +95,10 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
         ));
     }
     if let Some(line) = values("ExecStart").next_back() {
-        let unused = launch
-            .variables
-            .iter()
-            .filter(|(name, value)| value.trim_start().starts_with("--") && !line.contains(*name));
+        let unused = launch.variables.iter().filter(|(name, value)| {
+            value.trim_start().starts_with("--")
+                && !line.split(|next| !super::is_name_character(next)).any(|word| word == *name)
+        });
         launch.notes.extend(unused.map(|(name, _)| {
             (Outcome::Warning, format!("ExecStart= does not use the flags in {name}"))
         }));
@@ -165,6 +166,7 @@ struct Service(BTreeMap<String, Vec<String>>);
 
 impl Service {
     fn add(&mut self, text: &str, launch: &mut Launch) {
+        launch.note_mentions(text);
         // A comment does not end a continued line.
         let lines: String = text
             .split_inclusive('\n')
