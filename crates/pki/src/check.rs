@@ -178,6 +178,12 @@ impl Report {
         }
         if !server.settings.asks_for_certificates() {
             self.add(Outcome::Warning, &port, "it asks for no certificate");
+        } else if server.settings.revoked.is_none() {
+            self.add(
+                Outcome::Unchecked,
+                format!("revocations on the {port}"),
+                "the member gets no CRL for it, so it admits revoked certificates",
+            );
         }
         let urls = server.party.member.iter().flat_map(|config| {
             if is_peer {

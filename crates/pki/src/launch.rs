@@ -83,12 +83,12 @@ impl Launch {
                 field(container, "name").and_then(scalar) == Some("etcd")
                     || command(container).any(is_member)
             };
-            containers
-                .iter()
-                .find(is_etcd)
-                .or(containers.first())
-                .into_iter()
-                .for_each(|container| launch.add_container(container));
+            containers.iter().find(is_etcd).or(containers.first()).into_iter().for_each(
+                |container| {
+                    command(container).for_each(|word| launch.note_mentions(word));
+                    launch.add_container(container);
+                },
+            );
         } else if key("client-transport-security").or(key("peer-transport-security")).is_some() {
             launch.arguments.push(format!("--config-file={}", path.display()));
         } else {
@@ -125,7 +125,9 @@ impl Launch {
             lines.flat_map(|line| line.split(|next| !is_name_character(next) && next != '-'));
         let is_access_control = |flag: &String| {
             flags::find(flag).is_some()
-                && ["crl", "-ca-", "cert-"].iter().any(|part| flag.contains(part))
+                && ["crl", "-ca-", "cert-", "tls-", "cipher-"]
+                    .iter()
+                    .any(|part| flag.contains(part))
         };
         self.mentioned.extend(
             words
@@ -141,7 +143,9 @@ impl Launch {
             self.variables.keys().filter(|name| **name == flags::variable(&flag_name(name)));
         let given = self.arguments.iter().chain(variables).map(|word| flag_name(word)).collect();
         for flag in self.mentioned.difference(&given) {
-            let reason = format!("its files mention --{flag}, but the member does not get it");
+            let reason = format!(
+                "its files mention --{flag}, but it was not found in the member's arguments or environment"
+            );
             self.notes.push((Outcome::Warning, reason));
         }
     }
@@ -371,7 +375,11 @@ impl Launch {
     /// Warns where a file that a shell has read would mean something else in `EnvironmentFile=`.
     fn compare_with_systemd(&mut self, text: &str) {
         if !text.starts_with("#!")
-            && text.lines().any(|line| line.trim_start().starts_with("export ETCD_"))
+            && text.lines().any(|line| {
+                line.trim_start()
+                    .strip_prefix("export ")
+                    .is_some_and(|rest| !rest.starts_with("ETCDCTL_"))
+            })
         {
             self.notes.push((
                 Outcome::Unchecked,
@@ -472,7 +480,7 @@ mod tests {
             ("[Service]\n[Install]\nEnvironment=ETCD_CLIENT_CERT_AUTH=true\n", Outcome::Failed),
             ("[Service]\nExecStart=/opt/wrapper\n", Outcome::Unchecked),
             ("DAEMON_ARGS='--name a'\n--client-cert-auth\n", Outcome::Failed),
-            ("[Service]\nEnvironment=A=--name=a --client-cert-auth\n", Outcome::Warning),
+            ("[Service]\nEnvironment=A=--name=a --client-cert-auth\n", Outcome::Failed),
             ("[Service]\nEnvironment=A=--client-cert-auth\nExecStart=etcd $B\n", Outcome::Warning),
             (
                 "[Service]\nEnvironment='A=--name=a --client-crl-file=f'\nExecStart=etcd ${A}\n",

@@ -34,7 +34,7 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
         match word.split_once('=').filter(|(name, _)| is_variable_name(name)) {
             Some((name, value)) => drop(launch.variables.insert(name.to_owned(), value.to_owned())),
             None => launch.notes.push((
-                Outcome::Warning,
+                if word.starts_with('-') { Outcome::Failed } else { Outcome::Warning },
                 "systemd ignores a word in Environment=; quote each assignment that has spaces"
                     .to_owned(),
             )),
