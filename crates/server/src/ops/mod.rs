@@ -6,7 +6,7 @@
 //!  tasks ──────────┘
 //! ```
 //!
-//! An operation is a function of the [`Server`]. It needs no client and does no admission checks: an API checks its caller
+//! An operation is a function of the [`crate::state::Server`]. It needs no client and does no admission checks: an API checks its caller
 //! first, and a background task acts as the member itself. Only operations whose raft entry names the client's user take
 //! its credentials.
 //!
