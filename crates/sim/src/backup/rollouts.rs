@@ -56,8 +56,19 @@ impl World {
         }
         (0..3)
             .for_each(|at| self.restart_with(at, |settings| configure(settings, false, Some("a"))));
-        self.run_for(seconds(5));
+        // The restarts may have interrupted a pruning, which the next backup repeats.
+        self.run_for(seconds(10));
+        self.finish_pruning();
         assert_eq!(self.store.catalog().gaps(), []);
+    }
+
+    /// A chain is deleted from its end, so it is followed by a gap meanwhile.
+    fn finish_pruning(&mut self) {
+        let deadline = self.now.0 + seconds(30);
+        while self.members.iter().any(|member| member.backups.status().is_backing_up) {
+            assert!(self.now.0 < deadline);
+            self.run_for(Duration::from_millis(50));
+        }
     }
 }
 
@@ -70,6 +81,8 @@ fn lost_settings_weaken_nothing_and_every_revision_stays_restorable() {
         world.run_for(seconds(2));
         world.roll_out(true);
         world.check_recovery();
+        world.write_percent = 0;
+        world.finish_pruning();
         let catalog = world.store.catalog();
         for revision in catalog.chains[0].start().revision..=world.solo.machine().revision() {
             let target = Target::Revision(revision);
