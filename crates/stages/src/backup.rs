@@ -15,7 +15,8 @@
 //! the new one is published. The other members take over when no peer reports archiving into their store.
 //!
 //! No failure is fatal, and the apply stage never waits. A failed step is repeated after a growing delay. A chain that cannot
-//! go on ends, and any member continues it from its WAL. Only if none can does a full backup start the next chain.
+//! go on ends, and any member continues it from its WAL. Only if none can does a full backup start the next chain. A member
+//! that later finds the gap before that backup closes it from its WAL, if it can.
 //!
 //! Invariants
 //! - a chain has every entry from its full backup to its end, or it has ended;
