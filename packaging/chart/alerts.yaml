@@ -1,8 +1,28 @@
-# Prometheus alert rules for the metrics that retcd adds. etcd's own rules work unchanged beside them.
+# Prometheus alert rules for retcd. etcd's own rules work unchanged beside them, and have equivalents of the first three.
 # The chart replaces `job!=""` with the labels of its release.
 groups:
   - name: retcd
     rules:
+      # A member that is down has no metrics of its own, so only the name of the job identifies it.
+      - alert: RetcdMemberDown
+        expr: up{job!="", job=~".*etcd.*"} == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is down, or Prometheus cannot reach it. Run etcdctl doctor."
+      - alert: RetcdNoLeader
+        expr: etcd_server_has_leader{job!=""} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has no leader, and accepts no writes. Run etcdctl doctor."
+      # Without a quota, its metric is not positive.
+      - alert: RetcdQuotaNearlyFull
+        expr: etcd_mvcc_db_total_size_in_bytes{job!=""} / (etcd_server_quota_backend_bytes{job!=""} > 0) > 0.8
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The database of {{ $labels.instance }} has over 80% of its quota. Run etcdctl doctor."
       - alert: RetcdDiskStalled
         expr: retcd_disk_stalled{job!=""} == 1
         for: 1m

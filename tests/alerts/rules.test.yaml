@@ -3,6 +3,17 @@ rule_files: [../../packaging/chart/alerts.yaml]
 tests:
   - interval: 1m
     input_series:
+      - { series: 'up{job="etcd", instance="restarted"}', values: 1+0x177 0+0x3 }
+      - { series: 'up{job="kv-etcd", instance="m1"}', values: 0+0x180 }
+      - { series: 'up{job="node", instance="m1"}', values: 0+0x180 }
+      - { series: 'etcd_server_has_leader{job="good", instance="m1"}', values: 1+0x179 0 }
+      - { series: 'etcd_server_has_leader{job="bad", instance="m1"}', values: 0+0x180 }
+      - { series: 'etcd_mvcc_db_total_size_in_bytes{job="good", instance="m1"}', values: 700+0x180 }
+      - { series: 'etcd_server_quota_backend_bytes{job="good", instance="m1"}', values: 1000+0x180 }
+      - { series: 'etcd_mvcc_db_total_size_in_bytes{job="good", instance="unlimited"}', values: 700+0x180 }
+      - { series: 'etcd_server_quota_backend_bytes{job="good", instance="unlimited"}', values: 0+0x180 }
+      - { series: 'etcd_mvcc_db_total_size_in_bytes{job="bad", instance="m1"}', values: 850+0x180 }
+      - { series: 'etcd_server_quota_backend_bytes{job="bad", instance="m1"}', values: 1000+0x180 }
       - { series: 'retcd_disk_stalled{job="good", instance="m1"}', values: 0+0x180 }
       - { series: 'retcd_disk_stalled{job="bad", instance="m1"}', values: 1+0x180 }
       - { series: 'retcd_disk_space_short{job="good", instance="m1"}', values: 0+0x180 }
@@ -50,6 +61,9 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 3h
         exp_samples:
+          - { labels: '{alertname="RetcdMemberDown", job="kv-etcd"}', value: 1 }
+          - { labels: '{alertname="RetcdNoLeader", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdQuotaNearlyFull", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDiskStalled", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDiskSpaceShort", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDamageFound", job="bad"}', value: 1 }
