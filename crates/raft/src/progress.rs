@@ -119,6 +119,12 @@ impl Progress {
         }
     }
 
+    /// Ranks the follower as the target of a leadership transfer; higher is better. `recent_active` stays set for up to an election
+    /// timeout after a follower has stopped, but the loss of its connection ends [`ProgressState::Replicate`] at once.
+    pub fn transferee_rank(&self) -> impl Ord + use<> {
+        (!self.is_unfit, self.state == ProgressState::Replicate)
+    }
+
     /// Returns whether appends are held back.
     pub fn is_paused(&self) -> bool {
         match self.state {

@@ -496,7 +496,7 @@ impl Replica {
         };
         let mut members: Vec<_> = self.core.progress().filter(is_fit).collect();
         // An unfit member is still better than a leader that cannot write.
-        members.sort_by_key(|(_, progress)| progress.is_unfit);
+        members.sort_by_key(|(_, progress)| std::cmp::Reverse(progress.transferee_rank()));
         members.into_iter().map(|(id, _)| id).collect()
     }
 
@@ -531,7 +531,7 @@ impl Replica {
             .core
             .progress()
             .filter(|(id, progress)| *id != own && !progress.is_learner && progress.recent_active)
-            .max_by_key(|(_, progress)| (!progress.is_unfit, progress.match_index))
+            .max_by_key(|(_, progress)| (progress.transferee_rank(), progress.match_index))
             .map(|(id, _)| id);
         if let Some(to) = fittest {
             self.core.transfer_leader(to);

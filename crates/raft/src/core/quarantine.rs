@@ -76,7 +76,7 @@ impl<S: Storage> Core<S> {
         });
         let fittest = others
             .max_by_key(|(_, progress)| {
-                (!progress.is_unfit, progress.match_index, progress.recent_active)
+                (progress.transferee_rank(), progress.match_index, progress.recent_active)
             })
             .map(|(id, _)| *id);
         if let Some(to) = fittest {

@@ -563,3 +563,19 @@ fn follower_with_a_stalled_wal_keeps_no_more_than_its_own_limit() {
     }
     group.assert_caught_up(3);
 }
+
+/// The follower has all entries, and has responded within the election timeout.
+#[test]
+fn leadership_is_not_transferred_to_a_follower_that_has_just_stopped() {
+    for (stopped, running) in [(2, 3), (3, 2)] {
+        for input in [Input::YieldLeadership, Input::Quarantine] {
+            let mut group = Group::new();
+            group.disconnected.insert(stopped);
+            group.take_input(LEADER, Input::Unreachable(NodeId(stopped)));
+            assert_eq!(group.leader().successors(), [NodeId(running), NodeId(stopped)]);
+            group.take_input(LEADER, input);
+            group.tick(1);
+            assert_eq!(group.members[&running].status().role, Role::Leader);
+        }
+    }
+}
