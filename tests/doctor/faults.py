@@ -342,6 +342,17 @@ def wal_segment_moved_away(cluster):
 
 
 @fault()
+def data_directory_replaced_by_a_copy(cluster):
+    member = cluster.b.data / "member"
+    moved = member.rename(cluster.b.data / "moved")
+    run("cp", "--archive", "--sparse=always", moved, member)
+    findings = cluster.expect("restart", cluster.b)
+    shutil.rmtree(member)
+    moved.rename(member)
+    cluster.paste(findings)
+
+
+@fault()
 def volume_hidden_by_a_mount(cluster):
     # The member has a mount namespace of its own.
     enter = ["nsenter", "--mount", "--target", str(cluster.b.process.popen.pid)]

@@ -137,6 +137,12 @@ impl Volumes {
         self.wal.segment_bytes()
     }
 
+    /// Returns the open directories of the database and of the WAL.
+    #[must_use]
+    pub fn dirs(&self) -> (&dyn Dir, &dyn Dir) {
+        (&*self.db_dir, &**self.wal.dir())
+    }
+
     /// Returns the file names of the WAL segments that the next start reads.
     #[must_use]
     pub fn needed_segments(&self) -> Vec<String> {

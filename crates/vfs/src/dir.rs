@@ -62,4 +62,10 @@ pub trait Dir: Send + Sync + fmt::Debug {
     fn free_bytes(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
+
+    /// Returns false if `path` leads to another directory than this one, which may have been deleted, renamed or hidden by a mount.
+    /// A directory outside the operating system's file system cannot be replaced, and returns true.
+    fn is_at(&self, _path: &Path) -> io::Result<bool> {
+        Ok(true)
+    }
 }

@@ -265,6 +265,11 @@ impl Dir for RealDir {
     fn free_bytes(&self) -> io::Result<Option<u64>> {
         free_space::measure(&self.fd)
     }
+
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let (open, named) = (rustix::fs::fstat(&self.fd)?, rustix::fs::stat(path)?);
+        Ok((open.st_dev, open.st_ino) == (named.st_dev, named.st_ino))
+    }
 }
 
 fn list_fd(fd: &OwnedFd) -> io::Result<Vec<Entry>> {

@@ -115,12 +115,14 @@ fn restart_problems(config: &Config, volumes: &stages::Volumes) -> BTreeMap<Stri
 fn check_data(config: &Config, volumes: &stages::Volumes) -> Result<(), String> {
     let (db, wal, read_write) =
         (config.db_path(), config.wal_path(), Access::READ_OK | Access::WRITE_OK);
-    for dir in [&config.member_dir(), &wal].map(|dir| dir.as_path()).into_iter().chain(db.parent())
-    {
-        check_access(dir, read_write | Access::EXEC_OK)?;
+    let (snap, (open_snap, open_wal)) = (db.with_file_name(""), volumes.dirs());
+    check_access(&config.member_dir(), read_write | Access::EXEC_OK)?;
+    for (path, open) in [(&wal, open_wal), (&snap, open_snap)] {
+        check_access(path, read_write | Access::EXEC_OK)?;
+        check_is_open(path, open)?;
     }
     check_access(&db, read_write)?;
-    let snapshots = db.parent().and_then(|dir| dir.read_dir().ok()).into_iter().flatten().flatten();
+    let snapshots = snap.read_dir().into_iter().flatten().flatten();
     for path in
         snapshots.map(|entry| entry.path()).filter(|path| path.extension() == Some("snap".as_ref()))
     {
@@ -136,6 +138,16 @@ fn check_data(config: &Config, volumes: &stages::Volumes) -> Result<(), String> 
         }
     }
     Ok(())
+}
+
+/// Fails if the directory was replaced, as by a restore. The member still writes to the old one, which the next start does not read.
+fn check_is_open(path: &Path, open: &dyn vfs::Dir) -> Result<(), String> {
+    let problem = match open.is_at(path) {
+        Ok(true) => return Ok(()),
+        Ok(false) => "replaced while the member was running, so its writes are not there".into(),
+        Err(error) => gotext::system_error(&error),
+    };
+    Err(format!("{}: {problem}", absolute(path)))
 }
 
 /// Checks the files that the next start would open. The TLS files in use have their own check.
