@@ -179,7 +179,7 @@ impl Archive {
         let advice = match error {
             PlanError::Empty => {
                 return Failure::error(format!(
-                    "{} has no backups: compare it with --backup-url",
+                    "{} has no backups: compare it with --backup-url, and check that it is mounted if it is a share",
                     self.location
                 ));
             }
