@@ -176,8 +176,9 @@ pub(crate) fn open_db(
     let names = present.buckets()?;
     let is_missing = |bucket: &Bucket| !names.contains(&bucket.name().as_bytes());
     let missing: Vec<Bucket> = Bucket::ALL.into_iter().filter(is_missing).collect();
-    if is_missing(&Bucket::Key) && !is_missing(&Bucket::Meta) && meta::consistent_index(&view)? > 0
-    {
+    // A member that has applied entries has all buckets. etcd 3.5's backup of the v2 store has an index too, but only the membership.
+    let has_v3_store = !is_missing(&Bucket::Lease) && !is_missing(&Bucket::Meta);
+    if is_missing(&Bucket::Key) && has_v3_store && meta::consistent_index(&view)? > 0 {
         return Err(Error::BucketMissing { file: present.path(), bucket: Bucket::Key });
     }
     if !missing.is_empty() {

@@ -118,6 +118,26 @@ fn damage_outside_the_key_bucket_refuses_the_open_with_or_without_a_digest() {
     assert!(matches!(refusal(), Error::BucketMissing { .. }));
 }
 
+/// `etcdctl backup` of 3.5 writes this database unless it has `--with-v3`.
+#[test]
+fn v2_backup_without_a_key_bucket_is_not_taken_for_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = RealDir::create(folder.path().join("member/snap")).unwrap();
+    let db = bolt::Db::open(&dir, DB_FILE, &bolt::Options::default()).unwrap();
+    let mut tx = db.write().unwrap();
+    for name in ["cluster", "members", "members_removed"] {
+        tx.create_bucket_if_missing(name.as_bytes()).unwrap();
+    }
+    let mut meta = tx.create_bucket_if_missing(b"meta").unwrap();
+    meta.put(b"consistent_index", &7_u64.to_be_bytes()).unwrap();
+    tx.commit().unwrap();
+    drop(db);
+
+    let view = crate::open(&dir, &Options::default()).unwrap().0.view();
+    assert_eq!(crate::schema::meta::consistent_index(&view).unwrap(), 7);
+    assert_eq!(view.last_tree_row().unwrap(), None);
+}
+
 #[test]
 fn database_that_etcd_has_written_is_unconfirmed() {
     let folder = tempfile::tempdir().unwrap();
