@@ -64,12 +64,7 @@ pub(crate) async fn update(raft: &RaftNode) {
     else {
         return;
     };
-    let (op, api) = if has_older {
-        (machine::v2::cluster_version(next), "v2")
-    } else {
-        let request = ClusterVersionSetRequest { ver: next.to_string() };
-        (Op::ClusterVersionSet(request), "v3")
-    };
+    let (op, api) = request(next, has_older, lowest);
     match current {
         None => {
             tracing::info!(cluster_version = %next, "setting up initial cluster version using {api} API");
@@ -79,6 +74,16 @@ pub(crate) async fn update(raft: &RaftNode) {
     if let Err(error) = raft.propose(op.into()).await {
         // The next check tries again.
         tracing::warn!(error = %error, "failed to update cluster version");
+    }
+}
+
+/// Returns the request that sets the cluster version, and the name of its API. `has_older` comes from the current cluster version, so
+/// only `lowest` shows a member that was just downgraded to 3.4.
+fn request(next: Version, has_older: bool, lowest: Option<Version>) -> (Op, &'static str) {
+    if has_older || lowest.is_some_and(|lowest| !lowest.has_v3_cluster_requests()) {
+        (machine::v2::cluster_version(next), "v2")
+    } else {
+        (Op::ClusterVersionSet(ClusterVersionSetRequest { ver: next.to_string() }), "v3")
     }
 }
 
@@ -175,6 +180,15 @@ mod tests {
         check(V3_7, "3.5.0", Some(V3_7), "", "3.7.0");
         check(V3_7, "3.6.0", None, "", "");
         check(V3_6, "3.6.0", Some(V3_5), "", "");
+    }
+
+    #[test]
+    fn cluster_version_is_lowered_to_3_4_with_a_request_that_3_4_knows() {
+        let v3_4 = Version::v3(4, 0);
+        check(V3_5, "3.5.0", Some(v3_4), "", "3.4.0");
+        assert_eq!(request(v3_4, false, Some(v3_4)).0, machine::v2::cluster_version(v3_4));
+        // The members that have not responded may run 3.7, which does not know that request.
+        assert!(matches!(request(UNDECIDED, false, None).0, Op::ClusterVersionSet(_)));
     }
 
     #[test]
