@@ -157,8 +157,9 @@ pub(super) async fn serve(
                 call.record_open_stream();
             }
             let response = match deadline {
-                None => response,
-                Some(deadline) => deadline.limit_body(response),
+                Some(deadline) if call.method.kind != Kind::Unary => deadline.limit_body(response),
+                // A unary response is one message, which may come in chunks. Trailers must not follow a part of it.
+                Some(_) | None => response,
             };
             return Reply::Http(
                 response.map(|body| Body::new(ResponseBody { body, call: Some(call) })),

@@ -1,6 +1,6 @@
 //! Deadlines of gRPC calls (`grpc-timeout`). When a deadline passes, its call ends, whatever it is doing: it is dropped as if its
 //! client had disconnected, which releases everything that it holds, and the answer is DeadlineExceeded: in the headers, or in the
-//! trailers if a stream has already begun. A message that is partly sent is completed before, unless it is a large range.
+//! trailers if a stream has already begun. A message that is partly sent is completed, unless its stream is reset.
 //!
 //! For calls without the header, the only cost is looking for it.
 //!
@@ -45,7 +45,7 @@ impl Deadline {
         timeout_at(self.0, call).await.ok()
     }
 
-    /// Ends a response at the deadline.
+    /// Ends a stream of responses at the deadline.
     pub(super) fn limit_body(self, response: http::Response<Body>) -> http::Response<Body> {
         if response.body().is_end_stream() {
             return response;

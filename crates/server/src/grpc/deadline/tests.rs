@@ -1,6 +1,8 @@
 use axum::body::Body as Sent;
+use http_body_util::BodyExt as _;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
-use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use proto::v3lockpb::LockRequest;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
@@ -48,6 +50,42 @@ async fn deadline_ends_every_kind_of_call() {
     let timely = [("grpc-timeout", "1M")];
     let found = server.grpc("/etcdserverpb.KV/Range", &timely, framed(&range).into()).await;
     assert_eq!(found.status.code(), Code::Ok);
+    server.stop().await;
+}
+
+/// After a part of a message, Go's client reports any trailers as `Internal: unexpected EOF`.
+#[tokio::test(flavor = "multi_thread")]
+async fn deadline_does_not_truncate_a_large_range() {
+    let _watchdog = testenv::watchdog();
+    let server = TestServer::start(|_| {}).await;
+    for key in 0..12 {
+        let (key, value) = (vec![b'k', key].into(), vec![0; 1_000_000].into());
+        let put = framed(&PutRequest { key, value, ..Default::default() });
+        let done = server.grpc("/etcdserverpb.KV/Put", &[], put.into()).await;
+        assert_eq!(done.status.code(), Code::Ok);
+    }
+    let io = TokioIo::new(server.connect().await);
+    let (mut client, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let range = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    // The timeout grows in small steps, so that some deadlines pass while the message is sent.
+    let mut millis = 1;
+    loop {
+        let request = http::Request::post("http://localhost/etcdserverpb.KV/Range")
+            .header("content-type", "application/grpc")
+            .header("grpc-timeout", format!("{millis}m"));
+        let request = request.body(Sent::from(framed(&range))).unwrap();
+        let call = async { client.send_request(request).await?.into_body().collect().await };
+        match call.await.map(http_body_util::Collected::to_bytes) {
+            Ok(body) if body.is_empty() => {}
+            Ok(body) => break assert_eq!(RangeResponse::decode(&body[5..]).unwrap().kvs.len(), 12),
+            // The connection resets a late stream that waits for flow control.
+            Err(error) => assert!(format!("{error:?}").contains("CANCEL"), "{error:?}"),
+        }
+        millis += 1 + millis / 4;
+    }
+    connection.abort();
     server.stop().await;
 }
 
