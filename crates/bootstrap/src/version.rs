@@ -30,14 +30,12 @@ pub(crate) fn read_versions(
     entries: &[Entry],
 ) -> Result<StoredVersions, Error> {
     let view = writer.view();
-    let text = match cluster::version(&view)? {
-        Some(text) => Some(text),
-        None => meta::storage_version(&view)?,
-    };
-    let mut version = match text {
-        Some(text) => Some(parse(&text)?),
-        None => None,
-    };
+    let parsed = |text: Option<String>| text.as_deref().map(parse).transpose();
+    let mut version = parsed(cluster::version(&view)?)?;
+    // A restored cluster is undecided until all its members have started. Only the storage version has the version of the backup.
+    if !version.is_some_and(Version::is_decided) {
+        version = parsed(meta::storage_version(&view)?)?.or(version);
+    }
     let document = snapshot.data.as_deref().unwrap_or_default();
     if version.is_none() && !document.is_empty() {
         version = document::decode(document)?.version();
@@ -141,6 +139,17 @@ mod tests {
         // The version of a new cluster is 3.0 until the leader knows the versions of all members.
         check(Some(Version::v3(0, 0)), None, None, Ok(V3_5));
         check(Some(V3_5.of_cluster()), None, Some(V3_7), Ok(V3_7));
+    }
+
+    #[test]
+    fn restored_member_keeps_its_version_while_the_cluster_version_is_undecided() {
+        let disk = vfs::sim::SimDisk::new();
+        let (mut writer, _) = backend::open(&disk.dir(), &backend::Options::default()).unwrap();
+        machine::put_storage_version(&mut writer, V3_7.of_cluster());
+        cluster::put_version(&mut writer, "3.0.0");
+        writer.publish();
+        let stored = read_versions(&writer, &raftpb::Snapshot::default(), &[]).unwrap();
+        assert_eq!(choose(stored, None, V3_5).unwrap(), V3_7);
     }
 
     #[test]
