@@ -77,9 +77,15 @@ fn run(mut arguments: Vec<String>) -> Result<std::convert::Infallible> {
 }
 
 /// Gives the password in a file to a command, as etcdctl expects it.
+///
+/// The chart's hook can run before its Secret exists, and then needs no password. If etcdctl does need one, it asks for it or fails.
 fn add_password(command: &mut Command, path: &Path) -> Result<()> {
-    let password = member::read_value("ETCDCTL_PASSWORD", path)?;
-    command.env_remove("ETCDCTL_PASSWORD_FILE").env("ETCDCTL_PASSWORD", password);
+    command.env_remove("ETCDCTL_PASSWORD_FILE");
+    if matches!(path.try_exists(), Ok(false)) {
+        eprintln!("entrypoint: the password file {} does not exist", path.display());
+    } else {
+        command.env("ETCDCTL_PASSWORD", member::read_value("ETCDCTL_PASSWORD", path)?);
+    }
     Ok(())
 }
 
@@ -103,7 +109,14 @@ mod tests {
         add_password(&mut command, file.path()).unwrap();
         let value = command.get_envs().find(|(name, _)| *name == "ETCDCTL_PASSWORD").unwrap().1;
         assert_eq!(value.unwrap(), "secret");
-        assert!(add_password(&mut command, Path::new("/absent")).is_err());
+        assert!(add_password(&mut command, Path::new("/")).is_err());
+    }
+
+    #[test]
+    fn command_runs_without_a_password_if_the_file_is_missing() {
+        let mut command = Command::new("etcdctl");
+        add_password(&mut command, Path::new("/absent")).unwrap();
+        assert!(command.get_envs().all(|(_, value)| value.is_none()));
     }
 
     #[test]

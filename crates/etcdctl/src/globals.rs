@@ -83,6 +83,14 @@ impl Globals {
         self.deadline = Instant::now() + self.command_timeout;
     }
 
+    /// Reads only the output format, for a command that does not connect, and so needs no certificate or password.
+    pub(crate) fn read_format(invocation: &Invocation<'_>) -> Result<Format, Failure> {
+        let environment = Environment::of_process();
+        environment.verify(invocation)?;
+        let values = Values { flags: &invocation.flags, environment: &environment };
+        Format::parse(&values.text("write-out"))
+    }
+
     /// Reads flags and environment. Problems with the latter are printed on standard error.
     pub fn read(invocation: &Invocation<'_>) -> Result<Self, Failure> {
         let flags = &invocation.flags;

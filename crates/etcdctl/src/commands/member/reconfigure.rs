@@ -42,7 +42,7 @@ pub(in crate::commands) fn shrink(invocation: &Invocation<'_>) -> Outcome {
     }
     let stays = |member: &Identity| keep.iter().any(|kept| kept.name == member.name);
     if !previous.is_empty() && previous.iter().all(stays) {
-        new_report(invocation, &Globals::read(invocation)?)?.skipped();
+        new_report(invocation, Globals::read_format(invocation)?)?.skipped();
         return Ok(());
     }
     reconfigure(invocation, Goal::shrink(keep, previous))
@@ -81,8 +81,8 @@ fn parse_members(items: &[String]) -> Result<Vec<Identity>, String> {
     Ok(keep)
 }
 
-fn new_report(invocation: &Invocation<'_>, globals: &Globals) -> Result<Report, Failure> {
-    let is_json = match globals.style.format {
+fn new_report(invocation: &Invocation<'_>, format: Format) -> Result<Report, Failure> {
+    let is_json = match format {
         Format::Simple => false,
         Format::Json => true,
         Format::Fields | Format::Table | Format::Protobuf => {
@@ -100,7 +100,7 @@ fn reconfigure(invocation: &Invocation<'_>, goal: Goal) -> Outcome {
             goal,
             epoch: Instant::now(),
             cluster: Cluster::new(&globals),
-            report: new_report(invocation, &globals)?,
+            report: new_report(invocation, globals.style.format)?,
             waits_for_start: !flags.bool("no-wait"),
             announced: None,
             was_refused: false,

@@ -224,6 +224,10 @@ fn shrink_and_replace_change_nothing_while_a_member_that_stays_is_down() {
     assert!(output(cluster.at(0, "member shrink --keep=m0,m1,m2,m3")).starts_with("Done."));
     let unchanged = output(cluster.at(1, "member shrink --keep=m0,m1 --previous=m0"));
     assert!(unchanged.starts_with("Nothing to remove"), "{unchanged}");
+    // The chart's hook can run before its Secrets exist.
+    let missing = "--cacert=/absent --cert=/absent --key=/absent --user=root";
+    let command = format!("member shrink --keep=m0 --previous=m0 {missing}");
+    assert_eq!(output(cluster.at(1, &command)), unchanged);
 }
 
 #[test]
