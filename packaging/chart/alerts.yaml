@@ -69,7 +69,7 @@ groups:
         annotations:
           summary: "The backup operation {{ $labels.operation }} keeps failing on {{ $labels.instance }}."
       - alert: RetcdBackupProblem
-        expr: retcd_backup_problem{job!="", kind!="damage"} == 1
+        expr: retcd_backup_problem{job!="", kind!~"damage|gap"} == 1
         for: 15m
         labels: { severity: warning }
         annotations:
