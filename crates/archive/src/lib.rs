@@ -49,7 +49,7 @@ pub use policy::{Policy, RetentionRules};
 pub use retention::{Deletion, Part, Retention};
 pub use scope::Scope;
 pub use segment::{SEGMENT_BYTES_MAX, Segment, SegmentBuilder, encode_entry};
-pub use timeline::Gap;
+pub use timeline::{Gap, LOG_UPLOAD_GRACE};
 
 /// The format version of plain chains, and of the content of every segment.
 const FORMAT: u32 = 1;

@@ -21,6 +21,9 @@ const RESTORE_JUMP_MIN: i64 = 500_000_000;
 /// Most predecessors that a restore records. It bounds the size of a manifest.
 const PREDECESSORS_MAX: usize = 32;
 
+/// Time after a full backup in which the end of the previous log may still arrive. It covers a takeover and a few retries.
+pub const LOG_UPLOAD_GRACE: Duration = Duration::from_secs(60);
+
 /// A part of a timeline that no chain covers. Both ends can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gap {
@@ -64,6 +67,27 @@ impl Catalog {
             }
         }
         gaps
+    }
+
+    /// Returns true if a log should have covered this gap: the log was on, and nobody has deleted that part.
+    #[must_use]
+    pub fn is_unintended(&self, gap: &Gap) -> bool {
+        let chains = self.timeline(gap.timeline);
+        let writers = || chains.iter().filter_map(|chain| Some((chain, chain.manifest.writer?)));
+        writers().any(|(chain, writer)| writer.archives_log && chain.end().index == gap.after.index)
+            && writers().any(|(chain, writer)| {
+                chain.start() == gap.before
+                    && writer.log_end.is_some_and(|end| end <= gap.after.index)
+            })
+    }
+
+    /// Returns true if the log for this gap may be on its way: a full backup can arrive before the last segments that precede it.
+    #[must_use]
+    pub fn is_pending(&self, gap: &Gap) -> bool {
+        let time = gap.before.time;
+        self.now.since(time) < LOG_UPLOAD_GRACE
+            && !time.is_future(self.now)
+            && self.is_unintended(gap)
     }
 
     /// Returns the backup from which a timeline was restored.

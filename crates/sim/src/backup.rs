@@ -171,6 +171,7 @@ struct World {
     snapshot_time: Duration,
     commit_time: Duration,
     outage_until: Duration,
+    wal_unreadable_until: Duration,
     /// Until then, the members see an empty folder instead of the store.
     unmounted_until: Duration,
     is_store_read_only: bool,
@@ -231,6 +232,7 @@ impl World {
             snapshot_time: Duration::from_millis(300),
             commit_time: Duration::ZERO,
             outage_until: Duration::ZERO,
+            wal_unreadable_until: Duration::ZERO,
             unmounted_until: Duration::ZERO,
             other_peer: None,
             is_store_read_only: false,
@@ -471,9 +473,16 @@ impl World {
                 let capture = Capture::new(&commit, time, self.random.bits()).unwrap();
                 match base {
                     Some(base) if base.point.index < self.members[at].wal_start => {
-                        Event::CannotContinue(backup::ContinueError::Wal(
-                            "replaced by a snapshot".to_owned(),
-                        ))
+                        Event::CannotContinue(backup::ContinueError::Wal(wal::Error::NotFound {
+                            dir: "wal".to_owned(),
+                            what: "replaced by a snapshot".to_owned(),
+                        }))
+                    }
+                    Some(_) if self.now.0 < self.wal_unreadable_until => {
+                        let (file, source) = ("wal".to_owned(), std::io::Error::other("injected"));
+                        Event::CannotContinue(
+                            wal::Error::Io { file, action: "read", source }.into(),
+                        )
                     }
                     Some(_) | None => match capture.with_log(base, self.solo.entry_reader()) {
                         Ok(capture) => Event::Captured(Ok(Box::new(capture))),

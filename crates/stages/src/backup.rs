@@ -16,7 +16,7 @@
 //!
 //! No failure is fatal, and the apply stage never waits. A failed step is repeated after a growing delay. A chain that cannot
 //! go on ends, and any member continues it from its WAL. Only if none can does a full backup start the next chain. A member
-//! that later finds the gap before that backup closes it from its WAL, if it can.
+//! that later finds the gap before that backup closes it from its WAL, if it can. A gap that stays is reported as a problem.
 //!
 //! Invariants
 //! - a chain has every entry from its full backup to its end, or it has ended;
@@ -368,6 +368,10 @@ impl Backups {
             Event::Captured(Err(error)) | Event::Published(Err(error)) => {
                 return self.backup_failed(error, now);
             }
+            // The WAL may still have the entries, so the attempt is repeated.
+            Event::CannotContinue(ContinueError::Wal(error @ wal::Error::Io { .. })) => {
+                return self.backup_failed(error.to_string(), now);
+            }
             Event::CannotContinue(error) => self.cannot_continue(&error, now),
             Event::Confirmed(applied) => self.chains.coverage.end(applied),
             Event::Published(Ok(manifest)) => self.published(&manifest, now),
@@ -492,13 +496,14 @@ impl Backups {
         let message = "cannot continue the archived log; unless another member can, a gap remains";
         if self.attempt == Attempt::Gap(index) {
             return tracing::info!(
-                error,
+                %error,
                 "this member's WAL cannot close a gap in the archived log"
             );
         }
         // The peers get their turns, because their WALs may reach further back.
         let turns = self.settings.turn_duration() * 2 * self.peer_count;
-        self.not_before = self.continuation_retry.failed(message, error, now).max(now + turns);
+        self.not_before =
+            self.continuation_retry.failed(message, &error.to_string(), now).max(now + turns);
     }
 
     fn respond(&mut self, result: Result<Manifest, String>) {

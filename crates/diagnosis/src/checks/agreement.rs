@@ -119,7 +119,8 @@ pub fn diagnose_split(cluster: &Cluster, responses: &[(&String, &Facts)]) -> Opt
         Vec::from_iter(working().map(describe).collect::<BTreeSet<_>>()).join("; "),
         (
             "If they should be one cluster, stop the clients, and save a snapshot of each. Then restore all members from one of these, each \
-             with --name, --initial-advertise-peer-urls and the whole --initial-cluster. To compare them",
+             with --name, --initial-advertise-peer-urls and the whole --initial-cluster. Keep the other snapshots: only they have \
+             the writes of the other clusters. To compare them",
             cluster.connection.etcdctl(&Vec::from_iter(endpoints), &["endpoint", "status"]),
         ),
     );

@@ -43,7 +43,7 @@ fn problems(cluster: &Cluster, out: &mut Diagnosis) {
             "other_cluster" => (
                 "the backup store has another cluster's backups",
                 (
-                    "If both clusters run, give each its own --backup-url. Then delete the other timeline with `etcdutl snapshot delete`. To see both",
+                    "Keep them: they can have writes that this cluster lacks, as after `etcdutl recover`. To separate the two, give this cluster a new --backup-url. To see how far each timeline reaches",
                     list,
                 ),
             ),
@@ -54,7 +54,14 @@ fn problems(cluster: &Cluster, out: &mut Diagnosis) {
             "damage" => (
                 "a backup is damaged or unreadable",
                 (
-                    "If the error is about a permission, the store or a newer format, fix that and keep the backup. If the backup is damaged, take a new one, and delete the damaged one with `etcdutl snapshot delete`. To see all backups",
+                    "If the error is about a permission, the store or a newer format, fix that. Otherwise take a new backup. Keep the old one: a part of it may still be restorable. To see what can be restored",
+                    format!("{list} --verify"),
+                ),
+            ),
+            "gap" => (
+                "the archived log has a gap",
+                (
+                    "The states before and after it can be restored. If a member logs `failed to close a gap`, fix that error. Otherwise the gap stays until the backup before it expires, and a higher --max-wals bridges longer outages. To see all gaps",
                     list,
                 ),
             ),

@@ -191,6 +191,10 @@ fn log_has_a_gap_only_if_no_member_has_the_entries() {
         world.run_for(seconds(12));
         world.check_recovery();
         assert_eq!((world.store.catalog().gaps().len(), world.copies.len()), (gaps, 2));
+        assert!(!world.has_problem(Problem::Gap), "the log may still arrive");
+        world.write_percent = 0;
+        world.run_for(2 * archive::LOG_UPLOAD_GRACE);
+        assert_eq!(world.has_problem(Problem::Gap), gaps > 0);
     }
 }
 
@@ -230,4 +234,18 @@ fn gap_is_closed_if_the_store_recovers_after_the_full_backup() {
     world.run_for(seconds(15));
     world.check_recovery();
     assert_eq!(world.store.catalog().gaps(), []);
+}
+
+#[test]
+fn gap_is_reported_while_the_wal_is_unreadable_and_closed_afterwards() {
+    let (mut world, _) = World::archiving(|settings| settings.retention = KEEP);
+    world.wal_unreadable_until = world.now.0 + seconds(200);
+    (0..3).for_each(|at| world.restart_with(at, |_| ()));
+    world.run_for(seconds(5));
+    world.write_percent = 0;
+    world.run_for(seconds(195));
+    assert!(world.has_problem(Problem::Gap));
+    world.run_for(seconds(610));
+    assert_eq!(world.store.catalog().gaps(), []);
+    assert!(!world.has_problem(Problem::Gap));
 }

@@ -19,8 +19,8 @@ const SEARCHED_ENTRIES_MAX: u64 = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum ContinueError {
     /// Its WAL lacks the entries, or cannot be read.
-    #[error("{0}")]
-    Wal(String),
+    #[error(transparent)]
+    Wal(#[from] wal::Error),
     /// Its WAL has another entry at this index.
     #[error("entry {0} is not the archived one: this cluster was copied or rolled back")]
     OtherHistory(u64),
@@ -46,21 +46,15 @@ pub(super) fn bases(survey: &Survey, own: &[&Chain]) -> Vec<Base> {
     logs[first.map_or(0, |at| at + 1)..].iter().map(|chain| chain.as_base()).collect()
 }
 
-/// Returns the start of the first gap after the entry `after`, unless a deletion has made that gap.
-pub(super) fn first_gap(survey: &Survey, own: &[&Chain], after: Option<u64>) -> Option<Base> {
-    let is_unintended = |gap: &Gap| {
-        let next = own
-            .iter()
-            .filter(|chain| chain.timeline == gap.timeline && chain.start() == gap.before);
-        next.filter_map(|chain| chain.manifest.writer?.log_end).any(|end| end <= gap.after.index)
-    };
-    let bases = bases(survey, own);
-    survey
-        .catalog
-        .gaps()
-        .into_iter()
-        .filter(|gap| Some(gap.after.index) > after && is_unintended(gap))
-        .find_map(|gap| bases.iter().rfind(|base| base.point.index == gap.after.index).copied())
+/// Returns the gaps that the cluster's log should have covered, in order, each with the end of the chain before it.
+pub(super) fn gaps(survey: &Survey, own: &[&Chain]) -> Vec<(Gap, Base)> {
+    let (catalog, bases) = (&survey.catalog, bases(survey, own));
+    let is_own = |gap: &Gap| own.iter().any(|chain| chain.timeline == gap.timeline);
+    let gaps = catalog.gaps().into_iter().filter(|gap| is_own(gap) && catalog.is_unintended(gap));
+    gaps.filter_map(|gap| {
+        Some((gap, *bases.iter().rfind(|base| base.point.index == gap.after.index)?))
+    })
+    .collect()
 }
 
 pub(super) fn request_mark(entry: &raft::Entry) -> Option<RequestMark> {
@@ -112,16 +106,15 @@ impl Backlog {
         base: Base,
         last: (u64, u64),
     ) -> Result<Self, ContinueError> {
-        let unreadable = |error: wal::Error| ContinueError::Wal(error.to_string());
         if let Some(mark) = base.request
-            && request_at(&mut wal, mark.index, last).map_err(unreadable)? != Some(mark)
+            && request_at(&mut wal, mark.index, last)? != Some(mark)
         {
             return Err(ContinueError::OtherHistory(mark.index));
         }
         let first = base.point.index;
         let mut ranges = match first == last.0 {
             true => vec![(first..=first, last.1)],
-            false => wal.terms(first, last).map_err(unreadable)?,
+            false => wal.terms(first, last)?,
         };
         let Some((range, _)) = ranges.first_mut().filter(|(_, term)| *term == base.term) else {
             return Err(ContinueError::OtherHistory(first));

@@ -54,14 +54,17 @@ pub enum Problem {
     Clock,
     /// A chain is damaged or unreadable.
     Damage,
+    /// The log lacks the entries before a full backup.
+    Gap,
 }
 
 impl Problem {
     /// All kinds.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Backup,
         Self::Clock,
         Self::Damage,
+        Self::Gap,
         Self::Log,
         Self::OtherCluster,
         Self::Prune,
@@ -79,6 +82,7 @@ impl Problem {
             Self::OtherCluster => "other_cluster",
             Self::Clock => "clock",
             Self::Damage => "damage",
+            Self::Gap => "gap",
         }
     }
 }
@@ -132,7 +136,7 @@ impl Monitor {
             catalog.chains.iter().rfind(|chain| !is_clear && Some(chain.timeline) != timeline);
         let evidence = other.map(|other| {
             format!(
-                "backup {} is of another cluster or history, so a restore needs --chain",
+                "backup {} is of another cluster or history, which a restore can confuse with this one",
                 other.id()
             )
         });
@@ -146,7 +150,8 @@ impl Monitor {
         }
     }
 
-    fn report(&mut self, problem: Problem, evidence: Option<String>) {
+    /// Sets or clears a problem, and logs it if it is new.
+    pub(super) fn report(&mut self, problem: Problem, evidence: Option<String>) {
         if let Some(error) = evidence.as_ref().filter(|_| !self.problems.contains_key(&problem)) {
             tracing::warn!(
                 kind = problem.name(),

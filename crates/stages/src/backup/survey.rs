@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use archive::Chain;
+use archive::{Chain, Gap, LOG_UPLOAD_GRACE};
 
 use super::schedule::{self, Decision, Situation};
 use super::{Action, Attempt, Backups, Problem, SURVEY_INTERVAL_MAX, Step, Survey, continuation};
@@ -45,14 +45,22 @@ impl Backups {
         }
         let log_end = continuation::bases(survey, &own).pop();
         self.log_end = log_end.map(|base| base.point.index);
+        let gaps =
+            self.settings.log_interval.map_or(Vec::new(), |_| continuation::gaps(survey, &own));
+        let (pending, lasting): (Vec<&Gap>, Vec<&Gap>) =
+            gaps.iter().map(|(gap, _)| gap).partition(|gap| survey.catalog.is_pending(gap));
+        let evidence = lasting
+            .last()
+            .map(|gap| format!("nothing can be restored between {} and {}", gap.after, gap.before));
+        self.monitor.report(Problem::Gap, evidence);
         let situation = Situation {
             live: self.chains.live().map(|(id, _)| id),
             log_end: log_end
                 .filter(|_| self.log_end > self.wal_lacks && self.attempt != Attempt::GivenUp),
-            gap: self
-                .settings
-                .log_interval
-                .and_then(|_| continuation::first_gap(survey, &own, self.wal_lacks)),
+            gap: gaps
+                .iter()
+                .map(|(_, base)| *base)
+                .find(|base| Some(base.point.index) > self.wal_lacks),
             own_backup_age: self.backed_up_at.map(|at| now - at),
             deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
             is_forced: request.is_some() || self.chains.is_ahead_of(survey.current.time),
@@ -73,7 +81,8 @@ impl Backups {
                 return None;
             }
             Decision::Wait(time) => {
-                self.survey_at = now + time.min(SURVEY_INTERVAL_MAX);
+                let limit = if pending.is_empty() { SURVEY_INTERVAL_MAX } else { LOG_UPLOAD_GRACE };
+                self.survey_at = now + time.min(limit);
                 self.monitor.set(Problem::Backup, None);
             }
             Decision::Defer => self.not_before = now + self.settings.turn_duration(),

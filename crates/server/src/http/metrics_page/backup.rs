@@ -54,7 +54,7 @@ pub(super) const BACKUPS: &[Metric] = &[
         Kind::Gauge,
         "retcd_backup_problem",
         &["kind"],
-        "1 while the backups have this problem: `backup`, `clock`, `damage`, `log`, `other_cluster`, `prune` or `store_missing`.",
+        "1 while the backups have this problem: `backup`, `clock`, `damage`, `gap`, `log`, `other_cluster`, `prune` or `store_missing`.",
         |s, out| {
             let Some(problems) = backups(s).map(|_| s.metrics.backup.problems()) else { return };
             for kind in Problem::ALL {

@@ -67,7 +67,7 @@ impl Actions {
             .is_some_and(archive_store::Error::is_full)
         {
             true => format!(
-                "{error}; enlarge the store, lower --backup-retention, or delete backups with `etcdutl snapshot prune`"
+                "{error}; enlarge the store; a lower --backup-retention also frees space, but the oldest states can then no longer be restored"
             ),
             false => error.to_string(),
         };
