@@ -26,7 +26,10 @@ impl Connection {
         let waiting = self.streams.iter().filter(|(_, known)| !known.queue.is_empty());
         for (stream, known) in waiting.clone() {
             assert!(known.queue.iter().all(|part| !part.is_empty()));
-            assert_ne!(self.ready.contains(stream), self.blocked.contains(stream));
+            assert_ne!(
+                self.ready.contains(stream),
+                self.blocked.contains(&(known.sendable, *stream))
+            );
         }
         let unsent = waiting.clone().flat_map(|(_, known)| &known.queue).map(bytes::Bytes::len);
         assert_eq!(unsent.sum::<usize>(), self.unsent);

@@ -149,8 +149,9 @@ pub struct Connection {
     ready: BTreeSet<u32>,
     /// The stream that had the last turn.
     turn: u32,
-    /// Streams with a queue and no window.
-    blocked: BTreeSet<u32>,
+    /// Streams with a queue that had no window at their last turn, each after its [`Stream::sendable`]. A larger initial window opens
+    /// them from the last to the first, so a SETTINGS frame need not visit them (CVE-2026-78669).
+    blocked: BTreeSet<(i64, u32)>,
     /// Streams whose queue has become empty.
     writable: BTreeSet<u32>,
     /// Bytes in the queues of all streams.
@@ -232,9 +233,9 @@ impl Connection {
             self.streams.clear();
             self.unsent = 0;
             self.finished = 0;
-            for streams in [&mut self.ready, &mut self.blocked, &mut self.writable] {
-                streams.clear();
-            }
+            self.ready.clear();
+            self.blocked.clear();
+            self.writable.clear();
         }
     }
 

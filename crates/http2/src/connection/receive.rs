@@ -345,12 +345,7 @@ impl Connection {
                 setting::INITIAL_WINDOW_SIZE => {
                     // Windows that exceed the largest size by this are noticed at their next WINDOW_UPDATE: to look at all
                     // streams now would make a flood of SETTINGS frames expensive.
-                    let has_grown = i64::from(value) > self.peer_window;
                     self.peer_window = i64::from(value);
-                    if has_grown {
-                        // Those whose window is still used up come back at their turn.
-                        self.ready.append(&mut self.blocked);
-                    }
                 }
                 // Larger frames are never sent: each would keep other streams waiting.
                 setting::MAX_FRAME_SIZE if !(PAYLOAD_MAX..1 << 24).contains(&(value as usize)) => {
@@ -396,15 +391,15 @@ impl Connection {
             return Err(Reason::PROTOCOL_ERROR);
         }
         let Some(known) = self.streams.get_mut(&stream) else { return Ok(None) };
+        if self.blocked.remove(&(known.sendable, stream)) {
+            self.ready.insert(stream);
+        }
         known.sendable += more;
         if more == 0 {
             return self.refuse(stream, Reason::PROTOCOL_ERROR);
         }
         if known.sendable + self.peer_window > i64::from(U31_MAX) {
             return self.refuse(stream, Reason::FLOW_CONTROL_ERROR);
-        }
-        if self.blocked.remove(&stream) {
-            self.ready.insert(stream);
         }
         Ok(None)
     }

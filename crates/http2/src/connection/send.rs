@@ -37,10 +37,11 @@ impl Connection {
     /// Sends a part of a response's body, as far as the windows allow. The rest follows by itself; `false` says that the caller
     /// should wait for [`Self::next_writable`] before it sends more.
     pub fn send(&mut self, stream: u32, mut data: Bytes) -> bool {
+        let others_wait = self.has_waiting_turns();
         let Some(known) = self.streams.get_mut(&stream) else { return true };
         let is_first = known.queue.is_empty();
         // Streams that wait for the connection's window, or for the socket, have their turns first.
-        let is_next = is_first && self.ready.is_empty();
+        let is_next = is_first && !others_wait;
         while is_next && !data.is_empty() && self.output.len() < OUTPUT_MAX {
             let length = known.window(self.peer_window, self.sendable).min(PAYLOAD_MAX);
             if length == 0 {
@@ -64,10 +65,11 @@ impl Connection {
 
     /// Sends `prefix` and `data` as one part: in one frame if the windows allow.
     pub fn send_with_prefix(&mut self, stream: u32, prefix: &[u8], mut data: Bytes) -> bool {
+        let others_wait = self.has_waiting_turns();
         let Some(known) = self.streams.get_mut(&stream) else { return true };
         let length = prefix.len() + data.len();
         let room = known.window(self.peer_window, self.sendable).min(PAYLOAD_MAX);
-        let must_wait = !known.queue.is_empty() || !self.ready.is_empty();
+        let must_wait = !known.queue.is_empty() || others_wait;
         if must_wait || length > room || self.output.len() >= OUTPUT_MAX {
             // Only the first frame is copied.
             let first = data.split_to(data.len().min(PAYLOAD_MAX.saturating_sub(prefix.len())));
@@ -147,7 +149,7 @@ impl Connection {
         if !known.queue.is_empty() {
             self.unsent -= known.queue.iter().map(Bytes::len).sum::<usize>();
             self.ready.remove(&stream);
-            self.blocked.remove(&stream);
+            self.blocked.remove(&(known.sendable, stream));
         }
         self.writable.remove(&stream);
         Some(known)
@@ -181,6 +183,15 @@ impl Connection {
         }
     }
 
+    /// Whether a larger initial window has opened the window of a blocked stream.
+    fn has_unblocked(&self) -> bool {
+        self.blocked.last().is_some_and(|(sendable, _)| sendable + self.peer_window > 0)
+    }
+
+    fn has_waiting_turns(&self) -> bool {
+        !self.ready.is_empty() || self.has_unblocked()
+    }
+
     /// Sends the next frame of a stream's queue. After the last one, ends the response if it is complete.
     fn take_turn(&mut self, stream: u32) {
         let Some(known) = self.streams.get_mut(&stream) else { return };
@@ -188,7 +199,7 @@ impl Connection {
         let Some(next) = known.queue.front_mut() else { return };
         let length = next.len().min(PAYLOAD_MAX).min(window);
         if length == 0 {
-            self.blocked.insert(stream);
+            self.blocked.insert((known.sendable, stream));
             return;
         }
         let part = next.split_to(length);
@@ -230,6 +241,10 @@ impl Connection {
             self.output = BytesMut::new();
         }
         while self.output.len() < OUTPUT_MAX && self.sendable > 0 {
+            // Only one for each turn: the client may lower the initial window again before the others can send.
+            if self.has_unblocked() {
+                self.ready.extend(self.blocked.pop_last().map(|(_, stream)| stream));
+            }
             let after = self.ready.range(self.turn + 1..).next().or_else(|| self.ready.first());
             let Some(&stream) = after else { break };
             self.turn = stream;
@@ -267,7 +282,9 @@ impl Connection {
     pub fn count_stalls(&mut self, calls: u32) -> Vec<u32> {
         let has_progressed = std::mem::take(&mut self.has_progressed);
         let ready = self.ready.iter().map(|stream| (*stream, !has_progressed));
-        let blocked = self.blocked.iter().map(|stream| (*stream, true));
+        let blocked = self.blocked.iter().map(|(sendable, stream)| {
+            (*stream, !has_progressed || sendable + self.peer_window <= 0)
+        });
         let mut stalled = Vec::new();
         for (stream, is_stalled) in ready.chain(blocked) {
             let Some(known) = self.streams.get_mut(&stream) else { continue };

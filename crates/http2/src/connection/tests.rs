@@ -108,6 +108,12 @@ impl Client {
         }
     }
 
+    fn set_initial_window(&mut self, window: u32) {
+        self.initial = i64::from(window);
+        let payload = [&[0, 4][..], &window.to_be_bytes()].concat();
+        self.send(kind::SETTINGS, 0, 0, &payload).unwrap();
+    }
+
     fn add_window(&mut self, stream: u32, more: u32) {
         if stream == 0 {
             self.window += i64::from(more);
@@ -417,6 +423,43 @@ fn stream_is_stalled_by_its_client_and_not_by_other_streams() {
     assert_eq!(client.server.count_stalls(2), [1, 3]);
 }
 
+#[test]
+fn cve_2026_78669_settings_frames_visit_only_streams_that_send() {
+    let mut client = Client::new(Settings { max_streams: 200, ..SETTINGS });
+    // The first response leaves one byte of the connection's window.
+    client.request(1, flag::END_STREAM, &[]).unwrap();
+    client.server.send(1, vec![0; DEFAULT_WINDOW as usize - 1].into());
+    client.read();
+    client.set_initial_window(0);
+    let streams = (3..).step_by(2).take(100);
+    for stream in streams.clone() {
+        client.request(stream, flag::END_STREAM, &[]).unwrap();
+        client.server.send(stream, "body".into());
+    }
+    client.read();
+    client.set_initial_window(1);
+    client.set_initial_window(0);
+    assert_eq!(client.server.blocked.len(), 100);
+
+    client.set_initial_window(1);
+    client.read();
+    assert_eq!((client.window, client.server.blocked.len()), (0, 99));
+    // The others only wait for their turn.
+    assert_eq!(client.server.count_stalls(1), []);
+    client.set_initial_window(0);
+    client.add_window(0, 1000);
+    client.read();
+
+    client.set_initial_window(4);
+    client.request(999, flag::END_STREAM, &[]).unwrap();
+    assert!(!client.server.send(999, "body".into()), "a new response went first");
+    client.read();
+    for stream in streams {
+        assert_eq!(client.streams[&stream].1, b"body");
+    }
+    client.server.check(&BTreeMap::new());
+}
+
 /// gRPC clients ping while they receive a large response, and may do so as long as parts of it arrive.
 #[test]
 fn each_part_of_a_large_response_is_an_answer() {
@@ -506,9 +549,7 @@ proptest! {
                 Step::Allow(index, more) => client.add_window(index.map_or(0, |index| index * 2 + 1), more),
                 Step::Initial(window) => {
                     client.read();
-                    client.initial = i64::from(window);
-                    let payload = [&[0, 4][..], &window.to_be_bytes()].concat();
-                    client.send(kind::SETTINGS, 0, 0, &payload).unwrap();
+                    client.set_initial_window(window);
                 }
                 Step::Read => client.read(),
             }
