@@ -58,13 +58,17 @@ pub(crate) async fn update(raft: &RaftNode) {
     }
     let current = known.membership.version();
     // In a new cluster, this waits until the members can be asked, for a limited time.
-    let has_older = pre_3_5_members::exist(raft).await;
-    let lowest = versions(raft).await.and_then(|versions| versions.into_iter().min());
+    let others = pre_3_5_members::ask(raft).await;
+    let lowest = versions(raft, &others).and_then(|versions| versions.into_iter().min());
     let Some(next) = decide(raft.local.version, current, lowest, known.membership.downgrade())
     else {
         return;
     };
-    let (op, api) = request(next, has_older, lowest);
+    let (op, api) = if pre_3_5_members::may_exist(raft.local.version, current, &others) {
+        (machine::v2::cluster_version(next), "v2")
+    } else {
+        (Op::ClusterVersionSet(ClusterVersionSetRequest { ver: next.to_string() }), "v3")
+    };
     match current {
         None => {
             tracing::info!(cluster_version = %next, "setting up initial cluster version using {api} API");
@@ -74,16 +78,6 @@ pub(crate) async fn update(raft: &RaftNode) {
     if let Err(error) = raft.propose(op.into()).await {
         // The next check tries again.
         tracing::warn!(error = %error, "failed to update cluster version");
-    }
-}
-
-/// Returns the request that sets the cluster version, and the name of its API. `has_older` comes from the current cluster version, so
-/// only `lowest` shows a member that was just downgraded to 3.4.
-fn request(next: Version, has_older: bool, lowest: Option<Version>) -> (Op, &'static str) {
-    if has_older || lowest.is_some_and(|lowest| !lowest.has_v3_cluster_requests()) {
-        (machine::v2::cluster_version(next), "v2")
-    } else {
-        (Op::ClusterVersionSet(ClusterVersionSetRequest { ver: next.to_string() }), "v3")
     }
 }
 
@@ -132,7 +126,7 @@ pub(crate) async fn end_downgrade(raft: &RaftNode) {
     else {
         return;
     };
-    let versions = versions(raft).await.unwrap_or_default();
+    let versions = versions(raft, &peer_versions::fetch(&raft.others()).await).unwrap_or_default();
     if versions.is_empty() || versions.iter().any(|version| version.of_cluster() != target) {
         return;
     }
@@ -143,9 +137,9 @@ pub(crate) async fn end_downgrade(raft: &RaftNode) {
 }
 
 /// Returns the versions of all members; `None` unless all of them reported theirs.
-async fn versions(raft: &RaftNode) -> Option<Vec<Version>> {
+fn versions(raft: &RaftNode, others: &[(u64, Option<Version>)]) -> Option<Vec<Version>> {
     let mut versions = vec![raft.local.version];
-    for (id, version) in peer_versions::fetch(&raft.others()).await {
+    for &(id, version) in others {
         if version.is_none() {
             tracing::warn!(remote_member_id = format!("{id:x}"), "failed to get version");
         }
@@ -183,12 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn cluster_version_is_lowered_to_3_4_with_a_request_that_3_4_knows() {
-        let v3_4 = Version::v3(4, 0);
-        check(V3_5, "3.5.0", Some(v3_4), "", "3.4.0");
-        assert_eq!(request(v3_4, false, Some(v3_4)).0, machine::v2::cluster_version(v3_4));
-        // The members that have not responded may run 3.7, which does not know that request.
-        assert!(matches!(request(UNDECIDED, false, None).0, Op::ClusterVersionSet(_)));
+    fn cluster_version_is_lowered_to_3_4_after_a_member() {
+        check(V3_5, "3.5.0", Some(Version::v3(4, 0)), "", "3.4.0");
     }
 
     #[test]

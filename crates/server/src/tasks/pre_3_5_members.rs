@@ -4,9 +4,8 @@
 //! So in their presence, this member uses the requests of etcd 3.5 for both ([`machine::v2`]). Otherwise it must not use
 //! those, because members of 3.7 stop at them.
 //!
-//! A cluster version of 3.5 or more means that there are no older members. A lower one means that there are, or that there
-//! were until a moment ago. A new cluster has no version yet, so its members are asked for theirs. Members that start slowly
-//! are waited for, once in the life of a cluster.
+//! The cluster version alone does not tell: a new cluster has none, and it stays at 3.5 until after a member was downgraded to 3.4. So the
+//! members are asked for their versions. Members that start slowly are waited for, once in the life of a cluster.
 
 use std::time::Duration;
 
@@ -22,48 +21,69 @@ use crate::state::RaftNode;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Pause before the members are asked again.
 const RETRY: Duration = Duration::from_millis(50);
+/// Maximum delay of a restart by a member that does not respond. It allows a TLS handshake between regions.
+const RESTART_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Returns whether the cluster has members older than 3.5. If necessary, waits for the members' answers, but at most
-/// [`WAIT_MAX`] once there is a leader. After that, members without an answer count as new.
+/// Asks the other members if necessary, and returns the result of [`may_exist`].
 pub(crate) async fn exist(raft: &RaftNode) -> bool {
+    let (own, cluster) = (raft.local.version, || raft.pipeline.cluster.get().membership.version());
+    let versions = if !is_next_to_3_4(own) {
+        Vec::new()
+    } else if is_decided(cluster()) {
+        timeout(RESTART_WAIT_MAX, ask(raft)).await.unwrap_or_else(|_| vec![(0, None)])
+    } else {
+        ask(raft).await
+    };
+    may_exist(own, cluster(), &versions)
+}
+
+/// Returns the versions of the other members. In a new cluster that may have older members, waits for their responses, but at most
+/// [`WAIT_MAX`] once there is a leader.
+pub(super) async fn ask(raft: &RaftNode) -> Vec<(u64, Option<Version>)> {
     let mut deadline = None;
     let mut changes = raft.pipeline.cluster.changes();
     loop {
         let known = raft.pipeline.cluster.get();
-        if let Some(answer) = answer_by_versions(raft.local.version, known.membership.version()) {
-            return answer;
-        }
+        let (own, cluster) = (raft.local.version, known.membership.version());
         // Before the first entries are applied, the members are unknown.
         let is_founded = known.membership.members().len() > 0;
         let versions = peer_versions::fetch(&raft.others()).await;
-        if versions
-            .iter()
-            .any(|(_, version)| version.is_some_and(|version| !version.has_v3_cluster_requests()))
+        let is_complete = is_founded && versions.iter().all(|(_, version)| version.is_some());
+        let is_late = raft.status.leader() != NodeId::NONE
+            && Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
+        if is_complete
+            || is_late
+            || !is_next_to_3_4(own)
+            || is_decided(cluster)
+            || may_exist(own, cluster, &versions)
         {
-            return true;
-        }
-        if is_founded && versions.iter().all(|(_, version)| version.is_some()) {
-            return false;
-        }
-        if raft.status.leader() != NodeId::NONE {
-            let end = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
-            if Instant::now() >= end {
-                return false;
-            }
+            return versions;
         }
         // Look again when the members or the cluster version change. If the member stops, this future is dropped.
         let _ = timeout(RETRY, changes.changed()).await;
     }
 }
 
-/// Returns the answer if the versions of this member and of the cluster are sufficient for it.
-fn answer_by_versions(own: Version, cluster: Option<Version>) -> Option<bool> {
-    if own.one_below().has_v3_cluster_requests() {
-        // The versions of members differ by at most one minor version.
-        return Some(false);
-    }
-    let decided = cluster.filter(|version| *version > UNDECIDED)?;
-    Some(!decided.has_v3_cluster_requests())
+/// Returns whether a member older than 3.5 may have to apply a request that is proposed now.
+pub(super) fn may_exist(
+    own: Version,
+    cluster: Option<Version>,
+    others: &[(u64, Option<Version>)],
+) -> bool {
+    let cluster = cluster.filter(|_| is_decided(cluster));
+    // A member that does not respond may be restarting with the previous version. In a new cluster it may as well run 3.7.
+    let versions =
+        others.iter().filter_map(|(_, version)| version.or(cluster.map(Version::one_below)));
+    is_next_to_3_4(own) && versions.chain(cluster).any(|version| !version.has_v3_cluster_requests())
+}
+
+/// The versions of members differ by at most one minor version.
+fn is_next_to_3_4(own: Version) -> bool {
+    !own.one_below().has_v3_cluster_requests()
+}
+
+fn is_decided(cluster: Option<Version>) -> bool {
+    cluster > Some(UNDECIDED)
 }
 
 #[cfg(test)]
@@ -71,14 +91,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cluster_version_tells_whether_members_are_older_than_3_5() {
-        let [v3_5, v3_6, v3_7] = Version::EMULATED;
-        assert_eq!(answer_by_versions(v3_5, Some(Version::v3(4, 0))), Some(true));
-        assert_eq!(answer_by_versions(v3_5, Some(Version::v3(5, 0))), Some(false));
-        assert_eq!(answer_by_versions(v3_5, Some(Version::v3(6, 0))), Some(false));
-        assert_eq!(answer_by_versions(v3_5, Some(UNDECIDED)), None);
-        assert_eq!(answer_by_versions(v3_5, None), None);
-        assert_eq!(answer_by_versions(v3_6, None), Some(false));
-        assert_eq!(answer_by_versions(v3_7, Some(Version::v3(6, 0))), Some(false));
+    fn member_that_was_or_may_be_downgraded_to_3_4_counts_before_the_cluster_version_is_lowered() {
+        let [v3_4, v3_5, v3_6] = [4, 5, 6].map(|minor| Some(Version::v3(minor, 0)));
+        for (own, cluster, other, expected) in [
+            (v3_5, v3_5, v3_4, true),
+            (v3_5, v3_5, None, true),
+            (v3_5, v3_5, v3_5, false),
+            (v3_5, v3_5, v3_6, false),
+            (v3_5, v3_4, v3_5, true),
+            (v3_5, v3_6, None, false),
+            (v3_5, None, v3_4, true),
+            (v3_5, None, None, false),
+            (v3_5, Some(UNDECIDED), None, false),
+            (v3_6, v3_5, None, false),
+        ] {
+            let found = may_exist(own.unwrap(), cluster, &[(1, own), (2, other)]);
+            assert_eq!(found, expected, "{own:?} {cluster:?} {other:?}");
+        }
     }
 }
