@@ -484,8 +484,9 @@ impl Client {
             {
                 Err(Error::DeadlineExceeded { detail: status.message().to_owned() })
             }
-            Ok(Err(status)) => Err(status.into()),
-            Err(_) => Err(self.deadline_error(connection.get())),
+            Ok(Err(status)) if Instant::now() < deadline => Err(status.into()),
+            // The server resets the stream at the deadline, and that can arrive before the timer fires.
+            Ok(Err(_)) | Err(_) => Err(self.deadline_error(connection.get())),
         }
     }
 
@@ -605,4 +606,27 @@ fn jitter(attempt: u32) -> f64 {
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(0, |since| since.subsec_nanos());
     f64::from(nanos.wrapping_add(attempt) % 1000) / 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stream_that_is_reset_at_the_deadline_is_deadline_exceeded() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client =
+            Client::connect([listener.local_addr().unwrap().to_string()], Options::default())
+                .await
+                .unwrap();
+        let reset = |_, _| async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Err::<Response<()>, _>(Status::unavailable("stream was reset"))
+        };
+        for (seconds, code) in [(1, Code::DeadlineExceeded), (2, Code::Unavailable)] {
+            let deadline = Some(Instant::now() + Duration::from_secs(seconds));
+            let outcome = client.attempt(&(), &reset, deadline, &ConnectionSlot::default()).await;
+            assert_eq!(outcome.unwrap_err().code(), code);
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::time::Duration;
 
 use http::Request;
 use http_body_util::BodyExt as _;
@@ -19,7 +20,7 @@ use tls::Acceptor;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -136,7 +137,7 @@ impl RequestHandler for Handler {
             let answer = match limit {
                 Ok(None) => answer.await,
                 // Members enforce the deadline too, but the call may be waiting for one that answers.
-                Ok(Some(limit)) => timeout(limit, answer).await.unwrap_or_else(|_| {
+                Ok(Some(limit)) => in_time(limit, answer).await.unwrap_or_else(|| {
                     Ok(Status::deadline_exceeded("context deadline exceeded").into_http())
                 }),
                 Err(why) => Ok(Status::internal(why).into_http()),
@@ -147,6 +148,13 @@ impl RequestHandler for Handler {
     }
 }
 
+/// Returns `None` once `limit` has passed, even if the result came before the timer fired. A member cuts its response off at the same
+/// deadline, which would look like a broken connection.
+async fn in_time<F: Future>(limit: Duration, call: F) -> Option<F::Output> {
+    let begun = Instant::now();
+    timeout(limit, call).await.ok().filter(|_| begun.elapsed() < limit)
+}
+
 /// Counts the large parts of a body against the pool until they are sent. The connection counts the smaller ones.
 fn counted(body: Body, pool: Pool) -> Body {
     Body::new(body.map_frame(move |frame| {
@@ -155,4 +163,30 @@ fn counted(body: Body, pool: Pool) -> Body {
             length => pool.force(length).attach(data),
         })
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn response_that_a_member_cuts_off_at_the_deadline_is_deadline_exceeded() {
+        let cut_off = async || {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Status::unavailable("stream was reset").into_http::<axum::body::Body>()
+        };
+        let routes = Routes::from(axum::Router::new().fallback(cut_off));
+        let handler = Handler { routes, peer: Peer(None), responses: Pool::new(1024, 1024) };
+        for (limit, code) in [("1S", Code::DeadlineExceeded), ("2S", Code::Unavailable)] {
+            let request = Request::post("/etcdserverpb.KV/Range")
+                .version(http::Version::HTTP_2)
+                .header("content-type", "application/grpc")
+                .header("grpc-timeout", limit);
+            let reply = handler.call(request.body(RequestBody::Whole("".into())).unwrap()).await;
+            let Reply::Http(response) = reply else { panic!("the call has succeeded") };
+            assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), code);
+        }
+    }
 }
