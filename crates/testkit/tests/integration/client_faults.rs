@@ -424,6 +424,40 @@ async fn watch_ends_if_the_revision_has_gone_back() {
 }
 
 #[tokio::test]
+async fn leaders_are_listed_again_if_the_revision_has_gone_back() {
+    let program = programs::ours().unwrap().etcd;
+    // A lone member's watch resumes. That of a member that loses its quorum ends before the restore.
+    for count in [1, 2] {
+        let (before, after) = tokio::join!(Site::start(&program, count), Site::start(&program, 1));
+        let ((client, link), restored) = (before.connect().await, after.connect().await.0);
+        if count > 1 {
+            client.set_endpoints([before.members[0].endpoint()]);
+        }
+        restored.put("e/a", "restored").await.unwrap();
+        let mut leaders = client.leaders(b"e");
+        let mut next =
+            async || timeout(TIMEOUT, leaders.next()).await.unwrap().unwrap().kvs.remove(0).value;
+        for value in ["1", "2", "3", "4"] {
+            client.put("e/b", value).await.unwrap();
+            assert_eq!(next().await, value);
+        }
+        if count > 1 {
+            before.signal(&[1], Signal::KILL);
+            let page = || get(&before.members[0].endpoint(), "/metrics").1;
+            until("the watch ends", async || {
+                page().contains("\netcd_debugging_mvcc_watcher_total 0\n")
+            })
+            .await;
+        }
+        client.set_endpoints([after.members[0].endpoint()]);
+        link.send_replace(Link::Cut);
+        assert_eq!(next().await, "restored");
+        restored.put("e/a", "proclaimed").await.unwrap();
+        assert_eq!(next().await, "proclaimed");
+    }
+}
+
+#[tokio::test]
 async fn late_write_of_a_mirror_brings_back_no_older_value() {
     let ours = programs::ours().unwrap();
     let site = Site::start(&ours.etcd, 1).await;

@@ -111,12 +111,9 @@ fn lock_stops_its_command_and_the_children_when_the_lock_is_lost() {
         // Ends with the folder at the latest, so that a failed test leaves no process behind.
         let script =
             format!("{trap} (touch begun; while [ -e begun ]; do sleep 0.05; done) & wait");
-        // After an outage, the command waits for the end of the lease, and then for its revocation.
-        let (timeout, ttl) = match loss {
-            "outage" => ("--command-timeout=3s", "--ttl=5"),
-            _ => ("--command-timeout=60s", "--ttl=600"),
-        };
-        let lock = [timeout, "lock", ttl, "l", "--", "sh", "-c", &script];
+        // After an outage, etcdctl exits when the lease ends. An attempt to revoke the lease would outlast the test.
+        let ttl = if loss == "outage" { "--ttl=5" } else { "--ttl=600" };
+        let lock = ["--command-timeout=24h", "lock", ttl, "l", "--", "sh", "-c", &script];
         let mut command = etcdctl(&endpoint, &lock);
         command.current_dir(folder.path()).default_signals().stderr(Stdio::piped());
         let locked = command.spawn().unwrap();

@@ -22,6 +22,8 @@ enum Action {
     Delay,
     /// Forwards the request, drops its response, and closes the connection at the release.
     LoseResponse,
+    /// Drops the request, and closes the connection at the release.
+    LoseRequest,
 }
 
 impl Trap {
@@ -143,6 +145,27 @@ fn revert_counts_a_transaction_whose_response_was_lost_once() {
     assert_eq!((code, &summary(&text)["counts"]), (0, &json!({"restored": 2, "deleted": 1})));
     assert!(text.contains("Retrying"), "{text}");
     assert_eq!((server.revision(), server.content().as_str()), (6, "a/1 marker a/2 old"));
+}
+
+#[test]
+fn revert_warns_if_a_repeated_request_only_restores_deleted_keys() {
+    let warning = "Warning: a request had to be repeated. If the keys from a/1 to a/2 are all";
+    let server = Server::ours(&[]);
+    server.run("put a/1 marker");
+    server.run("put a/2 old");
+    for (action, change, warns) in [
+        (Action::LoseRequest, "del a/2", true),
+        // The guard of an overwritten key never holds again.
+        (Action::LoseRequest, "put a/2 bad", false),
+        (Action::Delay, "del a/2", false),
+    ] {
+        server.run("del a/1");
+        server.run(change);
+        let (code, text) =
+            Trap::start(&server, b"marker", action).revert(&["--to-revision=3"], || {});
+        assert_eq!((code, text.contains(warning)), (0, warns), "{change}: {text}");
+        assert_eq!(server.content(), "a/1 marker a/2 old");
+    }
 }
 
 #[test]
