@@ -5,9 +5,12 @@
 //!
 //! The pod's grace period covers `WAIT`, and a hung member would use all of it. So the hook leaves `entrypoint kill-member` behind, which
 //! sends SIGKILL in time. That needs `shareProcessNamespace`: process 1 cannot be killed from its own namespace.
+//!
+//! The kubelet does not end a running hook at `kubectl delete --force`, and the member would keep its volume from the new pod. So the
+//! hook also ends when the headless Service in `RETCD_SERVICE` no longer lists this pod. It does list terminating pods.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -31,6 +34,10 @@ const FIRST_VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT_VALIDITY: Duration = Duration::from_secs(60);
 /// Time from SIGTERM to SIGKILL: Kubernetes' default.
 const KILL_AFTER: Duration = Duration::from_secs(30);
+/// Pause between two lookups of the Service.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
+/// The pod is gone after this many responses in a row without it. They take 45 s, because CoreDNS's cache can lack a new pod for 30 s.
+const MISSES_MAX: u32 = 15;
 
 /// The member's response.
 #[derive(Debug, Clone, Copy)]
@@ -75,13 +82,42 @@ pub(crate) fn hook(arguments: &[String]) -> Result<()> {
         text.parse().map(Duration::from_secs).with_context(|| format!("read the seconds {text:?}"))
     };
     let (mut deadline, start) = (Deadline::new(seconds(delay)?, seconds(wait)?), Instant::now());
-    while !deadline.is_over(ask().unwrap_or(Verdict::Unknown), start.elapsed()) {
+    let service = std::env::var("RETCD_SERVICE").ok();
+    // A lookup can block for longer than the member may go without a request.
+    let removal = std::thread::spawn(move || {
+        wait_for_removal(std::iter::repeat_with(|| {
+            std::thread::sleep(LOOKUP_INTERVAL);
+            lists_this_pod(service.as_deref()?)
+        }));
+    });
+    while !removal.is_finished()
+        && !deadline.is_over(ask().unwrap_or(Verdict::Unknown), start.elapsed())
+    {
         std::thread::sleep(POLL);
     }
     // The container runtime waits for every process that has the hook's output open.
     let mut kill = Command::new(std::env::current_exe().context("find the entrypoint")?);
     kill.arg(KILL).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     kill.spawn().map(drop).with_context(|| format!("start {KILL}"))
+}
+
+/// Consumes results of [`lists_this_pod`] until they show that the pod is gone. A failed lookup shows nothing.
+fn wait_for_removal(lookups: impl Iterator<Item = Option<bool>>) {
+    let mut misses = 0;
+    for is_listed in lookups.flatten() {
+        misses = if is_listed { 0 } else { misses + 1 };
+        if misses == MISSES_MAX {
+            return;
+        }
+    }
+}
+
+/// Returns whether a name has an address of this pod, or `None` if the lookup fails.
+fn lists_this_pod(service: &str) -> Option<bool> {
+    let is_remote = |address| {
+        UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+    };
+    Some(!(service, 0).to_socket_addrs().ok()?.all(is_remote))
 }
 
 fn ask() -> std::io::Result<Verdict> {
@@ -134,6 +170,20 @@ mod tests {
         assert_eq!(end(|_| Wait), 1005);
         assert_eq!(end(|now| if now < 100 { Wait } else { Stop }), 100);
         assert_eq!(end(|now| if now < 3 { Stop } else { Wait }), 1005);
+    }
+
+    #[test]
+    fn pod_is_gone_only_if_the_service_keeps_responding_without_it() {
+        let lookups = |result: fn(u32) -> Option<bool>| {
+            let mut numbers = 0..1000;
+            wait_for_removal(numbers.by_ref().map(result));
+            numbers.start
+        };
+        assert_eq!(lookups(|number| Some(number < 100)), 115);
+        assert_eq!(lookups(|number| (number % 2 == 1).then_some(false)), 30);
+        assert_eq!(lookups(|number| Some(number % 12 == 11)), 1000);
+        assert_eq!(lookups(|_| None), 1000);
+        assert_eq!(lists_this_pod("127.0.0.1"), Some(true));
     }
 
     #[test]
