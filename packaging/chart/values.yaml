@@ -115,7 +115,8 @@ scaleDown:
 # A terminating member keeps serving this long, until all nodes have removed it from the Service.
 shutdownDelaySeconds: 5
 # Then it keeps running for at most this long while the quorum needs it, because another member is down.
-# null: a day, or 0 if image.tag does not show retcd 0.2 or later, because earlier images cannot wait.
+# The pod's grace period is both times and 30 s. Keep it within an hour, or Karpenter may ignore the PodDisruptionBudget.
+# null: the rest of that hour, or 0 if image.tag does not show retcd 0.2 or later, because earlier images cannot wait.
 # 0: it does not wait, and the delay above needs Kubernetes 1.30.
 quorumWaitSeconds: null
 # Extra pause after each member in a rolling update.
@@ -127,7 +128,7 @@ resources:
     cpu: 100m
     memory: 256Mi
 
-# An existing ServiceAccount for the members. Empty: the namespace's default.
+# An existing ServiceAccount for the members and their backup Jobs. Empty: the namespace's default.
 serviceAccountName: ""
 nodeSelector: {}
 tolerations: []

@@ -10,6 +10,8 @@ The variables that the chart sets for a member, as a map. Empty ones are left ou
 {{- $s3 := .Values.s3 | default dict }}
 # For etcdutl in `kubectl exec`: the root file system is read-only.
 TMPDIR: /var/lib/etcd
+# For the preStop hook: this name has the addresses of all members' pods.
+RETCD_SERVICE: {{ .Release.Name }}-members.{{ .Release.Namespace }}.svc
 ETCD_NAME: $(RETCD_POD)
 ETCD_DATA_DIR: /var/lib/etcd/data
 ETCD_LISTEN_CLIENT_URLS: {{ $scheme }}://0.0.0.0:2379

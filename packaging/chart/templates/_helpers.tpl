@@ -1,10 +1,10 @@
 {{- define "retcd.labels" -}}
-app.kubernetes.io/name: {{ .Chart.Name }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/name: {{ quote .Chart.Name }}
+app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end }}
 
 {{- define "retcd.image" -}}
-{{ .Values.image.repository }}:{{ include "retcd.text" (.Values.image.tag | default .Chart.AppVersion) }}
+{{ printf "%s:%s" .Values.image.repository (include "retcd.text" (.Values.image.tag | default .Chart.AppVersion)) | quote }}
 {{- end }}
 
 {{/* Not empty if the image's tag shows retcd 0.2 or later. Earlier images lack commands that the hooks of this chart run. */}}
@@ -23,12 +23,23 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .name }}.{{ .root.Release.Name }}-members.{{ .root.Release.Namespace }}.svc
 {{- end }}
 
-{{/* Runs as the image's unprivileged user. */}}
+{{/*
+The securityContext of a pod. It runs as the image's unprivileged user, except on OpenShift, which assigns the IDs and refuses others.
+If OpenShift has admitted the members with a fixed UID, that UID owns their files, so a pod with `.mountsClaim` keeps it.
+*/}}
 {{- define "retcd.pod-security" -}}
+{{- $isFixed := not (.root.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+{{- if and (not $isFixed) .mountsClaim }}
+{{- $live := lookup "apps/v1" "StatefulSet" .root.Release.Namespace .root.Release.Name }}
+{{- $wasRefused := and (dig "spec" "replicas" 0 $live) (not (dig "status" "replicas" 0 $live)) }}
+{{- $isFixed = and (dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $live) (not $wasRefused) }}
+{{- end -}}
 runAsNonRoot: true
+{{- if $isFixed }}
 runAsUser: 1001
 runAsGroup: 1001
 fsGroup: 1001
+{{- end }}
 # Otherwise the kubelet adds group permissions to all files at every start.
 fsGroupChangePolicy: OnRootMismatch
 seccompProfile:
@@ -55,12 +66,19 @@ capabilities:
 {{- end }}
 {{- end }}
 
-{{- define "retcd.credential-volumes" -}}
-{{- with .Values.tls.secret }}
-- { name: certificates, secret: { secretName: {{ . }} } }
+{{/* A name from the values, in quotes: YAML reads n, off or 123 as another type. Earlier charts needed the quotes in the value. */}}
+{{- define "retcd.name" -}}
+{{ include "retcd.text" . | trimAll "\"'" | quote }}
 {{- end }}
-{{- with .Values.authentication.secret }}
-- { name: authentication, secret: { secretName: {{ . }} } }
+
+{{/* With `.optional`, the pod also starts while the Secrets do not exist. */}}
+{{- define "retcd.credential-volumes" -}}
+{{- $optional := ternary ", optional: true" "" .optional }}
+{{- with .root.Values.tls.secret }}
+- { name: certificates, secret: { secretName: {{ include "retcd.name" . }}{{ $optional }} } }
+{{- end }}
+{{- with .root.Values.authentication.secret }}
+- { name: authentication, secret: { secretName: {{ include "retcd.name" . }}{{ $optional }} } }
 {{- end }}
 {{- end }}
 

@@ -1,10 +1,13 @@
 {{/*
 How long a deleted pod may wait until the quorum no longer needs its member. With an image that lacks the hook, a pod would stop without
 the shutdown delay, and a hung one would use all of this time.
+
+By default the pod's grace period is an hour. Karpenter deletes a pod without asking its PodDisruptionBudget as soon as the node has
+less time left than that period, so a long one takes all members down together.
 */}}
 {{- define "retcd.quorum-wait" -}}
 {{- if not (kindIs "invalid" .Values.quorumWaitSeconds) }}{{ int .Values.quorumWaitSeconds }}
-{{- else if include "retcd.image-has-hooks" . }}86400
+{{- else if include "retcd.image-has-hooks" . }}{{ sub 3570 (dig "shutdownDelaySeconds" 5 .Values.AsMap) | max 0 }}
 {{- else }}0{{ end }}
 {{- end }}
 

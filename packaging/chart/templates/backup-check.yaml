@@ -45,7 +45,7 @@ spec:
       serviceAccountName: {{ quote . }}
       {{- end }}
       automountServiceAccountToken: false
-      securityContext: {{- include "retcd.pod-security" . | nindent 8 }}
+      securityContext: {{- include "retcd.pod-security" (dict "root" . "mountsClaim" true) | nindent 8 }}
       imagePullSecrets: {{- toYaml .Values.pullSecrets | nindent 8 }}
       nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
       tolerations: {{- toYaml .Values.tolerations | nindent 8 }}

@@ -10,7 +10,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.backups.class }}
-  storageClassName: {{ . }}
+  storageClassName: {{ include "retcd.name" . }}
   {{- end }}
   resources:
     requests:
@@ -37,7 +37,12 @@ spec:
         spec:
           restartPolicy: Never
           enableServiceLinks: false
-          securityContext: {{- include "retcd.pod-security" $ | nindent 12 }}
+          # The members' account may be what admits their UID, or what has the pull secret.
+          {{- with $.Values.serviceAccountName }}
+          serviceAccountName: {{ quote . }}
+          {{- end }}
+          automountServiceAccountToken: false
+          securityContext: {{- include "retcd.pod-security" (dict "root" $ "mountsClaim" true) | nindent 12 }}
           imagePullSecrets: {{- toYaml $.Values.pullSecrets | nindent 12 }}
           nodeSelector: {{- toYaml $.Values.nodeSelector | nindent 12 }}
           tolerations: {{- toYaml $.Values.tolerations | nindent 12 }}
@@ -57,5 +62,5 @@ spec:
                 {{- include "retcd.credential-mounts" $ | nindent 16 }}
           volumes:
             - { name: backups, persistentVolumeClaim: { claimName: {{ $.Release.Name }}-backups } }
-            {{- include "retcd.credential-volumes" $ | nindent 12 }}
+            {{- include "retcd.credential-volumes" (dict "root" $ "optional" false) | nindent 12 }}
 {{- end }}

@@ -9,7 +9,7 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "retcd.labels" . | nindent 4 }}
 spec:
   serviceName: {{ .Release.Name }}-members
@@ -39,7 +39,7 @@ spec:
       {{- with .Values.serviceAccountName }}
       serviceAccountName: {{ quote . }}
       {{- end }}
-      securityContext: {{- include "retcd.pod-security" . | nindent 8 }}
+      securityContext: {{- include "retcd.pod-security" (dict "root" . "mountsClaim" true) | nindent 8 }}
       imagePullSecrets: {{- toYaml .Values.pullSecrets | nindent 8 }}
       nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
       tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
@@ -118,7 +118,7 @@ spec:
             - { name: s3-ca, mountPath: /s3-ca, readOnly: true }
             {{- end }}
       volumes:
-        {{- include "retcd.credential-volumes" . | nindent 8 }}
+        {{- include "retcd.credential-volumes" (dict "root" . "optional" false) | nindent 8 }}
         {{- with $backups.claim }}
         - { name: backups, persistentVolumeClaim: { claimName: {{ quote . }} } }
         {{- end }}
@@ -138,7 +138,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.class }}
-        storageClassName: {{ . }}
+        storageClassName: {{ include "retcd.name" . }}
         {{- end }}
         resources:
           requests:
@@ -150,7 +150,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "retcd.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1

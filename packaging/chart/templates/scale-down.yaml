@@ -6,7 +6,8 @@ Scaling down. Hooks run in this order, before Helm changes the member list and t
 2. The Job removes the other members. If it fails, Helm stops, and all pods stay.
 
 Helm renders a rollback's hooks with the revision that they restore, and Argo CD runs pre-upgrade hooks at every sync. So the Job
-compares the two lists when it runs, and needs the cluster only if the list shrinks.
+compares the two lists when it runs, and needs the cluster only if the list shrinks. At Argo CD's first sync, no other object of the
+application exists yet, so the Job's pod must start without the Secrets and without the members' ServiceAccount.
 */}}
 {{- if not (include "retcd.manual-membership" .) }}
 {{- $members := int .Values.members }}
@@ -78,7 +79,7 @@ spec:
       restartPolicy: Never
       enableServiceLinks: false
       automountServiceAccountToken: false
-      securityContext: {{- include "retcd.pod-security" $root | nindent 8 }}
+      securityContext: {{- include "retcd.pod-security" (dict "root" $root "mountsClaim" false) | nindent 8 }}
       imagePullSecrets: {{- toYaml $root.Values.pullSecrets | nindent 8 }}
       nodeSelector: {{- toYaml $root.Values.nodeSelector | nindent 8 }}
       tolerations: {{- toYaml $root.Values.tolerations | nindent 8 }}
@@ -107,5 +108,5 @@ spec:
             - { name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }} }
             {{- include "retcd.etcdctl-credentials" $root | nindent 12 }}
           volumeMounts: {{- include "retcd.credential-mounts" $root | default "[]" | nindent 12 }}
-      volumes: {{- include "retcd.credential-volumes" $root | default "[]" | nindent 8 }}
+      volumes: {{- include "retcd.credential-volumes" (dict "root" $root "optional" true) | default "[]" | nindent 8 }}
 {{- end }}

@@ -8,7 +8,8 @@ use super::content::{ENTRYPOINT, PROGRAMS};
 use super::tools;
 
 /// Otherwise the programs would need this machine's version of glibc, or a later one. Parts of glibc look for shared libraries even
-/// so: name lookups, users and groups. The programs use `dial` for names, and need no others.
+/// so: name lookups, users and groups. The programs use `dial` for names, and need no others. The entrypoint's one lookup uses
+/// glibc, which has DNS built in since 2.34.
 const STATIC: &str = "-Ctarget-feature=+crt-static";
 
 /// A run of `cargo build`.
