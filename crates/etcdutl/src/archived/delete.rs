@@ -1,7 +1,7 @@
 //! `snapshot prune` and `snapshot delete`. Both read back the newest backup that stays before they delete an older one.
 
 use archive::{Chain, ChainId, Deletion, Part, Retention, Scope, Target};
-use pflag::{Failure, Flag, Kind, flag};
+use pflag::{Failure, Flag, Flags, Kind, flag};
 use serde_json::json;
 
 use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, join, store_failure};
@@ -35,6 +35,21 @@ pub(crate) const DELETE_FLAGS: &[Flag] = &join::<11>(
     &STORE_FLAGS,
 );
 
+/// Opens the store, unless an unset shell variable has left a flag without its value. An empty `--chain` would select other
+/// backups, and any flag can take `--dry-run` for its value.
+fn open(url: &[u8], flags: &Flags) -> Result<Archive, Failure> {
+    for Flag { name, .. } in STORE_FLAGS {
+        let value = flags.text(name);
+        if value.starts_with("--") || (name == "chain" && flags.is_given(name) && value.is_empty())
+        {
+            return Err(Failure::arguments(format!(
+                "--{name} has no value, so nothing was deleted; is a shell variable unset?"
+            )));
+        }
+    }
+    Archive::open(url, flags, SHORT_RETRY_TIMEOUT)
+}
+
 /// Applies a retention to the current timeline, or to that of `--chain`.
 pub(crate) fn prune(invocation: &Invocation<'_>) -> Outcome {
     let url = only_argument(invocation, "snapshot prune requires exactly one argument")?;
@@ -48,7 +63,7 @@ pub(crate) fn prune(invocation: &Invocation<'_>) -> Outcome {
     if retention.keep == 0 {
         return Err(Failure::arguments("--keep must be 1 or more"));
     }
-    let mut archive = Archive::open(url, &invocation.flags, SHORT_RETRY_TIMEOUT)?;
+    let mut archive = open(url, &invocation.flags)?;
     let chosen =
         archive.plan(Target::Latest)?.map_err(|error| archive.explain(&error))?.manifest.chain;
     archive.list_logs(Scope::Timeline(chosen))?;
@@ -67,7 +82,7 @@ pub(crate) fn delete(invocation: &Invocation<'_>) -> Outcome {
         only_argument(invocation, "snapshot delete requires exactly one argument")?,
         &invocation.flags,
     );
-    let mut archive = Archive::open(url, flags, SHORT_RETRY_TIMEOUT)?;
+    let mut archive = open(url, flags)?;
     let Some(chain) = archive.chain else {
         return Err(Failure::arguments(format!(
             "snapshot delete needs --chain. To see all backups: {}",
@@ -118,7 +133,7 @@ pub(crate) fn delete(invocation: &Invocation<'_>) -> Outcome {
             .first()
             .is_some_and(|first| catalog.live_logs(first.timeline).into_iter().any(is_deleted));
     let refusal = match replacement {
-        None => Some("this deletes the latest backup of a cluster, and no other backup replaces it; add --force if that is intended"),
+        None => Some("this deletes the latest backup of a cluster, and no other backup replaces it: its writes may exist nowhere else; add --force only to discard them"),
         Some(_) => is_live.then_some("a member may still write the log of this backup; wait until a newer backup has a log, or add --force"),
     };
     if let Some(refusal) = refusal.filter(|_| !flags.bool("force")) {

@@ -25,8 +25,11 @@ struct Listing<'a> {
     catalog: &'a Catalog,
     chains: Vec<&'a Chain>,
     gaps: Vec<Gap>,
+    /// The gaps whose log may still arrive.
+    pending: Vec<Gap>,
     problems: Vec<String>,
-    is_verified: bool,
+    /// The chains that were replayed to their ends.
+    verified: Vec<&'a Chain>,
 }
 
 pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
@@ -36,7 +39,8 @@ pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
         return Err(Failure::new(Exit::BadFeature, "fields not supported as output format"));
     }
     let mut archive = Archive::open(url, &invocation.flags, SHORT_RETRY_TIMEOUT)?;
-    let scope = if invocation.flags.bool("verify") { Scope::All } else { Scope::Overview };
+    let verifies = invocation.flags.bool("verify");
+    let scope = if verifies { Scope::All } else { Scope::Overview };
     archive.list_logs(archive.chain.map_or(scope, Scope::Chain))?;
     let catalog = &archive.catalog;
     let is_selected =
@@ -47,37 +51,51 @@ pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
         .filter(|problem| archive.chain.is_none_or(|id| catalog.depends_on(problem.chain, id)));
     let mut has_damage =
         problems.clone().any(|problem| !matches!(problem.damage, Damage::Unreadable(_)));
+    let gaps = if archive.chain.is_some() { Vec::new() } else { catalog.gaps() };
+    let (pending, gaps) = gaps.into_iter().partition(|gap| catalog.is_pending(gap));
     let mut listing = Listing {
         catalog,
         chains: catalog.chains.iter().filter(is_selected).collect(),
-        gaps: if archive.chain.is_some() { Vec::new() } else { catalog.gaps() },
+        gaps,
+        pending,
         problems: problems.map(ToString::to_string).collect(),
-        is_verified: invocation.flags.bool("verify"),
+        verified: Vec::new(),
     };
-    if listing.is_verified {
+    if verifies {
+        let mut readable = Vec::new();
+        for &chain in &listing.chains {
+            match archive.missing_key(chain.id(), ". ") {
+                Some(text) => {
+                    listing.problems.push(format!("chain {} was not verified: {text}", chain.id()))
+                }
+                None => readable.push(chain),
+            }
+        }
         // The replay of a continuation covers the chains before it.
-        let bases = Vec::from_iter(listing.chains.iter().filter_map(|chain| chain.manifest.base));
+        let bases = Vec::from_iter(readable.iter().filter_map(|chain| chain.manifest.base));
         let is_covered = |chain: &Chain| {
             bases
                 .iter()
                 .any(|base| base.chain == chain.id() && base.point.index == chain.end().index)
         };
-        for chain in listing.chains.iter().filter(|chain| !is_covered(chain)) {
+        for chain in readable.into_iter().filter(|chain| !is_covered(chain)) {
             if let Some((problem, is_damage)) = verify(&archive, chain)? {
                 listing.problems.push(problem);
                 has_damage |= is_damage;
+            } else {
+                listing.verified.push(chain);
             }
         }
     }
     print(&if format == Format::Json { listing.json() } else { listing.text() })?;
     let location = &archive.location;
-    if listing.is_verified && has_damage {
+    if verifies && has_damage {
         Err(Failure::error(format!("the backups in {location} are damaged or incomplete")))
-    } else if listing.is_verified && !listing.problems.is_empty() {
+    } else if verifies && !listing.problems.is_empty() {
         Err(Failure::error(format!(
             "some backups in {location} cannot be read, so they were not verified"
         )))
-    } else if listing.is_verified && listing.chains.is_empty() {
+    } else if verifies && listing.chains.is_empty() {
         Err(Failure::error(format!("{location} has no backups")))
     } else {
         Ok(())
@@ -115,10 +133,19 @@ impl Listing<'_> {
                 "Gap in timeline {timeline}: nothing can be restored between {after} and {before}.\n"
             ));
         }
+        for Gap { timeline, after, before } in &self.pending {
+            text.push_str(&format!(
+                "Not uploaded yet in timeline {timeline}: the log between {after} and {before}. Look again in a minute.\n"
+            ));
+        }
         if self.chains.windows(2).any(|pair| pair[0].timeline != pair[1].timeline) {
-            text.push_str(
-                "The timelines are different histories, as after a restore. Choose one with 'snapshot restore --chain ID'.\n",
-            );
+            text.push_str("The timelines are different histories, as after a restore. ");
+            text.push_str(&match self.catalog.current_timeline() {
+                Some(current) => {
+                    format!("A restore of the latest state takes timeline {current}.\n")
+                }
+                None => "Choose one with 'snapshot restore --chain ID'.\n".to_owned(),
+            });
         }
         for timeline in 1..=self.catalog.timeline_count() {
             if let Some(parent) = self.catalog.parent(timeline) {
@@ -138,7 +165,15 @@ impl Listing<'_> {
         for problem in &self.problems {
             text.push_str(&format!("Problem: {problem}\n"));
         }
-        if self.is_verified && self.problems.is_empty() && !rows.is_empty() {
+        if !self.problems.is_empty() {
+            for chain in &self.verified {
+                text.push_str(&format!(
+                    "Chain {} can be restored up to {}.\n",
+                    chain.id(),
+                    chain.end()
+                ));
+            }
+        } else if !self.verified.is_empty() {
             text.push_str("Verified: all of these can be restored.\n");
         }
         text
@@ -185,6 +220,7 @@ impl Listing<'_> {
         let document = json!({
             "chains": self.chains.iter().filter(is_first).map(chain).collect::<Vec<_>>(),
             "gaps": self.gaps.iter().map(gap).collect::<Vec<_>>(),
+            "pending": self.pending.iter().map(gap).collect::<Vec<_>>(),
             "problems": self.problems,
         });
         format!("{document}\n")

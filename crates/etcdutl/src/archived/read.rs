@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use archive::{EntryDecoder, Manifest, Plan, PlanError, Point, Target};
+use archive::{ChainId, EntryDecoder, Manifest, Plan, PlanError, Point, Target};
 use archive_store::Error;
 use bootstrap::{Replay, ReplayError};
 use pflag::Failure;
@@ -108,14 +108,18 @@ impl Archive {
 
     /// Checks that the plan's chains can be decrypted.
     pub(super) fn check_key(&self, plan: &Plan) -> Result<(), Failure> {
-        plan.manifests().try_for_each(|manifest| {
-            self.store.check_key(manifest).map_err(|error| {
-                let recipients = manifest.recipients().join(" or ");
-                Failure::error(format!(
-                    "{error}\nPass --identity FILE with the private key of {}.",
-                    recipients.escape_debug()
-                ))
-            })
+        self.missing_key(plan.last().chain, "\n").map_or(Ok(()), |text| Err(Failure::error(text)))
+    }
+
+    /// Returns the error and the next step, joined by `separator`, if a chain or one that it continues cannot be decrypted.
+    pub(super) fn missing_key(&self, chain: ChainId, separator: &str) -> Option<String> {
+        self.catalog.ancestry(chain).find_map(|manifest| {
+            let error = self.store.check_key(manifest).err()?;
+            let recipients = manifest.recipients().join(" or ");
+            Some(format!(
+                "{error}{separator}Pass --identity FILE with the private key of {}.",
+                recipients.escape_debug()
+            ))
         })
     }
 

@@ -37,6 +37,12 @@ pub(super) fn render(report: &Report<'_>) -> String {
             "revision": report.new_revision(),
         })
     });
+    let backups = report.backups.as_ref().map(|backups| {
+        let later = backups.later.map(|(chain, end)| {
+            json!({ "chain": chain.to_string(), "index": end.index, "revision": end.revision })
+        });
+        json!({ "url": backups.url, "later": later })
+    });
     let all = json!({
         "dryRun": report.is_dry_run(),
         "clusterId": report.cluster_id.map(hex),
@@ -50,6 +56,7 @@ pub(super) fn render(report: &Report<'_>) -> String {
         "revision": recovery.revision,
         "loss": loss,
         "missingEntries": missing,
+        "backups": backups,
         "unreadVoters": list(recovery.unread_voters.iter().map(|id| hex(*id).into())),
         "uncertainWrites": list(recovery.uncertain.iter().map(write)),
         "uncertainWritesKept": !report.options.committed_only,

@@ -3,6 +3,7 @@
 //!
 //! Upstream: none.
 
+mod backups;
 mod json;
 mod text;
 
@@ -12,7 +13,7 @@ use std::path::{self, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use address::Url;
-use bootstrap::quorum_loss::{self, Change, Content, RecoverOptions, Recovery, Source};
+use bootstrap::quorum_loss::{self, Change, Content, Loss, RecoverOptions, Recovery, Source};
 use gotext::strconv::quote;
 use machine::Member;
 use pflag::{Failure, Flag, Flags, Kind, flag};
@@ -22,6 +23,7 @@ use crate::files::failure;
 use crate::output::Format;
 use crate::places::Places;
 use crate::{Invocation, Outcome, check, lock, log, print};
+use backups::Backups;
 
 /// Names this file in log lines.
 const CALLER: &str = "etcdutl/recover.rs";
@@ -71,6 +73,7 @@ the data directories of all of them, including damaged ones; copies and read-onl
 
 The newest sound database is combined with the newest entries of any WAL. Unlike --force-new-cluster, this keeps writes that were
 acknowledged but are not recorded as committed. The report lists them, says what may be missing, and gives the next commands.
+If these members were down or behind, a backup can have more: compare the revisions, and restore it instead.
 
 Begin with: etcdutl recover DIRECTORY... --dry-run";
 
@@ -83,6 +86,7 @@ struct Report<'r> {
     /// Index of the directory with the newest usable entry.
     newest: usize,
     recovery: Recovery,
+    backups: Option<Backups>,
 }
 
 pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
@@ -114,7 +118,7 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
     }
     log::info(CALLER, "checking databases and WALs", &[("directories", sources.len().to_string())]);
     let survey = quorum_loss::examine(sources).map_err(Failure::error)?;
-    let recovery = match places.filter(|_| !flags.bool("dry-run")) {
+    let mut recovery = match places.filter(|_| !flags.bool("dry-run")) {
         None => survey.dry_run(&options).map_err(Failure::error)?,
         Some(places) => {
             let data = log::text(&places.data.display().to_string());
@@ -122,13 +126,22 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
             places.create(|target| survey.write(target, &options).map_err(Failure::error))?
         }
     };
+    let contents = survey.contents();
+    let stores = contents.iter().filter_map(|old| Backups::find(&old.path, recovery.last_index));
+    let backups = stores.max_by_key(|store| store.later.map(|(_, end)| end));
+    if let Some(Backups { later: Some((_, end)), .. }) = &backups
+        && !matches!(recovery.loss, Loss::Known(_))
+    {
+        recovery.loss = Loss::Known(recovery.last_index + 1..=end.index);
+    }
     let report = Report {
         flags,
         options: &options,
         cluster_id: survey.cluster_id(),
-        contents: survey.contents(),
+        contents,
         newest: survey.newest(),
         recovery,
+        backups,
     };
     print(&if format == Format::Json { json::render(&report) } else { text::render(&report) })
 }

@@ -2,13 +2,13 @@
 
 use bootstrap::quorum_loss::{Content, Loss};
 
-use super::{Report, describe_change};
+use super::{Backups, Report, describe_change};
 
 /// Most uncertain changes that the text lists. JSON has all of them.
 const CHANGES_MAX: usize = 30;
 
 pub(super) fn render(report: &Report<'_>) -> String {
-    let sections = [directories, result, missing, uncertain, warnings, next_steps];
+    let sections = [directories, result, missing, uncertain, warnings, backups, next_steps];
     let sections = sections.into_iter().map(|section| section(report));
     let texts: Vec<String> =
         sections.filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n")).collect();
@@ -97,11 +97,11 @@ fn missing(report: &Report<'_>) -> Vec<String> {
         }
         Loss::Possible => format!(
             "Acknowledged writes after revision {} MAY BE MISSING: they can have reached only the other members, and these files \
-             cannot show how many there were.",
+             cannot show how many there were. A backup with a higher revision would have more.",
             recovery.revision
         ),
         Loss::Known(entries) => format!(
-            "Entries {} to {} ARE MISSING, and perhaps later ones: they existed, but damage or a gap makes them unusable. A backup \
+            "Entries {} to {} ARE MISSING, and perhaps later ones: they existed, but were not recovered from these files. A backup \
              with a revision above {} would have more.",
             entries.start(),
             entries.end(),
@@ -154,6 +154,28 @@ fn warnings(report: &Report<'_>) -> Vec<String> {
     alarms.chain(report.recovery.has_v2_content.then(|| v2.to_owned())).collect()
 }
 
+fn backups(report: &Report<'_>) -> Vec<String> {
+    let Some(Backups { url, later }) = &report.backups else { return Vec::new() };
+    let (url, revision) = (gotext::shell_quote(url), report.recovery.revision);
+    match later {
+        Some((chain, end)) => vec![
+            format!(
+                "THE BACKUPS HAVE MORE: they reach {end}, at entry {}. To keep those writes, restore the backup INSTEAD of the \
+                 steps below, and keep the old directories until that has worked. Begin with:",
+                end.index
+            ),
+            format!("  etcdutl snapshot restore {url} --chain {chain} --dry-run"),
+        ],
+        None if matches!(report.recovery.loss, Loss::None) => Vec::new(),
+        None => vec![
+            format!(
+                "First look at this cluster's backups. If they reach beyond revision {revision}, restore them instead:"
+            ),
+            format!("  etcdutl snapshot list {url}"),
+        ],
+    }
+}
+
 fn next_steps(report: &Report<'_>) -> Vec<String> {
     if report.is_dry_run() {
         let line = "This was a dry run: nothing was written. To write the new cluster's first member, run:";
@@ -183,7 +205,7 @@ fn next_steps(report: &Report<'_>) -> Vec<String> {
     ]);
     let commands = report.add_commands();
     if !commands.is_empty() {
-        let step = "3. Add the other members one at a time. Start each with an EMPTY data directory and the printed settings before you add the next:";
+        let step = "3. Add the other members one at a time. Move their old data aside. Start each with an EMPTY data directory and the printed settings before you add the next:";
         lines.push(step.to_owned());
         lines.extend(commands.iter().map(|command| format!("     {command}")));
     }

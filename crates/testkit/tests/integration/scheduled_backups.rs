@@ -569,3 +569,43 @@ fn restore_after_a_full_quota_and_a_defragmentation_is_small() {
     let restored = site.restore(&site.url, &site.ours.etcd);
     assert!(metric(&restored, "etcd_mvcc_db_total_size_in_bytes") < 700_000.0);
 }
+
+#[test]
+fn recover_points_to_later_backups_and_doctor_does_not_advise_to_delete_them() {
+    let site = Site::new();
+    let path = |name| site.folder.path().join(name).display().to_string();
+    let etcdutl = |line: &str| site.run(site.ours.etcdutl.as_deref().unwrap(), line);
+    let write = |line| {
+        let member = site.start("data", &[]);
+        site.etcdctl(&member, line);
+        site.etcdctl(&member, "snapshot create");
+        stop(member);
+    };
+    write("put early v");
+    site.run(Path::new("cp"), &format!("-a {} {}", path("data"), path("behind")));
+    let recover = format!("recover {} --data-dir {}", path("behind"), path("recovered"));
+    assert!(!etcdutl(&format!("{recover} --dry-run")).contains("HAVE MORE"));
+    write("put late v");
+
+    let report = etcdutl(&recover);
+    assert!(
+        report.contains("ARE MISSING") && report.contains("they reach revision 3 "),
+        "{report}"
+    );
+    let member = site.start("recovered", &[]);
+    reach(&member, "retcd_backup_problem{kind=\"other_cluster\"}", 1.0);
+    let mut doctor = Command::new(&site.ours.etcdctl);
+    doctor.args(["--endpoints", &member.url(), "--command-timeout=60s", "doctor", "-w=json"]);
+    let advice = String::from_utf8(doctor.timed_output().unwrap().stdout).unwrap();
+    assert!(advice.contains("Keep them") && !advice.contains("snapshot delete"), "{advice}");
+    stop(member);
+
+    let (_, command) = report.split_once("etcdutl snapshot restore ").unwrap();
+    let restored = site.restore(command.split_once(" --dry-run").unwrap().0, &site.ours.etcd);
+    assert_eq!(site.etcdctl(&restored, "get late"), "late\nv\n");
+
+    // An unusable store does not stop a recovery.
+    fs::remove_dir_all(&site.url).unwrap();
+    fs::write(&site.url, "").unwrap();
+    etcdutl(&format!("recover {} --dry-run", path("behind")));
+}

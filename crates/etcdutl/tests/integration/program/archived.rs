@@ -327,3 +327,88 @@ fn prune_and_delete_keep_a_verified_backup_unless_forced() {
     check("delete b --chain T000040Z", 1, [false, true, true, false]);
     check("delete b --chain T000020Z", 0, [false, false, true, false]);
 }
+
+#[test]
+fn unset_shell_variable_deletes_nothing() {
+    let folder = folder();
+    let files = [5, 20].map(|start| write_chain(&folder, 1, start, 1)).concat();
+    for arguments in [
+        "delete b --chain --timeline --force",
+        "delete b --chain= --timeline --force",
+        "delete b --chain T000005Z --timeline --force --s3-region --dry-run",
+        "prune b --chain= --keep 1",
+    ] {
+        let (code, _, errors) = etcdutl(&folder, &format!("snapshot {arguments}"));
+        assert!(code != 0 && errors.contains("has no value"), "{arguments}: {errors}");
+        assert!(files.iter().all(|file| file.exists()), "{arguments}");
+    }
+}
+
+fn change_manifest(backup: &Path, change: impl FnOnce(&mut Manifest)) {
+    let path = backup.with_extension("json");
+    let mut manifest = Manifest::decode(&fs::read(&path).unwrap()).unwrap();
+    change(&mut manifest);
+    fs::write(path, manifest.encode()).unwrap();
+}
+
+#[test]
+fn verify_reports_each_chain_without_a_key_and_goes_on() {
+    let folder = folder();
+    for start in [5, 10] {
+        let backup = write_chain(&folder, 1, start, 0).remove(0);
+        change_manifest(&backup, |manifest| {
+            let (size_bytes, recipients) = (manifest.size_bytes, vec![format!("age1key{start}")]);
+            manifest.stored =
+                Some(archive::Stored { size_bytes, sha256: "0".repeat(64), recipients });
+        });
+        fs::rename(&backup, backup.with_extension("db.zst.age")).unwrap();
+    }
+    write_chain(&folder, 1, 20, 1);
+    let (code, out, errors) = etcdutl(&folder, "snapshot list b --verify");
+    assert!(code == 1 && !errors.contains("damaged"), "{errors}");
+    for expected in ["key of age1key5.", "key of age1key10.", "can be restored up to revision 31 "]
+    {
+        assert!(out.contains(expected), "{expected}: {out}");
+    }
+}
+
+#[test]
+fn list_does_not_call_a_pending_upload_a_gap() {
+    // A clock that is slightly ahead keeps the backup recent on a slow machine.
+    let recent =
+        Time::from_unix(std::time::UNIX_EPOCH.elapsed().unwrap() + archive::CLOCK_SKEW_MAX / 2);
+    for (time, archives_log, log_end, is_pending) in [
+        (recent, true, 15, true),
+        (point(30).time, true, 15, false),
+        (recent, false, 15, false),
+        (recent, true, 25, false),
+    ] {
+        let folder = folder();
+        let writer =
+            Some(archive::Writer { archives_log, log_end: Some(log_end), ..Default::default() });
+        change_manifest(&write_chain(&folder, 1, 5, 1)[0], |old| old.writer = writer);
+        change_manifest(&write_chain(&folder, 1, 30, 0)[0], |new| {
+            (new.writer, new.point.time) = (writer, time)
+        });
+        let out = etcdutl(&folder, "snapshot list b").1;
+        assert_eq!(
+            (out.contains("Not uploaded yet"), out.contains("Gap")),
+            (is_pending, !is_pending),
+            "{out}"
+        );
+    }
+}
+
+#[test]
+fn list_asks_for_a_chain_only_if_a_restore_needs_one() {
+    let folder = folder();
+    let [old, new] =
+        [(0xa, 5), (0xb, 30)].map(|(id, start)| write_chain(&folder, id, start, 0).remove(0));
+    assert!(etcdutl(&folder, "snapshot list b").1.contains("--chain"));
+    let source = Manifest::decode(&fs::read(old.with_extension("json")).unwrap()).unwrap();
+    let state = archive::MemberState::restored_from(&source, 6, &archive::Catalog::default());
+    change_manifest(&new, |manifest| manifest.origin = Some(state.origin));
+    let out = etcdutl(&folder, "snapshot list b").1;
+    assert!(out.contains("takes timeline 2") && !out.contains("--chain"), "{out}");
+    assert_eq!(restore(&folder, "").2, 30);
+}
