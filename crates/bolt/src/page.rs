@@ -52,11 +52,13 @@ pub(crate) const fn index(number: u64) -> usize {
 pub(crate) struct Damage {
     pub(crate) page: PageId,
     pub(crate) what: String,
+    /// See [`crate::Problem::is_read_error`].
+    pub(crate) is_read_error: bool,
 }
 
 impl Damage {
     pub(crate) fn new(page: PageId, what: impl Into<String>) -> Self {
-        Self { page, what: what.into() }
+        Self { page, what: what.into(), is_read_error: false }
     }
 
     pub(crate) fn checksum(page: PageId) -> Self {

@@ -48,6 +48,20 @@ pub struct Problem {
     pub page: u64,
     /// Description of the problem.
     pub what: String,
+    /// Whether a read has failed although the page may be intact. That ends a scan, and is not recorded as damage.
+    pub is_read_error: bool,
+}
+
+impl From<Damage> for Problem {
+    fn from(Damage { page, what, is_read_error }: Damage) -> Self {
+        Self { page: page.0, what, is_read_error }
+    }
+}
+
+impl From<Problem> for Damage {
+    fn from(Problem { page, what, is_read_error }: Problem) -> Self {
+        Self { page: PageId(page), what, is_read_error }
+    }
 }
 
 impl fmt::Display for Problem {
@@ -104,21 +118,21 @@ impl Scanned {
 impl Findings {
     /// Returns the pages in use.
     pub(crate) fn into_used(self) -> Result<PageBits, Damage> {
-        match self.broken_tree {
-            Some(Problem { page, what }) => Err(Damage::new(PageId(page), what)),
-            None => Ok(self.reached),
-        }
+        self.broken_tree.map_or(Ok(self.reached), |problem| Err(problem.into()))
+    }
+
+    fn has_read_error(&self) -> bool {
+        self.broken_tree.as_ref().is_some_and(|problem| problem.is_read_error)
     }
 
     fn report(&mut self, damage: Damage) {
         if self.problems.len() < PROBLEMS_MAX {
-            self.problems.push(Problem { page: damage.page.0, what: damage.what });
+            self.problems.push(damage.into());
         }
     }
 
     fn report_broken(&mut self, damage: Damage) {
-        self.broken_tree
-            .get_or_insert_with(|| Problem { page: damage.page.0, what: damage.what.clone() });
+        self.broken_tree.get_or_insert_with(|| damage.clone().into());
         self.report(damage);
     }
 
@@ -276,6 +290,7 @@ impl Scanner {
     pub fn finish(mut self, visit: Visit<'_>) -> Findings {
         self.advance(None, visit);
         if let Some(list) = self.snapshot.meta.freelist
+            && !self.findings.has_read_error()
             && let Err(damage) = self.check_freelist(list)
         {
             self.findings.report_broken(damage);
@@ -291,7 +306,7 @@ impl Scanner {
     /// Visits pages until the next one is a leaf at or after the page `end`.
     fn advance(&mut self, end: Option<u64>, visit: Visit<'_>) {
         let snapshot = Arc::clone(&self.snapshot);
-        loop {
+        while !self.findings.has_read_error() {
             let Some(&node) = self.round.nodes.get(self.round.visited) else {
                 let has_leaves = self.inner.is_empty();
                 let mut nodes =

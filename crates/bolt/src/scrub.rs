@@ -25,7 +25,7 @@ impl Scrub {
     /// Checks about `bytes` more bytes of pages. Returns the number of bytes read, or `None` if the pass was complete already.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] for the first node that is damaged or cannot be read, in two attempts. Other errors say nothing about the file.
+    /// [`Error::Corrupt`] for the first node that is damaged in two attempts. Other errors say nothing about the file.
     pub fn step(&mut self, db: &Db, bytes: u64) -> Result<Option<u64>, Error> {
         let (tx, nodes) = self.next_nodes(db, bytes);
         let (Some((first, _)), Some((last, _))) = (nodes.first(), nodes.last()) else {
@@ -33,21 +33,13 @@ impl Scrub {
         };
         let (snapshot, pages) = (&*tx.snapshot, first.start..last.end);
         // After an error, each node is read alone: the cause may be a free page between them.
-        let block = read(snapshot, pages.clone()).unwrap_or_default();
+        let block = snapshot.read_from_disk(pages.clone()).unwrap_or_default();
         for node in &nodes {
             let offset = index(node.0.start - pages.start) * snapshot.page_size();
             if verify(snapshot, node, block.get(offset..).unwrap_or_default()).is_err() {
-                let alone =
-                    read(snapshot, node.0.clone()).map_err(|error| {
-                        match vfs::is_unreadable(&error) {
-                            true => snapshot.corrupt(Damage::new(
-                                PageId(node.0.start),
-                                format!("page cannot be read: {error}"),
-                            )),
-                            false => Error::Io { file: tx.path(), step: "read", source: error },
-                        }
-                    })?;
-                verify(snapshot, node, &alone).map_err(|damage| snapshot.corrupt(damage))?;
+                let alone = snapshot.read_from_disk(node.0.clone());
+                let verified = alone.and_then(|alone| verify(snapshot, node, &alone));
+                verified.map_err(|damage| snapshot.corrupt(damage))?;
             }
         }
         Ok(Some((pages.end - pages.start) * snapshot.page_size() as u64))
@@ -73,14 +65,6 @@ impl Scrub {
         }
         (tx, nodes)
     }
-}
-
-fn read(snapshot: &Snapshot, pages: Range<u64>) -> std::io::Result<Vec<u8>> {
-    let mut buffer = vec![0; index(pages.end - pages.start) * snapshot.page_size()];
-    let offset = pages.start * snapshot.page_size() as u64;
-    let count = snapshot.file.file.read_from_disk(&mut buffer, offset)?;
-    buffer.truncate(count);
-    Ok(buffer)
 }
 
 fn verify(snapshot: &Snapshot, (pages, checksum): &Node, bytes: &[u8]) -> Result<(), Damage> {

@@ -269,8 +269,12 @@ impl Snapshot {
         self.view.map.bytes().get(..self.used_bytes).unwrap_or_default()
     }
 
-    /// Records damage, and returns its error.
+    /// Records damage, and returns its error. A read error only fails the operation.
     pub(crate) fn corrupt(&self, damage: Damage) -> Error {
+        if damage.is_read_error {
+            let source = std::io::Error::other(Problem::from(damage).to_string());
+            return Error::Io { file: self.file.path(), step: "read", source };
+        }
         let error = self.file.corrupt(self.page_size(), damage);
         self.file.damage.get_or_init(|| error.to_string());
         error
@@ -367,10 +371,28 @@ impl Snapshot {
 
     /// See [`Map::load`].
     pub(crate) fn load(&self, pages: Range<u64>) -> Result<(), Damage> {
-        match self.view.map.load(self.byte_range(pages.clone())) {
-            true => Ok(()),
-            false => Err(Damage::new(PageId(pages.start), "page cannot be read from the disk")),
+        let bytes = self.byte_range(pages.clone());
+        if self.view.map.load(bytes.clone()) {
+            return Ok(());
         }
+        // The map does not tell the cause. The file may be truncated.
+        let is_read_error = self.read_from_disk(pages.clone())?.len() == bytes.len();
+        let damage = Damage::new(PageId(pages.start), "page cannot be read from the disk");
+        Err(Damage { is_read_error, ..damage })
+    }
+
+    /// Reads these pages past the page cache, as far as the file has them.
+    ///
+    /// A bad sector counts as damage only if that can lead to a repair. It gives no wrong data, and a later read may succeed.
+    pub(crate) fn read_from_disk(&self, pages: Range<u64>) -> Result<Vec<u8>, Damage> {
+        let (file, bytes) = (&self.file, self.byte_range(pages.clone()));
+        let mut buffer = vec![0; bytes.len()];
+        let read = file.file.read_from_disk(&mut buffer, bytes.start as u64);
+        buffer.truncate(read.map_err(|error| Damage {
+            is_read_error: !vfs::is_unreadable(&error) || file.is_last_copy.load(Ordering::Relaxed),
+            ..Damage::new(PageId(pages.start), format!("page cannot be read: {error}"))
+        })?);
+        Ok(buffer)
     }
 
     /// Prefetches a node unless it is cached.
@@ -504,7 +526,7 @@ impl ReadTx {
     /// Records a problem that a scan has found, and returns its error.
     #[must_use]
     pub fn corrupt(&self, problem: Problem) -> Error {
-        self.snapshot.corrupt(Damage::new(PageId(problem.page), problem.what))
+        self.snapshot.corrupt(problem.into())
     }
 
     /// Says whether no better copy of this file exists. If so, [writes](Purpose) go on after a wrong checksum. The damage is

@@ -32,6 +32,7 @@ pub fn is_volume_full(error: &io::Error) -> bool {
 }
 
 /// Returns whether the error of a read means that the data is lost: a bad sector (`EIO`), or a failed check of the file system.
+/// A [`File`] on a disk that fails all reads returns another error.
 #[must_use]
 pub fn is_unreadable(error: &io::Error) -> bool {
     use rustix::io::Errno;

@@ -10,6 +10,7 @@ mod direct;
 mod free_space;
 mod owner;
 mod page_cache;
+mod read_error;
 mod single;
 
 use std::ffi::OsStr;
@@ -353,8 +354,8 @@ impl fmt::Debug for RealFile {
     }
 }
 
-impl File for RealFile {
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+impl RealFile {
+    fn read_cached(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < buf.len() {
             match self.file.read_at(&mut buf[done..], offset + done as u64) {
@@ -367,14 +368,24 @@ impl File for RealFile {
         Ok(done)
     }
 
-    fn read_from_disk(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+    fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         match direct::reopen(&self.file).map(|file| direct::read_at(&file, buf, offset)) {
             Some(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {
-                self.read_at(buf, offset)
+                self.read_cached(buf, offset)
             }
             Some(read) => read,
-            None => self.read_at(buf, offset),
+            None => self.read_cached(buf, offset),
         }
+    }
+}
+
+impl File for RealFile {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        read_error::confirm(|| self.read_cached(buf, offset), |to, at| self.read_direct(to, at))
+    }
+
+    fn read_from_disk(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        read_error::confirm(|| self.read_direct(buf, offset), |to, at| self.read_direct(to, at))
     }
 
     fn is_cold(&self) -> bool {

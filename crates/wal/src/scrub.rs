@@ -124,7 +124,12 @@ impl Scrub {
                     return Ok(Some(read));
                 }
                 Err(Damage::Torn(what) | Damage::Corrupt(what)) => break what,
-                Err(Damage::Io(error)) => break format!("cannot read the record: {error}"),
+                Err(Damage::Io(error)) if vfs::is_unreadable(&error) => {
+                    break format!("cannot read the record: {error}");
+                }
+                Err(failed @ Damage::Io(_)) => {
+                    return Err(failed.into_error(segment, reader.offset()));
+                }
             }
         };
         let offset = reader.offset();

@@ -36,3 +36,23 @@ fn commit_fails_if_memory_map_does_not_show_written_pages() {
     assert!(what.starts_with("the memory map does not reflect writes"), "{what}");
     assert!(matches!(db.write(), Err(Error::Poisoned { .. })));
 }
+
+#[test]
+fn read_error_of_the_memory_map_fails_a_scan_and_records_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = RealDir::open(folder.path()).unwrap();
+    let db = Db::open(&dir, "db", &Options::default()).unwrap();
+    put(&db, b"a").unwrap();
+
+    // The map of a truncated file fails like that of a failing disk.
+    let (intact, other) = (db.read(), dir.open("other", OpenMode::Create).unwrap());
+    other.set_len(intact.size_bytes()).unwrap();
+    let view = View::new(other.map(intact.size_bytes()).unwrap(), intact.snapshot.page_size());
+    other.set_len(0).unwrap();
+    let snapshot = Snapshot { view: Arc::new(view), ..Snapshot::clone(&intact.snapshot) };
+    let failing = ReadTx { snapshot: Arc::new(snapshot) };
+
+    let error = failing.corrupt(failing.check().remove(0));
+    assert!(matches!(&error, Error::Io { source, .. } if !vfs::is_unreadable(source)), "{error}");
+    assert_eq!((intact.damage(), intact.check()), (None, vec![]));
+}

@@ -136,7 +136,8 @@ fn scan_reports_a_page_whose_access_would_end_the_process() {
     let db = filled(&dir, b"key");
     // Like a bad sector, the end of a truncated file gives SIGBUS in a memory map.
     dir.open("db", OpenMode::ReadWrite).unwrap().set_len(0).unwrap();
-    assert!(db.read().check()[0].what.contains("cannot be read"));
+    let problem = db.read().check().remove(0);
+    assert!(problem.what.contains("cannot be read") && !problem.is_read_error);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use bolt::{Db, Error, Options, Scrub};
 use vfs::OpenMode;
-use vfs::sim::SimDisk;
+use vfs::sim::{Fault, FaultKind, SimDisk};
 
 const BUCKETS: [&[u8]; 3] = [b"a", b"key", b"z"];
 
@@ -88,4 +88,16 @@ fn scrub_reads_a_file_of_large_values_about_once() {
     tx.commit().unwrap();
     let read = Scrub::default().step(&db, u64::MAX).unwrap().unwrap();
     assert!((300 * 5000..db.read().size_bytes() * 5 / 4).contains(&read), "{read}");
+}
+
+#[test]
+fn read_error_is_damage_only_if_another_copy_can_repair_it() {
+    for is_last_copy in [false, true] {
+        let disk = SimDisk::new();
+        let db = filled(&disk);
+        db.read().set_last_copy(is_last_copy);
+        disk.inject(Fault { times: 2, ..Fault::once(FaultKind::Read, 0) });
+        pass(&db, u64::MAX, || ()).unwrap_err();
+        assert_eq!(db.read().damage().is_none(), is_last_copy);
+    }
 }

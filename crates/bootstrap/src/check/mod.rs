@@ -160,8 +160,9 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
 
 /// Reports damaged pages. Not all of them prevent a start.
 fn report_pages(problems: &[backend::Problem], report: &mut Report) {
-    if problems.is_empty() {
-        return;
+    let Some(first) = problems.first() else { return };
+    if first.is_read_error {
+        return report.add(Kind::Unreadable, false, first.to_string());
     }
     let shown: Vec<String> = problems.iter().take(PAGES_MAX).map(ToString::to_string).collect();
     let more = match problems.len().saturating_sub(PAGES_MAX) {

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{Mode, OFlags};
 
 /// Alignment of offset, length and memory. Disks have sectors of at most this size.
-const BLOCK_BYTES: usize = 4096;
+pub(super) const BLOCK_BYTES: usize = 4096;
 
 /// Opens the same file again, even if it was renamed or removed. Returns `None` if the file system has no direct I/O, or `/proc` is
 /// not mounted. Closing the result does not release the locks of `file`, which belong to its open file description.
