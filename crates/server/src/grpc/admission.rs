@@ -147,7 +147,9 @@ fn check_member(
     is_read_only: &dyn Fn() -> bool,
 ) -> Result<(), Status> {
     let server = call.server();
-    if server.quarantine.is_active() && !call.method().in_quarantine {
+    let needs_user =
+        || call.method().permission != Permission::Anyone && server.access.is_enabled();
+    if server.quarantine.is_active() && (!call.method().in_quarantine || needs_user()) {
         return Err(Status::unavailable(quarantine::MESSAGE));
     }
     let learner_serves = || match call.method().learner {

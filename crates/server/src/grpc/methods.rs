@@ -30,7 +30,7 @@ pub(super) struct Method {
     pub(super) exists_in: fn(Version) -> bool,
     /// Whether the peer port serves the method, if it serves gRPC at all.
     pub(super) is_on_peer_port: bool,
-    /// Whether a quarantined member serves the method. Its users and roles may be wrong, so it only reports its state.
+    /// Whether a quarantined member serves the method, unless that needs a user: its users and roles may be wrong or outdated.
     pub(super) in_quarantine: bool,
     /// The audit class of a call, unless its request says that it only reads.
     pub(super) class: Class,

@@ -310,3 +310,27 @@ async fn grpc_errors_match_grpc_gos() {
     }
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quarantined_member_admits_no_user() {
+    let data_dir = tempfile::tempdir().unwrap();
+    let mut config = unconnected::config(data_dir.path());
+    (config.enable_status_page, config.enable_grpc_gateway) = (true, true);
+    let (member, routes) = unconnected::start(config).await;
+    let [root, _] = unconnected::guard(&routes, &[]).await;
+    for status in [200, 503] {
+        for (method, path) in [
+            ("GET", "/retcd/ui/"),
+            ("GET", "/retcd/ui/status.json"),
+            ("POST", "/v3/cluster/member/list"),
+            ("POST", "/v3/maintenance/status"),
+        ] {
+            let request = Request::builder().method(method).uri(path);
+            let request = request.header(header::AUTHORIZATION, &root).body(Body::from("{}"));
+            let response = routes.clone().call(request.unwrap()).await.unwrap();
+            assert_eq!(response.status(), status, "{path}");
+        }
+        unconnected::server(&member).quarantine.begin();
+    }
+    member.stop().await;
+}

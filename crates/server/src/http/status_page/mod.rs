@@ -19,6 +19,7 @@ use crate::access::{Credentials, basic_login};
 use crate::driver::watching::Watching;
 use crate::observe::audit::Class;
 use crate::ops::{facts, usage};
+use crate::pipeline::quarantine;
 use crate::state::Server;
 use crate::state::inspection::Grouping;
 
@@ -54,6 +55,10 @@ pub(super) async fn answer(
 
 /// Returns the refusal for a caller that is not root.
 async fn authorize(server: &Server, head: &Parts) -> Option<Response> {
+    // Such a member misses all changes of users and roles, and even that authentication was enabled.
+    if server.quarantine.is_active() {
+        return Some(error(StatusCode::SERVICE_UNAVAILABLE, quarantine::MESSAGE));
+    }
     let credentials =
         Credentials::of(&MetadataMap::from_headers(head.headers.clone()), &head.extensions);
     let refused = server.access.require_operator(&head.headers, &credentials).await.err()?;
