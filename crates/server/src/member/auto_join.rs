@@ -250,7 +250,7 @@ pub(super) async fn record_removal(config: &Config) {
         );
     } else {
         tracing::warn!(
-            "auto-join: a removed member stays removed. To join again, start it with an empty data directory, or with \
+            "auto-join: a removed member stays removed. To join again, move its data away, or start it with \
              --auto-join-after-removal"
         );
     }
@@ -308,7 +308,7 @@ impl<'a> Newcomer<'a> {
             // The WAL is lost. A start with `--auto-join` writes the record before it creates a database.
             None => config.db_path().exists(),
         };
-        let has_old_data = has_data_to_move || record::old_data_dir(config).exists();
+        let has_old_data = has_data_to_move || record::has_old_data(config);
         let own = Own {
             greeting: Greeting {
                 name: config.name.clone(),

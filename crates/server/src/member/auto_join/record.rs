@@ -13,6 +13,9 @@ use vfs::real::RealDir;
 use crate::config::Config;
 use crate::member::bootstrap::{self, StartError};
 
+/// Name of the directories with the data of a removed member.
+const REMOVED: &str = "removed";
+
 /// Unfinished work, or the end of the membership. A voter has no record.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", tag = "state")]
@@ -34,9 +37,9 @@ fn path(config: &Config) -> PathBuf {
     config.member_dir().join(OwnFile::AutoJoin.name())
 }
 
-/// Returns the data directory to which the data of a removed member is moved.
-pub(super) fn old_data_dir(config: &Config) -> PathBuf {
-    config.data_dir.join("removed")
+/// Returns whether [`move_data_aside`] has left a copy.
+pub(super) fn has_old_data(config: &Config) -> bool {
+    config.data_dir.join(REMOVED).exists() || config.db_path().with_file_name(REMOVED).exists()
 }
 
 pub(super) fn read(config: &Config) -> Result<Option<Record>, StartError> {
@@ -64,41 +67,54 @@ pub(super) fn clear(config: &Config) -> Result<(), StartError> {
     allow_missing(removed).map_err(failed("delete the state of --auto-join", &path))
 }
 
-/// Moves the member's data to [`old_data_dir`], and a separate WAL to `removed` in its directory. They replace an earlier
-/// copy. The record moves last, so the next start completes an interrupted move.
+/// Moves `member` to `removed` in the data directory. A separate WAL directory, a mount point or a link must stay, so the files then move
+/// to `removed` in their own directories. They replace an earlier copy. The database moves last, so the next start completes an
+/// interrupted move.
 pub(super) fn move_data_aside(config: &Config) -> Result<(), StartError> {
-    let replace = |from: &Path, to: &Path| {
-        let moved = allow_missing(fs::remove_dir_all(to)).and_then(|()| rename(from, to));
-        moved.map_err(failed("move the old data aside; move it away yourself", from))
-    };
-    let old = old_data_dir(config);
-    RealDir::create(&old).map_err(failed("create a directory for the old data", &old))?;
-    let (wal, moving) = (config.wal_path(), config.wal_path().join("removing"));
-    if config.has_dedicated_wal_dir() && (config.has_log() || moving.exists()) {
-        move_segments(&wal, &moving)
-            .map_err(failed("move the old WAL aside; move it away yourself", &wal))?;
-        replace(&moving, &wal.join("removed"))?;
+    let failed = |path: &Path| failed("move the old data aside; move it away yourself", path);
+    let (member, wal) = (config.member_dir(), config.wal_path());
+    let snap = member.join("snap");
+    let stays =
+        [&member, &snap, &wal].iter().any(|dir| dir.starts_with(&member) && is_mount_or_link(dir));
+    let moves_segments = stays || config.has_dedicated_wal_dir();
+    if moves_segments {
+        move_files(&wal, ".wal").map_err(failed(&wal))?;
     }
-    replace(&config.member_dir(), &old.join("member"))?;
+    let old = if stays { &snap } else { &config.data_dir }.join(REMOVED);
+    let moved = match stays {
+        true => move_files(&member, "").and_then(|()| move_files(&snap, "")),
+        false => RealDir::create(&old).and_then(|_| replace(&member, &old.join("member"))),
+    };
+    moved.map_err(failed(&member))?;
     tracing::warn!(
         path = %old.display(),
-        wal_path = config.has_dedicated_wal_dir().then(|| wal.join("removed").display().to_string()),
-        "auto-join: moved the data of the earlier membership aside; delete it when this member has joined"
+        wal_path = moves_segments.then(|| wal.join(REMOVED).display().to_string()),
+        "auto-join: moved the data of the earlier membership aside; keep it until this member has joined, and the cluster has all your data"
     );
     // This creates the empty directories again.
     bootstrap::has_begun(config).map(drop)
 }
 
-/// The directory itself stays, because it may be a mount point or a link to another disk.
-fn move_segments(wal: &Path, to: &Path) -> io::Result<()> {
-    RealDir::create(to)?;
-    for entry in fs::read_dir(wal)? {
-        let entry = entry?;
-        if entry.path().extension().is_some_and(|end| end == "wal") {
-            rename(&entry.path(), &to.join(entry.file_name()))?;
+/// Renaming `.` always fails, but the kernel compares the mounts first. Device numbers would not show a bind mount.
+fn is_mount_or_link(dir: &Path) -> bool {
+    let renamed = fs::rename(dir.join("."), dir.with_file_name("."));
+    dir.is_symlink() || renamed.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
+}
+
+/// Moves the files with this suffix to `removed` in their directory, in the order of their names.
+fn move_files(dir: &Path, suffix: &str) -> io::Result<()> {
+    let moving = dir.join("removing");
+    for vfs::Entry { name, .. } in allow_missing(RealDir::open(dir).and_then(|dir| dir.list()))? {
+        if name.ends_with(suffix) && !dir.join(&name).is_dir() {
+            RealDir::create(&moving)?;
+            rename(&dir.join(&name), &moving.join(&name))?;
         }
     }
-    Ok(())
+    if moving.try_exists()? { replace(&moving, &dir.join(REMOVED)) } else { Ok(()) }
+}
+
+fn replace(from: &Path, to: &Path) -> io::Result<()> {
+    allow_missing(fs::remove_dir_all(to)).and_then(|()| rename(from, to))
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
@@ -131,6 +147,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn auto_join_leaves_mount_points_and_links_in_place() {
+        assert!(is_mount_or_link(Path::new("/proc")));
+        for linked in ["member", "member/snap", "member/wal"] {
+            let dir = tempfile::tempdir().unwrap();
+            let (config, disk) = (Config::new(dir.path().join("data")), dir.path().join("disk"));
+            let (member, link) = (config.member_dir(), config.data_dir.join(linked));
+            for folder in ["snap", "wal", "lost+found"] {
+                fs::create_dir_all(member.join(folder)).unwrap();
+            }
+            fs::rename(&link, &disk).unwrap();
+            std::os::unix::fs::symlink(&disk, &link).unwrap();
+            for content in ["first", "second"] {
+                let files = ["snap/db", "wal/0.wal", "QUARANTINED"].map(|name| member.join(name));
+                files.iter().try_for_each(|file| fs::write(file, content)).unwrap();
+                write(&config, &Record::Removed).unwrap();
+                // A repeated move keeps the copy.
+                (0..2).try_for_each(|_| move_data_aside(&config)).unwrap();
+                for file in files {
+                    let copy = file.with_file_name(REMOVED).join(file.file_name().unwrap());
+                    assert_eq!(fs::read_to_string(copy).unwrap(), content);
+                    assert!(!file.exists());
+                }
+                assert!(link.is_symlink() && has_old_data(&config), "{linked}");
+                assert_eq!(read(&config).unwrap(), None);
+            }
+        }
+    }
+
+    #[test]
     fn auto_join_keeps_only_the_latest_data_of_a_removed_member() {
         let dir = tempfile::tempdir().unwrap();
         let wal = dir.path().join("wal");
@@ -146,7 +191,8 @@ mod tests {
             write(&config, &Record::Removed).unwrap();
             assert_eq!(read(&config).unwrap(), Some(Record::Removed));
             if is_interrupted {
-                move_segments(&wal, &wal.join("removing")).unwrap();
+                fs::create_dir(wal.join("removing")).unwrap();
+                fs::rename(wal.join("0.wal"), wal.join("removing/0.wal")).unwrap();
             }
             move_data_aside(&config).unwrap();
             for copy in ["data/removed/member/snap/db", "disk/removed/0.wal"] {
