@@ -49,8 +49,8 @@ pub enum Error {
     /// There is a database with applied entries but no log.
     #[error(
         "{path}: there is no WAL here, but {database} has applied entry {applied}: set --wal-dir to the WAL directory if it is \
-         elsewhere; if the database is a copy from a backup, restore the backup with 'etcdutl snapshot restore'; if the WAL is lost, \
-         remove this member from its cluster and add it again with an empty data directory"
+         elsewhere, or mount it; if the database is a copy from a backup, restore the backup with 'etcdutl snapshot restore'; if the WAL is lost, \
+         keep the database, and replace this member ('etcdctl member replace'), or run 'etcdutl recover' if the others cannot form a quorum"
     )]
     LogMissing {
         /// The directory where the log should be.
@@ -64,8 +64,7 @@ pub enum Error {
     #[error(
         "{path}: the WAL ends at entry {last}, and the database has applied entry {applied}: the WAL has lost acknowledged entries (the \
          copy of a truncated WAL file ends in .broken), or it does not belong to the database (another --wal-dir, a backup copied to its \
-         place). If the other members have a quorum, replace this one: remove it from the cluster, and add it again with empty data and \
-         WAL directories. Only if the whole cluster is lost, restore from a backup, with 'etcdutl snapshot restore'"
+         place)"
     )]
     LogBehindDatabase {
         /// The log's directory.
@@ -78,7 +77,8 @@ pub enum Error {
     /// In an earlier run, the leader knew of an acknowledged entry that the log lacks.
     #[error(
         "{path}: the WAL ends at entry {last}, and this member has acknowledged entry {acknowledged}: its data directory is new or an \
-         older copy, or the disk lost writes"
+         older copy, or the disk lost writes. {}",
+        wal::lost::RESTORE_ADVICE
     )]
     LogOutdated {
         /// The log's directory.
@@ -127,8 +127,7 @@ pub enum Error {
     /// The last entry applied to the database is not the log's entry at that index.
     #[error(
         "{database}: the last entry applied is {index} of term {applied_term}, and in the WAL {log} entry {index} has term {log_term}: \
-         the WAL lost that entry and got another, or the two files belong to different members; remove this member from the cluster and \
-         add it again with an empty data directory, or restore from a backup"
+         the WAL lost that entry and got another, or the two files belong to different members"
     )]
     EntryReplaced {
         /// The database.

@@ -44,8 +44,7 @@ fn wal_that_replaced_last_applied_entry_stops_start() {
         assert_eq!(
             error.to_string(),
             "/sim/snap/db: the last entry applied is 8 of term 2, and in the WAL /sim/wal entry 8 has term 3: the WAL lost that entry \
-             and got another, or the two files belong to different members; remove this member from the cluster and add it again with an \
-             empty data directory, or restore from a backup"
+             and got another, or the two files belong to different members"
         );
     }
 }
@@ -412,4 +411,13 @@ fn force_new_cluster_keeps_applied_entries_above_the_commit_index() {
     let member = open(dirs(&disk), &options(true)).unwrap();
     assert_eq!(member.wal.last_index(), 10, "eight entries and two removals");
     assert_eq!(ids(&testing::run_until_leader(member)), [own]);
+}
+
+#[test]
+fn check_advises_a_restore_only_after_the_remedies_that_keep_all_writes() {
+    for advice in check::Kind::ALL.map(check::Kind::advice) {
+        if let Some((before, _)) = advice.split_once("restore") {
+            assert!(before.contains("keep the files") && before.contains("recover"), "{advice}");
+        }
+    }
 }

@@ -121,7 +121,8 @@ pub enum Failure {
     /// could undo a commit, and no message of the leader can repair the log.
     #[error(
         "{0} This member acknowledged entries that are not in its WAL: its data directory is new or an older copy, or the disk lost \
-         writes. Remove the member from the cluster, delete its data directory, and add it again as a new member"
+         writes. {advice}. Otherwise check that the right volume is mounted, or move its data aside and run `etcdctl member replace`",
+        advice = wal::lost::RESTORE_ADVICE
     )]
     LostEntries(StepError),
 }

@@ -10,6 +10,10 @@ use vfs::{Dir, OpenMode};
 use crate::Error;
 use crate::log::open_dir;
 
+/// Advice for lost entries. A restore with the old token gives a member its old ID, so the old leader finds entries missing.
+pub const RESTORE_ADVICE: &str = "If you have just restored it, it was started too early: stop the members that are not restored \
+    yet, move this member's data aside, and restore it again";
+
 const SUFFIX: &str = ".lost";
 
 /// Durably records that the log in `dir` should reach `index`.

@@ -61,13 +61,13 @@ pub enum Wait {
     )]
     Dialled(u64),
     #[error(
-        "no running cluster was found, and {0} has data from an earlier membership. Restore from that data, or empty its data \
-         directory to allow a new cluster"
+        "no running cluster was found, and {0} has data from an earlier membership. Start the other members. If they are lost, run \
+         `etcdutl recover` on that data, or move it out of the data directory to allow a new, empty cluster"
     )]
     OldData(String),
     #[error(
-        "the members of --initial-cluster belong to different clusters ({0}). Stop the members of the wrong cluster, and empty their \
-         data directories"
+        "the members of --initial-cluster belong to different clusters ({0}). Stop the members of the wrong cluster, and move their \
+         data away: it may have writes that the right cluster lacks"
     )]
     SeveralClusters(String),
     #[error("no voter of the cluster has published a client URL yet")]

@@ -6,6 +6,17 @@ use machine::{Fatal, OpenError, Version};
 
 use crate::Error;
 
+/// Appends the remedy for a member whose files cannot be used. A restore comes last, because it loses the writes after the backup.
+macro_rules! or_replace {
+    ($first:literal) => {
+        concat!(
+            $first,
+            "; otherwise keep the files, and replace this member ('etcdctl member replace') if the others can form a quorum; if they \
+             cannot, run 'etcdutl recover --dry-run' on the directories of all members, and restore a backup only if it has more"
+        )
+    };
+}
+
 /// Kind of a problem. Problems of one kind need the same remedy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -92,20 +103,18 @@ impl Kind {
                  this check as that user, or as root"
             }
             Self::Unreadable => {
-                "check the kernel log for disk errors, and copy the directory to another disk first"
+                "the data may be intact: check the kernel log for disk errors, and repeat this check; if the error lasts, copy the \
+                 directory to another disk first"
             }
-            Self::Missing => {
-                "check the path and --wal-dir, and put back what is missing from a copy; if there is none, remove this member from its \
-                 cluster and add it again with an empty data directory, or restore a backup"
-            }
-            Self::Database => {
-                "if another voter is healthy and runs retcd, start this member, and it gets a new database; otherwise remove this member from \
-                 its cluster and add it again with an empty data directory; if it is the only member, restore a backup ('etcdutl snapshot restore')"
-            }
-            Self::Log => {
-                "remove this member from its cluster and add it again with an empty data directory; if it is the only member, restore a \
-                 backup ('etcdutl snapshot restore'), or, if only the WAL is damaged, run 'etcdutl recover'"
-            }
+            Self::Missing => or_replace!(
+                "check the path, the mounts and --wal-dir, and put back what is missing"
+            ),
+            Self::Database => or_replace!(
+                "check the disk; if another voter is healthy and runs retcd, start this member, and it gets a new database"
+            ),
+            Self::Log => or_replace!(
+                "check the disk; if the member will start, copy its directory, and start it with --scrub-interval, which heals the WAL"
+            ),
             Self::TornLog => {
                 "nothing after a crash: the next start cuts off the record, which was being written, and keeps a copy; if the member was \
                  stopped cleanly, the disk has lost data: compare the member with another one ('etcdctl endpoint hashkv')"
@@ -113,17 +122,16 @@ impl Kind {
             Self::Snapshot => {
                 "nothing: the next start uses an older snapshot and replays more of the WAL"
             }
-            Self::Mismatch => {
-                "use the WAL and the database from the same copy, and the right --wal-dir; if there is no such copy, remove this member \
-                 from its cluster and add it again with an empty data directory, or restore a backup"
-            }
+            Self::Mismatch => or_replace!(
+                "use the WAL and the database from the same copy, and the right --wal-dir"
+            ),
             Self::Foreign => {
                 "use the WAL and the database of the same member; a member that stopped while it joined its cluster may be started, as \
                  it gets the rest from the leader"
             }
             Self::Membership => {
-                "compare with 'etcdctl member list' at another member; if this one is wrong, remove it from the cluster and add it again \
-                 with an empty data directory"
+                "compare with 'etcdctl member list' at another member; if this one is wrong and the others have a quorum, keep its \
+                 files, and replace it ('etcdctl member replace')"
             }
             Self::Version => {
                 "start the version that the cluster has, and upgrade or downgrade one minor version at a time (downgrades begin with \
@@ -200,6 +208,8 @@ impl Report {
         if self.is_about_file && kind == Kind::Database {
             "copy the file again, use another backup, or save a new one ('etcdctl snapshot save'); extract a tar archive first; \
              for a member's own database, check its data directory"
+        } else if self.is_about_file && kind == Kind::Missing {
+            "check the path"
         } else {
             kind.advice()
         }

@@ -43,7 +43,7 @@ pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -
         verdict @ ("started" | "removed") => bail!(
             "{} is not restored: the other members report that this member was {verdict} before, so its data would differ from \
              theirs. To replace it, run `etcdctl member remove` (if it is still listed) and `etcdctl member add`, and start it \
-             again. To restore the whole cluster, stop all members and empty their data directories first",
+             again. To restore the whole cluster, stop all members and move their data away first",
             snapshot.display()
         ),
         other => bail!("unexpected output of etcd ask-peers: {other:?}"),

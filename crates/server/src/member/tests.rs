@@ -391,7 +391,8 @@ async fn wal_without_acknowledged_entries_ends_the_member_with_advice() {
     for part in [
         "commit 1000 is out of range [lastIndex(2)]. Was the raft log corrupted, truncated, or lost?",
         "its data directory is new or an older copy",
-        "Remove the member from the cluster, delete its data directory, and add it again",
+        "restore it again",
+        "move its data aside and run `etcdctl member replace`",
     ] {
         assert!(failure.contains(part), "{failure}");
     }

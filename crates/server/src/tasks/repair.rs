@@ -199,7 +199,8 @@ fn report(task: &Repairer, cause: Cause, waiting: Option<&str>) {
         return tracing::error!(
             advice = format!(
                 "Check the disk. If a learner is intact, promote it: its data then replaces this member's, including writes that \
-                 depended on damaged keys. Otherwise restore a backup with `etcdutl snapshot restore`. {accept}"
+                 depended on damaged keys. Otherwise keep this data directory, which may have writes that the backups lack, and restore \
+                 a backup into a new one with `etcdutl snapshot restore`. {accept}"
             ),
             "no voter has an intact database; this member keeps serving, and takes no backups"
         );

@@ -60,6 +60,11 @@ fn member_with_an_outdated_directory_comes_back_only_under_a_new_id() {
     site.start(2, &[]);
     site.wait_for_log(2, "This member acknowledged entries that are not in its WAL");
     site.kill(2);
+    site.start(2, &[]);
+    site.wait_for_log(2, "the WAL is damaged or outdated");
+    let log = site.log(2);
+    assert!(log.lines().any(|line| line.contains("outdated") && line.contains("restore it again")));
+    site.kill(2);
     check_replacement(&mut site);
 }
 

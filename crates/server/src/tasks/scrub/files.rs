@@ -83,7 +83,7 @@ pub(super) async fn watch(task: &Scrubber, wal: &wal::Scrubber, interval: Durati
 }
 
 const ADVICE: &str = "This member keeps serving, but may fail at its next start. Check its disk, and replace the member. If it is \
-                      the only member, do not restart it: copy its data to a new cluster, or restore a backup";
+                      the only member, do not restart it: run `etcdctl snapshot save` now, and restore that file on another disk";
 
 /// Runs a pass and records its result. Damage counts only if a second pass finds damage too.
 async fn check<S>(
