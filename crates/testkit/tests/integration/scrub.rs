@@ -590,3 +590,27 @@ fn alarms_of_a_removed_member_are_cleared() {
         .await
     });
 }
+
+#[test]
+fn member_with_a_damaged_wal_begins_no_replay_and_keeps_voting() {
+    with_cluster(&["ours"; 2], async |cluster| {
+        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "false");
+        stop_and_damage(cluster, 0, |value| value).await?;
+        cluster.start_node(0)?;
+        // Each write needs the quarantined member, so that has skipped the first one at the end.
+        put(api(cluster, 1), "skipped", VALUE).await;
+        for number in 0..8 {
+            put(api(cluster, 1), &format!("filler{number}"), &[b'x'; 900]).await;
+        }
+        flip(&file(cluster, 0, "wal/0000000000000000-0000000000000000.wal"), |value| value);
+
+        // With no intact copy left, it would replay the skipped entries on its own database.
+        api(cluster, 1).defragment().await.unwrap();
+        flip(&file(cluster, 1, "snap/db"), |value| value);
+        let waits = "failed to read the skipped entries from the WAL; waiting for a newer database";
+        until_logged(cluster, 0, waits).await?;
+        put(api(cluster, 1), "later", b"1").await;
+        assert_eq!(metric(cluster, 0, "retcd_scrub_quarantined"), Some(1.0));
+        Ok(())
+    });
+}
