@@ -8,6 +8,7 @@ use config::version::Version;
 
 use super::go;
 use super::lookup::Lookup;
+use super::parse::Source;
 
 /// The maturity of a feature in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -166,7 +167,12 @@ impl Gates {
             let from_flag = match gate.flag.filter(|flag| get.is_given(flag)) {
                 Some(flag) => {
                     let value = get.boolean(flag)?;
-                    if let Some(own) = named(gate.name) {
+                    let are_arguments = [flag, "feature-gates"]
+                        .iter()
+                        .filter_map(|name| get.values.get(name))
+                        .all(|given| given.source == Source::CommandLine);
+                    if let Some(own) = named(gate.name).filter(|own| *own != value || are_arguments)
+                    {
                         let name = gate.name;
                         return Err(format!(
                             "cannot specify both flags: --{flag}={value} and --feature-gates={name}={own} at the same time, \

@@ -385,7 +385,7 @@ fn check_hosts(name: &str, urls: &[Url], version: Option<Version>) -> Result<(),
     Err(format!("--{name} {list:?} must be {form} ({why})"))
 }
 
-/// Refuses a flag that is given under its old and its current name.
+/// Refuses a flag whose old and current name conflict.
 fn refuse_old_and_new_name(values: &Values) -> Result<(), String> {
     for (name, given) in values {
         if let Some(other) = &given.other {

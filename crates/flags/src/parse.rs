@@ -16,7 +16,7 @@ pub(crate) struct Given {
     pub(crate) as_name: String,
     pub(crate) value: String,
     pub(crate) source: Source,
-    /// Another name by which the same flag was given too.
+    /// Another name by which the same flag was given too, in conflict with this one.
     pub(crate) other: Option<String>,
     /// The items of a list in a configuration file, which may be empty or contain commas.
     pub(crate) items: Option<Vec<String>>,
@@ -41,8 +41,9 @@ pub(crate) enum Source {
 /// The flags that were given, by their current names.
 pub(crate) type Values = BTreeMap<&'static str, Given>;
 
-/// Adds a value. The last value of a flag counts; if the flag was given before under another name, that name is kept in
-/// `other`.
+/// Adds a value. The last value of a flag counts; if it conflicts with one under another name, that name is kept in `other`.
+///
+/// Equal values conflict only on the command line. Among variables and keys, etcd 3.5 and 3.7 each ignore the other one's name.
 pub(crate) fn insert(values: &mut Values, flag: &'static Flag, mut given: Given) {
     if let Some(before) = values.get(flag.name) {
         let is_added = flag.repeat == Repeat::Adds
@@ -52,12 +53,24 @@ pub(crate) fn insert(values: &mut Values, flag: &'static Flag, mut given: Given)
                 before.items.clone().zip(given.items).map(|(old, new)| [old, new].concat());
             given.value = format!("{},{}", before.value, given.value);
         }
-        given.other = match before.as_name != given.as_name {
+        let conflicts = given.source == Source::CommandLine
+            || !is_equal(flag.kind, &before.value, &given.value);
+        given.other = match before.as_name != given.as_name && conflicts {
             true => Some(before.as_name.clone()),
             false => before.other.clone(),
         };
     }
     values.insert(flag.name, given);
+}
+
+/// Whether two valid values mean the same, such as `1m` and `60s`.
+fn is_equal(kind: Kind, a: &str, b: &str) -> bool {
+    match kind {
+        Kind::Bool => go::boolean(a) == go::boolean(b),
+        Kind::Unsigned(_) | Kind::Signed => go::integer(a) == go::integer(b),
+        Kind::Duration => go::nanoseconds(a) == go::nanoseconds(b),
+        Kind::Text | Kind::Urls | Kind::List | Kind::OneOf(_) => a == b,
+    }
 }
 
 /// Parses all arguments, up to the first error.

@@ -1137,3 +1137,29 @@ fn variable_of_another_version_is_unknown_if_it_would_stop_the_member() {
     assert!(as_version("3.5", &[("ETCD_ENABLE_V2", "maybe")]).is_err());
     assert!(as_version("3.6", &[old_limit, ("ETCD_COMPACTION_BATCH_LIMIT", "6")]).is_err());
 }
+
+#[test]
+fn old_and_new_name_conflict_only_if_their_values_differ() {
+    for table::Alias { old, new, .. } in table::ALIASES {
+        let kind = find(new).unwrap().kind;
+        let [value, equal, different] = if kind == table::Kind::Bool {
+            ["false", "0", "true"]
+        } else if kind == table::Kind::Duration {
+            ["1m", "60s", "2m"]
+        } else {
+            ["7", "7", "8"]
+        };
+        for (other, starts) in [(equal, true), (different, false)] {
+            let variables = [(&*variable(old), value), (&*variable(new), other)];
+            assert_eq!(run_with(&[], &variables).is_ok(), starts, "{variables:?}");
+            let argument = format!("--{old}={value}");
+            assert_eq!(run_with(&[&argument], &variables[1..]).is_ok(), starts, "{argument}");
+        }
+    }
+    for value in [true, false] {
+        let old = ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", &*value.to_string());
+        let gate = ("ETCD_FEATURE_GATES", "InitialCorruptCheck=true");
+        assert_eq!(run_with(&[], &[old, gate]).is_ok(), value);
+    }
+    file("experimental-compaction-batch-limit: 7\ncompaction-batch-limit: 7").unwrap();
+}
