@@ -111,7 +111,7 @@ const LAYERS: &[Layer] = &[
     // Issues, renews and checks the certificates of a cluster.
     Layer {
         name: "pki",
-        uses: &["config", "flags", "textfile", "address", "tls", "gotext"],
+        uses: &["config", "flags", "textfile", "address", "tls", "gotext", "pflag", "vfs"],
         kind: Kind::Shell,
     },
     // The HTTP/1.1 client. It does not know gRPC or the server, so that every binary can use it.
@@ -261,6 +261,7 @@ const LAYERS: &[Layer] = &[
             "address",
             "retcd-client",
             "etcdutl",
+            "vfs",
             "rpc",
             "tls",
             "gotext",

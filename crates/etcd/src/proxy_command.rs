@@ -8,24 +8,15 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use pflag::{Error, Flag, Flags, Kind, Strconv, flag};
+use flags::proxy::STRCONV;
+use pflag::{Error, Flag, Flags, Kind, flag};
 
 use crate::log::print_stderr;
-use config::go;
 
 /// Exit code for all errors, also for a command line that does not parse.
 pub(crate) const FAILED: u8 = 1;
 
 const HELP: Flag = Flag { short: Some('h'), ..flag("help", Kind::Bool, "", "help for start") };
-
-const STRCONV: Strconv = Strconv {
-    quote: |text| format!("{text:?}"),
-    parse_bool,
-    parse_int,
-    parse_duration: |text| {
-        go::duration(text).ok_or_else(|| format!("time: invalid duration {text:?}"))
-    },
-};
 
 /// A command with its one subcommand, `start`.
 #[derive(Debug)]
@@ -93,31 +84,6 @@ impl Command {
         flags.sort_by_key(|flag| flag.name);
         format!("Usage:\n  etcd {} start [flags]\n\nFlags:\n{}", self.name, pflag::usages(&flags))
     }
-}
-
-/// An empty value is false.
-fn parse_bool(text: &str) -> Result<bool, String> {
-    if text.is_empty() {
-        return Ok(false);
-    }
-    go::boolean(text).ok_or_else(|| format!("strconv.ParseBool: parsing {text:?}: invalid syntax"))
-}
-
-fn parse_int(kind: Kind, text: &str) -> Result<i64, String> {
-    let (function, min, max) = match kind {
-        Kind::Uint => ("ParseUint", 0, i64::MAX),
-        Kind::Uint32 => ("ParseUint", 0, i64::from(u32::MAX)),
-        Kind::Int | Kind::Text | Kind::Choice(_) | Kind::List | Kind::Bool | Kind::Duration => {
-            ("ParseInt", i64::MIN, i64::MAX)
-        }
-    };
-    let complaint = |what: &str| format!("strconv.{function}: parsing {text:?}: {what}");
-    let number = go::integer(text).ok_or_else(|| complaint("invalid syntax"))?;
-    if min == 0 && number < 0 {
-        return Err(complaint("invalid syntax"));
-    }
-    let in_range = i64::try_from(number).ok().filter(|number| (min..=max).contains(number));
-    in_range.ok_or_else(|| complaint("value out of range"))
 }
 
 pub(crate) fn print_stdout(text: &str) {

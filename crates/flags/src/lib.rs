@@ -33,6 +33,7 @@ mod member;
 mod operations;
 mod parse;
 mod paths;
+pub mod proxy;
 mod restart;
 mod runtime;
 mod security;

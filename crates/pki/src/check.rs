@@ -71,9 +71,10 @@ pub fn check(parties: &[Party]) -> Result<Vec<Finding>, Error> {
     let peers = roles(parties, |party| {
         party.member.as_ref().map(|config| &config.peer_tls).filter(|port| port.has_pair())
     });
-    let servers = roles(parties, |party| {
+    let mut servers = roles(parties, |party| {
         party.member.as_ref().map(|config| &config.client_tls).filter(|port| port.has_pair())
     });
+    servers.extend(roles(parties, |party| party.proxy_port.as_ref()));
     let clients = roles(parties, |party| party.client.as_ref());
     for (server, dialling, is_peer) in peers
         .iter()
@@ -99,7 +100,7 @@ pub fn check(parties: &[Party]) -> Result<Vec<Finding>, Error> {
             "source addresses",
             "a peer certificate must also name the address that its member connects from",
         );
-    } else if servers.is_empty() {
+    } else if servers.iter().all(|server| server.party.is_proxy) {
         report.add(Outcome::Unchecked, "handshakes", "pass the settings of a member too");
     }
     Ok(report.0)
@@ -122,7 +123,7 @@ impl Report {
             .inspect_err(|error| self.add(Outcome::Failed, path.display(), error));
         let certificates = certificates.unwrap_or_default();
         let blocks = tls::pem::read(path).map(|bytes| tls::pem::parse(&bytes)).unwrap_or_default();
-        if let Some(problem) = blocks.problem.filter(|_| !certificates.is_empty()) {
+        for problem in tls::pem::skipped(&blocks).iter().filter(|_| !certificates.is_empty()) {
             self.add(Outcome::Warning, path.display(), format!("a part is skipped: {problem}"));
         }
         if blocks.found.iter().any(|block| !block.is_regular) {
@@ -163,6 +164,10 @@ impl Report {
             ("client", "advertise-client-urls")
         };
         let port = format!("{side} port of {}", server.party.label);
+        // A proxy is a client of the members, not of a proxy.
+        let is_proxy = server.party.is_proxy;
+        let clients: Vec<_> =
+            clients.iter().filter(|client| !is_proxy || !client.party.is_proxy).collect();
         let acceptor =
             match Acceptor::new(&server.settings, &[if is_peer { "http/1.1" } else { "h2" }]) {
                 Ok(acceptor) => acceptor,
@@ -182,7 +187,10 @@ impl Report {
             self.add(
                 Outcome::Unchecked,
                 format!("revocations on the {port}"),
-                "the member gets no CRL for it, so it admits revoked certificates",
+                format!(
+                    "the {} gets no CRL for it, so it admits revoked certificates",
+                    if is_proxy { "proxy" } else { "member" }
+                ),
             );
         }
         let urls = server.party.member.iter().flat_map(|config| {
@@ -208,7 +216,11 @@ impl Report {
             self.add(
                 Outcome::Unchecked,
                 format!("host of the {port}"),
-                format!("--{flag} has no https URL"),
+                if is_proxy {
+                    "the name by which clients reach the proxy".to_owned()
+                } else {
+                    format!("--{flag} has no https URL")
+                },
             );
             let own = server
                 .settings
@@ -223,7 +235,7 @@ impl Report {
             if clients.is_empty() {
                 self.without_client(server, &port, host).await;
             }
-            for Role { party, settings } in clients {
+            for Role { party, settings } in &clients {
                 let connector = if is_peer {
                     Connector::for_peers(settings)
                 } else {

@@ -49,6 +49,10 @@ type Variables = BTreeMap<String, String>;
 pub(crate) struct Launch {
     /// The member's arguments. Each flag that it knows has the form `--name=value`.
     pub(crate) arguments: Vec<String>,
+    /// Whether the arguments are those of a proxy instead.
+    pub(crate) is_proxy: bool,
+    /// The arguments of a proxy's command, until the whole file is read.
+    proxy_arguments: Option<Vec<String>>,
     /// The environment. The flags of etcdctl are here too, as their variables.
     pub(crate) variables: Variables,
     /// The working directory; empty for that of this process.
@@ -101,6 +105,7 @@ impl Launch {
             }
             launch.note_mentions(&text);
             launch.add_script(&text);
+            launch.choose_program();
             launch.compare_with_systemd(&text);
             // The package's unit passes this variable as arguments.
             let more =
@@ -115,8 +120,20 @@ impl Launch {
             let more: Vec<_> = more.flat_map(|(_, value)| systemd::split(value)).collect();
             launch.add_words(more, Words::Mixed);
         }
+        launch.choose_program();
         launch.report_lost_settings();
         Ok(launch)
+    }
+
+    /// Makes this the launch of a proxy, if the file starts one and has no arguments for a member. A proxy reads no variables.
+    fn choose_program(&mut self) {
+        let Some(arguments) = self.proxy_arguments.take() else { return };
+        if self.arguments.is_empty() {
+            (self.arguments, self.is_proxy) = (arguments, true);
+            self.variables.clear();
+        } else {
+            self.notes.push((Outcome::Unchecked, "the proxy that it starts too".to_owned()));
+        }
     }
 
     fn note_mentions(&mut self, text: &str) {
@@ -152,6 +169,19 @@ impl Launch {
 
     /// Adds flags, and the assignments among them.
     pub(crate) fn add_words(&mut self, words: Vec<String>, kind: Words) {
+        let before_start = &words[..words.iter().rposition(|word| word == "start").unwrap_or(0)];
+        if let Some(at) = before_start
+            .iter()
+            .position(|word| word == "grpc-proxy")
+            .filter(|_| kind != Words::WithClient)
+        {
+            self.proxy_arguments = Some(join_proxy_values(&words[at + 1..]));
+            return;
+        } else if before_start.first().is_some_and(|word| word == "gateway") {
+            let reason =
+                "the gateway, which passes TLS through; the members' certificates need its address";
+            return self.notes.push((Outcome::Unchecked, reason.to_owned()));
+        }
         let (mut words, mut is_switch) = (words.into_iter(), false);
         while let Some(word) = words.next() {
             let (name, inline) = word
@@ -398,6 +428,17 @@ impl Launch {
             }
         }
     }
+}
+
+/// Gives each flag of the gRPC proxy that takes a value the form `--name=value`.
+fn join_proxy_values(words: &[String]) -> Vec<String> {
+    let (mut words, mut joined) = (words.iter(), Vec::new());
+    while let Some(word) = words.next() {
+        let flag = flags::proxy::FLAGS.iter().find(|flag| flag.is_named_by(word));
+        let value = flag.filter(|flag| flag.kind != pflag::Kind::Bool).and_then(|_| words.next());
+        joined.push(value.map_or_else(|| word.clone(), |value| format!("{word}={value}")));
+    }
+    joined
 }
 
 fn is_member(program: &str) -> bool {

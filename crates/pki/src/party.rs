@@ -3,20 +3,23 @@
 use std::path::{Path, PathBuf};
 
 use config::{Config, listeners};
-use flags::Notice;
+use flags::{Notice, proxy};
 use tls::{Pair, Settings};
 
 use crate::launch::{Launch, UNKNOWN, Words, client_variable};
 use crate::settings::HEADER;
 use crate::{Error, Outcome, io_error, refuse};
 
-/// A member, a client, or a single file with certificates.
+/// A member, a gRPC proxy, a client, or a single file with certificates.
 #[derive(Debug, Default)]
 pub struct Party {
     /// Its name in a report.
     pub label: String,
     pub(crate) member: Option<Config>,
-    /// The settings of etcdctl.
+    pub(crate) is_proxy: bool,
+    /// The settings of a proxy's port, if it has certificate files.
+    pub(crate) proxy_port: Option<Settings>,
+    /// The settings of etcdctl, or those with which a proxy connects to members.
     pub(crate) client: Option<Settings>,
     /// Findings about its settings.
     pub(crate) notes: Vec<(Outcome, String)>,
@@ -72,10 +75,18 @@ impl Party {
     fn new(label: String, mut launch: Launch) -> Result<Self, Error> {
         drop_unknown(&mut launch);
         let mut party = Self { label, notes: std::mem::take(&mut launch.notes), ..Self::default() };
-        let results = [
-            party.read_member(&launch).map_err(|why| format!("the member does not start: {why}")),
-            party.read_client(&launch),
-        ];
+        let results = if launch.is_proxy {
+            vec![
+                party.read_proxy(&launch).map_err(|why| format!("the proxy does not start: {why}")),
+            ]
+        } else {
+            vec![
+                party
+                    .read_member(&launch)
+                    .map_err(|why| format!("the member does not start: {why}")),
+                party.read_client(&launch),
+            ]
+        };
         party.notes.extend(
             results.into_iter().filter_map(|result| Some((Outcome::Failed, result.err()?))),
         );
@@ -133,20 +144,33 @@ impl Party {
         }
         let config = self.member.insert(parsed.config);
         for settings in [&mut config.client_tls, &mut config.peer_tls] {
-            let pairs = settings
-                .pair
-                .iter_mut()
-                .chain(&mut settings.client_pair)
-                .flat_map(|pair| [&mut pair.certificate, &mut pair.key]);
-            pairs
-                .chain(&mut settings.trusted_ca)
-                .chain(&mut settings.revoked)
-                .for_each(|path| *path = directory.join(&*path));
+            locate_files(settings, directory);
             // A socket pair has no source address.
             settings.check_origin = false;
         }
         listeners::check_certificates(config)?;
         listeners::check_files(config).map_err(|error| error.to_string())
+    }
+
+    fn read_proxy(&mut self, launch: &Launch) -> Result<(), String> {
+        self.is_proxy = true;
+        let (values, _) = pflag::parse(proxy::FLAGS, &launch.arguments, &proxy::STRCONV)
+            .map_err(|error| error.to_string())?;
+        self.client = proxy::upstream_tls(&values)?;
+        self.proxy_port = Some(proxy::listen_tls(&values)?)
+            .filter(|port| port.has_pair() || port.trusted_ca.is_some());
+        for settings in self.client.iter_mut().chain(&mut self.proxy_port) {
+            locate_files(settings, &launch.directory);
+        }
+        if self.proxy_port.is_none() {
+            self.notes.push((Outcome::Warning, "its port asks for no certificate".to_owned()));
+        }
+        let Some(client @ Settings { pair: Some(pair), .. }) = &self.client else { return Ok(()) };
+        let name =
+            tls::Connector::new(client, &[]).and_then(|_| tls::common_name(&pair.certificate));
+        name.map_err(|error| error.to_string())?.map_or(Ok(()), |name| {
+            Err(format!("--cert has the common name {name:?}, and must have none"))
+        })
     }
 
     fn read_client(&mut self, launch: &Launch) -> Result<(), String> {
@@ -171,6 +195,7 @@ impl Party {
             .iter()
             .flat_map(|config| [&config.client_tls, &config.peer_tls])
             .chain(&self.client)
+            .chain(&self.proxy_port)
         {
             files.extend(
                 settings
@@ -183,6 +208,19 @@ impl Party {
         }
         files
     }
+}
+
+/// Resolves relative paths in the working directory of the member or proxy.
+fn locate_files(settings: &mut Settings, directory: &Path) {
+    let pairs = settings
+        .pair
+        .iter_mut()
+        .chain(&mut settings.client_pair)
+        .flat_map(|pair| [&mut pair.certificate, &mut pair.key]);
+    pairs
+        .chain(&mut settings.trusted_ca)
+        .chain(&mut settings.revoked)
+        .for_each(|path| *path = directory.join(&*path));
 }
 
 /// Returns the flag of an argument or a variable.

@@ -7,6 +7,7 @@
 mod blocks;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -83,17 +84,32 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
 /// Logs if this program or etcd skips a part of a file that is in use.
 pub(crate) fn warn_if_skipped(path: &Path) {
     // Opening a named pipe again would wait for a writer.
-    let Some(Ok(Blocks { found, problem })) =
-        path.is_file().then(|| read(path).map(|bytes| parse(&bytes)))
-    else {
+    let Some(Ok(blocks)) = path.is_file().then(|| read(path).map(|bytes| parse(&bytes))) else {
         return;
     };
-    if let Some(reason) = problem {
+    for reason in skipped(&blocks) {
         tracing::warn!(path = %path.display(), reason, "skipped a part of a PEM file");
     }
-    if found.iter().any(|block| !block.is_regular) {
+    if blocks.found.iter().any(|block| !block.is_regular) {
         tracing::warn!(path = %path.display(), "read a PEM block that etcd skips, after a BOM, an indentation or a missing newline");
     }
+}
+
+/// Returns why parts of a certificate file or a CA bundle are skipped. A private key does not count: it may share its certificate's file.
+#[must_use]
+pub fn skipped(blocks: &Blocks) -> BTreeSet<String> {
+    let reason = |block: &Block| {
+        match block.label.as_str() {
+label if is_certificate(block) || label.ends_with("PRIVATE KEY") || label == "EC PARAMETERS" => None,
+"PKCS7" | "CMS" => Some("the certificates in a PKCS #7 block are not read; extract them with `openssl pkcs7 -print_certs`".to_owned()),
+label => Some(format!("a block of type {label:?} is not a certificate")),
+}
+    };
+    blocks.found.iter().filter_map(reason).chain(blocks.problem.map(str::to_owned)).collect()
+}
+
+fn is_certificate(block: &Block) -> bool {
+    ["CERTIFICATE", "TRUSTED CERTIFICATE", "X509 CERTIFICATE"].contains(&block.label.as_str())
 }
 
 fn select(blocks: Vec<Block>, selection: Selection) -> impl Iterator<Item = Block> {
@@ -163,9 +179,14 @@ fn certificates_with_settings(
     source: Source<'_>,
     selection: Selection,
 ) -> Result<Vec<WithSettings>, Error> {
-    let Blocks { found, problem } = parse(&source.read()?);
-    let all = parse_certificates(select(found, selection));
-    if all.is_empty() { Err(missing(source.path, "certificate", problem)) } else { Ok(all) }
+    let blocks = parse(&source.read()?);
+    let problem = skipped(&blocks).pop_first();
+    let all = parse_certificates(select(blocks.found, selection));
+    if all.is_empty() {
+        Err(missing(source.path, "certificate", problem.as_deref()))
+    } else {
+        Ok(all)
+    }
 }
 
 fn parse_certificates(blocks: impl IntoIterator<Item = Block>) -> Vec<WithSettings> {
@@ -174,9 +195,6 @@ fn parse_certificates(blocks: impl IntoIterator<Item = Block>) -> Vec<WithSettin
         let len = Any::from_der(&whole).map_or(whole.len(), |(rest, _)| whole.len() - rest.len());
         let (certificate, settings) = whole.split_at(len);
         (CertificateDer::from(certificate.to_vec()), settings.to_vec())
-    };
-    let is_certificate = |block: &Block| {
-        ["CERTIFICATE", "TRUSTED CERTIFICATE", "X509 CERTIFICATE"].contains(&block.label.as_str())
     };
     blocks.into_iter().filter(is_certificate).map(split).collect()
 }

@@ -2,6 +2,7 @@
 
 mod archived;
 mod compressed;
+mod pki;
 mod places;
 
 use std::fs;
