@@ -197,7 +197,8 @@ fn shrink_volume(data_dir: &Path, free_bytes: u64) -> Result<()> {
     let mut errors = Vec::new();
     for _ in 0..SHRINK_ATTEMPTS {
         let space = rustix::fs::statvfs(volume).context("measure a volume")?;
-        let size = (space.f_blocks - space.f_bfree) * space.f_frsize + free_bytes;
+        let size = (space.f_blocks - space.f_bfree) * space.f_frsize
+            + free_bytes.min(space.f_bfree * space.f_frsize);
         let mut mount = Command::new("mount");
         mount.arg("-o").arg(format!("remount,size={size}")).arg(volume);
         let output = mount.output().context("run mount")?;

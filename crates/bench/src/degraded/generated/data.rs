@@ -34,6 +34,8 @@ pub(super) enum Shape {
     Aged,
     /// Each key has a lease, and all expire together.
     Leases,
+    /// Half a megabyte, and as much in free pages, so the database need not grow.
+    Small,
 }
 
 impl Shape {
@@ -46,6 +48,7 @@ impl Shape {
             Self::Aged => Dataset::new("data", 2000, LARGE_BYTES),
             // More than the 5,000 entries by which an etcd member may lag before it refuses writes.
             Self::Leases => Dataset::new("data", 6000, 100),
+            Self::Small => Dataset::new("data", 500, 1000),
         }
     }
 
@@ -60,6 +63,10 @@ impl Shape {
                 let small = Dataset::new("small", SMALL_KEYS, 100);
                 let puts = (0..keys.count()).flat_map(|index| [keys.put(index), small.put(index)]);
                 store_puts(connection, puts).await?;
+            }
+            Self::Small => {
+                store_puts(connection, (0..2 * keys.count()).map(|index| keys.put(index))).await?;
+                compact(connection).await?;
             }
             Self::Aged => age(connection, &keys).await?,
             Self::Leases => return leases::grant_together(connection, keys).await.map(Some),

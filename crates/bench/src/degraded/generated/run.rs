@@ -19,7 +19,7 @@ use testkit::cluster::{Cluster, Config, Kind};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::scenario::{FaultKind, Mix, Scenario};
+use super::scenario::{Mix, Scenario};
 use crate::access::Access;
 use crate::background::Background;
 use crate::dataset::Dataset;
@@ -40,8 +40,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The job starts, and the leases expire, this long after the fault has begun.
 const JOB_DELAY: Duration = Duration::from_secs(1);
 
-/// Interval at which [`FaultKind::NoSpace`] takes the space that a member has freed.
-const REFILL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which another program takes the space that a member has freed.
+const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Longest time to store a shape.
 const STORE_TIMEOUT: Duration = Duration::from_secs(180);
@@ -149,8 +149,10 @@ async fn disturb(run: &mut Run, scenario: Scenario, fault_time: Duration) -> Res
         if scenario.job.is_local() && at_fault < MEMBERS { at_fault } else { LAST_FOLLOWER };
     let target = endpoint(&run.cluster.nodes()[target]);
     let job = spawn_local(scenario.job.complete(target, scenario.shape.keys(), fault_end));
-    while scenario.fault == FaultKind::NoSpace && Instant::now() + REFILL_INTERVAL < fault_end {
-        run.inject(Fault::Fill(scenario.placement, 0)).await?;
+    while let Some(free_bytes) = scenario.fault.kept_free_bytes()
+        && Instant::now() + REFILL_INTERVAL < fault_end
+    {
+        run.inject(Fault::Fill(scenario.placement, free_bytes)).await?;
         sleep(REFILL_INTERVAL).await;
     }
     sleep_until(fault_end.into()).await;

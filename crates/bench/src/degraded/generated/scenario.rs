@@ -34,7 +34,8 @@ pub(super) enum FaultKind {
     LittleSpace,
     #[value(name = "free-10mb")]
     AlmostNoSpace,
-    /// Also takes the space that the member frees, as a growing log file would.
+    #[value(name = "free-5mb")]
+    KeptAlmostFull,
     #[value(name = "free-0mb")]
     NoSpace,
     #[value(name = "wal-0.6s")]
@@ -48,6 +49,13 @@ pub(super) enum FaultKind {
     Partition,
     Paused,
     Killed,
+}
+
+impl FaultKind {
+    /// Returns the free space above which another program takes every byte, as a growing log would.
+    pub(super) fn kept_free_bytes(self) -> Option<u64> {
+        (self == Self::KeptAlmostFull).then_some(5_000_000).or((self == Self::NoSpace).then_some(0))
+    }
 }
 
 /// The member of the subject's cluster that runs the reference server.
@@ -72,6 +80,7 @@ impl Scenario {
             FaultKind::Healthy => Vec::new(),
             FaultKind::LittleSpace => vec![Fault::Fill(at, 100_000_000)],
             FaultKind::AlmostNoSpace => vec![Fault::Fill(at, 10_000_000)],
+            FaultKind::KeptAlmostFull => vec![Fault::Fill(at, 5_000_000)],
             FaultKind::NoSpace => vec![Fault::Fill(at, 0)],
             FaultKind::WalSlow => wal(ms(600)),
             FaultKind::WalHung => wal(Duration::MAX),
@@ -165,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn sixty_scenarios_have_each_fault_at_each_placement_and_each_job_on_each_shape_and_mix() {
+    fn first_scenarios_have_each_fault_at_each_placement_and_each_job_on_each_shape_and_mix() {
         for seed in 0..20 {
-            let names = names(seed, 60);
+            let names = names(seed, 65);
             let parts: Vec<Vec<_>> = names.iter().map(|name| name.split('/').collect()).collect();
             let faults: BTreeSet<_> = parts.iter().map(|parts| &parts[..2]).collect();
             let settings: BTreeSet<_> = parts.iter().map(|parts| &parts[2..]).collect();
-            assert_eq!((faults.len(), settings.len()), (12 * 5, 4 * 4 * 3), "seed {seed}");
+            assert_eq!((faults.len(), settings.len()), (13 * 5, 5 * 4 * 3), "seed {seed}");
         }
     }
 
@@ -180,8 +189,8 @@ mod tests {
         assert_eq!(
             names(1, 2),
             [
-                "db-hung/majority/uniform/defrag/mixed-follower",
-                "wal-hung/follower/mixed-sizes/defrag/pure"
+                "free-100mb/majority/small/defrag/mixed-follower",
+                "link-0.2s/leader/uniform/compaction/pure"
             ]
         );
         assert_ne!(names(1, 2), names(2, 2));
