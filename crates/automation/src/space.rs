@@ -5,7 +5,7 @@
 //! | the leader is short of space | it transfers leadership to a voter with room |
 //! | a follower's volume is full, and the others can serve | it closes its client ports and raft connections, so that clients, load balancers and members of any release treat it as stopped |
 //! | that no longer holds | it reconnects, and opens its client ports when it has caught up, as after a restart |
-//! | the voters that report a shortage leave no majority with room | each of them raises the NOSPACE alarm, which keeps the room to delete and compact |
+//! | the voters that grow into their reserves leave no majority with room | each of them raises the NOSPACE alarm, which keeps the room to delete and compact |
 //! | a majority responds, and has room | every member that knows the alarm's cause clears it |
 //!
 //! Members that run etcd count as having room. A silent voter neither raises the alarm nor ends it. Learners never count.
@@ -88,7 +88,7 @@ impl Facts {
     }
 }
 
-/// Returns whether a member counts towards the alarm. One that writes into its own files has no free space for the alarm to keep.
+/// Returns whether a member counts towards the alarm. The alarm can only stop the member's own growth.
 fn needs_alarm(status: &MemberStatus) -> bool {
     status.is_short_of_space && !status.fits_in_files
 }

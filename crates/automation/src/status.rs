@@ -25,7 +25,7 @@ pub struct MemberStatus {
     /// Its volume is nearly full.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_short_of_space: bool,
-    /// Another process has taken all free space of its volume, but its writes still fit into the space that its files have.
+    /// It is short of space, but its own writes do not take the room for its recovery.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fits_in_files: bool,
     /// Its volume is full, so that it completes no writes.

@@ -4,7 +4,7 @@
 //! commits:
 //!
 //! ```text
-//! step       check free space -> copy the next rows of the `key` bucket to db.tmp.<tx> -> sync
+//! step       copy the next rows of the `key` bucket to db.tmp.<tx> -> sync
 //! commit     appends rows to the old file; a later step copies them
 //! ...
 //! last step  copy the last rows and all other buckets -> sync -> rename over db -> sync folder -> views see the new file
@@ -27,10 +27,6 @@ use crate::error::io_error;
 use crate::schema::Bucket;
 use crate::shared::{Shared, live_bytes};
 use crate::{DB_FILE, Error, Size, TMP_PREFIX};
-
-/// Disk space that a copy leaves free, because a full disk stops WAL writes and commits: two WAL segments. A smaller
-/// database is copied in a moment, and its reserve is its own size.
-pub const DISK_RESERVE_BYTES: u64 = 128 << 20;
 
 /// File sizes before and after a defragmentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -101,15 +97,9 @@ impl DefragJob {
 
     /// Copies about `bytes` of rows. The step that reaches the last committed row swaps the files, and returns the sizes.
     ///
-    /// Fails like [`DefragJob::run`], and without any change if the disk has too little space for the copy.
+    /// Fails like [`DefragJob::run`].
     pub fn step(self, rewrite: &mut Rewrite, bytes: u64) -> Result<Option<DefragStats>, Error> {
         let tree = self.shared.lock().tree.clone();
-        let live_bytes = live_bytes(&tree);
-        let next_bytes = match &rewrite.copy {
-            Some(copy) => live_bytes.saturating_sub(copy.db.stats().size_bytes).min(bytes),
-            None => live_bytes,
-        };
-        self.check_space(next_bytes + live_bytes.min(DISK_RESERVE_BYTES))?;
         let copy = match &mut rewrite.copy {
             Some(copy) => copy,
             none => none.insert(self.create(&tree)?),
@@ -126,22 +116,16 @@ impl DefragJob {
         Ok(Some(stats))
     }
 
-    fn check_space(&self, needed_bytes: u64) -> Result<(), Error> {
-        let dir = &self.shared.dir;
-        match dir.free_bytes().map_err(io_error("measure free space for", dir.path(), DB_FILE))? {
-            Some(free_bytes) if free_bytes < needed_bytes => {
-                let (free, needed) = (free_bytes >> 20, needed_bytes.div_ceil(1 << 20));
-                let text = format!(
-                    "not enough disk space for a copy: {free} MiB are free, {needed} MiB are needed. The database is unchanged. \
-                     Free some disk space, or delete keys and compact, then try again"
-                );
-                Err(self.refusal(io::Error::new(ErrorKind::StorageFull, text)))
-            }
-            Some(_) | None => Ok(()),
-        }
+    /// Returns the size of the pages that are still to be copied. The copy is smaller if they are partly empty.
+    #[must_use]
+    pub fn rest_bytes(&self, rewrite: &Rewrite) -> u64 {
+        let copied_bytes = rewrite.copy.as_ref().map_or(0, |copy| copy.db.stats().size_bytes);
+        live_bytes(&self.shared.lock().tree).saturating_sub(copied_bytes)
     }
 
-    fn refusal(&self, cause: io::Error) -> Error {
+    /// Returns the error of a defragmentation that ends for this cause, and has changed nothing.
+    #[must_use]
+    pub fn refusal(&self, cause: io::Error) -> Error {
         io_error("defragment", self.shared.dir.path(), DB_FILE)(cause)
     }
 

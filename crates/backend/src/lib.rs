@@ -68,7 +68,7 @@ mod writer;
 pub use bolt::{Problem, RetiredFile, Scrub};
 pub use commit::{CommitJob, CommitStats};
 pub use damage::{Cause, Damage, accept_advice, open_placeholder};
-pub use defrag::{DISK_RESERVE_BYTES, DefragJob, DefragStats, Rewrite};
+pub use defrag::{DefragJob, DefragStats, Rewrite};
 pub use download::{Download, Downloaded};
 pub use error::Error;
 pub use hash::HashRule;

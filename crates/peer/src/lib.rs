@@ -112,6 +112,13 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     fn unreachable(&self, to: NodeId);
     /// Reports whether a snapshot reached that member. Called exactly once for each snapshot.
     fn snapshot_sent(&self, to: NodeId, ok: bool);
+    /// Makes room for the next bytes of an incoming snapshot. May block.
+    ///
+    /// # Errors
+    /// The volume is full.
+    fn make_room(&self, _bytes: u64) -> std::io::Result<()> {
+        Ok(())
+    }
     /// Reports that the volume had no space for the database of the incoming snapshot with this index.
     fn no_space_for_snapshot(&self, _index: raft::LogIndex) {}
     /// Passes on the rows of the received database with this index, before its snapshot is delivered.

@@ -220,7 +220,8 @@ fn write_and_check(
     loop {
         match arriving.blocking_recv() {
             Some(Arrived::Piece(bytes)) => {
-                download.write(&bytes).map_err(write_failed(shared, index))?
+                let room = shared.host.make_room(bytes.len() as u64);
+                room.and_then(|()| download.write(&bytes)).map_err(write_failed(shared, index))?;
             }
             Some(Arrived::End) => break,
             None => return Err(save(io::Error::from(io::ErrorKind::UnexpectedEof))),

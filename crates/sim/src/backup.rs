@@ -582,7 +582,7 @@ impl World {
     ) -> Result<Progress, String> {
         let member = &self.members[at];
         self.disk_steps.push(self.steps);
-        let spooled = capture.spool(&member.settings, &member.disk.dir(), &mut || true);
+        let spooled = capture.spool(&member.settings, &member.disk.dir(), &mut |_, _| Ok(()));
         assert_eq!(member.disk.dir().list().unwrap(), [], "the copy has kept its name");
         let (mut manifest, mut spool) = spooled.map_err(|error| error.to_string())?;
         self.copies.extend(manifest.base.is_none().then_some(member.settings.member_id));

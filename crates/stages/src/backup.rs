@@ -56,7 +56,7 @@ pub use interface::{Action, Clock, Event, Peer, Standing, Survey};
 use retry::Retry;
 pub use schedule::turn;
 pub use settings::Settings;
-pub use spool::{Capture, Spool, SpoolError, check_space};
+pub use spool::{Capture, Spool, SpoolError};
 use status::Monitor;
 pub use status::{Problem, Problems, Status};
 

@@ -129,7 +129,7 @@ impl Committer {
                 }
             }
             Job::Defragment(step) => {
-                let stepped = step.run(env, effects);
+                let stepped = step.run(&self.volumes, env, effects);
                 // If it failed while it swapped the files, there can be no more commits.
                 self.backend.check_health()?;
                 apply::Request::DefragStepped(Box::new(stepped))
@@ -185,7 +185,7 @@ impl Committer {
         env: &mut impl Environment,
         effects: &mut Vec<Effect<W>>,
     ) -> Result<(), wal::Error> {
-        if !snapshot_file::save(&self.snap_dir, &snapshot, env)? {
+        if !snapshot_file::save(&self.snap_dir, &self.volumes, &snapshot, env)? {
             effects.push(Effect::Node(node::Input::Apply(apply::Request::SnapshotRefused)));
             return Ok(());
         }

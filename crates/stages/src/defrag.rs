@@ -14,6 +14,8 @@
 //! Each step syncs its own writes: the disk never has a large backlog in front of a WAL sync. [`crate::pace`] has the pauses
 //! between the steps. When a caller's timeout is running out, steps are larger and have no pauses.
 //!
+//! Only the attempt shows how large the copy is. It ends when its next step does not fit, which leaves room for the commits.
+//!
 //! An error before the swap only fails the defragmentation. Shutdown cancels it. The installation of a snapshot cancels it too, and
 //! it starts again on the new database.
 
@@ -22,8 +24,9 @@ use std::time::Duration;
 
 use backend::{DefragJob, RetiredFile, Rewrite};
 
-use crate::Environment;
 use crate::commit::Effect;
+use crate::space::RETRY;
+use crate::{Environment, Volumes};
 
 /// Size of a hurried step, in normal steps.
 const HURRY_FACTOR: u64 = 32;
@@ -63,6 +66,8 @@ struct Run<W> {
     waiters: Vec<W>,
     /// Time of the first step.
     began: Option<Duration>,
+    /// Time for which the next step has waited for disk space.
+    waited: Duration,
 }
 
 /// A step, for the committer.
@@ -93,12 +98,13 @@ impl<W> Step<W> {
     /// Runs the step. If the defragmentation ends, adds the answers for its callers to `effects`.
     pub(crate) fn run(
         self,
+        volumes: &Volumes,
         env: &mut impl Environment,
         effects: &mut Vec<Effect<W>>,
     ) -> Stepped<W> {
         let begin = env.now();
         let (run, retired) = match self.work {
-            Work::Copy(run) => run.copy(self.job, self.bytes, env, effects),
+            Work::Copy(run) => run.copy(self.job, self.bytes, volumes, env, effects),
             Work::Release(file) => {
                 let is_done = file.shrink(self.bytes).unwrap_or_else(|error| {
                     // Closing the file releases the rest.
@@ -117,6 +123,7 @@ impl<W> Run<W> {
         mut self,
         job: DefragJob,
         bytes: u64,
+        volumes: &Volumes,
         env: &mut impl Environment,
         effects: &mut Vec<Effect<W>>,
     ) -> (Option<Self>, Option<RetiredFile>) {
@@ -125,7 +132,15 @@ impl<W> Run<W> {
             env.defragmentation_begins();
             begin
         });
-        let Some(result) = job.step(&mut self.rewrite, bytes).transpose() else {
+        // Rows may fill only half of their pages.
+        let (step_bytes, waited) = (bytes.saturating_mul(2), mem::take(&mut self.waited));
+        let stepped =
+            match volumes.make_room_for_copy(step_bytes, job.rest_bytes(&self.rewrite), waited) {
+                Ok(true) => job.step(&mut self.rewrite, bytes),
+                Ok(false) => return (Some(Self { waited: waited + RETRY, ..self }), None),
+                Err(error) => Err(job.refusal(error)),
+            };
+        let Some(result) = stepped.transpose() else {
             return (Some(self), None);
         };
         let retired = self.rewrite.end();
@@ -201,6 +216,11 @@ impl<W> Scheduler<W> {
             && !self.has_step
     }
 
+    /// Returns whether a copy or a replaced file takes disk space.
+    pub(crate) fn holds_space(&self) -> bool {
+        self.suspends_compaction() || self.has_step || !self.retired.is_empty()
+    }
+
     pub(crate) fn has_step(&self) -> bool {
         self.has_step
     }
@@ -238,7 +258,12 @@ impl<W> Scheduler<W> {
         self.committed_bytes = self.committed_bytes.saturating_add(bytes);
         if let Phase::Committing(waiters) = &mut self.phase {
             let waiters = mem::take(waiters);
-            self.phase = Phase::Copying(Run { rewrite: Rewrite::default(), waiters, began: None });
+            self.phase = Phase::Copying(Run {
+                rewrite: Rewrite::default(),
+                waiters,
+                began: None,
+                waited: Duration::ZERO,
+            });
             self.committed_bytes = 0;
         }
     }
@@ -287,7 +312,9 @@ impl<W> Scheduler<W> {
             self.phase = stepped.run.map_or(Phase::Idle, Phase::Copying);
         }
         self.retired.extend(stepped.retired);
-        self.next_step = if self.is_hurried { now } else { now + pause };
+        let waits = matches!(&self.phase, Phase::Copying(run) if !run.waited.is_zero());
+        let pause = if self.is_hurried { Duration::ZERO } else { pause };
+        self.next_step = now + if waits { RETRY } else { pause };
     }
 
     /// Returns when the next step may be due. `now` is the time of the last call of [`Scheduler::take_step`].

@@ -216,20 +216,33 @@ impl LogWriter {
         }
         let snapshots = self.writes[..count].iter().filter_map(|append| append.snapshot.as_ref());
         for snapshot in snapshots.map(raft::codec::snapshot_to_proto) {
-            if !snapshot_file::save(&self.purger.files.snap_dir, &snapshot, env)? {
+            if !snapshot_file::save(
+                &self.purger.files.snap_dir,
+                &self.purger.files.volumes,
+                &snapshot,
+                env,
+            )? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Reserves space in the WAL, if need be that of its next segment. On a shared volume the database needs a part of that space, so it is
-    /// freed. On a separate one the segment begins instead, because another process could take what is freed.
+    /// Reserves space in the WAL. If the current segment cannot grow, the next one begins.
     fn reserve(&mut self, bytes: u64) -> Result<bool, wal::Error> {
+        if bytes <= self.wal.unused_bytes() && self.wal.reserve(bytes)? {
+            return Ok(true);
+        }
+        // A segment that has begun cannot shrink, and the old one is purged only after a commit. So the database gets its reserve now.
+        let volumes = &self.purger.files.volumes;
+        let space = volumes.space();
+        if let Some(missing_bytes) = space.wal_reserve_bytes().checked_sub(space.wal_free_bytes) {
+            volumes.shrink_next_segment(&space, missing_bytes);
+        }
         if self.wal.reserve(bytes)? {
             return Ok(true);
         }
-        if !self.purger.files.volumes.space().is_one_volume() && self.wal.cut_early()? {
+        if self.wal.cut_early()? {
             self.purger.files.volumes.set_wal_unused(self.wal.unused_bytes());
             self.purger.segment_began();
         } else if !self.wal.preallocator().release()? {

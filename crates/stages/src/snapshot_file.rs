@@ -5,12 +5,13 @@ use std::sync::Arc;
 use proto::raftpb;
 use vfs::Dir;
 
-use crate::Environment;
+use crate::{Environment, Volumes};
 
 /// Saves the file of a raft snapshot; it is durable on return. The log does not know of it yet. Returns false if the volume has no
 /// space for it.
 pub(crate) fn save(
     dir: &Arc<dyn Dir>,
+    volumes: &Volumes,
     snapshot: &raftpb::Snapshot,
     env: &mut impl Environment,
 ) -> Result<bool, wal::Error> {
@@ -19,7 +20,7 @@ pub(crate) fn save(
     let at_disk = env.now();
     // A large file must not fill the volume in vain. If the free space is unknown, the attempt tells.
     let bytes = encoded.len() as u64;
-    let is_saved = dir.free_bytes().unwrap_or(None).is_none_or(|free| free >= bytes)
+    let is_saved = volumes.make_room(bytes)
         && match wal::snap::save_encoded(dir, snapshot, &encoded) {
             Err(error) if error.is_volume_full() => false,
             saved => saved.map(|_| true)?,

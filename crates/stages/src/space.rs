@@ -5,8 +5,9 @@
 //! | Free space is less than | Then | Decided by |
 //! | --- | --- | --- |
 //! | the reserve and three WAL segments | the WAL shrinks: a raft snapshot follows each segment, and the segments that it covers are purged | `Space::wal_excess` |
-//! | the reserve | the WAL gives up its next segment | `Space::needs_next_segment` |
-//! | the reserve, even with all that the WAL can give up | the member is short of space. It goes on, and `automation::space` decides what follows | [`Space::is_short`] |
+//! | the reserve, after that | the member is short of space. It accepts all writes, but should not lead | [`Space::is_short`] |
+//! | a write needs | the next WAL segment gives up that much. It keeps the rest, because another process may take all that is free | `Volumes::make_room` |
+//! | the reserve, with all that the WAL can give up | a database that grows needs the alarm, and `automation::space` decides. One that reuses its pages does not | `Growth` |
 //! | the next write and a floor of 1 MB | that WAL write or commit waits, and is tried again | [`wal::Wal::reserve`], `Volumes::commit` |
 //!
 //! Writes are not estimated. The WAL allocates its space before it writes, and a commit that does not fit is undone. So a quota that
@@ -18,6 +19,7 @@
 //!
 //! Upstream: none. etcd exits when a volume is full.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,7 +39,10 @@ const LARGE_SNAPSHOT_BYTES_MIN: u64 = 4096;
 const REWRITE_BYTES_MAX: u64 = 8_000_000;
 
 /// Time after which a write that has found no space is tried again.
-pub(crate) const RETRY: Duration = Duration::from_millis(200);
+pub const RETRY: Duration = Duration::from_millis(200);
+
+/// Longest time for which a copy of the database waits for the purge of old WAL segments.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A member's state of disk space, as the apply stage reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,7 +55,7 @@ pub struct SpaceStatus {
     pub commit_waits: bool,
     /// Whether the database of the leader's snapshot waits for space.
     pub download_waits: bool,
-    /// See [`Space::fits_in_files`].
+    /// Whether the member is short of space, but needs no alarm, because its writes do not take the reserve.
     pub fits_in_files: bool,
     /// The members whose NOSPACE alarms are known to have no other cause than disk space.
     pub alarms: Vec<u64>,
@@ -61,6 +66,12 @@ impl SpaceStatus {
     #[must_use]
     pub fn write_waits(&self) -> bool {
         self.wal_waits || self.commit_waits
+    }
+
+    /// Returns whether the member's own writes take the room for its recovery.
+    #[must_use]
+    pub fn needs_alarm(&self) -> bool {
+        self.is_short && !self.fits_in_files
     }
 
     /// Returns whether the member can complete no write. Until its backlog is full, it serves from memory and the WAL.
@@ -104,7 +115,7 @@ impl Volumes {
     /// Sets space aside for a raft snapshot of this size.
     pub(crate) fn plan_snapshot(&self, bytes: usize) {
         let bytes = bytes as u64;
-        let is_large = bytes >= (self.segment_bytes() / 16).max(LARGE_SNAPSHOT_BYTES_MIN);
+        let is_large = bytes >= small_bytes(self.segment_bytes()).max(LARGE_SNAPSHOT_BYTES_MIN);
         self.reported
             .snapshot_file_bytes
             .store(if is_large { bytes } else { 0 }, Ordering::Relaxed);
@@ -164,18 +175,17 @@ impl Volumes {
             });
             measured.ok().flatten().unwrap_or(u64::MAX)
         };
-        let db_bytes = self.backend.size().total_bytes;
         Space {
             segment_bytes: self.segment_bytes(),
             // Before the free space, so that a segment that is freed meanwhile is not missed.
-            has_next_segment: self.wal.has_next(),
+            next_bytes: self.wal.next_bytes(),
             old_segments: self.reported.old_segments.load(Ordering::Relaxed),
             db_free_bytes: free_bytes(&self.db_dir),
             wal_free_bytes: free_bytes(self.wal.dir()),
             needed_segments: self.segments.count(),
             snapshot_file_bytes: self.reported.snapshot_file_bytes.load(Ordering::Relaxed),
-            db_bytes,
-            unused_bytes: db_bytes.saturating_sub(self.backend.live_bytes()),
+            db_bytes: self.backend.size().total_bytes,
+            live_bytes: self.backend.live_bytes(),
             wal_unused_bytes: self.reported.wal_unused_bytes.load(Ordering::Relaxed),
             wal_waits: self.reported.wal_waits.load(Ordering::Relaxed),
             commit_waits: self.reported.commit_waits.load(Ordering::Relaxed),
@@ -183,36 +193,115 @@ impl Volumes {
         }
     }
 
-    /// Runs a commit if it leaves the floor free, if need be in the space of the next WAL segment. Otherwise returns the job.
+    /// Runs a commit if it leaves the floor, if need be in the space of the next WAL segment. Otherwise returns the job.
     pub(crate) fn commit(
         &self,
-        job: CommitJob,
+        mut job: CommitJob,
         now: &dyn Fn() -> Duration,
     ) -> Result<Result<CommitStats, CommitJob>, backend::Error> {
-        let growth_bytes =
-            |space: &Space| space.db_free_bytes.saturating_sub(self.wal.step_bytes());
-        let space = self.space();
-        match job.try_run(growth_bytes(&space), now)? {
-            Err(job) if self.release_next_segment(&space) => {
-                job.try_run(growth_bytes(&self.space()), now)
+        // The size of a commit is known only once it has succeeded.
+        let mut release_bytes = increment_bytes(self.segment_bytes());
+        loop {
+            let space = self.space();
+            let above_floor =
+                space.db_free_with(space.next_bytes).saturating_sub(self.wal.step_bytes());
+            match job.try_run(above_floor.min(space.db_free_bytes), now)? {
+                Err(refused) if self.shrink_next_segment(&space, release_bytes) => job = refused,
+                attempt => return Ok(attempt),
             }
-            attempt => Ok(attempt),
+            release_bytes = release_bytes.saturating_mul(2);
         }
     }
 
-    /// Frees the space of the next WAL segment for the database, if the two seem to share a volume. Returns whether it did.
-    pub(crate) fn release_next_segment(&self, space: &Space) -> bool {
+    /// Shrinks the next WAL segment until the database's volume has `bytes` free. Returns whether it has.
+    pub(crate) fn make_room(&self, bytes: u64) -> bool {
+        let space = self.space();
+        let missing_bytes = bytes.saturating_sub(space.db_free_bytes);
+        missing_bytes == 0
+            || (missing_bytes <= space.next_bytes
+                && self.shrink_next_segment(
+                    &space,
+                    missing_bytes + increment_bytes(space.segment_bytes),
+                ))
+    }
+
+    /// Makes room for the next `step_bytes` of a copy of the database, of which at most `rest_bytes` remain. Returns false if the step must
+    /// wait for the purge of old WAL segments. It has `waited` so far.
+    ///
+    /// # Errors
+    /// The step does not fit.
+    pub fn make_room_for_copy(
+        &self,
+        step_bytes: u64,
+        rest_bytes: u64,
+        waited: Duration,
+    ) -> io::Result<bool> {
+        let (space, floor_bytes) = (self.space(), self.wal.step_bytes());
+        let (step_bytes, rest_bytes) =
+            (step_bytes.min(rest_bytes) + floor_bytes, rest_bytes + floor_bytes);
+        // A copy that may not fit leaves the next segment alone, because another process could take that space afterwards.
+        if step_bytes <= space.db_free_bytes
+            || (rest_bytes <= space.db_room_bytes() && self.make_room(step_bytes))
+        {
+            Ok(true)
+        } else if step_bytes <= space.db_free_with(space.old_bytes()) && waited < PURGE_TIMEOUT {
+            Ok(false)
+        } else {
+            Err(no_space_for_copy(rest_bytes.saturating_sub(space.db_free_bytes)))
+        }
+    }
+
+    /// Frees space of the next WAL segment for the database, if the two seem to share a volume. Returns whether it did.
+    pub(crate) fn shrink_next_segment(&self, space: &Space, bytes: u64) -> bool {
         space.is_one_volume()
-            && self.wal.release().unwrap_or_else(|error| {
-                tracing::warn!(%error, "failed to remove the reserved WAL segment");
+            && self.wal.shrink(bytes).unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to shrink the reserved WAL segment");
                 false
             })
     }
 }
 
-/// See [`Space::reserve_bytes`].
-fn reserve_bytes(usable_bytes: u64, segment_bytes: u64) -> u64 {
-    (usable_bytes / 4).clamp(segment_bytes / 4, segment_bytes / 2 * 3)
+fn no_space_for_copy(missing_bytes: u64) -> io::Error {
+    let missing = missing_bytes.div_ceil(1 << 20);
+    let text = format!("not enough disk space for a copy of the database: free {missing} MiB more");
+    io::Error::new(io::ErrorKind::StorageFull, text)
+}
+
+/// Returns the size below which a write needs no planning, because the smallest reserve covers it: 4 MB.
+fn small_bytes(segment_bytes: u64) -> u64 {
+    segment_bytes / 16
+}
+
+/// Returns the least amount of space that is worth a truncation, a commit or a raft snapshot: 250 kB.
+fn increment_bytes(segment_bytes: u64) -> u64 {
+    segment_bytes / 256
+}
+
+/// Remembers whether the database has grown into the reserve. Its free pages do not tell: they may be too scattered for the values.
+#[derive(Debug, Default)]
+pub(crate) struct Growth {
+    /// The size of the data before it has.
+    fitting_bytes: Option<u64>,
+}
+
+impl Growth {
+    /// Returns whether the member's own writes take the reserve. After the file has grown, that lasts until the data is as small as before.
+    /// Call it with consecutive measurements of one shortage.
+    pub(crate) fn takes_reserve(
+        &mut self,
+        before: &Space,
+        now: &Space,
+        uncommitted_bytes: u64,
+    ) -> bool {
+        let pending_bytes = now.growth_bytes(uncommitted_bytes);
+        let lacks_room =
+            now.db_room_bytes() < now.reserve_bytes() + now.snapshot_file_bytes + pending_bytes;
+        if lacks_room && now.db_bytes > before.db_bytes {
+            self.fitting_bytes.get_or_insert(before.live_bytes);
+        }
+        self.fitting_bytes.take_if(|bytes| now.live_bytes <= *bytes);
+        self.fitting_bytes.is_some() || (lacks_room && pending_bytes > 0) || now.is_wal_ending()
+    }
 }
 
 /// The volumes at one moment. The WAL and the database usually share one.
@@ -223,8 +312,8 @@ pub struct Space {
     pub db_free_bytes: u64,
     /// Free space of the WAL's volume.
     pub wal_free_bytes: u64,
-    /// Whether the WAL has reserved its next segment.
-    pub(crate) has_next_segment: bool,
+    /// The space that the WAL has reserved for its next segment.
+    next_bytes: u64,
     /// Segments that the WAL could purge, now or after a raft snapshot.
     old_segments: u64,
     /// Segments that no raft snapshot covers, including the current one.
@@ -233,8 +322,8 @@ pub struct Space {
     pub snapshot_file_bytes: u64,
     /// Size of the database.
     pub db_bytes: u64,
-    /// Its free pages, and those that only a later commit will free. Under a NOSPACE alarm, there may be no such commit.
-    unused_bytes: u64,
+    /// Its size without free pages, and without those that only a later commit will free.
+    pub live_bytes: u64,
     /// See [`Wal::unused_bytes`].
     wal_unused_bytes: u64,
     pub(crate) wal_waits: bool,
@@ -243,20 +332,30 @@ pub struct Space {
 }
 
 impl Space {
-    /// Returns the space that clients should not fill: a quarter of what the database could have, but between a quarter of a segment and
-    /// one and a half. That is room for the writes in progress, and to defragment a database that deletions have made small.
-    ///
-    /// It is less than what a copy of the database leaves free ([`backend::DISK_RESERVE_BYTES`]), so that defragmentations and backups
-    /// cause no shortage.
+    /// Returns the room for recovery: a quarter of what the database could have, but at most one and a half segments. That is enough for the
+    /// writes in progress, to delete and compact, and to defragment a database that deletions have made small.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
-        reserve_bytes(self.db_room_bytes().saturating_add(self.db_bytes), self.segment_bytes)
+        self.reserve_beside(0)
     }
 
-    /// Returns the free space that a second database of this size needs, so that it causes no shortage.
+    /// Returns the reserve once a copy of this size is on the volume.
     #[must_use]
-    pub fn needed_for_copy(db_bytes: u64, free_bytes: u64) -> u64 {
-        db_bytes + reserve_bytes(free_bytes.saturating_add(db_bytes), wal::SEGMENT_BYTES)
+    pub fn reserve_beside(&self, copy_bytes: u64) -> u64 {
+        let usable_bytes =
+            self.db_room_bytes().saturating_sub(copy_bytes).saturating_add(self.db_bytes);
+        (usable_bytes / 4).clamp(small_bytes(self.segment_bytes), self.segment_bytes / 2 * 3)
+    }
+
+    /// Checks that a copy of this size fits, with all that the WAL can give up.
+    ///
+    /// # Errors
+    /// It does not.
+    pub fn check_copy(&self, bytes: u64) -> io::Result<()> {
+        match bytes.saturating_sub(self.db_room_bytes()) {
+            0 => Ok(()),
+            missing_bytes => Err(no_space_for_copy(missing_bytes)),
+        }
     }
 
     /// Returns whether the free space of a volume could be measured.
@@ -266,98 +365,90 @@ impl Space {
 
     /// Returns whether the WAL and the database seem to share a volume.
     pub(crate) fn is_one_volume(&self) -> bool {
-        self.wal_free_bytes.abs_diff(self.db_free_bytes) < self.segment_bytes / 16
+        self.wal_free_bytes.abs_diff(self.db_free_bytes) < small_bytes(self.segment_bytes)
     }
 
-    /// Returns the space that the WAL can give up.
-    fn spare_bytes(&self) -> u64 {
-        (self.old_segments + u64::from(self.has_next_segment)) * self.segment_bytes
+    fn old_bytes(&self) -> u64 {
+        self.old_segments * self.segment_bytes
     }
 
-    /// Returns the free space of the database's volume once the WAL has shrunk.
+    /// Returns the free space of the database's volume once the WAL has given up this much.
+    fn db_free_with(&self, wal_bytes: u64) -> u64 {
+        self.db_free_bytes.saturating_add(if self.is_one_volume() { wal_bytes } else { 0 })
+    }
+
+    /// Returns the free space of the database's volume once the WAL has given up all that it can.
     fn db_room_bytes(&self) -> u64 {
-        self.db_free_bytes.saturating_add(if self.is_one_volume() { self.spare_bytes() } else { 0 })
+        self.db_free_with(self.old_bytes() + self.next_bytes)
+    }
+
+    /// Returns how much the database can still store, with its free pages.
+    fn db_capacity_bytes(&self) -> u64 {
+        self.db_room_bytes().saturating_add(self.db_bytes.saturating_sub(self.live_bytes))
+    }
+
+    /// Returns the least growth of the database's file for these writes.
+    fn growth_bytes(&self, uncommitted_bytes: u64) -> u64 {
+        (self.live_bytes + uncommitted_bytes).saturating_sub(self.db_bytes)
     }
 
     /// Returns how much the WAL can still write.
     fn wal_capacity_bytes(&self) -> u64 {
-        self.wal_free_bytes.saturating_add(self.spare_bytes() + self.wal_unused_bytes)
+        self.wal_free_bytes
+            .saturating_add(self.old_bytes() + self.next_bytes + self.wal_unused_bytes)
     }
 
-    /// Returns the part of that which counts against a shortage. On a shared volume, the rest of the current segment does not: the WAL's
-    /// reserve is also the database's room to grow, and the database cannot grow into a segment.
-    fn wal_room_bytes(&self) -> u64 {
-        self.wal_capacity_bytes() - if self.is_one_volume() { self.wal_unused_bytes } else { 0 }
+    /// Returns whether the WAL needs the rest of its space for the requests of a recovery.
+    fn is_wal_ending(&self) -> bool {
+        self.wal_capacity_bytes() < small_bytes(self.segment_bytes)
     }
 
     /// Returns the free space that the WAL must leave on its volume.
-    fn wal_reserve_bytes(&self) -> u64 {
-        if self.is_one_volume() {
-            self.reserve_bytes() + self.snapshot_file_bytes
-        } else {
-            self.segment_bytes / 4
-        }
+    pub(crate) fn wal_reserve_bytes(&self) -> u64 {
+        let (db_bytes, wal_bytes) = self.needed_bytes();
+        if self.is_one_volume() { db_bytes } else { wal_bytes }
+    }
+
+    /// Returns whether a write waits for space.
+    pub(crate) fn waits(&self) -> bool {
+        self.wal_waits || self.commit_waits || self.download_waits
     }
 
     /// Returns whether the member is short of space, with `uncommitted_bytes` still on their way to the database. If it `was_short`, it
     /// needs a quarter more, so that the shortage does not come back at once.
-    ///
-    /// Free pages count, so that deleting and compacting is enough to go on. But they may be too scattered for large values, so a quarter
-    /// of the reserve must be outside the file.
     #[must_use]
     pub fn is_short(&self, uncommitted_bytes: u64, was_short: bool) -> bool {
-        let needed = |bytes: u64| if was_short { bytes / 4 * 5 } else { bytes };
-        let reserve_bytes = needed(self.reserve_bytes());
-        let unused_bytes = self.unused_bytes.min(reserve_bytes / 4 * 3 + uncommitted_bytes);
-        self.wal_waits
-            || self.commit_waits
-            || self.download_waits
-            || self.wal_room_bytes() < needed(self.segment_bytes / 4)
-            || self.db_room_bytes().saturating_add(unused_bytes)
-                < reserve_bytes + self.snapshot_file_bytes + uncommitted_bytes
-    }
-
-    /// Returns whether another process has taken even the floor, but the writes still fit into the database's free pages and the current
-    /// WAL segment. etcd would go on too, until a write does not fit. This ends while both have some room left, but a large value may find no
-    /// contiguous pages before that, and its commit then waits.
-    #[must_use]
-    pub fn fits_in_files(&self) -> bool {
-        self.db_room_bytes() < self.segment_bytes / 128
-            && !(self.wal_waits || self.commit_waits || self.download_waits)
-            && self.unused_bytes >= self.segment_bytes / 16
-            && self.wal_capacity_bytes() >= self.segment_bytes / 16
+        let (ending_bytes, wal_bytes) = self.needed_bytes();
+        let db_bytes =
+            if was_short { ending_bytes } else { self.reserve_bytes() + self.snapshot_file_bytes };
+        self.waits()
+            || self.wal_free_bytes.saturating_add(self.old_bytes()) < wal_bytes
+            || self.db_free_with(self.old_bytes()) < db_bytes + self.growth_bytes(uncommitted_bytes)
     }
 
     /// Returns the free space with which a shortage ends on the database's volume and on the WAL's.
     #[must_use]
     pub fn needed_bytes(&self) -> (u64, u64) {
-        (self.reserve_bytes() / 4 * 5 + self.snapshot_file_bytes, self.segment_bytes / 16 * 5)
-    }
-
-    /// Returns whether there is so much room that a shortage would end.
-    #[must_use]
-    pub fn has_room_again(&self) -> bool {
-        !self.is_short(0, true)
+        (self.reserve_bytes() / 4 * 5 + self.snapshot_file_bytes, small_bytes(self.segment_bytes))
     }
 
     /// Returns the size of the proposals that a member may have in progress. An alarm cannot stop them any more, and those of all members
     /// need space twice: in the WAL and in the database.
     #[must_use]
     pub fn proposed_bytes_max(&self) -> u64 {
-        self.wal_capacity_bytes().min(self.db_room_bytes().saturating_add(self.unused_bytes)) / 32
+        self.wal_capacity_bytes().min(self.db_capacity_bytes()) / 32
     }
 
     /// Returns whether a deletion with tombstones of this size may be proposed. They may fill their pages only in part.
     #[must_use]
     pub fn fits_tombstones(&self, bytes: u64) -> bool {
-        let small_bytes = self.segment_bytes / 16;
-        bytes < small_bytes
-            || bytes / 2 * 3 + small_bytes <= self.db_room_bytes().saturating_add(self.unused_bytes)
+        let small_bytes = small_bytes(self.segment_bytes);
+        bytes < small_bytes || bytes / 2 * 3 + small_bytes <= self.db_capacity_bytes()
     }
 
     /// Returns how many bytes a compaction may make the next commit write again.
     pub(crate) fn rewrite_bytes_max(&self) -> u64 {
-        (self.db_free_bytes / 4).max(self.segment_bytes / 256).min(REWRITE_BYTES_MAX)
+        (self.db_free_bytes / 4).max(increment_bytes(self.segment_bytes)).min(REWRITE_BYTES_MAX)
     }
 
     /// Returns whether only the last raft snapshot should be kept.
@@ -381,21 +472,18 @@ impl Space {
         usize::try_from(missing_bytes.div_ceil(self.segment_bytes)).unwrap_or(usize::MAX)
     }
 
-    /// Returns whether the next segment fits beside the reserve.
-    pub(crate) fn fits_segment(&self) -> bool {
-        !self.is_wal_volume_full()
-            && self.wal_free_bytes >= self.wal_reserve_bytes() + self.segment_bytes
-    }
-
-    /// Returns whether the next segment takes space of the reserve. Once it is the current one, it cannot be given up.
-    pub(crate) fn needs_next_segment(&self) -> bool {
-        self.has_next_segment && self.wal_free_bytes < self.wal_reserve_bytes()
+    /// Returns whether the next segment lacks space that the volume has beside the reserve.
+    pub(crate) fn wants_segment(&self) -> bool {
+        let missing_bytes = self.segment_bytes - self.next_bytes;
+        missing_bytes > 0
+            && !self.is_wal_volume_full()
+            && self.wal_free_bytes >= self.wal_reserve_bytes() + missing_bytes
     }
 
     /// Returns the size of the entries after which a raft snapshot is due, if `usual_bytes` is that with enough space.
     pub(crate) fn snapshot_bytes(&self, usual_bytes: u64) -> u64 {
         let frees_space = self.wal_excess() > 0 && self.needed_segments > 1;
-        if frees_space { usual_bytes.min(self.segment_bytes / 256) } else { usual_bytes }
+        if frees_space { usual_bytes.min(increment_bytes(self.segment_bytes)) } else { usual_bytes }
     }
 }
 
@@ -411,12 +499,12 @@ mod tests {
             segment_bytes: wal::SEGMENT_BYTES,
             db_free_bytes: free_mb * MB,
             wal_free_bytes: free_mb * MB,
-            has_next_segment: false,
+            next_bytes: 0,
             old_segments: 0,
             needed_segments: 1,
             snapshot_file_bytes: 0,
             db_bytes: db_mb * MB,
-            unused_bytes: unused_mb * MB,
+            live_bytes: (db_mb - unused_mb) * MB,
             wal_unused_bytes: 0,
             wal_waits: false,
             commit_waits: false,
@@ -424,16 +512,26 @@ mod tests {
         }
     }
 
-    #[test]
-    fn wal_shrinks_and_gives_up_its_next_segment_before_the_member_is_short() {
-        let state = |free_mb| {
-            let space = Space { has_next_segment: true, ..space(free_mb, 2_000, 0) };
-            (space.wal_excess(), space.needs_next_segment(), space.is_short(0, false))
+    /// Returns whether each measurement after the first needs the alarm. Each has the arguments of [`space`].
+    fn alarms<const N: usize>(next_mb: u64, first: [u64; 3], later: [[u64; 3]; N]) -> [bool; N] {
+        let measure = |[free, db, unused]: [u64; 3]| Space {
+            next_bytes: next_mb * MB,
+            wal_unused_bytes: 30 * MB,
+            ..space(free, db, unused)
         };
-        assert_eq!(state(288), (0, false, false));
-        assert_eq!(state(96), (3, false, false));
-        assert_eq!(state(32), (4, true, false));
-        assert_eq!(state(31), (5, true, true));
+        let (mut growth, mut before) = (Growth::default(), measure(first));
+        later
+            .map(measure)
+            .map(|now| growth.takes_reserve(&std::mem::replace(&mut before, now), &now, 0))
+    }
+
+    #[test]
+    fn wal_shrinks_before_the_member_is_short() {
+        let state = |free_mb| {
+            let space = space(free_mb, 2_000, 0);
+            (space.wal_excess(), space.is_short(0, false))
+        };
+        assert_eq!([312, 96, 95].map(state), [(0, false), (4, false), (4, true)]);
     }
 
     #[test]
@@ -447,50 +545,67 @@ mod tests {
     #[test]
     fn shortage_ends_with_a_quarter_more_than_the_reserve() {
         assert!(!space(96, 2_000, 0).is_short(0, false));
-        assert!(!space(119, 2_000, 0).has_room_again() && space(120, 2_000, 0).has_room_again());
+        assert!(space(119, 2_000, 0).is_short(0, true) && !space(120, 2_000, 0).is_short(0, true));
     }
 
     #[test]
-    fn writes_go_on_in_the_files_only_if_there_is_no_free_space_to_keep() {
-        let filled = Space { wal_unused_bytes: 30 * MB, ..space(0, 50, 10) };
-        assert!(filled.is_short(0, false) && filled.fits_in_files());
-        assert!(!Space { wal_unused_bytes: 30 * MB, ..space(1, 50, 10) }.fits_in_files());
-        assert!(!Space { wal_unused_bytes: 3 * MB, ..filled }.fits_in_files());
-        assert!(!Space { unused_bytes: 3 * MB, ..filled }.fits_in_files());
-        assert!(!Space { commit_waits: true, ..filled }.fits_in_files());
-        assert_eq!(filled.proposed_bytes_max(), 10 * MB / 32);
+    fn database_that_does_not_grow_needs_no_alarm() {
+        for free in [0, 1, 5, 50] {
+            for db in [2, 50, 8_000] {
+                assert_eq!(alarms(0, [500, db, 2], [[free, db, 1], [free, db, 0]]), [false; 2]);
+            }
+        }
     }
 
     #[test]
-    fn rest_of_the_current_segment_is_room_only_on_a_separate_volume() {
-        let apart = Space { wal_free_bytes: 0, ..space(5_000, 50, 0) };
-        assert!(!Space { wal_unused_bytes: 16 * MB, ..apart }.is_short(0, false));
-        assert_eq!(Space { wal_unused_bytes: 32 * MB, ..apart }.proposed_bytes_max(), MB);
-        assert!(Space { wal_unused_bytes: 15 * MB, ..apart }.is_short(0, false));
-        assert!(Space { wal_unused_bytes: 60 * MB, ..space(10, 50, 30) }.is_short(0, false));
+    fn growth_into_the_reserve_needs_the_alarm_until_the_data_shrinks() {
+        let later = [[33, 901, 0], [31, 903, 0], [31, 903, 1], [31, 903, 2], [31, 903, 0]];
+        assert_eq!(alarms(64, [34, 900, 0], later), [false, true, true, false, false]);
+        // Free pages that the values cannot use.
+        assert_eq!(alarms(0, [50, 900, 400], [[49, 901, 400]]), [true]);
+    }
+
+    #[test]
+    fn uncommitted_writes_count_as_far_as_they_exceed_the_free_pages() {
+        let now = space(100, 900, 10);
+        let takes = |mb| Growth::default().takes_reserve(&now, &now, mb * MB);
+        assert_eq!([14, 15].map(takes), [false, true]);
+    }
+
+    #[test]
+    fn wal_on_a_full_volume_needs_the_alarm_only_at_its_end() {
+        let takes = |(unused_mb, next_mb)| {
+            let now = Space {
+                wal_free_bytes: 0,
+                wal_unused_bytes: unused_mb * MB,
+                next_bytes: next_mb * MB,
+                ..space(5_000, 50, 0)
+            };
+            assert!(now.is_short(0, false));
+            Growth::default().takes_reserve(&now, &now, 0)
+        };
+        assert_eq!([(0, 64), (4, 0), (3, 0)].map(takes), [false, false, true]);
     }
 
     #[test]
     fn separate_wal_volume_keeps_no_reserve_for_the_database() {
         let apart = |free_mb| Space { wal_free_bytes: free_mb * MB, ..space(5_000, 2_000, 0) };
-        assert!(apart(80).fits_segment() && !apart(79).fits_segment());
-        assert_eq!((apart(208).wal_excess(), apart(207).wal_excess()), (0, 1));
+        assert!(apart(68).wants_segment() && !apart(67).wants_segment());
+        assert_eq!((apart(196).wal_excess(), apart(195).wal_excess()), (0, 1));
     }
 
     #[test]
     fn write_that_waits_is_a_shortage_whatever_the_free_space() {
         let plenty = space(10_000, 1, 0);
         for space in [Space { wal_waits: true, ..plenty }, Space { commit_waits: true, ..plenty }] {
-            assert!(space.is_short(0, false) && space.wal_excess() > 0 && !space.fits_segment());
+            assert!(space.is_short(0, false) && space.wal_excess() > 0 && !space.wants_segment());
         }
     }
 
     #[test]
-    fn copy_of_the_database_that_passes_its_own_check_causes_no_shortage() {
-        for db_mb in [20, 100, 134, 700, 8_000] {
-            let left_mb = db_mb.min(backend::DISK_RESERVE_BYTES / MB);
-            assert!(!space(left_mb, db_mb, 0).is_short(MB, false), "{db_mb} MB");
-        }
+    fn copy_may_take_all_that_the_wal_can_give_up() {
+        let space = Space { old_segments: 2, next_bytes: 64 * MB, ..space(8, 2_000, 0) };
+        assert!(space.check_copy(200 * MB).is_ok() && space.check_copy(201 * MB).is_err());
     }
 
     #[test]
@@ -503,22 +618,7 @@ mod tests {
 
     #[test]
     fn small_database_fits_on_a_small_volume() {
-        assert!(!space(20, 1, 0).is_short(MB, false));
-        assert!(space(15, 1, 0).is_short(0, false));
-    }
-
-    #[test]
-    fn free_pages_make_room_without_a_defragmentation() {
-        assert!(space(90, 2_000, 0).is_short(0, false));
-        assert!(!space(90, 2_000, 1_000).is_short(500 * MB, false));
-        assert!(space(90, 2_000, 1_000).has_room_again());
-        assert!(space(20, 2_000, 1_000).is_short(0, false));
-    }
-
-    #[test]
-    fn wal_on_its_own_volume_is_short_only_without_a_next_segment() {
-        let space = Space { wal_free_bytes: 0, ..space(10_000, 1, 0) };
-        assert!(space.is_short(0, false));
-        assert!(!Space { has_next_segment: true, ..space }.is_short(0, false));
+        assert!(!space(5, 1, 0).is_short(MB, false));
+        assert!(space(3, 1, 0).is_short(0, false));
     }
 }

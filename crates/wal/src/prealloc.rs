@@ -8,7 +8,7 @@
 //! Upstream: server/storage/wal/file_pipeline.go (3.5.30). Differs: the caller provides the thread, and a file left by
 //! an earlier process is emptied first, since its content could otherwise follow the first records of the new segment.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use vfs::{Dir, File, Lock, OpenMode};
@@ -34,8 +34,8 @@ pub struct Preallocator {
     /// Guards the reserved file. It is held while one is being created, so that an append that needs the file
     /// waits. No other lock is taken while it is held.
     slot: Arc<Mutex<Slot>>,
-    /// Whether the next segment is reserved, or being reserved. Relaxed, because it is only used for an estimate.
-    has_next: Arc<AtomicBool>,
+    /// The space that the next segment has, or is getting. Relaxed, because it is only used for an estimate.
+    next_bytes: Arc<AtomicU64>,
 }
 
 #[derive(Debug, Default)]
@@ -56,19 +56,21 @@ pub(crate) struct Reserved {
 
 impl Preallocator {
     pub(crate) fn new(dir: Arc<dyn Dir>, segment_bytes: u64) -> Preallocator {
-        Preallocator { dir, segment_bytes, slot: Arc::default(), has_next: Arc::default() }
+        Preallocator { dir, segment_bytes, slot: Arc::default(), next_bytes: Arc::default() }
     }
 
-    /// Reserves the next segment if that has not been done yet. Call it on a separate thread: once after the log was
+    /// Reserves the next segment, unless it has all its space. Call it on a separate thread: once after the log was
     /// opened, and whenever [`crate::Appended::cut`] is set. An append that needs the segment before it is ready waits.
     ///
     /// After an error (a full disk, say) the log stays usable: the next cut tries again.
     pub fn run(&self) -> Result<(), Error> {
         let mut slot = self.lock();
-        if slot.ready.is_none() && !slot.is_closed {
-            self.has_next.store(true, Ordering::Relaxed);
+        if self.next_bytes() < self.segment_bytes && !slot.is_closed {
+            self.remove(&mut slot)?;
+            self.next_bytes.store(self.segment_bytes, Ordering::Relaxed);
             let reserved = self.reserve(&mut slot, true);
-            self.has_next.store(reserved.is_ok(), Ordering::Relaxed);
+            self.next_bytes
+                .store(reserved.as_ref().map_or(0, |next| next.len_bytes), Ordering::Relaxed);
             slot.ready = Some(reserved?);
         }
         Ok(())
@@ -80,10 +82,10 @@ impl Preallocator {
         self.segment_bytes
     }
 
-    /// Returns whether space is reserved for the next segment. Does not wait.
+    /// Returns the space that is reserved for the next segment. Does not wait.
     #[must_use]
-    pub fn has_next(&self) -> bool {
-        self.has_next.load(Ordering::Relaxed)
+    pub fn next_bytes(&self) -> u64 {
+        self.next_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the log's directory.
@@ -111,7 +113,7 @@ impl Preallocator {
     /// Returns the reserved file, and creates it now if there is none.
     pub(crate) fn take(&self) -> Result<Reserved, Error> {
         let mut slot = self.lock();
-        self.has_next.store(false, Ordering::Relaxed);
+        self.next_bytes.store(0, Ordering::Relaxed);
         match slot.ready.take() {
             Some(reserved) => Ok(reserved),
             None => self.reserve(&mut slot, false),
@@ -120,7 +122,7 @@ impl Preallocator {
 
     /// Returns the reserved file, if there is one.
     pub(crate) fn take_ready(&self) -> Option<Reserved> {
-        self.lock().ready.take().inspect(|_| self.has_next.store(false, Ordering::Relaxed))
+        self.lock().ready.take().inspect(|_| self.next_bytes.store(0, Ordering::Relaxed))
     }
 
     /// Removes the reserved files of a killed process. The caller holds the lock of the last segment, so no running
@@ -143,11 +145,29 @@ impl Preallocator {
 
     /// Removes the reserved file, because its space is needed for something else. Returns whether there was one.
     pub fn release(&self) -> Result<bool, Error> {
+        self.remove(&mut self.lock())
+    }
+
+    /// Frees `bytes` of the reserved file, or all of it if less than a step would remain. Returns whether there was one.
+    pub fn shrink(&self, bytes: u64) -> Result<bool, Error> {
         let mut slot = self.lock();
+        let needed_bytes = bytes.saturating_add(self.step_bytes());
+        let Some(next) = slot.ready.as_mut().filter(|next| next.len_bytes >= needed_bytes) else {
+            return self.remove(&mut slot);
+        };
+        next.len_bytes -= bytes;
+        let truncated = next.file.set_len(next.len_bytes);
+        self.next_bytes.store(next.len_bytes, Ordering::Relaxed);
+        truncated.map(|()| true).map_err(Error::io(self.path(&next.name), "truncate"))
+    }
+
+    fn remove(&self, slot: &mut Slot) -> Result<bool, Error> {
         let Some(name) = slot.ready.take().map(|reserved| reserved.name) else { return Ok(false) };
+        // The other name may still wait for its rename.
+        slot.count -= 1;
         let removed = self.dir.remove(&name);
         // Only now, so that its space is always counted: as reserved, or as free.
-        self.has_next.store(false, Ordering::Relaxed);
+        self.next_bytes.store(0, Ordering::Relaxed);
         removed.map(|()| true).map_err(Error::io(self.path(&name), "remove"))
     }
 
@@ -171,8 +191,11 @@ impl Preallocator {
             return Err(Error::Locked { file: self.path(&name) });
         }
         let allocate = |len_bytes| file.allocate(len_bytes).map(|()| len_bytes);
-        let fits =
-            if needs_space { self.has_free(self.segment_bytes / 4 * 5) } else { self.has_plenty() };
+        let fits = if needs_space {
+            self.has_free(self.segment_bytes + self.step_bytes())
+        } else {
+            self.has_plenty()
+        };
         let mut reserved = match fits {
             true => allocate(self.segment_bytes),
             false => Err(std::io::ErrorKind::StorageFull.into()),

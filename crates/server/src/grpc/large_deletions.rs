@@ -72,6 +72,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn deletion_whose_tombstones_do_not_fit_is_refused_and_a_part_of_it_is_not() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+        // Too little for the next WAL segment.
+        disk.set_free_bytes(Some(60_000_000));
         let (member, routes) =
             unconnected::start_on_disk(unconnected::config(dir.path()), &disk).await;
         let mut kv = KvClient::new(routes);
@@ -82,10 +84,6 @@ mod tests {
         }
         unconnected::server(&member).raft.commit().await.unwrap();
         disk.set_free_bytes(Some(12_000_000));
-        // The shortage begins when the WAL has given up its next segment.
-        let server = unconnected::server(&member);
-        server.raft.commit().await.unwrap();
-        server.raft.status.space().wait_for(|space| space.is_short).await.unwrap();
         let up_to = |end: &'static str| DeleteRangeRequest {
             key: "0".into(),
             range_end: end.into(),

@@ -375,7 +375,7 @@ fn connect_peers(
             poller: Arc::clone(&poller),
         },
         peer::SizeLimits::new(&server.memory.limits, server.config.max_request_bytes),
-        peers.transport_host(cluster, pacer),
+        peers.transport_host(cluster, pacer, server.storage.volumes.clone()),
         tokio::runtime::Handle::current(),
     );
     // A joining member has no membership yet: the log or a snapshot brings it. Until then, the members of `--initial-cluster`

@@ -40,3 +40,12 @@ impl Pacer {
         Instant::now() + self.pause_after(begun.elapsed())
     }
 }
+
+/// Blocks until the WAL has made room for the next `bytes` of a copy of the database. Fails if it cannot.
+pub(crate) fn wait_for_room(volumes: &stages::Volumes, bytes: u64) -> std::io::Result<()> {
+    let begun = Instant::now();
+    while !volumes.make_room_for_copy(bytes, bytes, begun.elapsed())? {
+        std::thread::sleep(stages::space::RETRY);
+    }
+    Ok(())
+}

@@ -123,11 +123,13 @@ impl Peers {
         &self,
         cluster: Arc<ClusterView>,
         pacer: Arc<Pacer>,
+        volumes: stages::Volumes,
     ) -> Arc<dyn Host> {
         Arc::new(TransportHost {
             node: self.node.clone(),
             cluster,
             pacer,
+            volumes,
             removed: self.removed.clone(),
         })
     }
@@ -144,6 +146,7 @@ struct TransportHost {
     node: Sender<Work>,
     cluster: Arc<ClusterView>,
     pacer: Arc<Pacer>,
+    volumes: stages::Volumes,
     removed: watch::Sender<bool>,
 }
 
@@ -162,6 +165,10 @@ impl Host for TransportHost {
 
     fn snapshot_sent(&self, to: NodeId, ok: bool) {
         self.node.send_all([Input::SnapshotSent { to, is_taken: ok }.into()]);
+    }
+
+    fn make_room(&self, bytes: u64) -> std::io::Result<()> {
+        super::pacer::wait_for_room(&self.volumes, bytes)
     }
 
     fn no_space_for_snapshot(&self, index: raft::LogIndex) {

@@ -76,6 +76,13 @@ impl AutoDefrag {
         let due = self.planner.observe(&sample, self.epoch.elapsed()).filter(|_| may_start);
         handles.reporter.jobs.send_modify(|jobs| jobs.wants_defrag = due.is_some());
         let Some(due) = due else { return };
+        // Only an operator may fill the volume to find out whether the copy is smaller than that.
+        let space = handles.storage.volumes.space();
+        if let Err(error) = space.check_copy(space.live_bytes) {
+            let retry_in = format_duration(self.planner.failed(self.epoch.elapsed()));
+            handles.raft.metrics.committing.defrag_failures.count();
+            return tracing::warn!(%error, retry_in, "automatic defragmentation will be retried");
+        }
         let Some(announcement) = self.take_turn(handles, due).await else { return };
         tracing::info!(
             reason = due.reason.text(),
@@ -148,7 +155,7 @@ async fn disarm_if_there_is_room(handles: &Handles) {
     let active = handles.raft.pipeline.cluster.get().alarms.list(AlarmType::Nospace.into());
     let Some(&alarm) = active.iter().find(|alarm| alarm.member_id == member_id) else { return };
     let size_bytes = handles.storage.backend.size_when_committed();
-    let volume_has_room = handles.storage.volumes.space().has_room_again();
+    let volume_has_room = !handles.raft.status.space().borrow().needs_alarm();
     if !policy::may_disarm(size_bytes, handles.runtime.get().quota_bytes(), volume_has_room) {
         return;
     }

@@ -173,11 +173,7 @@ fn is_source(status: &PeerStatus) -> bool {
 fn lack_of_space(task: &Repairer, statuses: &[(u64, PeerStatus)]) -> Option<String> {
     let copy_bytes =
         statuses.iter().filter_map(|(_, status)| Some(status.known()?.db_bytes)).max()?;
-    let free_bytes = task.storage.volumes.space().db_free_bytes;
-    let needed_bytes = stages::Space::needed_for_copy(copy_bytes, free_bytes);
-    (free_bytes < needed_bytes).then(|| {
-        format!("a second database needs {} of free disk space", gotext::format_bytes(needed_bytes))
-    })
+    task.storage.volumes.space().check_copy(copy_bytes).err().map(|error| error.to_string())
 }
 
 /// Gives the database a second name, so that it outlives the repair.

@@ -225,11 +225,14 @@ mod tests {
     async fn alarm_for_disk_space_ends_by_itself_after_a_restart_and_other_alarms_stay() {
         let _watchdog = testenv::watchdog();
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+        // Less than the reserve, but enough for the growth.
+        disk.set_free_bytes(Some(3_500_000));
         let (member, _) = unconnected::start_on_disk(unconnected::config(dir.path()), &disk).await;
         let server = unconnected::server(&member);
-        // Less than the reserve, but enough for every write.
-        disk.set_free_bytes(Some(10_000_000));
-        server.raft.commit().await.unwrap();
+        let large =
+            PutRequest { key: "k".into(), value: vec![1; 100_000].into(), ..PutRequest::default() };
+        // The growth of the first commit may have raised the alarm already.
+        let _ = server.raft.propose(Op::Put(large).into()).await;
         wait_for_alarms(server, 1).await;
         let put = || Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() }).into();
         let refusal = server.raft.propose(put()).await.unwrap_err();

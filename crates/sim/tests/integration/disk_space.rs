@@ -224,8 +224,8 @@ fn stop_does_not_wait_for_space_and_loses_no_write() {
     let (disk, settings) = (SimDisk::new(), Settings { backlog_bytes: 4_000, ..settings() });
     let mut member = start(&disk, &settings);
     // The current WAL segment is reserved, so only the commits find no space.
+    disk.set_capacity(Some(disk.used_bytes() - SEGMENT_BYTES));
     for _ in 0..8 {
-        disk.set_capacity(Some(disk.used_bytes()));
         let value = vec![1; 5_000].into();
         member.propose(Request::Put(PutRequest { key: "k".into(), value, ..Default::default() }));
         work(&mut member, 3);
@@ -298,7 +298,7 @@ fn member_outlives_a_volume_that_another_process_has_filled() {
     let mut member = start(&disk, &settings());
     assert!(put(&mut member));
     // The other process also takes the space that the member frees.
-    assert!((0..5).any(|_| {
+    assert!((0..50).any(|_| {
         disk.set_capacity(Some(disk.used_bytes()));
         !put(&mut member)
     }));
@@ -313,15 +313,52 @@ fn member_outlives_a_volume_that_another_process_has_filled() {
 }
 
 #[test]
+fn puts_that_fit_are_accepted_while_another_process_takes_all_free_space() {
+    for left_bytes in [0, 5_000] {
+        let disk = SimDisk::new();
+        let mut member = start(&disk, &settings());
+        assert!((0..12).all(|_| put(&mut member)));
+        for round in 0..12 {
+            compact(&mut member);
+            disk.set_capacity(Some(disk.used_bytes() + left_bytes));
+            work(&mut member, 12);
+            // Later rounds go on in the next WAL segment.
+            assert!(member.space().is_short || round > 0);
+            assert!(put(&mut member) && put(&mut member));
+        }
+    }
+}
+
+#[test]
+fn defragmentation_takes_the_space_of_the_wal_and_no_margin() {
+    for (missing_segments, fits) in [(3, true), (8, false)] {
+        let disk = SimDisk::new();
+        let mut member = start(&disk, &settings());
+        assert!((0..400).all(|_| put(&mut member)));
+        let live_bytes = member.machine().writer().reader().live_bytes();
+        disk.set_capacity(Some(disk.used_bytes() + live_bytes - missing_segments * SEGMENT_BYTES));
+        member.defragment().unwrap();
+        work(&mut member, 500);
+        let result = member.defragmented().unwrap();
+        assert_eq!(result.is_ok(), fits, "{result:?}");
+        assert!(put(&mut member) && !member.space().is_short);
+    }
+}
+
+#[test]
 fn next_segment_is_reserved_again_after_a_full_volume_took_its_space() {
     let disk = SimDisk::new();
     let mut member = start(&disk, &settings());
     assert!(put(&mut member));
+    let reserved_bytes = || {
+        let (dir, names) = files(&disk, "wal", ".tmp");
+        dir.open(&names[0], vfs::OpenMode::Read).unwrap().len_bytes().unwrap()
+    };
     for _ in 0..2 {
-        assert_eq!(files(&disk, "wal", ".tmp").1.len(), 1);
+        assert_eq!(reserved_bytes(), SEGMENT_BYTES);
         disk.set_capacity(Some(disk.used_bytes()));
-        put(&mut member);
-        assert_eq!(files(&disk, "wal", ".tmp").1.len(), 0);
+        assert!((0..3).all(|_| put(&mut member)));
+        assert!(reserved_bytes() < SEGMENT_BYTES);
         disk.set_capacity(None);
         member.pass_time(Duration::from_secs(1));
         disarm(&mut member);

@@ -11,7 +11,7 @@ use proto::etcdserverpb::{AlarmRequest, AlarmType};
 use super::space_alarms::{PROPOSER, SpaceAlarms};
 use super::{ApplyStage, Output, over_quota};
 use crate::commit::{AfterCommit, Refused};
-use crate::space::{RETRY, SpaceStatus};
+use crate::space::{Growth, RETRY, SpaceStatus};
 use crate::{Environment, Space, Volumes};
 
 /// Approximate size of an entry's records in the WAL without its data, including a hard state.
@@ -35,6 +35,7 @@ pub(super) struct DiskSpace {
     pub(super) volumes: Volumes,
     pub(super) alarms: SpaceAlarms,
     pub(super) space: Space,
+    growth: Growth,
     /// The status that the environment has.
     status: SpaceStatus,
     measure_at: Duration,
@@ -56,6 +57,7 @@ impl DiskSpace {
             space: volumes.space(),
             volumes,
             alarms,
+            growth: Growth::default(),
             status: SpaceStatus::default(),
             measure_at: Duration::ZERO,
             unmeasured_bytes: 0,
@@ -89,17 +91,17 @@ impl DiskSpace {
 
     /// Tells the environment if the status has changed.
     pub(super) fn report(&mut self, env: &mut impl Environment) {
-        self.report_shortage(self.status.is_short, env);
+        self.report_shortage(self.status.is_short, self.status.fits_in_files, env);
     }
 
-    fn report_shortage(&mut self, is_short: bool, env: &mut impl Environment) {
+    fn report_shortage(&mut self, is_short: bool, fits_in_files: bool, env: &mut impl Environment) {
         let Space { wal_waits, commit_waits, download_waits, .. } = self.space;
         let status = SpaceStatus {
             is_short,
             wal_waits,
             commit_waits,
             download_waits,
-            fits_in_files: self.space.fits_in_files(),
+            fits_in_files,
             alarms: self.alarms.members(),
         };
         if status != self.status {
@@ -135,6 +137,10 @@ impl<W> ApplyStage<W> {
             || disk.unmeasured_bytes >= disk.volumes.segment_bytes() / CHECKS_PER_SEGMENT
         {
             self.check_space(env);
+            // The WAL of an idle member must shrink too.
+            if self.machine.applied() > self.last_snapshot {
+                self.want_snapshot_if_due(self.machine.applied());
+            }
         }
     }
 
@@ -144,14 +150,24 @@ impl<W> ApplyStage<W> {
         let (uncommitted_bytes, was_short) =
             (self.machine.writer().uncommitted_bytes(), disk.status.is_short);
         let is_short = |space: &Space| space.is_short(uncommitted_bytes, was_short);
-        disk.space = disk.volumes.space();
+        let before = std::mem::replace(&mut disk.space, disk.volumes.space());
         // The v2 store may have shrunk since the last snapshot.
         if disk.space.snapshot_file_bytes > 0 && is_short(&disk.space) && now >= disk.replan_at {
             disk.volumes.plan_snapshot(file_bytes(&self.machine.snapshot()));
             (disk.space, disk.replan_at) = (disk.volumes.space(), env.now() + LONG_RETRY);
         }
         env.space_measured(&disk.space);
-        disk.report_shortage(is_short(&disk.space), env);
+        let is_short = is_short(&disk.space);
+        if !is_short {
+            disk.growth = Growth::default();
+        }
+        // A defragmentation gives its space back, however it ends.
+        let takes_reserve = if self.defrag.holds_space() {
+            disk.status.needs_alarm()
+        } else {
+            disk.growth.takes_reserve(&before, &disk.space, uncommitted_bytes)
+        };
+        disk.report_shortage(is_short, is_short && !takes_reserve && !disk.space.waits(), env);
         disk.unmeasured_bytes = 0;
         disk.measure_at = now + if disk.status.is_short { RETRY } else { CHECK_INTERVAL };
     }
@@ -159,7 +175,8 @@ impl<W> ApplyStage<W> {
     /// Proposes this member's NOSPACE alarm, unless the shortage has ended or there is an alarm already.
     pub(super) fn raise_space_alarm(&mut self, env: &mut impl Environment, output: &mut Output<W>) {
         self.check_space(env);
-        if self.disk_space.status.is_short && !self.machine.alarms().stands(AlarmType::Nospace) {
+        if self.disk_space.status.needs_alarm() && !self.machine.alarms().stands(AlarmType::Nospace)
+        {
             let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
             let request = AlarmRequest { action, member_id: self.machine.member_id(), alarm };
             output.inputs.push(over_quota::propose(request, PROPOSER, env.next_request_id()));

@@ -20,18 +20,6 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Why a copy failed. The member is not affected.
 #[derive(Debug, thiserror::Error)]
 pub enum SpoolError {
-    /// The disk would become too full.
-    #[error(
-        "{path} has {free_bytes} bytes free, but {needed_bytes} are needed: free some disk space"
-    )]
-    NoSpace {
-        /// The directory.
-        path: String,
-        /// Its free space.
-        free_bytes: u64,
-        /// The remaining size of the copy, plus the reserve.
-        needed_bytes: u64,
-    },
     /// The copy cannot be written.
     #[error("write a temporary copy of the database: {0}")]
     Io(#[from] io::Error),
@@ -44,21 +32,6 @@ pub enum SpoolError {
     /// The caller cancelled the copy.
     #[error("cancelled")]
     Cancelled,
-}
-
-/// Checks that `dir` keeps the reserve of a defragmentation when `len_bytes` are written to it. A full disk stops the member.
-///
-/// # Errors
-/// [`SpoolError::NoSpace`], or the free space cannot be read.
-pub fn check_space(dir: &dyn Dir, len_bytes: u64, database_bytes: u64) -> Result<(), SpoolError> {
-    let needed_bytes = len_bytes + database_bytes.min(backend::DISK_RESERVE_BYTES);
-    match dir.free_bytes()? {
-        Some(free_bytes) if free_bytes < needed_bytes => {
-            let path = dir.path().display().to_string();
-            Err(SpoolError::NoSpace { path, free_bytes, needed_bytes })
-        }
-        Some(_) | None => Ok(()),
-    }
 }
 
 /// The last commit of the database, with the values that describe it. It pins the commit's pages: spool it at once.
@@ -122,7 +95,8 @@ impl Capture {
     }
 
     /// Writes the database and its SHA-256 to a file in the database's directory, and checks its structure and its digest
-    /// meanwhile. Blocks. It calls `between_steps` before each chunk, which may pause, and cancels the copy by returning false.
+    /// meanwhile. Blocks. Before each chunk, it calls `between_steps` with the sizes of that chunk and of the known rest, which
+    /// includes it. That may pause, or end the copy.
     ///
     /// # Errors
     /// [`SpoolError`]. The file is removed.
@@ -130,14 +104,13 @@ impl Capture {
         self,
         settings: &Settings,
         dir: &Arc<dyn Dir>,
-        between_steps: &mut dyn FnMut() -> bool,
+        between_steps: &mut dyn FnMut(u64, u64) -> Result<(), SpoolError>,
     ) -> Result<(Manifest, Spool), SpoolError> {
         let Self { chain, point, empty_at, history_ids, origin, writer, term, content } = self;
         // Both retcd and etcd remove files with this prefix when they start.
         let name = format!("db.tmp.backup-{chain}");
         let file = dir.open(&name, OpenMode::Truncate)?;
-        let mut output =
-            Output { file: &*file, dir: &**dir, hash: Sha256::new(), len_bytes: 0, between_steps };
+        let mut output = Output { file: &*file, hash: Sha256::new(), len_bytes: 0, between_steps };
         let (base, copied) = match content {
             Content::Database(database) => (None, output.copy_database(*database)),
             Content::Entries(backlog) => {
@@ -172,10 +145,9 @@ impl Capture {
 
 struct Output<'a> {
     file: &'a dyn File,
-    dir: &'a dyn Dir,
     hash: Sha256,
     len_bytes: u64,
-    between_steps: &'a mut dyn FnMut() -> bool,
+    between_steps: &'a mut dyn FnMut(u64, u64) -> Result<(), SpoolError>,
 }
 
 impl Output<'_> {
@@ -185,7 +157,7 @@ impl Output<'_> {
             usize::try_from(database.len_bytes()).unwrap_or(usize::MAX).min(CHUNK_BYTES);
         let mut chunk = vec![0; chunk_bytes];
         while database.remaining_bytes() > 0 {
-            check_space(self.dir, database.remaining_bytes(), database.len_bytes())?;
+            (self.between_steps)(chunk_bytes as u64, database.remaining_bytes())?;
             let len = database.read(&mut chunk)?;
             self.append(&chunk[..len])?;
         }
@@ -201,16 +173,13 @@ impl Output<'_> {
         while let Some(chunk) =
             backlog.read(CHUNK_BYTES as u64, settings.password_hasher).map_err(unreadable)?
         {
-            check_space(self.dir, chunk.len() as u64, self.len_bytes + chunk.len() as u64)?;
+            (self.between_steps)(chunk.len() as u64, chunk.len() as u64)?;
             self.append(&chunk)?;
         }
         Ok(())
     }
 
     fn append(&mut self, chunk: &[u8]) -> Result<(), SpoolError> {
-        if !(self.between_steps)() {
-            return Err(SpoolError::Cancelled);
-        }
         self.hash.update(chunk);
         self.file.write_at(chunk, self.len_bytes)?;
         self.len_bytes += chunk.len() as u64;

@@ -111,7 +111,7 @@ impl Purger {
             // Zero keeps all.
             self.purge_snapshots(self.files.snapshots_max.min(1), env)?;
         }
-        if !self.is_wanted && space.has_next_segment && !is_short {
+        if !self.is_wanted && !space.wants_segment() && !is_short {
             return Ok(());
         }
         let indexes = wal.segment_indexes()?;
@@ -136,11 +136,8 @@ impl Purger {
         if is_short {
             space = self.files.volumes.space();
         }
-        if space.needs_next_segment() {
-            self.files.volumes.release_next_segment(&space);
-        }
         // The reservation is missing after a cut, and after a full volume has taken its space.
-        if !space.has_next_segment && space.fits_segment() {
+        if space.wants_segment() {
             env.segment_wanted();
         }
         Ok(())

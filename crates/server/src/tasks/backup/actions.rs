@@ -8,15 +8,14 @@ use std::sync::{Arc, OnceLock};
 use archive::{Base, MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
 use archive_store::{Codec, Location, Options, Store};
 use automation::PeerStatus;
-use stages::backup::{
-    Action, Capture, Event, Peer, Settings, Spool, SpoolError, Survey, check_space,
-};
+use stages::backup::{Action, Capture, Event, Peer, Settings, Spool, SpoolError, Survey};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
 
 use super::{Handles, HistoryFiles, is_damaged, time_of_day};
 use crate::ops::peer_status;
+use crate::pipeline::pacer::wait_for_room;
 use crate::pipeline::reads::ReadError;
 use crate::state::Refusal;
 
@@ -194,9 +193,16 @@ impl Actions {
         let spooling = spawn_blocking(move || -> Result<_, Error> {
             this.files.save()?;
             let mut pause = Arc::clone(&this.handles.raft.pipeline.pacer).between_steps();
-            let mut between_steps = || {
+            let volumes = &this.handles.storage.volumes;
+            let mut between_steps = |chunk_bytes, rest_bytes| {
                 pause();
-                !this.is_stopped.load(Ordering::Relaxed)
+                if this.is_stopped.load(Ordering::Relaxed) {
+                    return Err(SpoolError::Cancelled);
+                }
+                // The copy stays for the whole upload, so the member's writes need their reserve beside it.
+                let space = volumes.space();
+                space.check_copy(rest_bytes + space.reserve_beside(rest_bytes))?;
+                Ok(wait_for_room(volumes, chunk_bytes)?)
             };
             Ok(capture.spool(&this.settings, &this.snap_dir, &mut between_steps)?)
         });
@@ -271,10 +277,17 @@ impl Actions {
     }
 }
 
-/// Checks the space for an object that stays on the disk. Unlike a temporary copy, it leaves the whole reserve even if the
-/// database is small: the archived log can be far larger than the database.
-fn check_lasting_space(dir: &dyn vfs::Dir, len_bytes: u64) -> Result<(), SpoolError> {
-    check_space(dir, len_bytes, backend::DISK_RESERVE_BYTES)
+/// Checks the space for an object that stays on the disk. It leaves two WAL segments even if the database is small: the archived log can be
+/// far larger than the database.
+fn check_lasting_space(dir: &dyn vfs::Dir, len_bytes: u64) -> Result<(), Error> {
+    let (path, needed) = (dir.path().display(), len_bytes + 2 * wal::SEGMENT_BYTES);
+    match dir.free_bytes()?.filter(|free| *free < needed) {
+        Some(free) => Err(format!(
+            "{path} has {free} bytes free, but {needed} are needed: free some disk space"
+        )
+        .into()),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -286,9 +299,9 @@ mod tests {
     #[test]
     fn backup_folder_leaves_room_for_two_wal_segments() {
         let disk = SimDisk::new();
-        disk.set_capacity(Some((128 << 20) + 1000));
+        disk.set_capacity(Some(128_001_000));
         let dir = disk.dir();
         check_lasting_space(&*dir, 1000).unwrap();
-        assert!(matches!(check_lasting_space(&*dir, 1001), Err(SpoolError::NoSpace { .. })));
+        assert!(check_lasting_space(&*dir, 1001).is_err());
     }
 }
