@@ -412,7 +412,7 @@ fn check_data_explains_problems_in_plain_text() {
     let (code, text) = run(&["d"]);
     assert_eq!(code, 13);
     assert!(text.starts_with("d: no member will start\nmissing: d/member/snap: "), "{text}");
-    assert!(text.contains("\n  To do: check the path and --wal-dir"), "{text}");
+    assert!(text.contains("\n  To do: check the path, the mounts and --wal-dir"), "{text}");
     write_member(&folder.path().join("e"));
     fs::rename(folder.path().join("e/member/wal"), folder.path().join("log")).unwrap();
     assert_eq!(run(&["e"]).0, 13);
