@@ -516,7 +516,7 @@ fn alarm() -> Command {
 }
 
 fn endpoint() -> Command {
-    group(
+    let endpoint = group(
         "endpoint",
         "Shows the health and status of endpoints",
         vec![
@@ -542,7 +542,8 @@ fn endpoint() -> Command {
                 Action::EndpointHashKv,
             ),
         ],
-    )
+    );
+    Command { flags: CLUSTER, ..endpoint }
 }
 
 fn lease() -> Command {

@@ -284,16 +284,22 @@ pub(crate) fn root() -> Command {
             BACKUP,
             Action::Backup,
         ),
-        bbolt::commands(),
-        group("check", "Checks files before an upgrade, a migration or a restore", check),
+        Command { abbreviation_min: 2, ..bbolt::commands() },
+        Command {
+            abbreviation_min: 2,
+            ..group("check", "Checks files before an upgrade, a migration or a restore", check)
+        },
         completion(Action::Completion),
-        command(
-            "db",
-            " <data directory, snapshot or db file>",
-            "Prints the buckets and rows of a database",
-            crate::rows::FLAGS,
-            Action::Db,
-        ),
+        Command {
+            abbreviation_min: 2,
+            ..command(
+                "db",
+                " <data directory, snapshot or db file>",
+                "Prints the buckets and rows of a database",
+                crate::rows::FLAGS,
+                Action::Db,
+            )
+        },
         command(
             "defrag",
             "",
@@ -323,13 +329,16 @@ pub(crate) fn root() -> Command {
             MIGRATE,
             Action::Migrate,
         ),
-        command(
-            "migrate-v2",
-            "",
-            "Saves a stopped member's database with its keys of the v2 API, for 'snapshot restore'",
-            crate::migrate_v2::FLAGS,
-            Action::MigrateV2,
-        ),
+        Command {
+            abbreviation_min: "migrate-".len(),
+            ..command(
+                "migrate-v2",
+                "",
+                "Saves a stopped member's database with its keys of the v2 API, for 'snapshot restore'",
+                crate::migrate_v2::FLAGS,
+                Action::MigrateV2,
+            )
+        },
         certificates::commands(),
         Command {
             long: crate::recover::HELP,

@@ -23,7 +23,7 @@ pub struct Command<A> {
     pub short: &'static str,
     /// A paragraph for its own help.
     pub long: &'static str,
-    /// Its own flags.
+    /// Its own flags. A group repeats those switches of its commands that may stand before the command's word.
     pub flags: &'static [Flag],
     /// Commands of a group.
     pub commands: Vec<Command<A>>,

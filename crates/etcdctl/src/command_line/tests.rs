@@ -26,6 +26,7 @@ fn command_is_found_among_flags_and_by_prefix() {
     check("get --prefix foo", "get | foo");
     check("get --prefix false", "get | false");
     check("-w json en st", "endpoint status |");
+    check("endpoint --cluster health", "endpoint health |");
     check("r list", "role list |");
     check("re", "revert |");
     check("member r 1", "member remove | 1");

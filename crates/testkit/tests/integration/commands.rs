@@ -8,6 +8,7 @@ use std::process::Command;
 use testenv::CommandExt as _;
 use testkit::{embed, programs};
 
+mod syntax;
 mod v2;
 
 /// A command or flag of real etcd that ours lack.
