@@ -68,7 +68,7 @@ impl Folder {
             let temporary = format!("{name}{TEMPORARY_SUFFIX}");
             // A leftover may have other permissions, or be a link.
             unless_missing(dir.remove(&temporary))?;
-            let file = Arc::new(access::create_file(&root, &folder.join(&temporary))?);
+            let file = Some(Arc::new(access::create_file(&root, &folder.join(&temporary))?));
             Ok(NewFile { worker, dir, file, temporary, name, len_bytes: 0 })
         };
         self.run(create).await
@@ -83,7 +83,7 @@ impl Folder {
             let dir = RealDir::open(&folder)?;
             dir.remove(&name)?;
             if !is_in_log {
-                return dir.sync();
+                return vfs::if_supported(dir.sync());
             }
             // Segments are not synced one by one: a chain has thousands, and the next run deletes any that come back.
             match std::fs::remove_dir(&folder) {
@@ -115,7 +115,8 @@ impl Folder {
 pub(crate) struct NewFile {
     worker: Worker,
     dir: Arc<dyn Dir>,
-    file: Arc<File>,
+    /// `None` once it is closed.
+    file: Option<Arc<File>>,
     temporary: String,
     name: String,
     len_bytes: u64,
@@ -126,7 +127,7 @@ impl NewFile {
         loop {
             let begun = std::time::Instant::now();
             let (file, offset, step) = (
-                Arc::clone(&self.file),
+                self.file.clone().expect("nothing is appended to a complete file"),
                 self.len_bytes,
                 piece.split_to(piece.len().min(STEP_BYTES)),
             );
@@ -141,9 +142,16 @@ impl NewFile {
         }
     }
 
-    pub(crate) async fn complete(&self) -> io::Result<()> {
+    pub(crate) async fn complete(&mut self) -> io::Result<()> {
+        let file = self.file.take();
         let Self { dir, temporary, name, .. } = self.clone();
-        self.worker.run(move || dir.rename(&temporary, &name).and_then(|()| dir.sync())).await
+        let complete = move || {
+            // Some network and FUSE file systems cannot rename an open file.
+            drop(file);
+            dir.rename(&temporary, &name)?;
+            vfs::if_supported(dir.sync())
+        };
+        self.worker.run(complete).await
     }
 
     pub(crate) async fn abort(&self) -> io::Result<()> {

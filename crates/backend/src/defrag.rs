@@ -95,6 +95,16 @@ impl DefragJob {
         result.map(|(stats, _)| stats)
     }
 
+    /// Writes a synced copy, and returns its name and size. It is for a network share that cannot rename open files: the caller
+    /// closes the backend, and then renames the copy to `db`. Otherwise the next open removes it.
+    pub fn copy(self) -> Result<(String, Size), Error> {
+        let tree = self.shared.lock().tree.clone();
+        let copy = self.create(&tree)?;
+        tree.copy_compact(&copy.db)?;
+        self.shared.view().refuse_damage()?;
+        Ok((copy.name, size(&copy.db.read())))
+    }
+
     /// Copies about `bytes` of rows. The step that reaches the last committed row swaps the files, and returns the sizes.
     ///
     /// Fails like [`DefragJob::run`].

@@ -74,6 +74,8 @@ impl OwnFile {
         let file = dir.open(&temporary, OpenMode::Truncate)?;
         file.write_at(content, 0)?;
         file.sync_all()?;
+        // Some network shares cannot rename an open file.
+        drop(file);
         dir.rename(&temporary, self.name())?;
         dir.sync()
     }

@@ -3,6 +3,7 @@
 //! Upstream: `etcdutl/etcdutl/defrag_command.go` (3.5.30). Differs: a running member is reported instead of waited for,
 //! and the new file has the owner and mode of the old one.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -52,11 +53,26 @@ fn rewrite(data: &Path, accepts_damage: bool) -> Result<(), String> {
     log::info(CALLER, "defragmenting", &fields);
 
     let start = Instant::now();
-    let job = writer.take_defrag().expect("no other job was taken from this writer");
-    let after = job.run().map_err(|error| error.to_string())?.after;
+    let applied = writer.consistent().index;
+    let mut job = || writer.take_defrag().expect("no other job of this writer is running");
+    let after = match job().run() {
+        // Some network shares cannot rename open files. Only there is the lock released before the rename, as etcd always does.
+        Err(backend::Error::Io { step: "rename", source, .. })
+            if source.kind() == ErrorKind::PermissionDenied =>
+        {
+            let (copy, size) = job().copy().map_err(|error| error.to_string())?;
+            drop((writer, reader));
+            let renamed = dir.rename(&copy, backend::DB_FILE).and_then(|()| dir.sync());
+            renamed.map_err(|error| {
+                format!("rename {copy} to {path}: {}", gotext::system_error(&error))
+            })?;
+            size
+        }
+        result => result.map_err(|error| error.to_string())?.after,
+    };
     if accepts_damage {
-        let cleared =
-            RealDir::open(data.join("member")).and_then(|member| backend::Damage::clear(&*member));
+        let cleared = RealDir::open_for_tool(data.join("member"), None)
+            .and_then(|member| backend::Damage::clear(&*member));
         cleared.map_err(|error| {
             format!("delete member/QUARANTINED: {}", gotext::system_error(&error))
         })?;
@@ -77,7 +93,7 @@ fn rewrite(data: &Path, accepts_damage: bool) -> Result<(), String> {
         let message = "could not keep the owner of the database: change it back with chown";
         log::warn(CALLER, message, &[("path", text(&path)), ("uid", old_owner.uid.to_string())]);
     }
-    if accepts_damage { check_has_snapshot(&dir, writer.consistent().index, &path) } else { Ok(()) }
+    if accepts_damage { check_has_snapshot(&dir, applied, &path) } else { Ok(()) }
 }
 
 /// Fails if the member cannot start, because it took a raft snapshot while it was quarantined.

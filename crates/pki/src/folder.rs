@@ -19,7 +19,7 @@ pub(crate) struct Folder {
     pub(crate) root: PathBuf,
     /// The changes since the last commit, by relative path.
     changes: BTreeMap<String, Vec<u8>>,
-    /// The folder itself. It is locked, so that commands take turns.
+    /// The folder itself. It is locked if the file system has locks, so that commands take turns.
     handle: File,
 }
 
@@ -41,7 +41,7 @@ impl Folder {
 
     pub(crate) fn open(root: &Path) -> Result<Self, Error> {
         let handle = File::open(root)
-            .and_then(|handle| handle.lock().map(|()| handle))
+            .and_then(|handle| vfs::if_supported(handle.lock()).map(|()| handle))
             .map_err(io_error("open", root))?;
         let folder = Self { root: root.to_owned(), changes: BTreeMap::new(), handle };
         if root.join(COMMITTED).exists() {
@@ -92,14 +92,19 @@ impl Folder {
             let mode = if name.ends_with("-key.pem") { 0o600 } else { 0o644 };
             let mut file = File::options().write(true).create_new(true).mode(mode).open(&path)?;
             file.write_all(content)?;
-            path.ancestors().take_while(|path| path.starts_with(staging)).try_for_each(sync)?;
+            file.sync_all()?;
+            path.ancestors()
+                .skip(1)
+                .take_while(|path| path.starts_with(staging))
+                .try_for_each(sync)?;
         }
         Ok(())
     }
 
     fn complete(&self) -> Result<(), Error> {
         let committed = self.root.join(COMMITTED);
-        let moved = self.handle.sync_all().and_then(|()| move_into(&committed, &self.root));
+        let moved = vfs::if_supported(self.handle.sync_all())
+            .and_then(|()| move_into(&committed, &self.root));
         moved.map_err(io_error(
             "the next command completes this change: move the files of",
             &committed,
@@ -124,7 +129,7 @@ fn create_private(path: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn sync(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    vfs::if_supported(File::open(path)?.sync_all())
 }
 
 #[cfg(test)]

@@ -102,9 +102,9 @@ pub fn renew_files(
         lines.push(format!("Renewed {} until {}{note}", file.display(), format_time(not_after)));
     }
     for (new, path) in staged {
-        let replaced = new.persist(&path).map_err(|error| error.error);
+        let replaced = new.into_temp_path().persist(&path).map_err(|error| error.error);
         replaced
-            .and_then(|_| path.parent().map_or(Ok(()), sync))
+            .and_then(|()| path.parent().map_or(Ok(()), sync))
             .map_err(io_error("replace", &path))?;
     }
     Ok(lines)
@@ -113,8 +113,14 @@ pub fn renew_files(
 fn stage(path: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
     let (old, mut new) =
         (fs::metadata(path)?, NamedTempFile::new_in(path.parent().unwrap_or(path))?);
-    fchown(new.as_file(), Some(old.uid()), Some(old.gid()))?;
-    new.as_file().set_permissions(old.permissions())?;
+    // A share whose mount options set all owners and modes may refuse these calls.
+    let created = new.as_file().metadata()?;
+    if (created.uid(), created.gid()) != (old.uid(), old.gid()) {
+        fchown(new.as_file(), Some(old.uid()), Some(old.gid()))?;
+    }
+    if created.mode() != old.mode() {
+        new.as_file().set_permissions(old.permissions())?;
+    }
     new.as_file_mut().write_all(content)?;
     new.as_file().sync_all().map(|()| new)
 }

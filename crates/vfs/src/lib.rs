@@ -42,6 +42,20 @@ pub fn is_unreadable(error: &io::Error) -> bool {
     )
 }
 
+/// Returns whether the error of a call with valid arguments means that the file system lacks the operation, as network shares may.
+#[must_use]
+pub fn is_unsupported(error: &io::Error) -> bool {
+    /// An internal code of Linux, which NFS returns too.
+    const ENOTSUPP: i32 = 524;
+    use nix::libc::{EINVAL, ENOLCK, ENOSYS, EOPNOTSUPP};
+    matches!(error.raw_os_error(), Some(EINVAL | ENOLCK | ENOSYS | EOPNOTSUPP | ENOTSUPP))
+}
+
+/// Treats an operation that [the file system lacks](is_unsupported) as done.
+pub fn if_supported(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if is_unsupported(&error) { Ok(()) } else { Err(error) })
+}
+
 /// Refuses anything but a plain file name, so that no path can lead out of the directory.
 fn check_name(name: &str) -> io::Result<()> {
     if name.is_empty() || name == "." || name == ".." || name.contains(['/', '\0']) {

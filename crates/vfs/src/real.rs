@@ -29,7 +29,7 @@ use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags
 use rustix::io::Errno;
 
 use crate::file::MapInner;
-use crate::{Dir, Entry, File, Lock, Map, OpenMode, check_name};
+use crate::{Dir, Entry, File, Lock, Map, OpenMode, check_name, if_supported, is_unsupported};
 
 pub use owner::Owner;
 use page_cache::PageCache;
@@ -100,6 +100,7 @@ impl RealDir {
     /// - [`OpenMode::Truncate`] replaces an existing file or symlink, and never writes through it.
     /// - The directory needs no read permission (mode 0711 or 0733). Without it [`Dir::list`] fails, and [`Dir::sync`] does
     ///   nothing, because Linux cannot sync such a directory.
+    /// - [`Dir::sync`] also succeeds on a file system that cannot sync directories.
     pub fn open_for_tool(path: impl AsRef<Path>, owner: Option<Owner>) -> io::Result<Arc<dyn Dir>> {
         let path = path.as_ref();
         let open = |access| {
@@ -257,9 +258,11 @@ impl Dir for RealDir {
     }
 
     fn sync(&self) -> io::Result<()> {
-        match self.syncs {
-            Syncs::Done if self.is_readable => Ok(rustix::fs::fsync(&self.fd)?),
-            Syncs::Done | Syncs::LeftOut => Ok(()),
+        let sync = || Ok(rustix::fs::fsync(&self.fd)?);
+        match (self.syncs, self.user) {
+            (Syncs::Done, User::Member) => sync(),
+            (Syncs::Done, User::Tool(_)) if self.is_readable => if_supported(sync()),
+            (Syncs::Done | Syncs::LeftOut, _) => Ok(()),
         }
     }
 
@@ -424,7 +427,7 @@ impl File for RealFile {
                 Ok(start) => start..rustix::fs::seek(&self.file, SeekFrom::Hole(start))?,
                 Err(Errno::NXIO) => break,
                 // The file system does not report holes.
-                Err(Errno::INVAL | Errno::NOTSUP) => offset..len_bytes,
+                Err(error) if is_unsupported(&error.into()) => offset..len_bytes,
                 Err(error) => return Err(error.into()),
             };
             offset = range.end.max(offset + 1);
@@ -448,7 +451,7 @@ impl File for RealFile {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
                 // The file system cannot reserve space (some network and overlay ones), so only extend the file.
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => return self.set_len(len_bytes),
+                Err(error) if is_unsupported(&error.into()) => return self.set_len(len_bytes),
                 Err(error) => return Err(error.into()),
             }
         }

@@ -154,6 +154,24 @@ pub struct Wal {
     needed: NeededSegments,
 }
 
+/// Renames a locked file. Some network shares cannot rename an open file, so it is then closed meanwhile, as in etcd.
+fn rename_first_segment(
+    dir: &dyn Dir,
+    file: Arc<dyn vfs::File>,
+    from: &str,
+    to: &str,
+) -> std::io::Result<Arc<dyn vfs::File>> {
+    use std::io::ErrorKind::{PermissionDenied, ResourceBusy};
+
+    match dir.rename(from, to) {
+        Err(error) if matches!(error.kind(), PermissionDenied | ResourceBusy) => drop(file),
+        renamed => return renamed.map(|()| file),
+    }
+    dir.rename(from, to)?;
+    let file = dir.open(to, OpenMode::ReadWrite)?;
+    if file.try_lock(vfs::Lock::Record)? { Ok(file) } else { Err(ResourceBusy.into()) }
+}
+
 impl Wal {
     /// Creates a new log `name` in `parent`, with one segment that holds `metadata` and the empty snapshot. Everything
     /// is durable on return. Returns [`Error::Exists`] if there is a log.
@@ -187,7 +205,7 @@ impl Wal {
         head.snapshot(&walpb::Snapshot::default());
         file.write_at(&head.buffer, 0).map_err(Error::io(&segment_path, "write head"))?;
         file.sync_data().map_err(Error::io(&segment_path, "sync"))?;
-        dir.rename(&reserved, &segment_name.to_string())
+        let file = rename_first_segment(&*dir, file, &reserved, &segment_name.to_string())
             .map_err(Error::io(&segment_path, "rename segment"))?;
         dir.sync().map_err(Error::io(&path, "sync directory"))?;
         Ok(Wal {

@@ -68,7 +68,7 @@ pub(super) fn create_folder(path: &Path) -> io::Result<()> {
     }
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     share(&File::from(rustix::fs::open(path, flags, Mode::empty())?), group, SHARED_FOLDER)?;
-    File::open(parent)?.sync_all()
+    vfs::if_supported(File::open(parent)?.sync_all())
 }
 
 /// Creates a new file in the store at `root`.
@@ -81,15 +81,13 @@ pub(super) fn create_file(root: &Path, path: &Path) -> io::Result<File> {
 
 /// Sets the mode of a new file or folder, if it has inherited the shared group.
 fn share(new: &File, group: Option<u32>, mode: u32) -> io::Result<()> {
-    use io::ErrorKind::{PermissionDenied, Unsupported};
-
     if group != Some(new.metadata()?.gid()) {
         return Ok(());
     }
     match new.set_permissions(Permissions::from_mode(mode)) {
         // On SMB, for example, the mount options set all modes.
-        Err(error) if matches!(error.kind(), PermissionDenied | Unsupported) => Ok(()),
-        changed => changed,
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        changed => vfs::if_supported(changed),
     }
 }
 

@@ -258,7 +258,7 @@ fn finish(file: File, partial: &str, path: &str) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             File::open(path)?.sync_all()
         }
-        directory => directory?.sync_all(),
+        directory => vfs::if_supported(directory?.sync_all()),
     }
 }
 

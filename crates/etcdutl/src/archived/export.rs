@@ -3,20 +3,23 @@
 //! The file is built in a private directory beside it, and gets its name when it is complete. It never replaces another file.
 
 use std::ffi::OsStr;
-use std::fs::{File, Permissions};
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::fs::Permissions;
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use pflag::{Failure, Flag};
 use serde_json::json;
 use sha256::Sha256;
 use vfs::real::RealDir;
+use vfs::{Dir, Lock, OpenMode};
 
 use super::interrupt::RemoveOnSignal;
 use super::list::point_json;
 use super::target::{POINT_FLAGS, describe, open_and_plan};
+use super::temporary;
 use crate::files::failure;
 use crate::output::Format;
 use crate::{Invocation, Outcome, print};
@@ -46,14 +49,16 @@ pub(crate) fn export(invocation: &Invocation<'_>) -> Outcome {
         .tempdir_in(parent)
         .map_err(failed)?;
     let _cleanup = RemoveOnSignal::new(folder.path())?;
-    let point = archive.write_database(&plan, &RealDir::open(folder.path()).map_err(failed)?)?;
-    let built = folder.path().join(backend::DB_FILE);
-    append_hash(&built).map_err(failed)?;
-    tempfile::TempPath::try_from_path(built)
-        .map_err(failed)?
-        .persist_noclobber(path)
-        .map_err(|error| failed(error.error))?;
-    File::open(parent).and_then(|parent| parent.sync_all()).map_err(failed)?;
+    let beside = RealDir::open_for_tool(folder.path(), None).map_err(failed)?;
+    let file = beside.open(backend::DB_FILE, OpenMode::Create).map_err(failed)?;
+    // A database needs locks and memory maps, which a share that only stores snapshots may lack.
+    let is_in_place = file.try_lock(Lock::Exclusive).is_ok() && file.map(1).is_ok();
+    drop(file);
+    let dir = if is_in_place { Arc::clone(&beside) } else { temporary::database_dir()? };
+    let point = archive.write_database(&plan, &dir)?;
+    write_with_hash(&dir, &beside).map_err(failed)?;
+    rename_new(&folder.path().join(backend::DB_FILE), path).map_err(failed)?;
+    RealDir::open_for_tool(parent, None).and_then(|parent| parent.sync()).map_err(failed)?;
     let chain = plan.manifest.chain.to_string();
     print(&match format {
         Format::Json => format!("{}\n", json!({ "chain": chain, "point": point_json(point) })),
@@ -63,13 +68,30 @@ pub(crate) fn export(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-fn append_hash(path: &Path) -> io::Result<()> {
-    let mut file = File::options().read(true).append(true).open(path)?;
-    let (mut reader, mut hash) = (BufReader::with_capacity(1 << 20, &file), Sha256::new());
-    while !reader.fill_buf()?.is_empty() {
-        hash.update(reader.buffer());
-        reader.consume(reader.buffer().len());
+/// Copies the database to the directory `to`, unless it is there already, and appends its hash.
+fn write_with_hash(from: &Arc<dyn Dir>, to: &Arc<dyn Dir>) -> io::Result<()> {
+    let source = from.open(backend::DB_FILE, OpenMode::Read)?;
+    let file = to.open(backend::DB_FILE, OpenMode::ReadWrite)?;
+    let (mut piece, mut hash, mut offset) = (vec![0; 1 << 20], Sha256::new(), 0);
+    while let count @ 1.. = source.read_at(&mut piece, offset)? {
+        hash.update(&piece[..count]);
+        if !Arc::ptr_eq(from, to) {
+            file.write_at(&piece[..count], offset)?;
+        }
+        offset += count as u64;
     }
-    file.write_all(&hash.finalize())?;
+    file.write_at(&hash.finalize(), offset)?;
     file.sync_all()
+}
+
+/// Renames a file unless `to` exists. The check is a separate step on a share that has neither rename flags nor hard links.
+fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    match tempfile::TempPath::try_from_path(from)?.persist_noclobber(to) {
+        Err(failed)
+            if failed.error.kind() != io::ErrorKind::AlreadyExists && !to.try_exists()? =>
+        {
+            Ok(failed.path.persist(to)?)
+        }
+        renamed => Ok(renamed?),
+    }
 }

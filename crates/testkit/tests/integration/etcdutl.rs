@@ -12,6 +12,8 @@ use testkit::embed;
 use testkit::member::{Member, Options};
 use testkit::programs::{self, Programs};
 
+mod shares;
+
 /// Runs a program with arguments. Returns both outputs.
 #[track_caller]
 fn run(program: &Path, line: &str) -> String {
@@ -169,4 +171,23 @@ fn bootstrap_conf_changes_are_encoded_as_by_etcd() {
             assert_eq!(bootstrap_conf_change(&data), fields, "{}", data.display());
         }
     }
+}
+
+#[test]
+fn member_warns_about_a_skipped_pem_block() {
+    let (ours, folder) = (programs::ours().unwrap(), tempfile::tempdir().unwrap());
+    let init =
+        format!("pki init {} --initial-cluster a=https://127.0.0.1:2380", folder.path().display());
+    run(&ours.etcdutl.unwrap(), &init);
+    let file = |name| folder.path().join("members/a").join(name);
+    let ca = fs::read_to_string(file("peer-ca.pem")).unwrap();
+    fs::write(file("bundle"), ca + "-----BEGIN PKCS7-----\nAAAA\n-----END PKCS7-----\n").unwrap();
+    let mut options = Options::new(&ours.etcd, &folder.path().join("data"));
+    options.peer_scheme = testkit::member::Scheme::Https;
+    for (flag, name) in [("cert", "peer.pem"), ("key", "peer-key.pem"), ("trusted-ca", "bundle")] {
+        options.flags.push(format!("--peer-{flag}-file={}", file(name).display()));
+    }
+    Member::start(&options).unwrap().stop().unwrap();
+    let log = fs::read_to_string(options.log_path()).unwrap();
+    assert!(log.contains("PKCS #7 block are not read"), "{log}");
 }

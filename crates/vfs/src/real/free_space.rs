@@ -4,8 +4,6 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::LazyLock;
 
-use rustix::io::Errno;
-
 /// The type that `statfs` reports for ext2, ext3 and ext4.
 const EXT_MAGIC: i128 = 0xEF53;
 
@@ -22,7 +20,7 @@ static IS_ROOT: LazyLock<bool> = LazyLock::new(|| {
 /// See [`crate::Dir::free_bytes`].
 pub(super) fn measure(dir: &OwnedFd) -> io::Result<Option<u64>> {
     let stat = match rustix::fs::fstatvfs(dir) {
-        Err(Errno::NOSYS) => return Ok(None),
+        Err(error) if crate::is_unsupported(&error.into()) => return Ok(None),
         stat => stat?,
     };
     // Other file systems have unavailable blocks too, but root cannot use those.

@@ -43,12 +43,8 @@ impl Owner {
 }
 
 fn unless_refused(result: io::Result<()>) -> io::Result<()> {
-    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
-
     match result {
-        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
-            Ok(())
-        }
-        result => result,
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        result => crate::if_supported(result),
     }
 }
