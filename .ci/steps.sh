@@ -131,7 +131,7 @@ step_alerts() {
     promtool test rules tests/alerts/rules.test.yaml
     local metric
     while read -r metric; do
-        grep -qF "| \`$metric\` |" docs/metrics.md || fail "an alert rule uses $metric, which is not in docs/metrics.md"
+        grep -qF "| \`$metric\` |" docs/reference/metrics.md || fail "an alert rule uses $metric, which is not in docs/reference/metrics.md"
     done < <(grep -oE 'retcd_[a-z_]+' packaging/chart/alerts.yaml)
 }
 

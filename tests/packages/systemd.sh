@@ -111,10 +111,11 @@ run_as_reader() {
     on timeout 300 bash -eo pipefail /reader.sh </dev/null
 }
 
-# Runs the blocks of docs/install.md that are marked `sh packages GROUP`.
+# Runs the blocks of docs/reference/packages.md that follow `<!-- test: packages GROUP -->`.
 follow_manual() {
     local commands
-    commands=$(awk -v fence="\`\`\`sh packages $1" '/^```/ { is_inside = ($0 == fence); next } is_inside' "$repository/docs/install.md")
-    [ -n "$commands" ] || fail "docs/install.md has no blocks of the group $1"
+    commands=$(awk -v marker="<!-- test: packages $1 -->" \
+        '/^```/ { is_inside = (previous == marker); next } { previous = $0 } is_inside' "$repository/docs/reference/packages.md")
+    [ -n "$commands" ] || fail "docs/reference/packages.md has no blocks of the group $1"
     run_as_reader <<<"$commands"
 }

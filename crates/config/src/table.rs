@@ -1,6 +1,6 @@
 //! Declares every setting of a member: the flags of etcd 3.5 to 3.7, and retcd's own.
 //!
-//! A line of `flags` gives the flag, its variable, its key in the configuration file, its help and its row in `docs/flags.md`. The methods
+//! A line of `flags` gives the flag, its variable, its key in the configuration file, its help and its row in the manual. The methods
 //! of [`Flag`] say whether it reloads, whether it is secret, and whether members should agree on it. With `=> field: Type`, the line also
 //! gives the field of [`Config`], with its default, its parser and its reload.
 //!

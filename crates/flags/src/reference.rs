@@ -1,4 +1,4 @@
-//! Generates `docs/flags.md` from the tables of flags, old names and feature gates.
+//! Generates `docs/reference/flags.md` from the tables of flags, old names and feature gates.
 
 use std::fmt::Write as _;
 
@@ -56,7 +56,7 @@ fn flag_reference_page_is_current() {
         "\n## Obsolete flags\n\nAs in etcd, the command line accepts and ignores these flags:\n",
     );
     writeln!(text, "{}.", legacy.join(", ")).unwrap();
-    testenv::check_reference_page("flags.md", &text);
+    testenv::check_reference_page("reference/flags.md", &text);
 }
 
 fn flag_row(flag: &Flag) -> [String; 5] {

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A [`Builder`] has the settings, and starts a [`Member`]. [`start_cluster`] starts several members that form one cluster. The
-//! manual's page `docs/embedding.md` shows both.
+//! manual's page `docs/reference/embedding.md` shows both.
 //!
 //! # Compatibility
 //!

@@ -49,8 +49,8 @@ fn member_and_its_futures_can_move_between_threads() {
 #[test]
 fn manual_shows_the_examples() {
     let page = concat!(
-        include_str!("../../../docs/embedding.md"),
-        include_str!("../../../docs/rust-client.md")
+        include_str!("../../../docs/reference/embedding.md"),
+        include_str!("../../../docs/reference/rust-client.md")
     );
     let examples = [
         include_str!("../examples/single_member.rs"),

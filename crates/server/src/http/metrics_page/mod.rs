@@ -1,7 +1,7 @@
 //! The metrics page (`/metrics`): a table with one row for each metric.
 //!
 //! A row ([`Metric`]) has the name, type, labels and help text, the versions that export the metric, and a function that reads its
-//! value from a [`Scrape`]. The page and `docs/metrics.md` are both written from these rows. To add a metric, add a row to one of
+//! value from a [`Scrape`]. The page and `docs/reference/metrics.md` are both written from these rows. To add a metric, add a row to one of
 //! the [`SECTIONS`]; the test in `reference` then prints the command that rewrites the manual.
 
 mod backup;

@@ -1,4 +1,4 @@
-//! Generates `docs/metrics.md` from the table of metrics, and checks the table against a running member.
+//! Generates `docs/reference/metrics.md` from the table of metrics, and checks the table against a running member.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -37,7 +37,7 @@ fn metric_reference_page_is_current() {
             writeln!(text, "| `{name}` | {kind} | {labels} | {appears} | {help} |").unwrap();
         }
     }
-    testenv::check_reference_page("metrics.md", &text);
+    testenv::check_reference_page("reference/metrics.md", &text);
 }
 
 #[test]
