@@ -32,7 +32,7 @@ This package contains the etcd server and the tools etcdctl and etcdutl.
 cp -a %{prepared_files}/. %{buildroot}/
 find %{buildroot} -type f -printf '/%%P\n' | grep -v '^/etc/' >files
 # The package owns its own directories, and those of shells that may not be installed.
-find %{buildroot} -type d -printf '%%%%dir /%%P\n' | grep -E ' /usr/share/(doc/retcd|bash-completion|zsh|fish)' >>files
+find %{buildroot} -type d -printf '%%%%dir /%%P\n' | grep -E ' /usr/share/(doc/retcd|retcd|bash-completion|zsh|fish)' >>files
 mkdir -p %{buildroot}/var/lib/etcd
 touch %{buildroot}/etc/etcd/data-dir.conf
 

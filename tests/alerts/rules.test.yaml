@@ -90,4 +90,6 @@ tests:
         eval_time: 3h
         exp_alerts:
           - exp_labels: { job: bad, instance: m1, limit: "user:a", severity: info }
-            exp_annotations: { summary: "The limit user:a keeps refusing requests on m1. Run etcdctl top." }
+            exp_annotations:
+              summary: "The limit user:a keeps refusing requests on m1. Run etcdctl top."
+              runbook: /usr/share/retcd/docs/reference/rate-limits.md

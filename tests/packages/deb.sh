@@ -26,6 +26,10 @@ deb() {
     grep -q '^ETCD_SCRUB_INTERVAL=' "$root/etc/default/etcd" || fail "a new installation does not scrub"
     [ "$(on dpkg-query --show --showformat '${Conffiles}' retcd | wc -w)" = 2 ] || fail "settings are no conffile"
     on bash -c 'for tool in etcdctl etcdutl; do . "/usr/share/bash-completion/completions/$tool" || exit; done'
+    local page
+    while read -r page; do
+        [ -s "$root$page" ] || fail "an alert names $page, which is not installed"
+    done < <(sed -n 's/^ *runbook: //p' "$root/usr/share/retcd/alerts.yaml")
 
     check_service install_deb
 

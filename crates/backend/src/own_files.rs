@@ -1,7 +1,7 @@
 //! The files that retcd keeps in the `member` directory in addition to etcd's: their names, and how they are read and written.
 //!
 //! etcd ignores them, and they are moved and deleted together with the data that they describe. Each feature defines the content of its
-//! own file. `docs/maintenance.md` lists them for operators.
+//! own file. `docs/reference/maintenance.md` lists them for operators.
 
 use std::io;
 

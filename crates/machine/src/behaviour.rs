@@ -17,7 +17,7 @@ use crate::Version;
 pub(crate) struct Release {
     /// The release that the member reports.
     pub(crate) emulated: Version,
-    /// The oldest release that applies entries as this member does. `docs/migration.md` lists what older ones do differently.
+    /// The oldest release that applies entries as this member does. `docs/reference/versions.md` lists what older ones do differently.
     pub(crate) lowest_safe: Version,
 }
 

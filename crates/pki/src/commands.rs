@@ -358,7 +358,7 @@ impl Pki {
                 return refuse(format!(
                     "{own}/client.crl differs from ca/client.crl, so one of them is from an earlier time. Restore the whole folder \
                      from its newest backup. If that is lost, delete */*/client.crl, and see \"Return to an older backup\" in \
-                     docs/security.md before you copy any folder"
+                     /usr/share/retcd/docs/reference/certificates.md before you copy any folder"
                 ));
             }
         }

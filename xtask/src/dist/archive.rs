@@ -1,13 +1,12 @@
 //! The archive, with the names and the layout of etcd's releases.
 
-use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use super::content::PROGRAMS;
 use super::tools::Owner;
-use super::{Packages, tools};
+use super::{Packages, manual, tools};
 
 /// Builds `etcd-v…-linux-amd64.tar.gz`, which contains one folder of that name.
 pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
@@ -25,14 +24,6 @@ pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
     tools::copy(&root.join("packaging/chart/alerts.yaml"), &folder.join("alerts.yaml"))?;
     tools::copy(&root.join("LICENSE"), &folder.join("LICENSE"))?;
     tools::put(&folder.join("LICENSES-third-party.txt"), &content.licences)?;
-    // The manual links to the pages for developers.
-    for (from, to) in [("docs", "Documentation"), ("docs/dev", "Documentation/dev")] {
-        for entry in fs::read_dir(root.join(from)).with_context(|| format!("list {from}"))? {
-            let entry = entry?;
-            if entry.file_type()?.is_file() {
-                tools::copy(&entry.path(), &folder.join(to).join(entry.file_name()))?;
-            }
-        }
-    }
+    manual::install(root, &folder, "Documentation")?;
     tools::tar(scratch, &name, &Owner::ROOT, release, &output.join(format!("{name}.tar.gz")))
 }

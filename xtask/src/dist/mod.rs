@@ -19,6 +19,7 @@ mod chart;
 mod content;
 mod deb;
 mod image;
+mod manual;
 mod pgo;
 mod release;
 mod rpm;

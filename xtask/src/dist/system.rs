@@ -1,4 +1,4 @@
-//! The files that packages for a distribution install: programs, unit, alert rules, manual pages, completions.
+//! The files that packages for a distribution install: programs, unit, alert rules, the manual, man pages, completions.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::content::PROGRAMS;
-use super::{Packages, tools};
+use super::{Packages, manual, tools};
 
 /// A shell with the places where it looks for completions of `@`.
 const COMPLETIONS: &[(&str, &[&str])] = &[
@@ -31,6 +31,8 @@ pub(super) fn install(packages: &Packages<'_>, folder: &Path) -> Result<()> {
         &root.join("packaging/chart/alerts.yaml"),
         &folder.join("usr/share/retcd/alerts.yaml"),
     )?;
+    // Alerts and `etcdctl doctor` print this path. Minimal systems install nothing in /usr/share/doc.
+    manual::install(root, &folder.join("usr/share/retcd"), "docs")?;
     let texts = folder.join("usr/share/doc/retcd");
     tools::copy(&root.join("LICENSE"), &texts.join("copyright"))?;
     tools::put(&texts.join("LICENSES-third-party.txt"), &content.licences)?;

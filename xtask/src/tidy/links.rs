@@ -1,5 +1,5 @@
-//! Checks the links between our own documents: the file must exist, and so must the heading. Each page of the manual must be
-//! listed in `README.md`.
+//! Checks the links between our own documents: the file must exist, and so must the heading. Each page for developers must be
+//! listed in `CONTRIBUTING.md`. `tests/book` checks the contents and the rendered links of the manual.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,9 +7,9 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// The folder with the manual, and the document that lists its pages.
-const MANUAL: &str = "docs";
-const CONTENTS: &str = "README.md";
+/// The folder with the pages for developers, and the document that lists them.
+const PAGES: &str = "docs/dev";
+const CONTENTS: &str = "CONTRIBUTING.md";
 /// Its documents are for the packages, and link to files there.
 const PACKAGING: &str = "packaging";
 
@@ -48,8 +48,7 @@ fn check_documents(
             }
         }
     }
-    for page in documents.keys().filter(|page| page.starts_with(MANUAL) && !listed.contains(*page))
-    {
+    for page in documents.keys().filter(|page| page.starts_with(PAGES) && !listed.contains(*page)) {
         complaints.push(format!("{CONTENTS} does not list {}", page.display()));
     }
 }
@@ -129,6 +128,6 @@ mod tests {
         let documents = BTreeMap::from([("docs/dev/a.md".into(), String::new())]);
         let mut complaints = Vec::new();
         check_documents(&documents, &|_| true, &mut complaints);
-        assert_eq!(complaints, ["README.md does not list docs/dev/a.md"]);
+        assert_eq!(complaints, ["CONTRIBUTING.md does not list docs/dev/a.md"]);
     }
 }

@@ -148,7 +148,7 @@ impl Cluster {
 
 /// A kind of problem. Its name in JSON is stable. Causes come before their effects, because findings of equal severity have this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "docs/doctor.md describes each check under its name")]
+#[expect(missing_docs, reason = "docs/reference/doctor.md describes each check under its name")]
 pub enum Check {
     SplitCluster,
     NoQuorum,
@@ -215,6 +215,32 @@ impl Check {
             Self::DifferentSettings => "different-settings",
         }
     }
+
+    /// Returns the page of the manual that says what to do, relative to `docs`. `tests/book` checks that it exists.
+    const fn page(self) -> &'static str {
+        match self {
+            Self::SplitCluster | Self::NoQuorum | Self::Alarm => "outage.md",
+            Self::MemberDown | Self::NoSpareMember | Self::BrokenLink | Self::ClientPort => {
+                "tasks/member-down.md"
+            }
+            Self::DiskSpace => "tasks/full-disk.md",
+            Self::Quota => "tasks/full-quota.md",
+            Self::Damage => "tasks/damaged-member.md",
+            Self::Certificate => "tasks/renew-certificates.md",
+            Self::TlsFile | Self::SharedCa => "reference/certificates.md",
+            Self::Restart | Self::ClockDrift => "reference/doctor.md",
+            Self::FileDescriptors => "explanations/tuning.md",
+            Self::SlowDisk | Self::SlowLink | Self::LaggingMember | Self::FrequentElections => {
+                "tasks/slow-cluster.md"
+            }
+            Self::NoCompaction | Self::Fragmentation => "reference/maintenance.md",
+            Self::Plaintext => "start/enable-tls.md",
+            Self::AuditLog => "reference/audit.md",
+            Self::BackupProblem | Self::StaleBackup => "tasks/check-backups.md",
+            Self::VersionMix => "reference/versions.md",
+            Self::DifferentSettings => "tasks/change-setting.md",
+        }
+    }
 }
 
 impl Serialize for Check {
@@ -250,6 +276,8 @@ pub struct Finding {
     pub advice: String,
     /// The command for that.
     pub command: String,
+    /// The page of the manual that says what to do, relative to `docs`.
+    pub page: &'static str,
 }
 
 /// Something that could not be checked.
@@ -304,8 +332,9 @@ impl Diagnosis {
         // Names, URLs and errors come from other people. The command is quoted already.
         let [summary, evidence, advice] =
             [&summary, &evidence, fix.0].map(|text| escape_controls(text).into_owned());
-        let command = fix.1;
-        self.findings.push(Finding { check, severity, member, summary, evidence, advice, command });
+        let (command, page) = (fix.1, check.page());
+        let finding = Finding { check, severity, member, summary, evidence, advice, command, page };
+        self.findings.push(finding);
     }
 
     /// Records what could not be checked. Members with the same reason share an entry.

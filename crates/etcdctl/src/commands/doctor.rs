@@ -64,7 +64,9 @@ fn render(
             found.summary,
             found.evidence
         );
-        let _ = writeln!(text, "  Fix: {}:\n    {}\n", found.advice, found.command);
+        let _ = writeln!(text, "  Fix: {}:\n    {}", found.advice, found.command);
+        // The deb and the rpm install the manual there.
+        let _ = writeln!(text, "  Manual: /usr/share/retcd/docs/{}\n", found.page);
     }
     text += &versions(cluster);
     if !notes.is_empty() {
@@ -118,6 +120,15 @@ fn versions(cluster: &Cluster) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn doctor_names_the_page_of_a_problem() {
+        let cluster = Cluster::default();
+        let diagnosis = diagnosis::diagnose_silence(&cluster, &["a:2379".to_owned()], &[]);
+        let text = render(&cluster, &diagnosis, Status::Critical);
+        assert!(text.contains(" doctor\n  Manual: /usr/share/retcd/docs/outage.md\n\n"), "{text}");
+        assert_eq!(serde_json::to_value(&diagnosis).unwrap()["findings"][0]["page"], "outage.md");
+    }
 
     #[test]
     fn doctor_shows_the_build_of_members_that_report_one() {

@@ -2,7 +2,7 @@
 // The types are those of the crate `diagnosis`.
 
 /**
- * @typedef {{ check: string, severity: string, summary: string, evidence: string, advice: string, command: string, member: string | null }} Finding
+ * @typedef {{ check: string, severity: string, summary: string, evidence: string, advice: string, command: string, page: string, member: string | null }} Finding
  * @typedef {{ interval_seconds: number, age_seconds: number | null, bytes: number, failures: number, log_lag_seconds: number | null }} Backups
  * @typedef {{ version: string, is_leader: boolean, has_leader: boolean, commit_index: number, applied_index: number, db_bytes: number,
  *   wal_fsync: { count: number, p99_seconds: number } | null, links: { to: string, is_up: boolean }[], backups: Backups | null,
@@ -104,6 +104,7 @@ function renderFindings({ diagnosis: { findings, unchecked }, usage }) {
       html("p", "evidence", `${sentence(finding.evidence)}.`),
       html("p", "", `${finding.advice}:`),
       html("code", "", finding.command),
+      html("p", "evidence", `Manual: /usr/share/retcd/docs/${finding.page}`),
     ),
   );
   update("#findings", ...cards);
