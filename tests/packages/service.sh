@@ -84,7 +84,7 @@ linked_directory() {
     has_greeting "behind the link"
     on test -L /var/lib/etcd -a -d /srv/disk/etcd/default/member || fail "the data has not moved"
 
-    # A restore as root, as in docs/backup.md.
+    # A restore as root, as in docs/tasks/restore-cluster.md.
     on etcdctl snapshot save /backup.db 2>/dev/null
     stop_service
     on rm -r /var/lib/etcd/default

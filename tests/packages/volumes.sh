@@ -9,7 +9,7 @@ shared_volume() {
     as() { setpriv --reuid "$1" --regid "$2" --clear-groups "${@:3}"; }
     # Runs the command between the backticks of a message.
     follow_advice() { bash -c "$(grep -o -m 1 'chgrp -R [^`]*' <<<"$1" | sed "s/ GID / $gid /")"; }
-    gid=$(sed -n 's#^install -d -g \([0-9]*\) -m 2770 /mnt/backups$#\1#p' "$repository/docs/backup.md")
+    gid=$(sed -n 's#^install -d -g \([0-9]*\) -m 2770 /mnt/backups$#\1#p' "$repository/docs/reference/backups.md")
     [ -n "$gid" ] || fail "the manual does not create a shared directory"
 
     # A new share belongs to root. The members serve, and say how to fix it.
