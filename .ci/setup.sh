@@ -118,6 +118,13 @@ step_tools() {
     installed strace || missing+=(strace)
     installed go || [ -x /usr/local/go/bin/go ] || missing+=(golang-go)
     installed shellcheck || missing+=(shellcheck)
+    # For `manual` and `packages`. Their machines are overlays over this system, so nothing may be installed while they run.
+    [ -x /lib/systemd/systemd ] || missing+=(systemd)
+    installed strip || missing+=(binutils)
+    installed jq || missing+=(jq)
+    installed ps || missing+=(procps)
+    installed umoci || missing+=(umoci)
+    installed crun || missing+=(crun)
     # For the tests of shell completion.
     installed zsh || missing+=(zsh)
     installed fish || missing+=(fish)

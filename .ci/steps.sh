@@ -10,13 +10,13 @@ step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
     shellcheck --external-sources --check-sourced .ci/{run,long,container,packages,self-test} tests/{benchmarks,embedding}/run \
         tests/upgrade/{build,run} tests/conformance/prepare crates/testkit/tests/fixtures/released/{add,interface} \
-        tests/kubernetes/{cluster,add-volumes,scripts/*}
+        tests/kubernetes/{cluster,add-volumes,scripts/*} tests/manual/*.sh
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
     conda_install ruff ruff
     local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page}/run) path
-    typed+=(tests/manual/certificates.py tests/kubernetes/image.py)
+    typed+=(tests/manual tests/manual/run tests/kubernetes/image.py)
     "${ruff[@]}" tests/kubernetes/{run,*.py} "${typed[@]}"
     "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py
     conda_install mypy mypy
@@ -99,11 +99,8 @@ built_packages() {
 
 # Installs, upgrades and runs each package.
 step_packages() {
-    local missing=() packages
-    installed umoci || missing+=(umoci)
-    installed crun || missing+=(crun)
-    [ -x /lib/systemd/systemd ] || missing+=(systemd)
-    apt_install "${missing[@]}"
+    local packages
+    require umoci crun
     conda_install helm kubernetes-helm
     packages=$(built_packages)
     .ci/packages "$packages"
@@ -136,7 +133,8 @@ step_alerts() {
 }
 
 step_manual() {
-    tests/manual/run --programs "$bin"
+    python3 -B -m unittest discover -s tests/manual -t tests
+    tests/manual/run --programs "$bin" --seed "$seed"
 }
 
 # A single member compared with etcd

@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import tempfile
+from pathlib import Path
 
 # Commands that may create a certificate.
 COMMANDS = re.compile(r"openssl|cfssl|keytool|etcdutl pki|auto.tls", re.IGNORECASE)
@@ -12,15 +13,15 @@ CERTIFICATE = re.compile(rb"^-----BEGIN CERTIFICATE-----\n[^-]+-----END CERTIFIC
 
 
 class Certificates:
-    """The certificates of one page. Each is checked when it first appears, and a CA with each certificate that it has signed."""
+    """The certificates of one cluster. Each is checked when it first appears, and a CA with each certificate that it has signed."""
 
     def __init__(self) -> None:
         self._seen: set[bytes] = set()
 
-    def check(self, folders: list[str], since: str) -> list[str]:
-        """Returns the errors of the new certificates in files that are newer than the file `since`."""
+    def check(self, directories: list[Path]) -> list[str]:
+        """Returns the errors of the new certificates below the directories."""
         # Running members delete files meanwhile, so `find` may fail, and a file may be gone.
-        found = subprocess.run(["find", *folders, "-type", "f", "-size", "-64k", "-newer", since, "-print0"], capture_output=True)
+        found = subprocess.run(["find", *directories, "-type", "f", "-size", "-64k", "-print0"], capture_output=True)
         new: dict[bytes, str] = {}
         for path in found.stdout.split(b"\0")[:-1]:
             try:

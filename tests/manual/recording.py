@@ -9,7 +9,7 @@ COMMAND_SECONDS = 1.2
 OUTPUT_SECONDS = 0.3
 
 
-def picture_of(steps):
+def picture_of(steps: list[tuple[str, str]]) -> str:
     """Returns the picture of a session: pairs of a command and its output. Viewers without animations show all lines."""
     lines, seconds = [], 0.5
     for command, output in steps:

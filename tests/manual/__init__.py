@@ -1,0 +1,48 @@
+"""Runs the commands of the manual. "The manual" in docs/dev/testing.md describes the pages' syntax and the machines."""
+
+import os
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
+
+# The limit of each command and each wait. Only a failure reaches it.
+TIMEOUT_SECONDS = 90
+
+T = TypeVar("T")
+
+
+class Failure(Exception):
+    """A page is wrong, or its machines could not be set up."""
+
+
+def call(*command: str | Path) -> str:
+    """Returns the standard output of a command that must succeed."""
+    result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace")
+    if result.returncode != 0:
+        raise Failure(f"exit status {result.returncode}: {' '.join(map(str, command))}\n{result.stdout}{result.stderr}")
+    return result.stdout
+
+
+def retry(attempt: Callable[[], T]) -> T:
+    """Repeats a function until it raises no `Failure`."""
+    deadline, pause = time.monotonic() + TIMEOUT_SECONDS, 0.05
+    while True:
+        try:
+            return attempt()
+        except Failure:
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(pause)
+        pause = min(2 * pause, 1)
+
+
+def write(path: Path, text: str, mode: int = 0o644) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+    path.chmod(mode)

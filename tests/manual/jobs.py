@@ -1,0 +1,84 @@
+"""Divides the pages among clusters. A job prints its results, and returns whether all have passed."""
+
+import random
+import time
+from collections.abc import Callable
+from functools import partial
+
+from . import Failure, cluster
+from .network import Host, Network
+from .pages import MACHINES, Block, Page
+from .paste import Paster
+from .reader import Reader
+
+TASKS_PER_CLUSTER = 10
+
+
+def report(text: str) -> None:
+    print(text + "\n", end="", flush=True)
+
+
+def plan(host: Host, pages: list[Page], seed: int | None, passes: list[str]) -> list[Callable[[], bool]]:
+    """Returns the jobs, the longest first. Without a seed, the tasks run on one cluster in the given order."""
+    tasks, clusters = [page for page in pages if page.is_task], 1
+    if seed is not None:
+        random.Random(seed).shuffle(tasks)
+        clusters = max(1, round(len(tasks) / TASKS_PER_CLUSTER))
+    jobs: list[Callable[[], bool]] = []
+    if "paste" in passes:
+        blocks = {(block.text, *block.machines): block for task in tasks for block in task.blocks if block.kind != "hidden"}
+        jobs.append(partial(paste_all, host, list(blocks.values())))
+    if "follow" in passes:
+        jobs += [partial(follow_all, host, tasks[first::clusters]) for first in range(clusters)]
+        jobs += [partial(follow_all, host, [page]) for page in pages if not page.is_task]
+    return jobs
+
+
+def follow_all(host: Host, pages: list[Page]) -> bool:
+    """Follows pages with the same setup on one cluster. After a failure, the rest get a new one."""
+    if not pages:
+        return True
+    with host.boot(["admin"] if pages[0].setup == "single" else MACHINES) as network:
+        reader = Reader(network)
+        reader.set_up(pages[0].setup)
+        for count, page in enumerate(pages, 1):
+            try:
+                follow(reader, network, page)
+            except Failure as failure:
+                paths = " ".join(page.path for page in pages[:count])
+                report(f"FAILED {page.path}: {failure}\nTo repeat it: tests/manual/run --only follow {paths}")
+                break
+        else:
+            return True
+    follow_all(host, pages[count:])
+    return False
+
+
+def follow(reader: Reader, network: Network, page: Page) -> None:
+    start = time.monotonic()
+    reader.follow(page)
+    if page.is_task:
+        cluster.check_ready_for_next_task(network)
+        network["etcd-4"].replace()
+        for machine in network.values():
+            machine.run("rm -f /run/values/*")
+    report(f"ok {page.path} ({time.monotonic() - start:.0f} s)")
+
+
+def paste_all(host: Host, blocks: list[Block]) -> bool:
+    has_passed, waiting, clusters, start = True, list(blocks), 0, time.monotonic()
+    while waiting:
+        clusters += 1
+        with host.boot() as network:
+            Reader(network).set_up("production")
+            paster = Paster(network)
+            try:
+                while waiting and paster.reset():
+                    block = waiting.pop(0)
+                    paster.paste(block)
+            except Failure as failure:
+                report(f"FAILED {block.place}, pasted alone and unedited: {failure}")
+                has_passed = False
+    if blocks:
+        report(f"pasted {len(blocks)} blocks on {clusters} clusters ({time.monotonic() - start:.0f} s)")
+    return has_passed

@@ -1,0 +1,112 @@
+"""A machine: systemd in namespaces of its own, on an overlay whose changes are in memory."""
+
+import itertools
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+from . import HERE, TIMEOUT_SECONDS, Failure, call, retry, write
+from .pages import MACHINES
+
+DROPPED = "sys_module sys_time sys_boot sys_rawio sys_tty_config mknod syslog wake_alarm audit_control audit_read audit_write mac_admin"
+CONFINED = ["setpriv", "--bounding-set", ",".join(f"-{capability}" for capability in DROPPED.split())]
+# The arguments of nsenter for root's environment. The background jobs of a script ignore SIGINT, and their children would too.
+LOGIN = ["--all", "--root", "--wd", *CONFINED, "env", "-i", "--default-signal", "--chdir=/root", "HOME=/root", "USER=root", "LANG=C.UTF-8"]
+LOGIN += ["PATH=/usr/local/bin:/usr/sbin:/usr/bin"]
+DATA_VOLUME_SIZE = "1G"
+
+serial_numbers = itertools.count()
+
+
+def remove_cgroup(cgroup: Path) -> None:
+    """Waits until the cgroup's processes have ended."""
+    retry(lambda: call("find", cgroup, "-depth", "-type", "d", "-delete"))
+
+
+class Machine:
+    def __init__(self, name: str, network: Path, layer: Path, cgroup: Path) -> None:
+        """`network` has the shared directories, and the name of the bridge."""
+        self.name = name
+        self._network = network
+        self._layer = layer
+        self._cgroup = cgroup / name
+        self._disk = network / name
+        self.root = self._disk / "root"
+        # The files that differ from an empty machine, without the volumes.
+        self.changes = self._disk / "upper"
+        self._process: subprocess.Popen[bytes] | None = None
+        self._init = 0
+        self._port = ""
+
+    def create(self) -> None:
+        call("mount", "--mkdir", "-t", "tmpfs", "disk", self._disk)
+        write(self.changes / "etc/hostname", f"{self.name}\n")
+        (self._disk / "work").mkdir()
+        options = f"lowerdir={self._layer}:/,upperdir={self.changes},workdir={self._disk}/work"
+        call("mount", "--mkdir", "-t", "overlay", "-o", options, "overlay", self.root)
+        call("mount", "-t", "tmpfs", "-o", f"size={DATA_VOLUME_SIZE},mode=755", "data", self.root / "var/lib/etcd")
+        call("mount", "--bind", self._network / "backups", self.root / "mnt/backups")
+        call("mount", "--bind", self._network / "requests", self.root / "var/lib/machine-requests")
+        self.power_on()
+
+    def destroy(self) -> None:
+        self.power_off()
+        call("umount", "--lazy", self._disk)
+
+    def replace(self) -> None:
+        self.destroy()
+        self.create()
+
+    def power_on(self) -> None:
+        if self._process:
+            return
+        self._cgroup.mkdir(parents=True)
+        command = ["sh", "-ec", 'echo $$ >"$0/cgroup.procs"; exec "$@"', str(self._cgroup)]
+        command += ["unshare", "--pid", "--fork", "--kill-child", "--mount", "--net", "--uts", "--ipc", "--cgroup"]
+        command += ["bash", str(HERE / "boot.sh"), str(self.root), *CONFINED]
+        command += ["env", "-i", "container=retcd", "/lib/systemd/systemd", "--unit=multi-user.target"]
+        with open(self._disk / "console", "w") as console:
+            self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=console, stderr=console, start_new_session=True)
+        self._init = retry(self._find_init)
+        self._port, host = f"port{next(serial_numbers)}", MACHINES.index(self.name)
+        # A replacement keeps the MAC address, which the others have cached.
+        peer = ["peer", "name", "eth0", "address", f"02:00:00:00:00:1{host}", "netns", str(self._init)]
+        call("ip", "link", "add", self._port, "up", "master", self._network.name, "type", "veth", *peer)
+        self.run(f"ip address add 10.4.7.12{host}/24 dev eth0; ip link set eth0 up")
+        retry(lambda: self.run("systemctl is-active ssh"))
+
+    def _find_init(self) -> int:
+        """Fails until systemd runs. Before that, the root of the process may still be this system's."""
+        processes = self._cgroup / "init.scope/cgroup.procs"
+        if not processes.exists() or len(found := processes.read_text().split()) != 1:
+            raise Failure(f"{self.name} does not boot:\n{(self._disk / 'console').read_text()}")
+        return int(found[0])
+
+    def power_off(self) -> None:
+        if self._process:
+            call("ip", "link", "delete", self._port)
+            os.kill(self._init, signal.SIGKILL)
+            self._process.wait()
+            self._process = None
+            remove_cgroup(self._cgroup)
+
+    def command(self, *arguments: str) -> list[str]:
+        """Returns the command line that runs a program on the machine."""
+        if not self._process:
+            raise Failure(f"{self.name} is off")
+        return ["nsenter", "--target", str(self._init), *LOGIN, *arguments]
+
+    def run(self, script: str) -> str:
+        command = self.command("timeout", str(TIMEOUT_SECONDS), "bash", "-ec", script)
+        result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace")
+        if result.returncode != 0:
+            raise Failure(f"fails on {self.name}: {script}\n{result.stdout}{result.stderr}")
+        return result.stdout
+
+    def values(self) -> dict[str, str]:
+        """Returns the reader's values that hidden blocks have written."""
+        return {path.name: path.read_text().strip() for path in Path(f"/proc/{self._init}/root/run/values").glob("*")}
+
+    def journal(self) -> str:
+        return self.run("journalctl --quiet --unit etcd --lines 8 | cut -c -400") if self._process else f"{self.name} is off\n"

@@ -1,0 +1,64 @@
+"""The machines of one cluster. They reach only each other."""
+
+import shlex
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from . import call, image, write
+from .machines import LOGIN, Machine, serial_numbers
+from .pages import MACHINES
+
+Network = dict[str, Machine]
+
+
+@dataclass(frozen=True)
+class Host:
+    """What the networks of a run share."""
+
+    directory: Path
+    layer: Path
+    cgroup: Path
+
+    @contextmanager
+    def boot(self, names: list[str] = MACHINES) -> Iterator[Network]:
+        bridge = f"net{next(serial_numbers)}"
+        directory = self.directory / bridge
+        (directory / "requests").mkdir(parents=True)
+        call("ip", "link", "add", bridge, "up", "type", "bridge")
+        with ExitStack() as stack:
+            call("mount", "--mkdir", "-t", "tmpfs", "-o", "mode=755", "backups", directory / "backups")
+            stack.callback(call, "umount", "--lazy", directory / "backups")
+            network = {name: Machine(name, directory, self.layer, self.cgroup / bridge) for name in names}
+            for machine in network.values():
+                machine.create()
+                stack.callback(machine.destroy)
+            network["admin"].run(f"cp /packages/retcd_{image.versions()[1]}_amd64.deb .")
+            stop = threading.Event()
+            server = threading.Thread(target=serve_requests, args=(network, directory / "requests", stop))
+            server.start()
+            stack.callback(server.join)
+            stack.callback(stop.set)
+            yield network
+
+    def write_login_script(self, path: Path) -> None:
+        """Writes a script that runs commands on the only network, from outside the run's namespaces."""
+        script = f"""#!/bin/bash
+            set -e
+            read -r init <{shlex.quote(str(self.cgroup))}/net*/"${{1:?name a machine}}"/init.scope/cgroup.procs
+            shift
+            exec nsenter --target "$init" {shlex.join(LOGIN)} TERM="$TERM" bash ${{1:+-c "$*"}}
+        """
+        write(path, script, 0o755)
+
+
+def serve_requests(network: Network, requests: Path, stop: threading.Event) -> None:
+    """Does what machine.sh asks for."""
+    actions = {"replace": Machine.replace, "off": Machine.power_off, "on": Machine.power_on}
+    while not stop.wait(0.1):
+        for request in requests.iterdir():
+            action, name = request.name.split(".")
+            actions[action](network[name])
+            request.unlink()

@@ -1,0 +1,37 @@
+#!/bin/bash
+# Prepares the layer of an empty machine. image.py runs it in a chroot.
+set -euo pipefail
+[ "$0" = /tmp/prepare.sh ] && [ -x /usr/local/bin/machine ] || exit 1
+
+chmod 1777 /tmp /var/tmp
+chmod 700 /root
+mkdir -p /root/.ssh /mnt/backups /var/log/apt /var/lib/machine-requests
+
+# These take seconds in each installation.
+rm -rf /var/lib/man-db/auto-update /etc/apt/apt.conf.d/* /etc/apt/sources.list /etc/apt/sources.list.d/*
+: >/var/lib/dpkg/triggers/File
+echo 'DPkg::Use-Pty "false"; APT::Sandbox::User "root";' >/etc/apt/apt.conf.d/manual
+
+# All machines have one host key. Root can log in from each to each.
+ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/key
+ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
+cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
+echo "* $(cat /etc/ssh/key.pub)" >/etc/ssh/ssh_known_hosts
+touch /root/.ssh/known_hosts
+usermod --password '*' root
+# The default key exchange is much slower.
+printf '%s\n' 'HostKey /etc/ssh/key' 'KexAlgorithms ecdh-sha2-nistp256' 'PasswordAuthentication no' 'LogLevel ERROR' \
+    'Subsystem sftp internal-sftp' >/etc/ssh/sshd_config
+DEBIAN_FRONTEND=noninteractive UCF_FORCE_CONFFOLD=1 dpkg --force-confold --refuse-downgrade --install /tmp/*.deb
+
+# Only the journal and sshd start.
+rm -rf /etc/systemd/system/* /lib/systemd/system/*.wants /{lib,etc}/systemd/system-generators /etc/{fstab,hostname,resolv.conf} \
+    /var/lib/etcd /etc/etcd /etc/default/etcd /usr/sbin/policy-rc.d /etc/profile.d/* /tmp/*
+systemctl --quiet --root / add-wants sysinit.target systemd-journald.service
+systemctl --quiet --root / add-wants multi-user.target ssh.service
+# Without an ID, systemd would take this for the first boot, and enable all services.
+echo 0123456789abcdef0123456789abcdef >/etc/machine-id
+printf '%s\n' '127.0.0.1 localhost' '10.4.7.120 admin' >/etc/hosts
+for n in 1 2 3 4; do echo "10.4.7.12$n etcd-$n"; done >>/etc/hosts
+mkdir /var/lib/etcd
+useradd --create-home --shell /bin/bash reader

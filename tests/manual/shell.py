@@ -1,0 +1,49 @@
+"""A shell on a machine, which keeps its variables from command to command."""
+
+import os
+import shlex
+import signal
+import subprocess
+import tempfile
+import time
+
+from . import TIMEOUT_SECONDS, Failure
+
+END = "\0end of command\0"
+
+
+class Timeout(Failure):
+    """A command is still running."""
+
+
+class Shell:
+    def __init__(self, command: list[str]) -> None:
+        # Not a pipe, which would block background jobs when it is full.
+        self._output = tempfile.TemporaryFile("a+b")
+        self._process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=self._output, stderr=self._output, bufsize=0, start_new_session=True
+        )
+
+    def run(self, command: str, seconds: float = TIMEOUT_SECONDS) -> str:
+        """Returns the output. Under `set -e`, the `eval` also makes `false && true` and `! true` fail."""
+        assert self._process.stdin
+        descriptor = self._output.fileno()
+        start, deadline = os.fstat(descriptor).st_size, time.monotonic() + seconds
+        marker = END.replace("\0", r"\0")
+        self._process.stdin.write(f"eval {shlex.quote(command)} </dev/null\nprintf '{marker}'\n".encode())
+        while True:
+            has_exited = os.waitid(os.P_PID, self._process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            output, end, _ = os.pread(descriptor, os.fstat(descriptor).st_size - start, start).decode(errors="replace").partition(END)
+            if end:
+                return output
+            if has_exited:
+                raise Failure(f"this command fails, or ends the shell:\n{command}\nIts output:\n{output}")
+            if time.monotonic() > deadline:
+                raise Timeout(f"this command does not end in {seconds} s:\n{command}\nIts output:\n{output[-4000:]}")
+            time.sleep(0.02)
+
+    def close(self) -> None:
+        """Kills the shell and its background jobs. Only this reaps the shell, so the ID of its group is still taken."""
+        os.killpg(self._process.pid, signal.SIGKILL)
+        self._process.communicate()
+        self._output.close()

@@ -1,0 +1,47 @@
+"""A wrong page must fail."""
+
+import unittest
+from contextlib import closing
+
+from . import Failure, pages
+from .shell import Shell
+
+
+class Pages(unittest.TestCase):
+    def test_indented_and_hidden_blocks_are_found(self) -> None:
+        text = "1. Do\n   <!-- test: retry -->\n   ```sh\n   # on etcd-1 and etcd-2\n   a\n   ```\n<!-- test on admin\nb\n-->\n"
+        self.assertEqual(
+            pages.parse("p", text).blocks,
+            [pages.Block("p:2", "sh", ["etcd-1", "etcd-2"], "a\n", "retry"), pages.Block("p:7", "hidden", ["admin"], "b")],
+        )
+
+    def test_no_block_of_a_task_is_left_out(self) -> None:
+        block = "```sh\n# on admin\na\n```\n"
+        wrong = [block.replace("sh", "bash"), block.replace("admin", "etcd-9"), block.replace("# on admin\n", "")]
+        wrong += [comment + block for comment in ["<!-- test: skip slow -->\n", "<!-- test: again -->\n", "<!-- test: retry -->\nText\n"]]
+        for text in wrong:
+            with self.subTest(text), self.assertRaises(Failure):
+                pages.parse("docs/tasks/a.md", text)
+
+    def test_a_written_value_overrides_the_example(self) -> None:
+        self.assertEqual(pages.fill_in("A=  # for example 1\nB=  # for example 2", {"B": "x y"}), "A=1\nB='x y'")
+
+    def test_commands_span_lines(self) -> None:
+        commands = ["a &&\nb", "c \\\nd", "cat <<END\n\nEND", "(\ne\n)"]
+        self.assertEqual(pages.commands_of("\n".join(commands)), commands)
+
+    def test_the_whole_output_must_match(self) -> None:
+        self.assertTrue(pages.matches("a b…d", "a   b\nc\nd\n"))
+        self.assertFalse(pages.matches("OK", "OK\nError"))
+
+
+class Shells(unittest.TestCase):
+    def test_lists_and_negations_fail(self) -> None:
+        for command in ["false && true", "! true", "( set -e; false; true )"]:
+            with self.subTest(command), closing(Shell(["bash", "-e"])) as shell, self.assertRaises(Failure):
+                shell.run(command)
+
+    def test_an_interactive_shell_goes_on_after_an_empty_variable(self) -> None:
+        with closing(Shell(["bash", "--norc", "--noediting", "+o", "history", "-i"])) as shell:
+            shell.run('A=; echo "${A:?}"')
+            self.assertIn("42", shell.run("echo $((6 * 7))"))
