@@ -43,7 +43,8 @@ def follow_all(host: Host, pages: list[Page]) -> bool:
         reader.set_up(pages[0].setup)
         for count, page in enumerate(pages, 1):
             try:
-                follow(reader, network, page)
+                for _ in range(page.rounds):
+                    follow(reader, network, page)
             except Failure as failure:
                 paths = " ".join(page.path for page in pages[:count])
                 report(f"FAILED {page.path}: {failure}\nTo repeat it: tests/manual/run --only follow {paths}")
@@ -73,9 +74,11 @@ def paste_all(host: Host, blocks: list[Block]) -> bool:
             Reader(network).set_up("production")
             paster = Paster(network)
             try:
-                while waiting and paster.reset():
+                while waiting:
                     block = waiting.pop(0)
                     paster.paste(block)
+                    if not paster.reset():
+                        break
             except Failure as failure:
                 report(f"FAILED {block.place}, pasted alone and unedited: {failure}")
                 has_passed = False

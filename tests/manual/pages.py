@@ -43,6 +43,7 @@ class Page:
     path: str
     setup: str
     blocks: list[Block]
+    rounds: int
 
     @property
     def is_task(self) -> bool:
@@ -59,7 +60,7 @@ def load(path: str) -> Page:
 
 
 def parse(path: str, text: str) -> Page:
-    setup, blocks = "production", []
+    setup, blocks, rounds = "production", [], 1
     for element in ELEMENT.finditer(text):
         line = text.count("\n", 0, element.start()) + 1
         place, language, option = f"{path}:{line}", element["language"], element["option"] or ""
@@ -67,6 +68,8 @@ def parse(path: str, text: str) -> Page:
             head, _, body = element["comment"].strip().partition("\n")
             if head.startswith("on ") and body:
                 blocks.append(Block(place, "hidden", machines_of(place, head.removeprefix("on ")), textwrap.dedent(body)))
+            elif head == "twice":
+                rounds = 2
             elif (setup := head.removeprefix("setup: ")) not in SETUPS:
                 raise Failure(f"{place}: this comment is unknown, or not directly before a block")
         elif language in AMBIGUOUS_LANGUAGES or " " in language:
@@ -81,7 +84,7 @@ def parse(path: str, text: str) -> Page:
             else:
                 has_one_machine = setup == "single" or setup == "empty" and "# on " not in text
                 blocks.append(Block(place, language, ["admin"] if has_one_machine else [], code, option))
-    page = Page(path, setup, blocks)
+    page = Page(path, setup, blocks, rounds)
     for block in blocks:
         if block.runs_here and not block.machines:
             raise Failure(f"{block.place}: the first line must name the machine, such as `# on admin`")

@@ -29,8 +29,7 @@ class Paster:
             with closing(Shell(self._network[name].command("bash", "--norc", "--noediting", "+m", "-i"))) as shell, suppress(Timeout):
                 for command in commands:
                     shell.run(command, PATIENCE_SECONDS)
-                # Ends the shell if the block has left `set -e` on.
-                shell.run("false")
+                shell.run("false # The block must not leave `set -e` on.")
         cluster.wait_until_healthy(self._network)
         after = self._inventory()
         if lost := [description for item, description in before.items() if item not in after]:
@@ -49,7 +48,7 @@ class Paster:
         """Returns everything that must not be lost, each with a description."""
         admin = self._network["admin"]
         listings = {
-            "key": cluster.etcdctl(self._network, "get '' --prefix --keys-only"),
+            "key": cluster.etcdctl(self._network, "get '' --prefix --keys-only").replace("\n\n", "\n"),
             "member": cluster.etcdctl(self._network, "member list"),
             "backup": admin.run("find /mnt/backups -ignore_readdir_race -type f -name '*.db.zst*' -not -name '.*'"),
         }
