@@ -263,7 +263,9 @@ impl Volumes {
 
 fn no_space_for_copy(missing_bytes: u64) -> io::Error {
     let missing = missing_bytes.div_ceil(1 << 20);
-    let text = format!("not enough disk space for a copy of the database: free {missing} MiB more");
+    let text = format!(
+        "not enough disk space for a copy of the database: free {missing} MiB more, or delete keys and compact"
+    );
     io::Error::new(io::ErrorKind::StorageFull, text)
 }
 
@@ -285,6 +287,11 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
+    /// Returns the state of a member that starts under an alarm for disk space. Its data must shrink, unless half of the file is free.
+    pub(crate) fn under_alarm(space: &Space) -> Self {
+        Self { fitting_bytes: Some(space.live_bytes.saturating_sub(1).max(space.db_bytes / 2)) }
+    }
+
     /// Returns whether the member's own writes take the reserve. After the file has grown, that lasts until the data is as small as before.
     /// Call it with consecutive measurements of one shortage.
     pub(crate) fn takes_reserve(
@@ -432,11 +439,12 @@ impl Space {
         (self.reserve_bytes() / 4 * 5 + self.snapshot_file_bytes, small_bytes(self.segment_bytes))
     }
 
-    /// Returns the size of the proposals that a member may have in progress. An alarm cannot stop them any more, and those of all members
-    /// need space twice: in the WAL and in the database.
+    /// Returns the size of the proposals that a member may have in progress, and of the writes that may wait for a commit. An alarm cannot
+    /// stop them any more, and those of all members need space twice: in the WAL and in the database.
     #[must_use]
     pub fn proposed_bytes_max(&self) -> u64 {
-        self.wal_capacity_bytes().min(self.db_capacity_bytes()) / 32
+        (self.wal_capacity_bytes().min(self.db_room_bytes()) / 32)
+            .max(increment_bytes(self.segment_bytes))
     }
 
     /// Returns whether a deletion with tombstones of this size may be proposed. They may fill their pages only in part.

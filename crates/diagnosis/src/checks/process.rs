@@ -59,7 +59,6 @@ fn disk_space(
     if !is_short && *free_bytes >= needed_bytes.saturating_add(DISK_MARGIN_BYTES) {
         return;
     }
-    // On a full volume, a member gives up its spare WAL segment, which makes some space free again.
     let has_alarm =
         facts.alarms.iter().flatten().any(|(id, kind)| *id == facts.id && kind == "NOSPACE");
     let is_full = is_short || free_bytes < needed_bytes;
@@ -76,11 +75,11 @@ fn disk_space(
         Some(member),
         format!("the disk of {} is {state}", member.label()),
         format!(
-            "the volume of {path} has {} of free space, and writes need {needed}",
+            "the volume of {path} has {} of free space, and should have {needed}",
             format_bytes(*free_bytes)
         ),
         (
-            "Delete other files there, or enlarge the volume or its quota. Never delete a file of the member. To see the volume, on its machine",
+            "Delete other files there, or enlarge the volume or its quota. If the database takes the space, delete keys, compact and defragment. Never delete a file of the member. To see the volume, on its machine",
             command(&["df", "-h", "--", path]),
         ),
     );

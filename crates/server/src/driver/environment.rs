@@ -341,7 +341,7 @@ impl Environment for MemberEnvironment {
                 reserve = gotext::format_bytes(space.reserve_bytes()),
                 reserve_for_v2_snapshot = gotext::format_bytes(space.snapshot_file_bytes),
                 current_db_size = gotext::format_bytes(space.db_bytes),
-                "the volume is nearly full. Delete other files there, or enlarge it"
+                "the volume is nearly full. Free disk space. If the database takes it, delete keys, compact and defragment"
             ),
             (true, false) => tracing::info!("the volume has enough free space again"),
             (false, false) | (true, true) => {}

@@ -109,7 +109,7 @@ fn member_refuses_puts_before_its_volume_is_full_and_recovers_by_compaction() {
     assert!((0..200).all(|_| !put(&mut member)));
     drop(member);
     let mut member = start(&disk, &settings());
-    assert!(!put(&mut member));
+    assert!(!put(&mut member) && member.space().needs_alarm());
     compact(&mut member);
     member.defragment().unwrap();
     disarm(&mut member);

@@ -53,11 +53,17 @@ pub(super) struct DiskSpace {
 
 impl DiskSpace {
     pub(super) fn new(volumes: Volumes, alarms: SpaceAlarms, wal_bytes: u64) -> Self {
+        let space = volumes.space();
+        let growth = if alarms.members().is_empty() {
+            Growth::default()
+        } else {
+            Growth::under_alarm(&space)
+        };
         Self {
-            space: volumes.space(),
+            space,
             volumes,
             alarms,
-            growth: Growth::default(),
+            growth,
             status: SpaceStatus::default(),
             measure_at: Duration::ZERO,
             unmeasured_bytes: 0,

@@ -148,7 +148,11 @@ impl<W> ApplyStage<W> {
                 || self.has_many_deletions()
                 || self.compactions.rewritten_bytes() >= self.disk_space.space.rewrite_bytes_max()
                 || self.machine.writer().pending_bytes()
-                    >= self.policy.commit_bytes.min(self.policy.backlog_bytes);
+                    >= self
+                        .policy
+                        .commit_bytes
+                        .min(self.policy.backlog_bytes)
+                        .min(self.disk_space.space.proposed_bytes_max());
         let is_wanted = self.is_commit_wanted
             || self.is_snapshot_wanted
             || self.defrag.waits_for_commit()
