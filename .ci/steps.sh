@@ -15,8 +15,8 @@ step_scripts() {
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
     conda_install ruff ruff
-    local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page}/run) path
-    typed+=(tests/manual tests/manual/run tests/kubernetes/image.py)
+    local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page,book}/run) path
+    typed+=(tests/manual tests/manual/run tests/kubernetes/image.py packaging/book/preprocess.py)
     "${ruff[@]}" tests/kubernetes/{run,*.py} "${typed[@]}"
     "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py
     conda_install mypy mypy
@@ -130,6 +130,12 @@ step_alerts() {
     while read -r metric; do
         grep -qF "| \`$metric\` |" docs/reference/metrics.md || fail "an alert rule uses $metric, which is not in docs/reference/metrics.md"
     done < <(grep -oE 'retcd_[a-z_]+' packaging/chart/alerts.yaml)
+}
+
+# The rendered links, the form of the pages, the quoted messages, and the pages that alerts and doctor name.
+step_book() {
+    conda_install mdbook mdbook=0.5
+    tests/book/run
 }
 
 step_manual() {

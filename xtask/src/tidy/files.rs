@@ -33,8 +33,11 @@ pub(super) fn check(root: &Path, metadata: &Metadata, complaints: &mut Vec<Strin
             continue;
         }
         let text = fs::read_to_string(&path).with_context(|| format!("read {shown}"))?;
+        // The manual's readers work in root's home.
+        let is_manual = shown.starts_with("docs/") || shown.starts_with("tests/manual/");
         for (number, line) in (1..).zip(text.lines()) {
-            if has_private_path(line) {
+            if PRIVATE_ROOTS.iter().any(|top| !(is_manual && *top == "root") && has_path(line, top))
+            {
                 complaints
                     .push(format!("{shown}:{number} names a path that exists on one machine only"));
             }
@@ -64,15 +67,15 @@ fn needs_doc(path: &str) -> bool {
     is_module && !path.ends_with("/tests.rs") && !path.contains("/tests/")
 }
 
-/// Returns whether the line contains an absolute path into [`PRIVATE_ROOTS`]: one whose first slash has no text
+/// Returns whether the line contains an absolute path into the directory `top`: one whose first slash has no text
 /// directly before it.
-fn has_private_path(line: &str) -> bool {
+fn has_path(line: &str, top: &str) -> bool {
     line.match_indices('/').any(|(at, _)| {
         let (before, from_slash) = line.split_at(at);
         let starts_here = before.chars().next_back().is_none_or(|c| " \t\"'`(=<[:".contains(c));
         let path = from_slash.trim_start_matches('/');
         starts_here
-            && PRIVATE_ROOTS.iter().any(|root| path.strip_prefix(root).is_some_and(|rest| rest.starts_with('/')))
+            && path.strip_prefix(top).is_some_and(|rest| rest.starts_with('/'))
             // `scheme://host/...` is not a path.
             && !from_slash.starts_with("//")
     })
@@ -103,12 +106,12 @@ mod tests {
     #[test]
     fn private_paths_are_found() {
         for root in PRIVATE_ROOTS {
-            assert!(has_private_path(&format!("see /{root}/me/notes.txt")));
-            assert!(has_private_path(&format!("open(\"/{root}/x\")")));
-            assert!(!has_private_path(&format!("some/{root}/x")));
-            assert!(!has_private_path(&format!("http://{root}/x")));
+            assert!(has_path(&format!("see /{root}/me/notes.txt"), root));
+            assert!(has_path(&format!("open(\"/{root}/x\")"), root));
+            assert!(!has_path(&format!("some/{root}/x"), root));
+            assert!(!has_path(&format!("http://{root}/x"), root));
         }
-        assert!(!has_private_path("/var/lib/etcd and a/b"));
+        assert!(!has_path("/var/lib/etcd and a/b", "lib"));
     }
 
     #[test]

@@ -31,6 +31,10 @@ pub(super) fn check(root: &Path, complaints: &mut Vec<String>) -> Result<()> {
 
 /// Returns the package versions, image tags and chart files in a line that are not those of this release.
 fn stale_names(line: &str, number: &str, versions: &[String]) -> Vec<String> {
+    // A rollback names another release on purpose, and so do the packages that `tests/manual` upgrades from and to.
+    if line.contains("OLD_PACKAGE=") || line.contains(" /packages/") {
+        return Vec::new();
+    }
     let is_in_number = |c: char| c.is_ascii_digit() || c == '.';
     let mut stale = Vec::new();
     for (at, word) in line.match_indices("retcd") {
@@ -85,6 +89,7 @@ mod tests {
         let current =
             "retcd-3.5.37-retcd0.2.x86_64.rpm, etcd:3.6.18-retcd0.2-root, retcd-0.2.0.tgz";
         assert!(stale(current).is_empty());
+        assert!(stale("OLD_PACKAGE= # for example retcd_3.5.37-retcd0.1_amd64.deb").is_empty());
         assert!(stale("retcd 0.1.0, non-retcd, retcd-*.tgz").is_empty());
         assert_eq!(stale("retcd_3.5.37-retcd0.1_amd64.deb"), ["3.5.37-retcd0.1"]);
         assert_eq!(stale("v3.5.37-retcd0.2.1"), ["3.5.37-retcd0.2.1"]);
