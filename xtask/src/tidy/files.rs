@@ -33,10 +33,12 @@ pub(super) fn check(root: &Path, metadata: &Metadata, complaints: &mut Vec<Strin
             continue;
         }
         let text = fs::read_to_string(&path).with_context(|| format!("read {shown}"))?;
-        // The manual's readers work in root's home.
+        // The manual and its tests name the home directories on their own machines.
         let is_manual = shown.starts_with("docs/") || shown.starts_with("tests/manual/");
         for (number, line) in (1..).zip(text.lines()) {
-            if PRIVATE_ROOTS.iter().any(|top| !(is_manual && *top == "root") && has_path(line, top))
+            if PRIVATE_ROOTS
+                .iter()
+                .any(|top| !(is_manual && matches!(*top, "root" | "home")) && has_path(line, top))
             {
                 complaints
                     .push(format!("{shown}:{number} names a path that exists on one machine only"));
