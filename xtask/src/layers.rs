@@ -65,8 +65,16 @@ const LAYERS: &[Layer] = &[
     Layer {
         name: "stages",
         uses: &[
-            "sha256", "archive", "replica", "machine", "mvcc", "lease", "auth", "raft", "wal",
-            "backend", "vfs", "proto",
+            "sha256", "replica", "machine", "mvcc", "lease", "auth", "raft", "wal", "backend",
+            "vfs", "proto",
+        ],
+        kind: Kind::Pure,
+    },
+    Layer {
+        name: "backup",
+        uses: &[
+            "sha256", "archive", "replica", "machine", "mvcc", "raft", "wal", "backend", "vfs",
+            "proto",
         ],
         kind: Kind::Pure,
     },
@@ -171,6 +179,7 @@ const LAYERS: &[Layer] = &[
             "metrics",
             "bootstrap",
             "stages",
+            "backup",
             "replica",
             "machine",
             "mvcc",
@@ -306,6 +315,7 @@ const LAYERS: &[Layer] = &[
             "archive",
             "bootstrap",
             "stages",
+            "backup",
             "http2",
             "replica",
             "machine",

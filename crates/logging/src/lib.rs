@@ -244,6 +244,7 @@ const OUR_CRATES: &[&str] = &[
     "proxy",
     "bootstrap",
     "stages",
+    "backup",
     "replica",
     "machine",
     "mvcc",

@@ -1,4 +1,4 @@
-//! Simulates scheduled backups and log archiving: three members run [`stages::backup`] against one store, in virtual time.
+//! Simulates scheduled backups and log archiving: three members run [`backup`] against one store, in virtual time.
 //!
 //! A [`Solo`] stands for the replicated state, and feeds each member through the server's [`Tap`]. Each member has its own disk for
 //! the temporary copy. Every access to the store or to that disk is a numbered step, at which a test can place a [`Fault`].
@@ -25,13 +25,11 @@ use archive::{
     Stored, Time,
 };
 use backend::schema::meta;
+use backup::{Action, Backups, Capture, Clock, Event, Feed, Peer, Settings, Standing, Survey, Tap};
 use bytes::Bytes;
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-};
-use stages::backup::{
-    self, Action, Backups, Capture, Clock, Event, Feed, Peer, Settings, Standing, Survey, Tap,
 };
 use vfs::sim::{FaultKind, Seeded, SimDisk};
 

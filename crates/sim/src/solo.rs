@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use backup::Tap;
 use bootstrap::{Beginning, Dirs, FoundingOptions, Origin};
 use bytes::Bytes;
 use lease::Lessor;
@@ -15,7 +16,6 @@ use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader};
 use replica::Proposal;
 use stages::apply::Policy;
-use stages::backup::Tap;
 use stages::commit::{self, AfterCommit, Job};
 use stages::defrag::DefragPolicy;
 use stages::log::LogFiles;

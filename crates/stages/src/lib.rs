@@ -25,7 +25,7 @@
 //! of all background work, and [`stall`] decides when a disk counts as stalled.
 //!
 //! [`WalReader`] reads old entries for followers, [`heal`] replaces a damaged WAL, and [`space`] has the budget of disk space.
-//! [`authority`] decides when a leader may renew and expire leases. [`backup`] decides when a member takes full backups and archives its applied entries.
+//! [`authority`] decides when a leader may renew and expire leases.
 //!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
 //! clock, starts a thread or waits for anything but files.
@@ -41,7 +41,6 @@
 mod admission;
 pub mod apply;
 pub mod authority;
-pub mod backup;
 pub mod commit;
 pub mod compaction;
 pub mod defrag;

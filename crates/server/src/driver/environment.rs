@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use backup::Tap;
 use machine::{Effect, Machine, Membership, Version};
 use prost::Message as _;
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
-use stages::backup::Tap;
 use stages::defrag::Cancellation;
 use stages::stall::Stage;
 use stages::watch::Work;

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::backup::Tap;
 use automation::MemberStatus;
 use peer::{Dialler, Identity, MemberRow, Options, Transport};
 use stages::apply::Policy;
-use stages::backup::Tap;
 use stages::log::LogFiles;
 use stages::{ApplyStage, Committer, LogWriter, NodeLoop, Volumes, WalReader};
 use tokio::sync::watch;

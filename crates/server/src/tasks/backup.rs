@@ -1,4 +1,4 @@
-//! Scheduled backups and log archiving: runs the decisions of [`stages::backup`] against the real store.
+//! Scheduled backups and log archiving: runs the decisions of [`backup`] against the real store.
 //!
 //! They run on a thread with its own runtime, so that encoding, hashing and TLS never occupy a worker that serves requests. That
 //! thread also outlives the stages at a shutdown, for the upload of the last entries.
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use archive::{RetentionRules, Time};
 use archive_store::Location;
+use backup::{Backups, Clock, Feed, Problem, Settings, Standing, Status};
 use proto::etcdserverpb::AlarmType;
-use stages::backup::{self, Backups, Clock, Feed, Problem, Settings, Standing, Status};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 

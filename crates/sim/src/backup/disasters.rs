@@ -3,7 +3,7 @@
 //! Every second, a run restores three targets and reads the members' metrics. `SIM_BACKUP_SEEDS` sets the number of runs.
 
 use archive::{TIME_ERROR_MAX, Target};
-use stages::backup::Problem;
+use backup::Problem;
 
 use super::tests::seconds;
 use super::*;

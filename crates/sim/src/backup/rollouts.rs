@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use archive::{Chain, Target};
-use stages::backup::Problem;
+use backup::Problem;
 
 use super::tests::seconds;
 use super::*;

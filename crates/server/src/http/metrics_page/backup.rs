@@ -1,6 +1,6 @@
 //! Metrics of scheduled backups and log archiving.
 
-use stages::backup::{Problem, Status};
+use backup::{Problem, Status};
 
 use super::Scrape;
 use super::metric::{Metric, family, flag};

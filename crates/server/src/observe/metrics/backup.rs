@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use stages::backup::{Problems, Status};
+use backup::{Problems, Status};
 
 /// The last status that the backup thread has shared, and when it did so.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Carries out the actions of [`stages::backup`]: requests to the store, to raft and to the peers.
+//! Carries out the actions of [`backup`]: requests to the store, to raft and to the peers.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock};
 use archive::{Base, MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
 use archive_store::{Codec, Location, Options, Store};
 use automation::PeerStatus;
-use stages::backup::{Action, Capture, Event, Peer, Settings, Spool, SpoolError, Survey};
+use backup::{Action, Capture, Event, Peer, Settings, Spool, SpoolError, Survey};
+use stages::defrag::DefragPolicy;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
@@ -233,7 +234,7 @@ impl Actions {
     fn release(&self, spool: &Spool) {
         let mut pause = Arc::clone(&self.handles.raft.pipeline.pacer).between_steps();
         while !self.is_stopped.load(Ordering::Relaxed) {
-            match spool.shrink() {
+            match spool.shrink(DefragPolicy::default().release_bytes) {
                 Ok(false) => pause(),
                 Ok(true) => return,
                 Err(error) => {

@@ -123,7 +123,7 @@ struct Request {
     has_begun: bool,
 }
 
-/// The backups of one run of a member. See the [module's documentation](self).
+/// The backups of one run of a member. See the [crate's documentation](crate).
 #[derive(Debug)]
 pub struct Backups {
     settings: Settings,

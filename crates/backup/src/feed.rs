@@ -85,7 +85,7 @@ impl Feed {
     }
 }
 
-/// The apply stage's end of a [`Feed`]. An [`Environment`](crate::Environment) calls its methods from those with the same names.
+/// The apply stage's end of a [`Feed`]. A `stages::Environment` calls its methods from those with the same names.
 #[derive(Debug, Clone)]
 pub struct Tap {
     feed: Arc<Feed>,

@@ -199,8 +199,8 @@ impl Spool {
     ///
     /// # Errors
     /// The file cannot be truncated.
-    pub fn shrink(&self) -> io::Result<bool> {
-        self.file.shrink_deleted(crate::defrag::DefragPolicy::default().release_bytes)
+    pub fn shrink(&self, bytes: u64) -> io::Result<bool> {
+        self.file.shrink_deleted(bytes)
     }
 }
 
