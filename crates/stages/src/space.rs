@@ -282,14 +282,19 @@ fn increment_bytes(segment_bytes: u64) -> u64 {
 /// Remembers whether the database has grown into the reserve. Its free pages do not tell: they may be too scattered for the values.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
-    /// The size of the data before it has.
+    /// If it has, the size to which the data must shrink.
     fitting_bytes: Option<u64>,
+    /// How much of the reserve it has taken during this shortage.
+    taken_bytes: u64,
 }
 
 impl Growth {
     /// Returns the state of a member that starts under an alarm for disk space. Its data must shrink, unless half of the file is free.
     pub(crate) fn under_alarm(space: &Space) -> Self {
-        Self { fitting_bytes: Some(space.live_bytes.saturating_sub(1).max(space.db_bytes / 2)) }
+        Self {
+            fitting_bytes: Some(space.live_bytes.saturating_sub(1).max(space.db_bytes / 2)),
+            taken_bytes: 0,
+        }
     }
 
     /// Returns whether the member's own writes take the reserve. After the file has grown, that lasts until the data is as small as before.
@@ -304,7 +309,10 @@ impl Growth {
         let lacks_room =
             now.db_room_bytes() < now.reserve_bytes() + now.snapshot_file_bytes + pending_bytes;
         if lacks_room && now.db_bytes > before.db_bytes {
-            self.fitting_bytes.get_or_insert(before.live_bytes);
+            // Each end of the alarm may cost a commit, so each needs more free pages than the last.
+            let extra_bytes = (2 * self.taken_bytes).min(before.live_bytes / 2);
+            self.fitting_bytes.get_or_insert(before.live_bytes - extra_bytes);
+            self.taken_bytes += now.db_bytes - before.db_bytes;
         }
         self.fitting_bytes.take_if(|bytes| now.live_bytes <= *bytes);
         self.fitting_bytes.is_some() || (lacks_room && pending_bytes > 0) || now.is_wal_ending()
@@ -571,6 +579,12 @@ mod tests {
         assert_eq!(alarms(64, [34, 900, 0], later), [false, true, true, false, false]);
         // Free pages that the values cannot use.
         assert_eq!(alarms(0, [50, 900, 400], [[49, 901, 400]]), [true]);
+    }
+
+    #[test]
+    fn repeated_growth_needs_ever_more_free_pages() {
+        let later = [[49, 901, 0], [49, 901, 1], [48, 902, 1], [48, 902, 3], [48, 902, 4]];
+        assert_eq!(alarms(0, [50, 900, 0], later), [true, false, true, true, false]);
     }
 
     #[test]
