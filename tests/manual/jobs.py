@@ -1,6 +1,7 @@
 """Divides the pages among clusters. A job prints its results, and returns whether all have passed."""
 
 import random
+import re
 import time
 from collections.abc import Callable
 from functools import partial
@@ -12,6 +13,7 @@ from .paste import Paster
 from .reader import Reader
 
 TASKS_PER_CLUSTER = 10
+SPARE = re.compile(r"etcd-4|10\.4\.7\.124")
 
 
 def report(text: str) -> None:
@@ -27,7 +29,8 @@ def plan(host: Host, pages: list[Page], seed: int | None, passes: list[str]) -> 
     jobs: list[Callable[[], bool]] = []
     if "paste" in passes:
         blocks = {(block.text, *block.machines): block for task in tasks for block in task.blocks if block.kind != "hidden"}
-        jobs.append(partial(paste_all, host, list(blocks.values())))
+        shares = min(clusters, 2)
+        jobs += [partial(paste_all, host, list(blocks.values())[first::shares]) for first in range(shares)]
     if "follow" in passes:
         jobs += [partial(follow_all, host, tasks[first::clusters]) for first in range(clusters)]
         jobs += [partial(follow_all, host, [page]) for page in pages if not page.is_task]
@@ -60,7 +63,8 @@ def follow(reader: Reader, network: Network, page: Page) -> None:
     reader.follow(page)
     if page.is_task:
         cluster.check_ready_for_next_task(network)
-        network["etcd-4"].replace()
+        if any(SPARE.search(" ".join([block.text, *block.machines])) for block in page.blocks):
+            network["etcd-4"].replace()
         for machine in network.values():
             machine.run("rm -f /run/values/*")
     report(f"ok {page.path} ({time.monotonic() - start:.0f} s)")
@@ -83,5 +87,5 @@ def paste_all(host: Host, blocks: list[Block]) -> bool:
                 report(f"FAILED {block.place}, pasted alone and unedited: {failure}")
                 has_passed = False
     if blocks:
-        report(f"pasted {len(blocks)} blocks on {clusters} clusters ({time.monotonic() - start:.0f} s)")
+        report(f"pasted {len(blocks)} blocks ({time.monotonic() - start:.0f} s, clusters: {clusters})")
     return has_passed

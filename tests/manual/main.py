@@ -21,7 +21,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--programs", type=Path, default=TARGET / "debug", help="the directory with etcd, etcdctl and etcdutl")
     parser.add_argument("--seed", type=int, help="shuffles the tasks; default: random, or the given order if pages are named")
     parser.add_argument("--only", choices=["follow", "paste"], help="only follow the pages, or only paste the tasks' blocks unedited")
-    parser.add_argument("--jobs", type=int, default=5, help="the number of clusters at a time")
+    parser.add_argument("--jobs", type=int, default=6, help="the number of clusters at a time")
     parser.add_argument("--record", action="store_true", help="draw the pictures of sessions again")
     parser.add_argument("--boot", choices=["empty", "production", "plain"], help="only start the machines, to use them by hand")
     parser.add_argument("--inside", nargs=2, type=Path, help=argparse.SUPPRESS)
