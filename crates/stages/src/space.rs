@@ -246,6 +246,9 @@ impl Volumes {
             Ok(true)
         } else if step_bytes <= space.db_free_with(space.old_bytes()) && waited < PURGE_TIMEOUT {
             Ok(false)
+        } else if rest_bytes - floor_bytes <= space.db_free_bytes {
+            // This is the recovery for which the floor is kept.
+            Ok(true)
         } else {
             Err(no_space_for_copy(rest_bytes.saturating_sub(space.db_free_bytes)))
         }
