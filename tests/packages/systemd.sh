@@ -115,7 +115,8 @@ run_as_reader() {
 follow_manual() {
     local commands
     commands=$(awk -v marker="<!-- test: packages $1 -->" \
-        '/^```/ { is_inside = (previous == marker); next } { previous = $0 } is_inside' "$repository/docs/reference/packages.md")
+        '/^```/ { is_inside = (previous == marker); next } { previous = $0 } is_inside' "$repository/docs/reference/packages.md" |
+        sed -E 's/= +# .*for example /=/')
     [ -n "$commands" ] || fail "docs/reference/packages.md has no blocks of the group $1"
     run_as_reader <<<"$commands"
 }
