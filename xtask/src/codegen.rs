@@ -68,6 +68,9 @@ pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
     stubs.extend(generate(|out| generate_services(out, others.clone()))?);
     // prost writes a file for every package, even if all its messages are in `proto`.
     stubs.retain(|_, text| text.windows(7).any(|window| window == b"pub mod"));
+    for text in stubs.values_mut() {
+        *text = without_unused_servers(std::str::from_utf8(text)?).into_bytes();
+    }
     let kv = stubs.get_mut("etcdserverpb.rs").context("no services of etcd were generated")?;
     *kv = with_nested_codec(std::str::from_utf8(kv)?)?.into_bytes();
     stubs.insert("api.binpb".to_owned(), api_descriptors(&proto_include)?);
@@ -120,6 +123,14 @@ fn generate_services(out: &Path, set: FileDescriptorSet) -> Result<()> {
         builder = builder.extern_path(format!(".{package}"), format!("::proto::{package}"));
     }
     builder.compile_fds(set).context("generate services")
+}
+
+/// Removes the server stubs that nothing implements: a member routes its calls itself, and the proxy forwards these undecoded.
+fn without_unused_servers(text: &str) -> String {
+    let unused = ["auth", "cluster", "health", "maintenance", "operations"]
+        .map(|service| format!("\npub mod {service}_server {{"));
+    let items = text.split_inclusive("\n}\n");
+    items.filter(|item| !unused.iter().any(|module| item.contains(module))).collect()
 }
 
 /// Replaces the codec of KV.Txn in the generated client and server: tonic's generator uses the same codec for all methods.

@@ -3,9 +3,8 @@
 use proto::etcdserverpb as pb;
 use rpc::etcdserverpb::auth_client::AuthClient;
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Result;
-use crate::retry::Policy;
 
 /// Defines calls that only send a request.
 macro_rules! calls {
@@ -13,10 +12,7 @@ macro_rules! calls {
         impl Client {
             $($(#[$doc])*
             pub async fn $name(&self, request: pb::$request) -> Result<pb::$response> {
-                self.call(Policy::$policy, request, |transport, request| async move {
-                    AuthClient::new(transport).$name(request).await
-                })
-                .await
+                call!(self, $policy, AuthClient::$name, request).await
             })*
         }
     };

@@ -3,6 +3,7 @@
 mod login;
 mod streaming;
 
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,6 +22,19 @@ use crate::transport::{ConnectionObserver, ConnectionSlot, Dialing, Transport, U
 use crate::watch::SharedWatchers;
 use login::{Login, parse_token};
 pub use streaming::Streaming;
+
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
+
+/// [`Client::call`] for a method of a generated stub, optionally with the size of the largest response to decode. A macro, because
+/// the stubs have no common trait.
+macro_rules! call {
+    ($client:expr, $policy:ident, $stub:ident::$method:ident, $request:expr $(, $bytes_max:expr)?) => {
+        $client.call($crate::retry::Policy::$policy, $request, |transport, request| async move {
+            $stub::new(transport)$(.max_decoding_message_size($bytes_max))?.$method(request).await
+        })
+    };
+}
+pub(crate) use call;
 
 /// API version of this client; servers have a metric of requests by version.
 const CLIENT_API_VERSION: &str = "3.5";
@@ -374,59 +388,67 @@ impl Client {
         request
     }
 
-    /// Makes a unary call with deadline, retries, and renewal of the token.
-    pub(crate) async fn call<Q, R, F, U>(&self, policy: Policy, message: Q, invoke: F) -> Result<R>
+    /// Makes a unary call with deadline, retries, and renewal of the token. Boxed, so that the loop is not compiled into each caller.
+    pub(crate) fn call<'a, Q, R, F, U>(
+        &'a self,
+        policy: Policy,
+        message: Q,
+        invoke: F,
+    ) -> BoxFuture<'a, R>
     where
-        Q: prost::Message + Clone,
-        R: prost::Message,
-        F: Fn(Transport, Request<Q>) -> U,
-        U: Future<Output = std::result::Result<Response<R>, Status>>,
+        Q: prost::Message + Clone + 'a,
+        R: prost::Message + 'a,
+        F: Fn(Transport, Request<Q>) -> U + Send + Sync + 'a,
+        U: Future<Output = std::result::Result<Response<R>, Status>> + Send + 'a,
     {
-        let deadline = self.call_deadline();
-        let mut attempt = 0;
-        loop {
-            let (connection, generation) = (ConnectionSlot::default(), self.token_generation());
-            let outcome = self.attempt(&message, &invoke, deadline, &connection).await;
-            let error = match outcome
-                .and_then(|response| self.check_response_size(&response).map(|()| response))
-            {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
-            // Load balancers replace connections routinely, so that is no reason for a warning.
-            if !retry::is_unprocessed(&error) {
-                self.observe(attempt, connection.get(), &error);
+        Box::pin(async move {
+            let deadline = self.call_deadline();
+            let mut attempt = 0;
+            loop {
+                let (connection, generation) = (ConnectionSlot::default(), self.token_generation());
+                let outcome = self.attempt(&message, &invoke, deadline, &connection).await;
+                let error = match outcome
+                    .and_then(|response| self.check_response_size(&response).map(|()| response))
+                {
+                    Ok(response) => return Ok(response),
+                    Err(error) => error,
+                };
+                // Load balancers replace connections routinely, so that is no reason for a warning.
+                if !retry::is_unprocessed(&error) {
+                    self.observe(attempt, connection.get(), &error);
+                }
+                attempt += 1;
+                self.clone()
+                    .with_deadline(deadline)
+                    .prepare_retry(error, policy, attempt, generation)
+                    .await?;
             }
-            attempt += 1;
-            self.clone()
-                .with_deadline(deadline)
-                .prepare_retry(error, policy, attempt, generation)
-                .await?;
-        }
+        })
     }
 
-    /// Logs in and pauses as the next attempt needs it. Returns the error that is final.
-    async fn prepare_retry(
+    /// Logs in and pauses as the next attempt needs it. Returns the error that is final. Boxed, so that it is compiled once.
+    fn prepare_retry(
         &self,
         error: Error,
         policy: Policy,
         attempt: u32,
         generation: u64,
-    ) -> Result<()> {
-        let endpoints = self.lock_endpoints().len();
-        if attempt >= retry::ATTEMPTS_MAX {
-            return Err(error);
-        }
-        if self.token_is_refused(&error) {
-            // Boxed, since a login is a call too.
-            Box::pin(self.log_in(generation)).await?;
-        } else if !retry::may_retry(&error, policy, endpoints) {
-            return Err(error);
-        }
-        match retry::pause_before(attempt, endpoints, jitter(attempt)) {
-            Some(pause) => sleep_within(pause, self.deadline).await,
-            None => Ok(()),
-        }
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let endpoints = self.lock_endpoints().len();
+            if attempt >= retry::ATTEMPTS_MAX {
+                return Err(error);
+            }
+            if self.token_is_refused(&error) {
+                self.log_in(generation).await?;
+            } else if !retry::may_retry(&error, policy, endpoints) {
+                return Err(error);
+            }
+            match retry::pause_before(attempt, endpoints, jitter(attempt)) {
+                Some(pause) => sleep_within(pause, self.deadline).await,
+                None => Ok(()),
+            }
+        })
     }
 
     pub(crate) fn check_request_size(&self, message: &impl prost::Message) -> Result<()> {

@@ -90,7 +90,7 @@ impl Error {
         matches!(self.code(), Code::Unavailable | Code::Internal | Code::DeadlineExceeded)
             || [rpc::errors::Error::RequestTooManyRequests.message(), "context deadline exceeded"]
                 .contains(&self.message().as_str())
-            || self.message().starts_with("etcdserver: rate limit exceeded")
+            || self.message().starts_with(rpc::errors::RATE_LIMIT_EXCEEDED)
     }
 }
 
@@ -150,6 +150,13 @@ fn code_name(code: Code) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rate_limit_of_an_earlier_release_is_resumable() {
+        let text = "etcdserver: rate limit exceeded: user:a=5 requests a second on this member (--rate-limits)";
+        assert!(Error::rpc(Code::ResourceExhausted, text).is_resumable());
+        assert!(!Error::of_etcd(rpc::errors::Error::NoSpace).is_resumable());
+    }
 
     #[test]
     fn error_text_is_short_for_etcd_errors_and_long_for_others() {

@@ -7,9 +7,8 @@ use proto::etcdserverpb::{
 };
 use rpc::etcdserverpb::kv_client::KvClient;
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Result;
-use crate::retry::Policy;
 
 impl Client {
     /// Reads keys.
@@ -23,10 +22,7 @@ impl Client {
         request: RangeRequest,
         bytes_max: usize,
     ) -> Result<RangeResponse> {
-        self.call(Policy::Repeatable, request, |transport, request| async move {
-            KvClient::new(transport).max_decoding_message_size(bytes_max).range(request).await
-        })
-        .await
+        call!(self, Repeatable, KvClient::range, request, bytes_max).await
     }
 
     /// Reads keys through `RangeStream` (etcd 3.7), which needs less memory on the server, and joins the pages.
@@ -52,37 +48,22 @@ impl Client {
 
     /// Writes a key.
     pub async fn put_with(&self, request: PutRequest) -> Result<PutResponse> {
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            KvClient::new(transport).max_decoding_message_size(usize::MAX).put(request).await
-        })
-        .await
+        call!(self, NonRepeatable, KvClient::put, request, usize::MAX).await
     }
 
     /// Deletes keys.
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse> {
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            KvClient::new(transport)
-                .max_decoding_message_size(usize::MAX)
-                .delete_range(request)
-                .await
-        })
-        .await
+        call!(self, NonRepeatable, KvClient::delete_range, request, usize::MAX).await
     }
 
     /// Runs a transaction.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            KvClient::new(transport).max_decoding_message_size(usize::MAX).txn(request).await
-        })
-        .await
+        call!(self, NonRepeatable, KvClient::txn, request, usize::MAX).await
     }
 
     /// Compacts the key history up to a revision.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse> {
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            KvClient::new(transport).compact(request).await
-        })
-        .await
+        call!(self, NonRepeatable, KvClient::compact, request).await
     }
 
     /// Writes one key without options.

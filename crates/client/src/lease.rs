@@ -13,9 +13,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::client::{Client, Streaming};
+use crate::client::{Client, Streaming, call};
 use crate::error::{Error, Result};
-use crate::retry::Policy;
 use crate::transport::Transport;
 
 /// Pause before a broken keep-alive stream is reopened. Same as etcd's client.
@@ -36,42 +35,24 @@ impl Client {
     /// Grants a lease. With id 0 the server chooses the id.
     pub async fn lease_grant(&self, ttl: i64, id: i64) -> Result<LeaseGrantResponse> {
         let request = LeaseGrantRequest { ttl, id };
-        self.call(Policy::Repeatable, request, |transport, request| async move {
-            LeaseClient::new(transport).lease_grant(request).await
-        })
-        .await
+        call!(self, Repeatable, LeaseClient::lease_grant, request).await
     }
 
     /// Revokes a lease and deletes its keys.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse> {
         let request = LeaseRevokeRequest { id };
-        self.call(Policy::Repeatable, request, |transport, request| async move {
-            LeaseClient::new(transport).lease_revoke(request).await
-        })
-        .await
+        call!(self, Repeatable, LeaseClient::lease_revoke, request).await
     }
 
     /// Returns the remaining time of a lease and, on request, its keys.
     pub async fn lease_time_to_live(&self, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse> {
         let request = LeaseTimeToLiveRequest { id, keys };
-        self.call(Policy::Repeatable, request, |transport, request| async move {
-            LeaseClient::new(transport)
-                .max_decoding_message_size(usize::MAX)
-                .lease_time_to_live(request)
-                .await
-        })
-        .await
+        call!(self, Repeatable, LeaseClient::lease_time_to_live, request, usize::MAX).await
     }
 
     /// Lists the leases.
     pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse> {
-        self.call(Policy::Repeatable, LeaseLeasesRequest {}, |transport, request| async move {
-            LeaseClient::new(transport)
-                .max_decoding_message_size(usize::MAX)
-                .lease_leases(request)
-                .await
-        })
-        .await
+        call!(self, Repeatable, LeaseClient::lease_leases, LeaseLeasesRequest {}, usize::MAX).await
     }
 
     /// Renews a lease once. If it does not exist, the error is `etcdserver: requested lease not found`.

@@ -9,28 +9,21 @@ use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use rpc::v3electionpb::election_client::ElectionClient;
 use rpc::v3lockpb::lock_client::LockClient;
 
-use crate::client::{Client, Streaming};
+use crate::client::{Client, Streaming, call};
 use crate::error::Result;
-use crate::retry::Policy;
 
 impl Client {
     /// Waits for a lock, and holds it until its key is deleted or the lease expires. Dropping the future gives up
     /// the place in the queue.
     pub async fn lock(&self, name: impl Into<Bytes>, lease: i64) -> Result<LockResponse> {
         let request = LockRequest { name: name.into(), lease };
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            LockClient::new(transport).lock(request).await
-        })
-        .await
+        call!(self, NonRepeatable, LockClient::lock, request).await
     }
 
     /// Releases a lock by the key that [`Client::lock`] returned.
     pub async fn unlock(&self, key: impl Into<Bytes>) -> Result<UnlockResponse> {
         let request = UnlockRequest { key: key.into() };
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            LockClient::new(transport).unlock(request).await
-        })
-        .await
+        call!(self, NonRepeatable, LockClient::unlock, request).await
     }
 
     /// Waits until this candidate is the leader. Dropping the future withdraws the candidate.
@@ -41,19 +34,13 @@ impl Client {
         value: impl Into<Bytes>,
     ) -> Result<CampaignResponse> {
         let request = CampaignRequest { name: name.into(), lease, value: value.into() };
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            ElectionClient::new(transport).campaign(request).await
-        })
-        .await
+        call!(self, NonRepeatable, ElectionClient::campaign, request).await
     }
 
     /// Gives up the leadership of an election.
     pub async fn resign(&self, leader: LeaderKey) -> Result<ResignResponse> {
         let request = ResignRequest { leader: Some(leader) };
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            ElectionClient::new(transport).resign(request).await
-        })
-        .await
+        call!(self, NonRepeatable, ElectionClient::resign, request).await
     }
 
     /// Streams the leaders of an election, and the values that they proclaim.

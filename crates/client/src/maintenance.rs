@@ -7,67 +7,45 @@ use proto::etcdserverpb::{
 };
 use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use crate::client::{Client, Streaming};
+use crate::client::{Client, Streaming, call};
 use crate::error::Result;
-use crate::retry::Policy;
 
 impl Client {
     /// Gets, raises or clears alarms.
     pub async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse> {
-        self.call(Policy::Repeatable, request, |transport, request| async move {
-            MaintenanceClient::new(transport).alarm(request).await
-        })
-        .await
+        call!(self, Repeatable, MaintenanceClient::alarm, request).await
     }
 
     /// Returns the status of the member.
     pub async fn status(&self) -> Result<StatusResponse> {
-        self.call(Policy::Repeatable, StatusRequest {}, |transport, request| async move {
-            MaintenanceClient::new(transport).status(request).await
-        })
-        .await
+        call!(self, Repeatable, MaintenanceClient::status, StatusRequest {}).await
     }
 
     /// Defragments the member's backend.
     pub async fn defragment(&self) -> Result<DefragmentResponse> {
-        self.call(Policy::NonRepeatable, DefragmentRequest {}, |transport, request| async move {
-            MaintenanceClient::new(transport).defragment(request).await
-        })
-        .await
+        call!(self, NonRepeatable, MaintenanceClient::defragment, DefragmentRequest {}).await
     }
 
     /// Returns the hash of the member's whole backend.
     pub async fn hash(&self) -> Result<HashResponse> {
-        self.call(Policy::Repeatable, HashRequest {}, |transport, request| async move {
-            MaintenanceClient::new(transport).hash(request).await
-        })
-        .await
+        call!(self, Repeatable, MaintenanceClient::hash, HashRequest {}).await
     }
 
     /// Returns the hash of the key history up to a revision; 0 stands for the current revision.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse> {
         let request = HashKvRequest { revision };
-        self.call(Policy::Repeatable, request, |transport, request| async move {
-            MaintenanceClient::new(transport).hash_kv(request).await
-        })
-        .await
+        call!(self, Repeatable, MaintenanceClient::hash_kv, request).await
     }
 
     /// Transfers the leadership to another member. Must be sent to the leader.
     pub async fn move_leader(&self, target_id: u64) -> Result<MoveLeaderResponse> {
         let request = MoveLeaderRequest { target_id };
-        self.call(Policy::Repeatable, request, |transport, request| async move {
-            MaintenanceClient::new(transport).move_leader(request).await
-        })
-        .await
+        call!(self, Repeatable, MaintenanceClient::move_leader, request).await
     }
 
     /// Checks, starts or cancels a downgrade of the cluster.
     pub async fn downgrade(&self, request: DowngradeRequest) -> Result<DowngradeResponse> {
-        self.call(Policy::NonRepeatable, request, |transport, request| async move {
-            MaintenanceClient::new(transport).downgrade(request).await
-        })
-        .await
+        call!(self, NonRepeatable, MaintenanceClient::downgrade, request).await
     }
 
     /// Streams a snapshot of the member's backend, followed by its SHA-256. The client's timeout applies only to the

@@ -7,8 +7,6 @@
 //! "not implemented".
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,8 +19,7 @@ use proto::etcdserverpb::{
 use proto::mvccpb::{KeyValue, event::EventType};
 use rpc::etcdserverpb::cluster_client::ClusterClient;
 use serde_json::Value;
-use tonic::server::UnaryService;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::namespace::Namespace;
 use crate::register::host_name;
@@ -61,28 +58,19 @@ impl MemberList {
     }
 }
 
-impl UnaryService<MemberListRequest> for MemberList {
-    type Response = MemberListResponse;
-    type Future =
-        Pin<Box<dyn Future<Output = Result<Response<MemberListResponse>, Status>> + Send>>;
-
-    fn call(&mut self, request: Request<MemberListRequest>) -> Self::Future {
-        let this = self.clone();
-        Box::pin(async move {
-            if let Some(response) = this.answer() {
-                return Ok(Response::new(response));
-            }
-            let caller = Caller::of(request.metadata());
-            let call = this.upstream.call(
-                &caller,
-                Policy::Repeatable,
-                request.into_inner(),
-                |transport, request| async move {
-                    ClusterClient::new(transport).member_list(request).await
-                },
-            );
-            Ok(Response::new(call.await?))
-        })
+impl MemberList {
+    pub(crate) async fn serve(
+        self,
+        caller: Caller,
+        request: MemberListRequest,
+    ) -> Result<MemberListResponse, Status> {
+        if let Some(response) = self.answer() {
+            return Ok(response);
+        }
+        let invoke = |transport, request| async move {
+            ClusterClient::new(transport).member_list(request).await
+        };
+        self.upstream.call(&caller, Policy::Repeatable, request, invoke).await
     }
 }
 

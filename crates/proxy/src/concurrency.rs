@@ -20,20 +20,14 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
 use crate::namespace::Namespace;
-use crate::upstream::{Caller, Upstream, status_of, with_grpc_go_text};
+use crate::upstream::{Caller, Upstream, call, status_of, with_grpc_go_text};
 
-/// Calls a method of the cluster with the caller's metadata. A macro, because the generated clients have no common trait.
-macro_rules! call {
+/// Calls a method of the cluster with the caller's metadata.
+macro_rules! forward {
     ($service:expr, $policy:ident, $stub:ident::$method:ident, $request:expr) => {{
         let caller = Caller::of($request.metadata());
-        let limit = $service.upstream.recv_bytes_max;
-        $service
-            .upstream
-            .call(&caller, Policy::$policy, $request.into_inner(), |transport, request| {
-                let mut stub = $stub::new(transport).max_decoding_message_size(limit);
-                async move { stub.$method(request).await }
-            })
-            .await
+        let request = $request.into_inner();
+        call!($service.upstream, &caller, Policy::$policy, $stub::$method, request).await
     }};
 }
 
@@ -78,7 +72,7 @@ impl Lock for Service {
         mut request: Request<LockRequest>,
     ) -> Result<Response<LockResponse>, Status> {
         self.prefix_name(&mut request.get_mut().name);
-        let mut response = call!(self, NonRepeatable, LockClient::lock, request)?;
+        let mut response = forward!(self, NonRepeatable, LockClient::lock, request)?;
         self.namespace.strip(&mut response.key);
         Ok(Response::new(response))
     }
@@ -88,7 +82,7 @@ impl Lock for Service {
         mut request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
         self.prefix_key(&mut request.get_mut().key);
-        call!(self, NonRepeatable, LockClient::unlock, request).map(Response::new)
+        forward!(self, NonRepeatable, LockClient::unlock, request).map(Response::new)
     }
 }
 
@@ -101,7 +95,7 @@ impl Election for Service {
         mut request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
         self.prefix_name(&mut request.get_mut().name);
-        let mut response = call!(self, NonRepeatable, ElectionClient::campaign, request)?;
+        let mut response = forward!(self, NonRepeatable, ElectionClient::campaign, request)?;
         if let Some(leader) = &mut response.leader {
             self.namespace.strip(&mut leader.name);
             self.namespace.strip(&mut leader.key);
@@ -114,7 +108,7 @@ impl Election for Service {
         mut request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
         self.prefix_leader(request.get_mut().leader.as_mut());
-        call!(self, NonRepeatable, ElectionClient::proclaim, request).map(Response::new)
+        forward!(self, NonRepeatable, ElectionClient::proclaim, request).map(Response::new)
     }
 
     async fn leader(
@@ -122,7 +116,7 @@ impl Election for Service {
         mut request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
         self.prefix_name(&mut request.get_mut().name);
-        let response = call!(self, Repeatable, ElectionClient::leader, request)?;
+        let response = forward!(self, Repeatable, ElectionClient::leader, request)?;
         Ok(Response::new(strip_leader(&self.namespace, response)))
     }
 
@@ -131,7 +125,7 @@ impl Election for Service {
         mut request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         self.prefix_name(&mut request.get_mut().name);
-        let leaders = call!(self, Repeatable, ElectionClient::observe, request)?;
+        let leaders = forward!(self, Repeatable, ElectionClient::observe, request)?;
         let namespace = self.namespace.clone();
         Ok(Response::new(Box::pin(leaders.map(move |leader| match leader {
             Ok(leader) => Ok(strip_leader(&namespace, leader)),
@@ -144,6 +138,6 @@ impl Election for Service {
         mut request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
         self.prefix_leader(request.get_mut().leader.as_mut());
-        call!(self, NonRepeatable, ElectionClient::resign, request).map(Response::new)
+        forward!(self, NonRepeatable, ElectionClient::resign, request).map(Response::new)
     }
 }

@@ -20,12 +20,12 @@ use crate::upstream::status_of;
 
 /// Services whose methods are forwarded, except those that another module handles.
 const SERVICES: &[&str] = &[
-    rpc::etcdserverpb::lease_server::SERVICE_NAME,
-    rpc::etcdserverpb::cluster_server::SERVICE_NAME,
-    rpc::etcdserverpb::maintenance_server::SERVICE_NAME,
-    rpc::etcdserverpb::auth_server::SERVICE_NAME,
-    rpc::v3lockpb::lock_server::SERVICE_NAME,
-    rpc::v3electionpb::election_server::SERVICE_NAME,
+    "etcdserverpb.Lease",
+    "etcdserverpb.Cluster",
+    "etcdserverpb.Maintenance",
+    "etcdserverpb.Auth",
+    "v3lockpb.Lock",
+    "v3electionpb.Election",
 ];
 
 /// The only forwarded call whose response fills its window as soon as its client pauses.

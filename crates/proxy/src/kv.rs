@@ -36,7 +36,7 @@ use crate::cache::{Cache, Interval};
 use crate::leasing::Leasing;
 use crate::metrics::Metrics;
 use crate::namespace::Namespace;
-use crate::upstream::{Caller, Upstream};
+use crate::upstream::{Caller, Upstream, call};
 
 /// How many times an ordered read tries all endpoints to find a member that is not behind. Same as upstream.
 const ORDERED_ROUNDS: usize = 5;
@@ -96,12 +96,8 @@ impl Service {
         let seen = self.seen();
         let whole = self.shared.namespace.range(request);
         for _ in 0..=rounds {
-            let limit = upstream.recv_bytes_max;
-            let mut response = upstream
-                .call(caller, Policy::Repeatable, whole.clone(), |transport, request| async move {
-                    KvClient::new(transport).max_decoding_message_size(limit).range(request).await
-                })
-                .await?;
+            let mut response =
+                call!(upstream, caller, Policy::Repeatable, KvClient::range, whole.clone()).await?;
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
             if revision >= seen {
                 self.see(revision);
@@ -277,13 +273,9 @@ impl Kv for Service {
                 _ => Err(mismatch()),
             };
         }
-        let limit = upstream.recv_bytes_max;
-        let outcome = upstream
-            .call(&caller, Policy::NonRepeatable, namespace.put(request), |transport, request| {
-                let mut stub = KvClient::new(transport).max_decoding_message_size(limit);
-                async move { stub.put(request).await }
-            })
-            .await;
+        let outcome =
+            call!(upstream, &caller, Policy::NonRepeatable, KvClient::put, namespace.put(request))
+                .await;
         drop(write);
         self.publish_size();
         let mut response = outcome?;
@@ -314,14 +306,9 @@ impl Kv for Service {
                 _ => Err(mismatch()),
             };
         }
-        let limit = upstream.recv_bytes_max;
         let whole = namespace.delete(request);
-        let outcome = upstream
-            .call(&caller, Policy::NonRepeatable, whole, |transport, request| {
-                let mut stub = KvClient::new(transport).max_decoding_message_size(limit);
-                async move { stub.delete_range(request).await }
-            })
-            .await;
+        let outcome =
+            call!(upstream, &caller, Policy::NonRepeatable, KvClient::delete_range, whole).await;
         drop(write);
         self.publish_size();
         let mut response = outcome?;
@@ -357,13 +344,9 @@ impl Kv for Service {
                 None => {}
             }
         }
-        let limit = upstream.recv_bytes_max;
-        let outcome = upstream
-            .call(&caller, Policy::NonRepeatable, namespace.txn(request), |transport, request| {
-                let mut stub = KvClient::new(transport).max_decoding_message_size(limit);
-                async move { stub.txn(request).await }
-            })
-            .await;
+        let outcome =
+            call!(upstream, &caller, Policy::NonRepeatable, KvClient::txn, namespace.txn(request))
+                .await;
         drop(write);
         self.publish_size();
         let mut response = outcome?;

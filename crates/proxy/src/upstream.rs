@@ -65,6 +65,17 @@ pub(crate) struct Upstream {
     pub(crate) recv_bytes_max: usize,
 }
 
+/// [`Upstream::call`] for a method of a generated stub. A macro, because the stubs have no common trait.
+macro_rules! call {
+    ($upstream:expr, $caller:expr, $policy:expr, $stub:ident::$method:ident, $request:expr) => {{
+        let limit = $upstream.recv_bytes_max;
+        $upstream.call($caller, $policy, $request, move |transport, request| async move {
+            $stub::new(transport).max_decoding_message_size(limit).$method(request).await
+        })
+    }};
+}
+pub(crate) use call;
+
 impl Upstream {
     /// Makes a unary call, and retries it as `policy` allows.
     pub(crate) async fn call<Q, R, F, U>(

@@ -4,16 +4,13 @@
 //! or that the bounded table has forgotten, shares only with itself. The table never says that a token is valid: members do.
 
 use std::collections::HashMap;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use client::retry::Policy;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use rpc::etcdserverpb::auth_client::AuthClient;
-use tonic::server::UnaryService;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::upstream::{Caller, Upstream};
 
@@ -76,25 +73,21 @@ pub(crate) struct Authenticate {
     pub(crate) users: Users,
 }
 
-impl UnaryService<AuthenticateRequest> for Authenticate {
-    type Response = AuthenticateResponse;
-    type Future =
-        Pin<Box<dyn Future<Output = Result<Response<AuthenticateResponse>, Status>> + Send>>;
-
-    fn call(&mut self, request: Request<AuthenticateRequest>) -> Self::Future {
-        let Self { upstream, users } = self.clone();
-        Box::pin(async move {
-            let caller = Caller::of(request.metadata());
-            let request = request.into_inner();
-            let user = request.name.clone();
-            let response = upstream
-                .call(&caller, Policy::NonRepeatable, request, |transport, request| async move {
-                    AuthClient::new(transport).authenticate(request).await
-                })
-                .await?;
-            users.add(&response.token, user);
-            Ok(Response::new(response))
-        })
+impl Authenticate {
+    pub(crate) async fn serve(
+        self,
+        caller: Caller,
+        request: AuthenticateRequest,
+    ) -> Result<AuthenticateResponse, Status> {
+        let user = request.name.clone();
+        let response = self
+            .upstream
+            .call(&caller, Policy::NonRepeatable, request, |transport, request| async move {
+                AuthClient::new(transport).authenticate(request).await
+            })
+            .await?;
+        self.users.add(&response.token, user);
+        Ok(response)
     }
 }
 

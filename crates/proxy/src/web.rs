@@ -217,7 +217,7 @@ fn text(error: impl ToString) -> String {
 
 /// Whether a read failed only because authentication is on and the proxy has no user, or because of a rate limit. Such a member is healthy.
 fn is_healthy_refusal(error: &str) -> bool {
-    error.starts_with("etcdserver: rate limit exceeded")
+    error.starts_with(rpc::errors::RATE_LIMIT_EXCEEDED)
         || [Error::PermissionDenied, Error::UserEmpty].iter().any(|known| known.message() == error)
 }
 

@@ -15,6 +15,10 @@ use tonic::{Code, Status};
 /// Minor version whose codes [`From<Error> for Status`](Status) uses: the one that a new cluster emulates.
 pub const DEFAULT_MINOR: u32 = 5;
 
+/// Begins the message of a request that `--rate-limits` refuses; the rule follows. Like etcd's texts, it is part of the API:
+/// the code does not distinguish this error from others, and clients and proxies of all releases identify it by this text.
+pub const RATE_LIMIT_EXCEEDED: &str = "etcdserver: rate limit exceeded";
+
 macro_rules! catalogue {
     ($($(#[$doc:meta])+ $name:ident: $code:ident $(, before 3.6 $old:ident)?, $text:literal;)+) => {
         /// An error that etcd returns to clients.

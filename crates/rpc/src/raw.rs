@@ -55,8 +55,6 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder
 
 /// Path of KV.Range.
 pub const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
-/// Path of KV.RangeStream.
-pub const RANGE_STREAM_PATH: &str = "/etcdserverpb.KV/RangeStream";
 /// Path of KV.Put.
 pub const PUT_PATH: &str = "/etcdserverpb.KV/Put";
 /// Path of KV.DeleteRange.
@@ -65,8 +63,6 @@ pub const DELETE_RANGE_PATH: &str = "/etcdserverpb.KV/DeleteRange";
 pub const TXN_PATH: &str = "/etcdserverpb.KV/Txn";
 /// Path of Watch.Watch.
 pub const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
-/// Path of Lease.LeaseKeepAlive.
-pub const LEASE_KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Initial size of a call's buffer.
 ///

@@ -16,6 +16,7 @@ mod calls;
 pub mod connection;
 pub mod descriptors;
 mod gate;
+pub mod gzip;
 mod handshake;
 mod metrics;
 pub mod profile;

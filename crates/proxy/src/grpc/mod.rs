@@ -286,10 +286,7 @@ impl GrpcProxy {
         };
         if let Some((listener, is_secure)) = metrics_listener {
             let tls = acceptor.clone().filter(|_| is_secure);
-            let answer = move |request: Request| {
-                let web = web.clone();
-                async move { web.answer(request).await }
-            };
+            let answer = move |request: Request| async move { web.answer(request).await };
             let routes = Routes::from(axum::Router::new().fallback(answer));
             tracing::info!("gRPC proxy server metrics URL serving");
             let connections = ConnectionOptions {

@@ -4,7 +4,6 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
-use http_body_util::BodyExt as _;
 use memory::{Pool, Reservation};
 use rpc::wording::reworded;
 use serving::connection::{MEMORY_WAIT_LIMIT, NoRequestMemory};
@@ -13,12 +12,6 @@ use tonic::Status;
 
 /// Largest request, also after decompression: the default of tonic and of grpc-go, which etcd's proxy keeps.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// Length of the header before a message.
-const PREFIX_BYTES: usize = 5;
-/// The most that gzip can compress.
-const GZIP_RATIO_MAX: usize = 1032;
-/// Requests that cannot grow beyond this size need no reservation.
-const FREE_BYTES: usize = 128 * 1024;
 
 /// Runs a call. `pool` is the pool of requests.
 pub(super) async fn call(pool: &Pool, mut request: Request, next: Next) -> Response {
@@ -40,19 +33,10 @@ pub(super) async fn call(pool: &Pool, mut request: Request, next: Next) -> Respo
 
 /// Receives a compressed body, and reserves the memory that decompressing it can take.
 async fn reserve_for_gzip(pool: &Pool, body: &mut Body) -> Result<Option<Reservation>, Status> {
-    let mut compressed = Vec::new();
-    // tonic refuses a longer message by its prefix.
-    while compressed.len() <= PREFIX_BYTES + MESSAGE_BYTES_MAX
-        && let Some(frame) = body.frame().await
-    {
-        let frame = frame.map_err(|error| Status::from_error(error.into_inner()))?;
-        compressed.extend_from_slice(&frame.into_data().unwrap_or_default());
-    }
-    let bytes = compressed.len().saturating_mul(GZIP_RATIO_MAX).min(MESSAGE_BYTES_MAX);
+    let received = serving::gzip::receive(std::mem::take(body), MESSAGE_BYTES_MAX).await;
+    let (compressed, bytes) = received.map_err(|error| Status::from_error(error.into_inner()))?;
     *body = compressed.into();
-    if bytes <= FREE_BYTES {
-        return Ok(None);
-    }
+    let Some(bytes) = bytes else { return Ok(None) };
     match tokio::time::timeout(MEMORY_WAIT_LIMIT, pool.reserve(bytes)).await {
         Ok(Ok(reservation)) => Ok(Some(reservation)),
         Ok(Err(_)) | Err(_) => Err(Status::unavailable(NoRequestMemory.to_string())),

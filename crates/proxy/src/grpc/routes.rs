@@ -11,9 +11,11 @@ use rpc::etcdserverpb::watch_server::WatchServer;
 use rpc::v3electionpb::election_server::ElectionServer;
 use rpc::v3lockpb::lock_server::LockServer;
 use serving::is_grpc_call;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::server::Grpc;
+use tonic::codegen::BoxFuture;
+use tonic::server::{Grpc, UnaryService};
 use tonic::service::Routes;
 use tonic_prost::ProstCodec;
 
@@ -25,7 +27,7 @@ use crate::lease::{
     KEEP_ALIVE_PATH, KeepAlive, REVOKE_PATH, Revoke, TIME_TO_LIVE_PATH, TimeToLive,
 };
 use crate::namespace::Namespace;
-use crate::upstream::Upstream;
+use crate::upstream::{Caller, Upstream};
 use crate::users::{AUTHENTICATE_PATH, Authenticate, Users};
 use crate::web::Web;
 use crate::{concurrency, kv, watch};
@@ -42,6 +44,25 @@ macro_rules! method {
             }
         })
     }};
+}
+
+/// A unary method: its state, and the function that serves a request.
+#[derive(Clone)]
+struct Unary<S, F>(S, F);
+
+impl<S: Clone, F, Q, R, U> UnaryService<Q> for Unary<S, F>
+where
+    F: Fn(S, Caller, Q) -> U,
+    U: Future<Output = Result<R, Status>> + Send + 'static,
+{
+    type Response = R;
+    type Future = BoxFuture<tonic::Response<R>, Status>;
+
+    fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
+        let Self(state, serve) = self;
+        let response = serve(state.clone(), Caller::of(request.metadata()), request.into_inner());
+        Box::pin(async { response.await.map(tonic::Response::new) })
+    }
 }
 
 /// Services whose calls are decoded, and the parts of the simpler ones. All other calls are forwarded.
@@ -64,9 +85,9 @@ impl DecodedServices {
         let authenticate = Authenticate { upstream: upstream.clone(), users };
         let router = services
             .into_axum_router()
-            .route(MEMBER_LIST_PATH, method!(unary, member_list))
-            .route(AUTHENTICATE_PATH, method!(unary, authenticate))
-            .route(TIME_TO_LIVE_PATH, method!(unary, time_to_live))
+            .route(MEMBER_LIST_PATH, method!(unary, Unary(member_list, MemberList::serve)))
+            .route(AUTHENTICATE_PATH, method!(unary, Unary(authenticate, Authenticate::serve)))
+            .route(TIME_TO_LIVE_PATH, method!(unary, Unary(time_to_live, TimeToLive::serve)))
             .route(KEEP_ALIVE_PATH, method!(streaming, keep_alive));
         if namespace.is_none() {
             return router;
@@ -77,7 +98,7 @@ impl DecodedServices {
             .add_service(LockServer::new(concurrency.clone()).accept_compressed(Gzip))
             .add_service(ElectionServer::new(concurrency).accept_compressed(Gzip))
             .into_axum_router()
-            .route(REVOKE_PATH, method!(unary, revoke))
+            .route(REVOKE_PATH, method!(unary, Unary(revoke, Revoke::serve)))
     }
 }
 

@@ -5,19 +5,15 @@ mod renewals;
 
 pub(crate) use renewals::{KEEP_ALIVE_PATH, KeepAlive};
 
-use std::future::Future;
-use std::pin::Pin;
-
 use client::retry::Policy;
 use proto::etcdserverpb::{
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use rpc::etcdserverpb::lease_client::LeaseClient;
-use tonic::server::UnaryService;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 
 use crate::namespace::Namespace;
-use crate::upstream::{Caller, Upstream};
+use crate::upstream::{Caller, Upstream, call};
 
 /// Path of Lease.LeaseTimeToLive.
 pub(crate) const TIME_TO_LIVE_PATH: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
@@ -32,19 +28,15 @@ pub(crate) struct TimeToLive {
     pub(crate) namespace: Namespace,
 }
 
-impl UnaryService<LeaseTimeToLiveRequest> for TimeToLive {
-    type Response = LeaseTimeToLiveResponse;
-    type Future =
-        Pin<Box<dyn Future<Output = Result<Response<LeaseTimeToLiveResponse>, Status>> + Send>>;
-
-    fn call(&mut self, request: Request<LeaseTimeToLiveRequest>) -> Self::Future {
-        let Self { upstream, namespace } = self.clone();
-        Box::pin(async move {
-            let caller = Caller::of(request.metadata());
-            let mut response = time_to_live(&upstream, &caller, request.into_inner()).await?;
-            response.keys = namespace.strip_all(response.keys);
-            Ok(Response::new(response))
-        })
+impl TimeToLive {
+    pub(crate) async fn serve(
+        self,
+        caller: Caller,
+        request: LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Status> {
+        let mut response = time_to_live(&self.upstream, &caller, request).await?;
+        response.keys = self.namespace.strip_all(response.keys);
+        Ok(response)
     }
 }
 
@@ -55,37 +47,27 @@ pub(crate) struct Revoke {
     pub(crate) namespace: Namespace,
 }
 
-impl UnaryService<LeaseRevokeRequest> for Revoke {
-    type Response = LeaseRevokeResponse;
-    type Future =
-        Pin<Box<dyn Future<Output = Result<Response<LeaseRevokeResponse>, Status>> + Send>>;
-
-    fn call(&mut self, request: Request<LeaseRevokeRequest>) -> Self::Future {
-        let Self { upstream, namespace } = self.clone();
-        Box::pin(async move {
-            let caller = Caller::of(request.metadata());
-            let request = request.into_inner();
-            let listing = LeaseTimeToLiveRequest { id: request.id, keys: true };
-            match time_to_live(&upstream, &caller, listing).await {
-                Ok(lease) if lease.keys.iter().all(|key| namespace.contains(key)) => {}
-                Ok(_) => {
-                    let text = "grpc-proxy: the lease has keys outside the namespace";
-                    return Err(Status::permission_denied(text));
-                }
-                // A user may have permission to write the keys but not to read them. The member checks the former.
-                Err(status) if status.code() == Code::PermissionDenied => {}
-                Err(status) => return Err(status),
+impl Revoke {
+    pub(crate) async fn serve(
+        self,
+        caller: Caller,
+        request: LeaseRevokeRequest,
+    ) -> Result<LeaseRevokeResponse, Status> {
+        let listing = LeaseTimeToLiveRequest { id: request.id, keys: true };
+        match time_to_live(&self.upstream, &caller, listing).await {
+            Ok(lease) if lease.keys.iter().all(|key| self.namespace.contains(key)) => {}
+            Ok(_) => {
+                let text = "grpc-proxy: the lease has keys outside the namespace";
+                return Err(Status::permission_denied(text));
             }
-            let call = upstream.call(
-                &caller,
-                Policy::NonRepeatable,
-                request,
-                |transport, request| async move {
-                    LeaseClient::new(transport).lease_revoke(request).await
-                },
-            );
-            Ok(Response::new(call.await?))
-        })
+            // A user may have permission to write the keys but not to read them. The member checks the former.
+            Err(status) if status.code() == Code::PermissionDenied => {}
+            Err(status) => return Err(status),
+        }
+        let invoke = |transport, request| async move {
+            LeaseClient::new(transport).lease_revoke(request).await
+        };
+        self.upstream.call(&caller, Policy::NonRepeatable, request, invoke).await
     }
 }
 
@@ -94,11 +76,5 @@ async fn time_to_live(
     caller: &Caller,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
-    let limit = upstream.recv_bytes_max;
-    upstream
-        .call(caller, Policy::Repeatable, request, |transport, request| {
-            let mut stub = LeaseClient::new(transport).max_decoding_message_size(limit);
-            async move { stub.lease_time_to_live(request).await }
-        })
-        .await
+    call!(upstream, caller, Policy::Repeatable, LeaseClient::lease_time_to_live, request).await
 }

@@ -24,7 +24,7 @@ use super::keys::{Acquisition, Effect, Keys, Owned, PendingWrite, Read};
 use super::session;
 use crate::cache::Interval;
 use crate::namespace::Namespace;
-use crate::upstream::{Caller, Upstream};
+use crate::upstream::{Caller, Upstream, call};
 
 /// Value of a lease key that its owner has to give up.
 pub(super) const REVOKE: &[u8] = b"REVOKE";
@@ -80,33 +80,22 @@ impl Shared {
         policy: Policy,
         txn: TxnRequest,
     ) -> Result<TxnResponse, Status> {
-        let limit = self.upstream.recv_bytes_max;
-        let mut response = self
-            .upstream
-            .call(caller, policy, self.namespace.txn(txn), |transport, request| {
-                let mut stub = KvClient::new(transport).max_decoding_message_size(limit);
-                async move { stub.txn(request).await }
-            })
-            .await?;
+        let mut response =
+            call!(self.upstream, caller, policy, KvClient::txn, self.namespace.txn(txn)).await?;
         self.namespace.strip_txn(&mut response);
         Ok(response)
     }
 
     /// Reads lease keys, without the namespace.
     async fn list(&self, caller: &Caller, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let limit = self.upstream.recv_bytes_max;
-        let mut response = self
-            .upstream
-            .call(
-                caller,
-                Policy::Repeatable,
-                self.namespace.range(request),
-                |transport, request| {
-                    let mut stub = KvClient::new(transport).max_decoding_message_size(limit);
-                    async move { stub.range(request).await }
-                },
-            )
-            .await?;
+        let mut response = call!(
+            self.upstream,
+            caller,
+            Policy::Repeatable,
+            KvClient::range,
+            self.namespace.range(request)
+        )
+        .await?;
         self.namespace.strip_range(&mut response);
         Ok(response)
     }

@@ -4,7 +4,6 @@ use std::future::{Ready, ready};
 
 use bytes::{Buf as _, Bytes};
 use http::HeaderMap;
-use http_body_util::BodyExt as _;
 use memory::{Pool, Reservation};
 use prost::Message;
 use rpc::raw::{RawCodec, RawEncoder, Reply};
@@ -26,9 +25,6 @@ const PREFIX_BYTES: usize = 5;
 
 /// Smaller requests are not counted against the memory budget.
 pub(super) const LARGE_BYTES: usize = 32 * 1024;
-
-/// The most that gzip can compress.
-const GZIP_RATIO_MAX: usize = 1032;
 
 /// Returns the only message of a request, decompressed but not decoded.
 pub(super) async fn message(
@@ -62,8 +58,12 @@ async fn through_tonic(
 ) -> Result<Bytes, Status> {
     let mut _reservation = None;
     if headers.contains_key(ENCODING) {
-        let (pool, bytes_max) = (&server.memory.requests, server.message_bytes_max());
-        _reservation = reserve_for_gzip(&mut body, pool, bytes_max).await?;
+        let (compressed, bytes) =
+            serving::gzip::receive(Body::from(body), server.message_bytes_max()).await?;
+        body = CallBody::Whole(compressed);
+        if let Some(bytes) = bytes {
+            _reservation = Some(reserve(&server.memory.requests, bytes).await?);
+        }
     }
     let mut received = None;
     let mut grpc = receiver(server, Undecoded);
@@ -103,28 +103,6 @@ fn tonic_request(headers: &HeaderMap, body: CallBody) -> http::Request<Body> {
 fn error_of(response: &http::Response<Body>) -> Status {
     let status = Status::from_header_map(response.headers());
     status.map_or_else(|| Status::internal("cannot receive the request"), grpc_go_errors::translate)
-}
-
-/// Receives a compressed body, and reserves the memory that decompressing it can take.
-async fn reserve_for_gzip(
-    body: &mut CallBody,
-    pool: &Pool,
-    bytes_max: usize,
-) -> Result<Option<Reservation>, Status> {
-    let mut arriving = Body::from(std::mem::replace(body, CallBody::Whole(Bytes::new())));
-    let mut compressed = Vec::new();
-    // tonic refuses a longer message by its prefix.
-    while compressed.len() <= bytes_max + LARGE_BYTES
-        && let Some(frame) = arriving.frame().await
-    {
-        compressed.extend_from_slice(&frame?.into_data().unwrap_or_default());
-    }
-    let bytes = compressed.len().saturating_mul(GZIP_RATIO_MAX).min(bytes_max);
-    *body = CallBody::Whole(compressed.into());
-    if bytes <= 4 * LARGE_BYTES {
-        return Ok(None);
-    }
-    reserve(pool, bytes).await.map(Some)
 }
 
 /// Reserves memory for a request, or fails with an error that names the limit.

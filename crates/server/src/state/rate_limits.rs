@@ -22,7 +22,7 @@ const TOKEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The limit that has refused a request.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("etcdserver: rate limit exceeded: {}={} requests a second on this member (--rate-limits)", .0.scope(), .0.per_second())]
+#[error("{}: {}={} requests a second on this member (--rate-limits)", rpc::errors::RATE_LIMIT_EXCEEDED, .0.scope(), .0.per_second())]
 pub(crate) struct Exceeded(AnyRateLimit);
 
 /// The kind of caller that asks for tokens.
