@@ -8,7 +8,6 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use flags::proxy::STRCONV;
 use pflag::{Error, Flag, Flags, Kind, flag};
 
 use crate::log::print_stderr;
@@ -62,7 +61,7 @@ impl Command {
         if pflag::positional(args, takes_value).next().is_none_or(|(_, word)| word != "start") {
             return Err(Stop::Help(self.overview()));
         }
-        match pflag::parse(self.flags, args, &STRCONV) {
+        match pflag::parse(self.flags, args) {
             Ok((flags, _)) => Ok(flags),
             Err(Error::Help) => {
                 Err(Stop::Help(format!("start the {}\n\n{}", self.subject, self.usage())))

@@ -4,23 +4,18 @@
 
 use std::ffi::OsString;
 
-use etcdutl::STRCONV;
 use pflag::{Flag, Flags};
 
 use crate::Failure;
 use crate::help;
-use crate::spec::{Action, Command, GLOBAL, HELP};
+use crate::spec::{Command, GLOBAL, HELP};
 use crate::terminal;
 
-/// A command to run.
-pub type Invocation<'s> = pflag::Invocation<'s, Action>;
-
-/// Why the command line is invalid.
-pub type Refusal<'s> = pflag::Refusal<'s, Action>;
+pub use pflag::{Invocation, Refusal};
 
 /// Finds the command and parses its flags.
 pub fn parse<'s>(root: &'s Command, arguments: &[OsString]) -> Result<Invocation<'s>, Refusal<'s>> {
-    pflag::parse_command(root, &common(), arguments, &STRCONV)
+    pflag::parse_command(root, &common(), arguments)
 }
 
 /// Answers the call of a completion script; `None` if the arguments are a command line.
@@ -49,7 +44,7 @@ pub(crate) fn report(refusal: Refusal<'_>) -> Failure {
 /// Parses a line of a transaction or an interactive watch, with the flags of the command that it stands for.
 pub fn parse_line(flags: &[Flag], words: &[Vec<u8>]) -> Result<(Flags, Vec<Vec<u8>>), String> {
     let flags = [flags, &[HELP]].concat();
-    pflag::parse(&flags, words, &STRCONV).map_err(|error| error.to_string())
+    pflag::parse(&flags, words).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -487,7 +487,7 @@ fn check_readable(path: &str) -> Result<(), Failure> {
     }
     match std::fs::File::open(path) {
         Err(error) if !path.is_empty() => {
-            let reason = crate::commands::io_error_text(&error);
+            let reason = gotext::system_error(&error);
             Err(Failure::arguments(format!("open {path}: {reason}")))
         }
         Ok(_) | Err(_) => Ok(()),

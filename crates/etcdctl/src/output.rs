@@ -16,6 +16,7 @@
 pub mod auth;
 pub mod fields;
 pub mod json;
+pub(crate) mod json_writer;
 pub mod protobuf;
 pub mod simple;
 pub mod table;

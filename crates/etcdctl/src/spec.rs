@@ -7,140 +7,13 @@ mod member;
 mod operations;
 mod tools;
 
-use pflag::completion::{Shell, completion};
+use pflag::completion::completion;
 use pflag::{Flag, Kind, flag, group, leaf};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 
-/// Selects the function that runs a command.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Action {
-    /// A group: shows its help.
-    #[default]
-    Group,
-    /// `get`
-    Get,
-    /// `put`
-    Put,
-    /// `del`
-    Del,
-    /// `txn`
-    Txn,
-    /// `watch`
-    Watch,
-    /// `compaction`
-    Compaction,
-    /// `lease grant`
-    LeaseGrant,
-    /// `lease revoke`
-    LeaseRevoke,
-    /// `lease timetolive`
-    LeaseTimeToLive,
-    /// `lease list`
-    LeaseList,
-    /// `lease keep-alive`
-    LeaseKeepAlive,
-    /// `member add`
-    MemberAdd,
-    /// `member remove`
-    MemberRemove,
-    /// `member update`
-    MemberUpdate,
-    /// `member list`
-    MemberList,
-    /// `member promote`
-    MemberPromote,
-    /// `member replace`
-    MemberReplace,
-    /// `member shrink`
-    MemberShrink,
-    /// `endpoint health`
-    EndpointHealth,
-    /// `endpoint status`
-    EndpointStatus,
-    /// `endpoint hashkv`
-    EndpointHashKv,
-    /// `alarm list`
-    AlarmList,
-    /// `alarm disarm`
-    AlarmDisarm,
-    /// `defrag`
-    Defrag,
-    /// `downgrade validate`, `enable` and `cancel`
-    Downgrade(DowngradeAction),
-    /// `snapshot create`
-    SnapshotCreate,
-    /// `snapshot save`
-    SnapshotSave,
-    /// `snapshot status`
-    SnapshotStatus,
-    /// `snapshot restore`
-    SnapshotRestore,
-    /// `lock`
-    Lock,
-    /// `elect`
-    Elect,
-    /// `move-leader`
-    MoveLeader,
-    /// `auth enable`
-    AuthEnable,
-    /// `auth disable`
-    AuthDisable,
-    /// `auth status`
-    AuthStatus,
-    /// `user add`
-    UserAdd,
-    /// `user delete`
-    UserDelete,
-    /// `user get`
-    UserGet,
-    /// `user list`
-    UserList,
-    /// `user passwd`
-    UserPasswd,
-    /// `user grant-role`
-    UserGrantRole,
-    /// `user revoke-role`
-    UserRevokeRole,
-    /// `role add`
-    RoleAdd,
-    /// `role delete`
-    RoleDelete,
-    /// `role get`
-    RoleGet,
-    /// `role list`
-    RoleList,
-    /// `role grant-permission`
-    RoleGrantPermission,
-    /// `role revoke-permission`
-    RoleRevokePermission,
-    /// `completion`
-    Completion(Shell),
-    /// `version`
-    Version,
-    /// `options`
-    Options,
-    /// `help`
-    Help,
-    /// `make-mirror`
-    MakeMirror,
-    /// `revert`
-    Revert,
-    /// `doctor`
-    Doctor,
-    /// `top`
-    Top,
-    /// `config show`
-    ConfigShow,
-    /// `config reload`
-    ConfigReload,
-    /// `check perf`
-    CheckPerf,
-    /// `check datascale`
-    CheckDatascale,
-}
+use crate::commands;
 
-/// A command, or a group of commands.
-pub type Command = pflag::Command<Action>;
+pub use pflag::Command;
 
 const fn switch(name: &'static str, help: &'static str) -> Flag {
     flag(name, Kind::Bool, "false", help)
@@ -368,7 +241,7 @@ fn commands() -> Vec<Command> {
             " [options] <key> [range_end]",
             "Reads a key or a range of keys",
             GET,
-            Action::Get,
+            commands::kv::get,
         ),
         put(),
         leaf(
@@ -376,7 +249,7 @@ fn commands() -> Vec<Command> {
             " [options] <key> [range_end]",
             "Deletes a key or a range of keys",
             DEL,
-            Action::Del,
+            commands::kv::del,
         ),
         txn(),
         leaf(
@@ -384,7 +257,7 @@ fn commands() -> Vec<Command> {
             " [options] <revision>",
             "Compacts the key history before a revision",
             COMPACTION,
-            Action::Compaction,
+            commands::kv::compaction,
         ),
         alarm(),
         leaf(
@@ -392,7 +265,7 @@ fn commands() -> Vec<Command> {
             "",
             "Defragments the members' databases to release free space",
             DEFRAG,
-            Action::Defrag,
+            commands::defrag::defrag,
         ),
         endpoint(),
         leaf(
@@ -400,16 +273,10 @@ fn commands() -> Vec<Command> {
             " <transferee-member-id>",
             "Transfers leadership to another member",
             &[],
-            Action::MoveLeader,
+            commands::move_leader::move_leader,
         ),
         watch(),
-        leaf(
-            "version",
-            "",
-            "Shows the version of etcdctl",
-            etcdutl::version::FLAGS,
-            Action::Version,
-        ),
+        etcdutl::version::command("Shows the version of etcdctl"),
         lease(),
         member(),
         snapshot(),
@@ -419,36 +286,36 @@ fn commands() -> Vec<Command> {
             " <lockname> [exec-command arg1 arg2 ...]",
             "Acquires and holds a named lock",
             LOCK,
-            Action::Lock,
+            commands::concurrency::lock,
         ),
         leaf(
             "elect",
             " <election-name> [proposal]",
             "Campaigns in a leader election or observes it",
             ELECT,
-            Action::Elect,
+            commands::concurrency::elect,
         ),
         group(
             "auth",
             "Enables and disables authentication",
             vec![
-                leaf("enable", "", "Enables authentication", &[], Action::AuthEnable),
-                leaf("disable", "", "Disables authentication", &[], Action::AuthDisable),
+                leaf("enable", "", "Enables authentication", &[], commands::auth::enable),
+                leaf("disable", "", "Disables authentication", &[], commands::auth::disable),
                 leaf(
                     "status",
                     "",
                     "Shows whether authentication is enabled",
                     &[],
-                    Action::AuthStatus,
+                    commands::auth::status,
                 ),
             ],
         ),
         user(),
         role(),
         tools::check(),
-        leaf("help", " [command]", "Shows help for a command", &[], Action::Help),
-        leaf("options", "", "Lists the global flags", &[], Action::Options),
-        completion(Action::Completion),
+        leaf("help", " [command]", "Shows help for a command", &[], commands::help_command),
+        leaf("options", "", "Lists the global flags", &[], commands::options),
+        completion(),
         downgrade(),
         tools::revert(),
         operations::doctor(),
@@ -468,7 +335,7 @@ fn put() -> Command {
             " [options] <key> <value> (<value> can also be given from stdin)",
             "Writes a key",
             PUT,
-            Action::Put,
+            commands::kv::put,
         )
     }
 }
@@ -489,7 +356,7 @@ fn txn() -> Command {
                 default: "false",
                 help: "prompt for each part of the transaction",
             }],
-            Action::Txn,
+            commands::txn::txn,
         )
     }
 }
@@ -500,7 +367,7 @@ fn watch() -> Command {
         " [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
         "Watches keys for changes",
         WATCH,
-        Action::Watch,
+        commands::watch::watch,
     )
 }
 
@@ -509,8 +376,8 @@ fn alarm() -> Command {
         "alarm",
         "Lists and disarms alarms",
         vec![
-            leaf("disarm", "", "Disarms all alarms", &[], Action::AlarmDisarm),
-            leaf("list", "", "Lists the alarms", &[], Action::AlarmList),
+            leaf("disarm", "", "Disarms all alarms", &[], commands::alarm::disarm),
+            leaf("list", "", "Lists the alarms", &[], commands::alarm::list),
         ],
     )
 }
@@ -525,21 +392,21 @@ fn endpoint() -> Command {
                 "",
                 "Checks the health of the endpoints",
                 CLUSTER,
-                Action::EndpointHealth,
+                commands::endpoint::health,
             ),
             leaf(
                 "status",
                 "",
                 "Shows the status of the endpoints' members",
                 CLUSTER,
-                Action::EndpointStatus,
+                commands::endpoint::status,
             ),
             leaf(
                 "hashkv",
                 "",
                 "Hashes the key history of each endpoint",
                 HASHKV,
-                Action::EndpointHashKv,
+                commands::endpoint::hash_kv,
             ),
         ],
     );
@@ -551,28 +418,28 @@ fn lease() -> Command {
         "lease",
         "Manages leases",
         vec![
-            leaf("grant", " <ttl>", "Grants a lease", &[], Action::LeaseGrant),
+            leaf("grant", " <ttl>", "Grants a lease", &[], commands::lease::grant),
             leaf(
                 "revoke",
                 " <leaseID>",
                 "Revokes a lease and deletes its keys",
                 &[],
-                Action::LeaseRevoke,
+                commands::lease::revoke,
             ),
             leaf(
                 "timetolive",
                 " <leaseID> [options]",
                 "Shows the remaining TTL of a lease",
                 TIME_TO_LIVE,
-                Action::LeaseTimeToLive,
+                commands::lease::time_to_live,
             ),
-            leaf("list", "", "Lists the leases", &[], Action::LeaseList),
+            leaf("list", "", "Lists the leases", &[], commands::lease::list),
             leaf(
                 "keep-alive",
                 " [options] <leaseID>",
                 "Keeps a lease alive",
                 KEEP_ALIVE,
-                Action::LeaseKeepAlive,
+                commands::lease::keep_alive,
             ),
         ],
     )
@@ -583,25 +450,31 @@ fn member() -> Command {
         "member",
         "Manages the cluster's members",
         vec![
-            leaf("add", " <memberName> [options]", "Adds a member", MEMBER_ADD, Action::MemberAdd),
-            leaf("remove", " <memberID>", "Removes a member", &[], Action::MemberRemove),
+            leaf(
+                "add",
+                " <memberName> [options]",
+                "Adds a member",
+                MEMBER_ADD,
+                commands::member::add,
+            ),
+            leaf("remove", " <memberID>", "Removes a member", &[], commands::member::remove),
             leaf(
                 "update",
                 " <memberID> [options]",
                 "Changes a member's peer URLs",
                 MEMBER_UPDATE,
-                Action::MemberUpdate,
+                commands::member::update,
             ),
             Command {
                 long: "The simple output has one line per member: ID, status, name, peer URLs, client URLs, is a learner.",
-                ..leaf("list", "", "Lists the members", &[CONSISTENCY], Action::MemberList)
+                ..leaf("list", "", "Lists the members", &[CONSISTENCY], commands::member::list)
             },
             leaf(
                 "promote",
                 " <memberID>",
                 "Promotes a learner to a voting member",
                 &[],
-                Action::MemberPromote,
+                commands::member::promote,
             ),
             member::replace(),
             member::shrink(),
@@ -619,22 +492,18 @@ fn downgrade() -> Command {
                 " <TARGET_VERSION>",
                 "Checks that a downgrade is possible",
                 &[],
-                Action::Downgrade(DowngradeAction::Validate),
+                |call| commands::downgrade::downgrade(call, DowngradeAction::Validate),
             ),
             leaf(
                 "enable",
                 " <TARGET_VERSION>",
                 "Allows members to be replaced by an older version",
                 &[],
-                Action::Downgrade(DowngradeAction::Enable),
+                |call| commands::downgrade::downgrade(call, DowngradeAction::Enable),
             ),
-            leaf(
-                "cancel",
-                "",
-                "Cancels an enabled downgrade",
-                &[],
-                Action::Downgrade(DowngradeAction::Cancel),
-            ),
+            leaf("cancel", "", "Cancels an enabled downgrade", &[], |call| {
+                commands::downgrade::downgrade(call, DowngradeAction::Cancel)
+            }),
         ],
     )
 }
@@ -652,22 +521,28 @@ fn snapshot() -> Command {
                 "",
                 "Takes a backup into a member's --backup-url, and waits for it",
                 SNAPSHOT_CREATE,
-                Action::SnapshotCreate,
+                commands::snapshot_create::create,
             ),
-            leaf("save", " <filename>", "Saves a snapshot to a file", &[], Action::SnapshotSave),
+            leaf(
+                "save",
+                " <filename>",
+                "Saves a snapshot to a file",
+                &[],
+                commands::snapshot::save,
+            ),
             leaf(
                 "restore",
                 " <filename> [options]",
                 "Deprecated: use `etcdutl snapshot restore`",
                 etcdutl::RESTORE,
-                Action::SnapshotRestore,
+                commands::snapshot::restore,
             ),
             leaf(
                 "status",
                 " <filename>",
                 "Deprecated: use `etcdutl snapshot status`",
                 &[],
-                Action::SnapshotStatus,
+                commands::snapshot::status,
             ),
         ],
     )
@@ -683,37 +558,37 @@ fn user() -> Command {
                 " <user name or user:password> [options]",
                 "Adds a user",
                 USER_ADD,
-                Action::UserAdd,
+                commands::auth::user_add,
             ),
-            leaf("delete", " <user name>", "Deletes a user", &[], Action::UserDelete),
+            leaf("delete", " <user name>", "Deletes a user", &[], commands::auth::user_delete),
             leaf(
                 "get",
                 " <user name> [options]",
                 "Shows a user's roles",
                 USER_GET,
-                Action::UserGet,
+                commands::auth::user_get,
             ),
-            leaf("list", "", "Lists the users", &[], Action::UserList),
+            leaf("list", "", "Lists the users", &[], commands::auth::user_list),
             leaf(
                 "passwd",
                 " <user name> [options]",
                 "Changes a user's password",
                 USER_PASSWD,
-                Action::UserPasswd,
+                commands::auth::user_passwd,
             ),
             leaf(
                 "grant-role",
                 " <user name> <role name>",
                 "Grants a role to a user",
                 &[],
-                Action::UserGrantRole,
+                commands::auth::user_grant_role,
             ),
             leaf(
                 "revoke-role",
                 " <user name> <role name>",
                 "Revokes a role from a user",
                 &[],
-                Action::UserRevokeRole,
+                commands::auth::user_revoke_role,
             ),
         ],
     )
@@ -724,23 +599,29 @@ fn role() -> Command {
         "role",
         "Manages roles",
         vec![
-            leaf("add", " <role name>", "Adds a role", &[], Action::RoleAdd),
-            leaf("delete", " <role name>", "Deletes a role", &[], Action::RoleDelete),
-            leaf("get", " <role name>", "Shows a role's permissions", &[], Action::RoleGet),
-            leaf("list", "", "Lists the roles", &[], Action::RoleList),
+            leaf("add", " <role name>", "Adds a role", &[], commands::auth::role_add),
+            leaf("delete", " <role name>", "Deletes a role", &[], commands::auth::role_delete),
+            leaf(
+                "get",
+                " <role name>",
+                "Shows a role's permissions",
+                &[],
+                commands::auth::role_get,
+            ),
+            leaf("list", "", "Lists the roles", &[], commands::auth::role_list),
             leaf(
                 "grant-permission",
                 " [options] <role name> <permission type> <key> [endkey]",
                 "Grants a role permission for a key range",
                 PERMISSION,
-                Action::RoleGrantPermission,
+                commands::auth::role_grant_permission,
             ),
             leaf(
                 "revoke-permission",
                 " [options] <role name> <key> [endkey]",
                 "Revokes a role's permission for a key range",
                 PERMISSION,
-                Action::RoleRevokePermission,
+                commands::auth::role_revoke_permission,
             ),
         ],
     )

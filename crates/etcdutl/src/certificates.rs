@@ -8,11 +8,11 @@ use pki::{ClientOptions, InitOptions, Party, Pki, Step, format_time};
 use serde_json::json;
 
 use crate::output::Format;
-use crate::spec::{self, Command};
+use crate::spec::Command;
 use crate::{Invocation, Outcome, print, print_error};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+enum Action {
     AddClient,
     AddMember,
     Check,
@@ -68,59 +68,52 @@ const RENEW: &[Flag] = &[
 ];
 
 pub(crate) fn commands() -> Command {
-    let command = |name, usage, short, flags, action| {
-        leaf(name, usage, short, flags, spec::Action::Pki(action))
-    };
     let commands = vec![
-        command(
+        leaf(
             "add-client",
             " <folder> <name>",
             "Creates a client's certificate",
             ADD_CLIENT,
-            Action::AddClient,
+            |call| run(call, Action::AddClient),
         ),
-        command(
+        leaf(
             "add-member",
             " <folder> <name> --peer-urls <URLs>",
             "Creates the certificates and settings of a further member",
             ADD_MEMBER,
-            Action::AddMember,
+            |call| run(call, Action::AddMember),
         ),
         check_command("check"),
-        command(
+        leaf(
             "init",
             " <folder> --initial-cluster <members>",
             "Creates the CAs, a folder for each member, and the client root",
             INIT,
-            Action::Init,
+            |call| run(call, Action::Init),
         ),
-        command(
-            "list",
-            " <folder>",
-            "Shows the certificates, and when they expire",
-            &[],
-            Action::List,
-        ),
-        command(
+        leaf("list", " <folder>", "Shows the certificates, and when they expire", &[], |call| {
+            run(call, Action::List)
+        }),
+        leaf(
             "renew",
             " <folder> [name...] | --ca-cert <file> --ca-key <file> <file>...",
             "Renews certificates with their keys",
             RENEW,
-            Action::Renew,
+            |call| run(call, Action::Renew),
         ),
-        command(
+        leaf(
             "revoke",
             " <folder> <name>",
             "Revokes all certificates of a member or client",
             &[],
-            Action::Revoke,
+            |call| run(call, Action::Revoke),
         ),
-        command(
+        leaf(
             "rotate-ca",
             " <folder> trust|sign|finish",
             "Replaces both CAs, in these three steps",
             &[],
-            Action::RotateCa,
+            |call| run(call, Action::RotateCa),
         ),
     ];
     group("pki", "Creates, renews and checks the certificates of a cluster", commands)
@@ -132,17 +125,13 @@ pub(crate) fn check_command(name: &'static str) -> Command {
         long: "Tries the TLS handshakes between members and clients, without the network, and reports certificates that only etcd accepts.\n\n\
                Each argument is a folder of 'etcdutl pki', a PEM file, or a file with the variables or flags of a member or of etcdctl:\n\
                a configuration file, an environment file, a systemd unit or kubeadm's etcd.yaml. Flags of both can also follow --.",
-        ..leaf(
-            name,
-            " <folder or file>... [-- <flags>]",
-            short,
-            &[],
-            spec::Action::Pki(Action::Check),
-        )
+        ..leaf(name, " <folder or file>... [-- <flags>]", short, &[], |call| {
+            run(call, Action::Check)
+        })
     }
 }
 
-pub(crate) fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
+fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
     let (flags, is_json) = (&invocation.flags, Format::of(invocation)? == Format::Json);
     let arguments: Result<Vec<_>, _> =
         invocation.arguments.iter().cloned().map(String::from_utf8).collect();

@@ -25,7 +25,7 @@ use crate::files::parent_of;
 use crate::input::{DecompressError, Input};
 use crate::output::Format;
 use crate::version;
-use crate::{Invocation, Outcome, only_argument, print};
+use crate::{Invocation, Outcome, print};
 
 /// Flags of `check data`, which have the names of the member's flags.
 pub(crate) const DATA_FLAGS: &[Flag] = &[
@@ -81,7 +81,7 @@ fn exit_code(kind: Kind) -> i32 {
 }
 
 pub(crate) fn data(invocation: &Invocation<'_>) -> Outcome {
-    let path = only_argument(invocation, "check data requires exactly one argument")?;
+    let path = invocation.only_argument("check data requires exactly one argument")?;
     let format = Format::of(invocation)?;
     let flags = &invocation.flags;
     let asked_version = match flags.text("emulated-version") {

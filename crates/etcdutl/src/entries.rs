@@ -20,7 +20,7 @@ use wal::{RecordContent, Records};
 use crate::describe::{self, Show, Words};
 use crate::files::{failure, parent_of};
 use crate::stream::Lines;
-use crate::{Invocation, Outcome, only_argument, print_error};
+use crate::{Invocation, Outcome, print_error};
 
 /// Flags of `log`, which have the names of etcd-dump-logs.
 pub(crate) const FLAGS: &[Flag] = &[
@@ -63,7 +63,7 @@ const TYPES: [&str; 12] = [
 ];
 
 pub(crate) fn log(invocation: &Invocation<'_>) -> Outcome {
-    let path = only_argument(invocation, "log requires exactly one argument")?;
+    let path = invocation.only_argument("log requires exactly one argument")?;
     let data = Path::new(OsStr::from_bytes(path));
     let flags = &invocation.flags;
     let types = flags.list("entry-type");

@@ -6,10 +6,10 @@ use mvcc::{Error, HashKv, RequestError, RevisionHash};
 use pflag::Failure;
 
 use crate::output::{Figure, Format};
-use crate::{Invocation, Outcome, log, only_argument, status};
+use crate::{Invocation, Outcome, log, status};
 
 pub(crate) fn hashkv(invocation: &Invocation<'_>) -> Outcome {
-    let path = only_argument(invocation, "hashkv requires exactly one argument")?;
+    let path = invocation.only_argument("hashkv requires exactly one argument")?;
     let format = Format::of(invocation)?;
     let view = status::open(path)?;
     let revision = invocation.flags.int("rev");

@@ -49,7 +49,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    pub(crate) fn of<A>(invocation: &Invocation<'_, A>) -> Result<Self, Failure> {
+    pub(crate) fn of(invocation: &Invocation<'_>) -> Result<Self, Failure> {
         let refuse = |text| Err(Failure::new(Exit::BadFeature, text));
         match invocation.flags.text("write-out").as_str() {
             "simple" => Ok(Self::Simple),

@@ -10,7 +10,7 @@ use pflag::{Failure, Flags};
 use crate::input::Input;
 use crate::log::{self, list, text};
 use crate::places::Places;
-use crate::{Invocation, Outcome, only_argument};
+use crate::{Invocation, Outcome};
 
 /// Names this file in log lines.
 const CALLER: &str = "etcdutl/restore.rs";
@@ -19,9 +19,9 @@ const CALLER: &str = "etcdutl/restore.rs";
 pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
 
 /// `snapshot restore <file>` with the flags of [`RESTORE`](crate::RESTORE).
-pub fn restore<A>(invocation: &Invocation<'_, A>) -> Outcome {
+pub fn restore(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
-    let source = only_argument(invocation, "snapshot restore requires exactly one argument")?;
+    let source = invocation.only_argument("snapshot restore requires exactly one argument")?;
     let revision_bump = flags.int("bump-revision");
     if flags.bool("mark-compacted") != (revision_bump > 0) {
         return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));

@@ -19,7 +19,7 @@ use proto::mvccpb::KeyValue;
 
 use crate::describe::{self, Show, Words};
 use crate::stream::Lines;
-use crate::{Invocation, Outcome, only_argument, status};
+use crate::{Invocation, Outcome, status};
 
 /// Flags of `db`. Those without a value stand for the commands of etcd-dump-db.
 pub(crate) const FLAGS: &[Flag] = &[
@@ -38,7 +38,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 ];
 
 pub(crate) fn db(invocation: &Invocation<'_>) -> Outcome {
-    let path = only_argument(invocation, "db requires exactly one argument")?;
+    let path = invocation.only_argument("db requires exactly one argument")?;
     let flags = &invocation.flags;
     let mut lines = Lines::of(invocation)?;
     let place = Path::new(OsStr::from_bytes(path));

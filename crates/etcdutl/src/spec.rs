@@ -1,83 +1,11 @@
 //! The table of commands and flags. Parsing and help are both made from it.
 
-use pflag::completion::{Shell, completion};
+use pflag::completion::completion;
 use pflag::{Flag, Kind, flag, group, leaf as command};
 
 use crate::{archived, bbolt, certificates, version};
 
-/// Selects the function that runs a command.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Action {
-    /// A group: shows its help.
-    #[default]
-    Group,
-    /// `completion`
-    Completion(Shell),
-    /// `help`
-    Help,
-    /// `version`
-    Version,
-    /// `check data`
-    CheckData,
-    /// `check store`
-    CheckStore,
-    /// `log`
-    Log,
-    /// `db`
-    Db,
-    /// `snapshot delete`
-    SnapshotDelete,
-    /// `snapshot export`
-    SnapshotExport,
-    /// `snapshot prune`
-    SnapshotPrune,
-    /// `snapshot list`
-    SnapshotList,
-    /// `snapshot status`
-    SnapshotStatus,
-    /// `snapshot restore`
-    SnapshotRestore,
-    /// `defrag`
-    Defrag,
-    /// `hashkv`
-    HashKv,
-    /// `migrate`
-    Migrate,
-    /// `migrate-v2`
-    MigrateV2,
-    /// `recover`
-    Recover,
-    /// `backup`
-    Backup,
-    /// A command of the group `bbolt`.
-    Bbolt(bbolt::Action),
-    /// A command of the group `pki`, or `check tls`.
-    Pki(certificates::Action),
-    /// `check v2store`
-    CheckV2Store,
-}
-
-impl Action {
-    /// Flags without which the command does not run.
-    pub(crate) fn required_flags(self) -> &'static [&'static str] {
-        if let Self::Bbolt(action) = self {
-            action.required_flags()
-        } else if self == Self::Backup {
-            &["backup-dir", "data-dir"]
-        } else if self == Self::Migrate {
-            &["data-dir", "target-version"]
-        } else if matches!(self, Self::Defrag | Self::CheckV2Store | Self::MigrateV2)
-            || (self == Self::SnapshotRestore && version::emulated().restore_requires_data_dir())
-        {
-            &["data-dir"]
-        } else {
-            &[]
-        }
-    }
-}
-
-/// A command, or a group of commands.
-pub(crate) type Command = pflag::Command<Action>;
+pub(crate) use pflag::Command;
 
 /// `-h` of every command.
 pub(crate) const HELP: Flag =
@@ -208,37 +136,42 @@ pub(crate) fn root() -> Command {
             " <URL or folder> --chain <ID>",
             "Deletes a backup with its log, or a whole timeline",
             archived::DELETE_FLAGS,
-            Action::SnapshotDelete,
+            archived::delete,
         ),
         command(
             "export",
             " <URL or folder> <filename>",
             "Writes a point of the backups as an ordinary snapshot file",
             archived::EXPORT_FLAGS,
-            Action::SnapshotExport,
+            archived::export,
         ),
         command(
             "list",
             " <URL or folder>",
             "Shows the backups that members have written, and the points that can be restored",
             archived::LIST_FLAGS,
-            Action::SnapshotList,
+            archived::list,
         ),
         command(
             "prune",
             " <URL or folder> --keep <number>",
             "Deletes old backups of the current timeline, or of the timeline of --chain",
             archived::PRUNE_FLAGS,
-            Action::SnapshotPrune,
+            archived::prune,
         ),
         Command {
             long: archived::RESTORE_HELP,
+            required: if version::emulated().restore_requires_data_dir() {
+                &["data-dir"]
+            } else {
+                &[]
+            },
             ..command(
                 "restore",
                 " <filename, URL or folder> --data-dir {output dir} [options]",
                 "Restores a snapshot into a new data directory",
                 archived::RESTORE_FLAGS,
-                Action::SnapshotRestore,
+                archived::restore,
             )
         },
         command(
@@ -246,7 +179,7 @@ pub(crate) fn root() -> Command {
             " <filename>",
             "Shows hash, revision and size of a snapshot",
             &[],
-            Action::SnapshotStatus,
+            crate::status,
         ),
     ];
     let check = vec![
@@ -257,7 +190,7 @@ pub(crate) fn root() -> Command {
                 " <data directory, snapshot or db file>",
                 "Tells whether a member will start, and why not",
                 crate::check::DATA_FLAGS,
-                Action::CheckData,
+                crate::check::data,
             )
         },
         command(
@@ -265,7 +198,7 @@ pub(crate) fn root() -> Command {
             " <directory>",
             "Tells whether this user can write backups to a directory, and why not",
             &[],
-            Action::CheckStore,
+            archived::check_store,
         ),
         certificates::check_command("tls"),
         command(
@@ -273,8 +206,8 @@ pub(crate) fn root() -> Command {
             "",
             "Searches a stopped member for content of the v2 API, with which etcd 3.6 does not start",
             CHECK_V2STORE,
-            Action::CheckV2Store,
-        ),
+            crate::check_v2store::check_v2store,
+        ).requiring(&["data-dir"]),
     ];
     let commands = vec![
         command(
@@ -282,14 +215,14 @@ pub(crate) fn root() -> Command {
             "",
             "Copies a stopped member's data directory (legacy: prefer 'etcdctl snapshot save')",
             BACKUP,
-            Action::Backup,
-        ),
+            crate::backup::backup,
+        ).requiring(&["backup-dir", "data-dir"]),
         Command { abbreviation_min: 2, ..bbolt::commands() },
         Command {
             abbreviation_min: 2,
             ..group("check", "Checks files before an upgrade, a migration or a restore", check)
         },
-        completion(Action::Completion),
+        completion(),
         Command {
             abbreviation_min: 2,
             ..command(
@@ -297,7 +230,7 @@ pub(crate) fn root() -> Command {
                 " <data directory, snapshot or db file>",
                 "Prints the buckets and rows of a database",
                 crate::rows::FLAGS,
-                Action::Db,
+                crate::rows::db,
             )
         },
         command(
@@ -305,30 +238,30 @@ pub(crate) fn root() -> Command {
             "",
             "Defragments a stopped member's database to release free space",
             DEFRAG,
-            Action::Defrag,
-        ),
+            crate::defrag::command,
+        ).requiring(&["data-dir"]),
         command(
             "hashkv",
             " <filename>",
             "Shows the hash of the keys in a database file",
             HASHKV,
-            Action::HashKv,
+            crate::hashkv::hashkv,
         ),
-        command("help", " [command]", "Shows help for a command", &[], Action::Help),
+        command("help", " [command]", "Shows help for a command", &[], crate::help_command),
         command(
             "log",
             " <data directory or WAL directory>",
             "Prints the entries of a member's WAL",
             crate::entries::FLAGS,
-            Action::Log,
+            crate::entries::log,
         ),
         command(
             "migrate",
             "",
             "Prepares a stopped member's data directory for another etcd version",
             MIGRATE,
-            Action::Migrate,
-        ),
+            crate::migrate::migrate,
+        ).requiring(&["data-dir", "target-version"]),
         Command {
             abbreviation_min: "migrate-".len(),
             ..command(
@@ -336,8 +269,8 @@ pub(crate) fn root() -> Command {
                 "",
                 "Saves a stopped member's database with its keys of the v2 API, for 'snapshot restore'",
                 crate::migrate_v2::FLAGS,
-                Action::MigrateV2,
-            )
+                crate::migrate_v2::migrate_v2,
+            ).requiring(&["data-dir"])
         },
         certificates::commands(),
         Command {
@@ -347,11 +280,11 @@ pub(crate) fn root() -> Command {
                 " <data directory>...",
                 "Writes a new cluster's first member from the directories left after a lost quorum",
                 crate::recover::FLAGS,
-                Action::Recover,
+                crate::recover::recover,
             )
         },
         group("snapshot", "Restores and examines snapshots", snapshot),
-        command("version", "", "Shows the version of etcdutl", version::FLAGS, Action::Version),
+        version::command("Shows the version of etcdutl"),
     ];
     group("etcdutl", "", commands)
 }

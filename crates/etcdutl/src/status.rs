@@ -19,14 +19,14 @@ use vfs::OpenMode;
 use crate::files::failure;
 use crate::input::{Located, locate};
 use crate::output::{Figure, Format};
-use crate::{Invocation, Outcome, log, only_argument, version};
+use crate::{Invocation, Outcome, log, version};
 
 /// Names this file in log lines.
 const CALLER: &str = "etcdutl/status.rs";
 
 /// `snapshot status <file>`. The flag `write-out` chooses the format.
-pub fn status<A>(invocation: &Invocation<'_, A>) -> Outcome {
-    let path = only_argument(invocation, "snapshot status requires exactly one argument")?;
+pub fn status(invocation: &Invocation<'_>) -> Outcome {
+    let path = invocation.only_argument("snapshot status requires exactly one argument")?;
     let format = Format::of(invocation)?;
     let file = locate(path, "stat")?;
     let view = open_view(&file)?;

@@ -3,14 +3,20 @@
 //! It decides what the tools say where versions differ, and nothing else: they have the commands and flags of all versions.
 
 use machine::Version;
-use pflag::{Flag, Flags, Kind, flag};
+use pflag::{Action, Command, Flag, Flags, Kind, flag, group};
 
 /// The variable that `etcd` reads too.
 const VARIABLE: &str = "ETCD_EMULATED_VERSION";
 
 /// The flags of the command `version`. Scripts parse its output, so the build is shown only on request.
-pub const FLAGS: &[Flag] =
+const FLAGS: &[Flag] =
     &[flag("build", Kind::Bool, "false", "also show the commit and the version of retcd")];
+
+/// Makes the command `version`, with this description.
+#[must_use]
+pub fn command(short: &'static str) -> Command {
+    Command { flags: FLAGS, action: Action::Version, ..group("version", short, Vec::new()) }
+}
 
 /// The release that the tools stand for. An unknown version is not an error here, since no tool has to have it.
 #[must_use]

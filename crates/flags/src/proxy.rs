@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use config::go;
-use pflag::{Flag, Flags, Kind, Strconv, flag};
+use pflag::{Flag, Flags, Kind, flag};
 use tls::{Ciphers, Pair, Settings, Versions};
 
 macro_rules! flags {
@@ -54,41 +53,6 @@ pub const FLAGS: &[Flag] = flags! {
     "tls-min-version" Text "TLS1.2" "minimum TLS version for clients: TLS1.2 or TLS1.3";
     "trusted-ca-file" Text "" "CA that verifies client certificates";
 };
-
-/// Converts the values of these flags, and of those of `etcd gateway`.
-pub const STRCONV: Strconv = Strconv {
-    quote: |text| format!("{text:?}"),
-    parse_bool,
-    parse_int,
-    parse_duration: |text| {
-        go::duration(text).ok_or_else(|| format!("time: invalid duration {text:?}"))
-    },
-};
-
-/// An empty value is false.
-fn parse_bool(text: &str) -> Result<bool, String> {
-    if text.is_empty() {
-        return Ok(false);
-    }
-    go::boolean(text).ok_or_else(|| format!("strconv.ParseBool: parsing {text:?}: invalid syntax"))
-}
-
-fn parse_int(kind: Kind, text: &str) -> Result<i64, String> {
-    let (function, min, max) = match kind {
-        Kind::Uint => ("ParseUint", 0, i64::MAX),
-        Kind::Uint32 => ("ParseUint", 0, i64::from(u32::MAX)),
-        Kind::Int | Kind::Text | Kind::Choice(_) | Kind::List | Kind::Bool | Kind::Duration => {
-            ("ParseInt", i64::MIN, i64::MAX)
-        }
-    };
-    let complaint = |what: &str| format!("strconv.{function}: parsing {text:?}: {what}");
-    let number = go::integer(text).ok_or_else(|| complaint("invalid syntax"))?;
-    if min == 0 && number < 0 {
-        return Err(complaint("invalid syntax"));
-    }
-    let in_range = i64::try_from(number).ok().filter(|number| (min..=max).contains(number));
-    in_range.ok_or_else(|| complaint("value out of range"))
-}
 
 fn path(values: &Flags, name: &str) -> Option<PathBuf> {
     Some(values.text(name)).filter(|path| !path.is_empty()).map(Into::into)

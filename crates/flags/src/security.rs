@@ -57,26 +57,9 @@ pub(crate) fn read(
             }
             pair => pair.map_err(text)?,
         };
-        let [certificate, key] =
-            ["client-cert-file", "client-key-file"].map(|flag| get.text(&name(flag)));
         let is_needed =
             pair.is_some() || if is_peer { are_peers_secure } else { are_clients_secure };
-        let client_pair = match Pair::of(&certificate, &key) {
-            Err(_) if !is_needed => {
-                notices.push(Notice::Warning(format!(
-                    "--{} and --{} have no effect without each other; ignoring them, as these connections do not use TLS",
-                    name("client-cert-file"),
-                    name("client-key-file")
-                )));
-                None
-            }
-            // The unmatched bracket is etcd's.
-            pair => pair.map_err(|_| {
-                format!(
-                    "ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, cert: {certificate}]"
-                )
-            })?,
-        };
+        let client_pair = client_pair(get, prefix, is_needed, notices)?;
         let trusted_ca: Option<PathBuf> = path(&name("trusted-ca-file"));
         let client_cert_auth = get.boolean(&name("client-cert-auth"))?;
         let names = match Names::of(common, hosts) {
@@ -114,4 +97,28 @@ pub(crate) fn read(
         }
     }
     Ok(())
+}
+
+/// Reads the certificate and key with which one side dials. Half a pair is an error only if TLS `is_needed`.
+fn client_pair(
+    get: &Lookup<'_>,
+    prefix: &str,
+    is_needed: bool,
+    notices: &mut Vec<Notice>,
+) -> Result<Option<Pair>, String> {
+    let [certificate, key] =
+        ["client-cert-file", "client-key-file"].map(|flag| get.text(&format!("{prefix}{flag}")));
+    match Pair::of(&certificate, &key) {
+        Ok(pair) => Ok(pair),
+        Err(_) if !is_needed => {
+            notices.push(Notice::Warning(format!(
+                "--{prefix}client-cert-file and --{prefix}client-key-file have no effect without each other; ignoring them, as these connections do not use TLS"
+            )));
+            Ok(None)
+        }
+        // The unmatched bracket is etcd's.
+        Err(_) => Err(format!(
+            "ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, cert: {certificate}]"
+        )),
+    }
 }

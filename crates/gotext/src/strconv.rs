@@ -124,21 +124,23 @@ fn unquote_number<'t>(kind: u8, rest: &'t [u8], value: &mut Vec<u8>) -> Option<&
 }
 
 /// The error of strconv for an invalid number.
-fn number_error(function: &str, text: &str, what: &str) -> String {
+pub fn number_error(function: &str, text: &str, what: &str) -> String {
     format!("strconv.{function}: parsing {}: {what}", quote(text.as_bytes()))
 }
 
 /// `strconv.ParseInt(text, radix, 64)`; radix 0 reads prefixes (`0x`, `0o`, `0b`, `0`) and underscores.
 pub fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
-    let (negative, digits) = match text.strip_prefix('-') {
-        Some(digits) => (true, digits),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
     let fail = |what| Err(number_error("ParseInt", text, what));
-    let Some(magnitude) = parse_magnitude(digits, radix) else { return fail("invalid syntax") };
-    let magnitude = i128::try_from(magnitude).unwrap_or(i128::MAX);
-    let value = if negative { -magnitude } else { magnitude };
+    let Some(value) = parse_saturating(text, radix) else { return fail("invalid syntax") };
     i64::try_from(value).or_else(|_| fail("value out of range"))
+}
+
+/// Like [`parse_int`], for a caller that checks the range. The magnitude saturates; `None` means invalid syntax.
+pub fn parse_saturating(text: &str, radix: u32) -> Option<i128> {
+    match text.strip_prefix('-') {
+        Some(digits) => parse_magnitude(digits, radix).map(|magnitude| -magnitude),
+        None => parse_magnitude(text.strip_prefix('+').unwrap_or(text), radix),
+    }
 }
 
 /// `strconv.ParseUint(text, radix, 64)`.
@@ -149,7 +151,7 @@ pub fn parse_uint(text: &str, radix: u32) -> Result<u64, String> {
 }
 
 /// Parses digits without a sign. A number that is too large saturates; `None` means invalid syntax.
-fn parse_magnitude(digits: &str, radix: u32) -> Option<u128> {
+fn parse_magnitude(digits: &str, radix: u32) -> Option<i128> {
     let (digits, radix) = match radix {
         0 => prefixed(digits),
         radix => (digits.to_owned(), radix),
@@ -157,9 +159,9 @@ fn parse_magnitude(digits: &str, radix: u32) -> Option<u128> {
     if digits.is_empty() {
         return None;
     }
-    digits.chars().try_fold(0_u128, |sum, c| {
+    digits.chars().try_fold(0_i128, |sum, c| {
         let digit = c.to_digit(radix)?;
-        Some(sum.saturating_mul(u128::from(radix)).saturating_add(u128::from(digit)))
+        Some(sum.saturating_mul(i128::from(radix)).saturating_add(i128::from(digit)))
     })
 }
 
@@ -172,8 +174,8 @@ fn prefixed(digits: &str) -> (String, u32) {
         (plain(rest), 2)
     } else if let Some(rest) = lower.strip_prefix("0o") {
         (plain(rest), 8)
-    } else if lower.len() > 1 && lower.starts_with('0') {
-        (plain(&lower), 8)
+    } else if let Some(rest) = lower.strip_prefix('0').filter(|rest| !rest.is_empty()) {
+        (plain(rest), 8)
     } else {
         (plain(&lower), 10)
     }

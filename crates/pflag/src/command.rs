@@ -5,14 +5,33 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use crate::{Flag, Flags, Kind, Strconv, parse, positional};
+use gotext::strconv::quote;
+
+use crate::completion::Shell;
+use crate::{Failure, Flag, Flags, Kind, parse, positional};
 
 /// Largest edit distance at which a command is suggested for an unknown word.
 const SUGGESTION_DISTANCE_MAX: usize = 2;
 
-/// A command, or a group of commands. The program chooses the type `A`, by which it selects the function that runs the command.
+/// The function that runs a command.
+pub type Run = fn(&Invocation<'_>) -> Result<(), Failure>;
+
+/// What a command does.
+#[derive(Clone, Copy, Debug)]
+pub enum Action {
+    /// Shows the help of a group.
+    Group,
+    /// Shows the version. Only the program's `main` knows the commit.
+    Version,
+    /// Prints a completion script.
+    Completion(Shell),
+    /// Calls a function.
+    Run(Run),
+}
+
+/// A command, or a group of commands.
 #[derive(Clone, Debug)]
-pub struct Command<A> {
+pub struct Command {
     /// Its word on the command line.
     pub name: &'static str,
     /// Length of its shortest abbreviation. A new command sets it to leave shorter ones to the command that had them.
@@ -26,12 +45,20 @@ pub struct Command<A> {
     /// Its own flags. A group repeats those switches of its commands that may stand before the command's word.
     pub flags: &'static [Flag],
     /// Commands of a group.
-    pub commands: Vec<Command<A>>,
-    /// The function that runs it.
-    pub action: A,
+    pub commands: Vec<Command>,
+    /// Flags without which it does not run. The program checks them.
+    pub required: &'static [&'static str],
+    /// What it does.
+    pub action: Action,
 }
 
-impl<A> Command<A> {
+impl Command {
+    /// Sets the flags without which the command does not run.
+    #[must_use]
+    pub fn requiring(self, required: &'static [&'static str]) -> Self {
+        Self { required, ..self }
+    }
+
     /// Finds the subcommand that a word names: in full, or by a prefix that no other subcommand has.
     pub fn child(&self, word: &str) -> Option<&Self> {
         if let Some(exact) = self.commands.iter().find(|child| child.name == word) {
@@ -46,39 +73,36 @@ impl<A> Command<A> {
 }
 
 /// Makes a command without subcommands.
-pub fn leaf<A>(
+pub fn leaf(
     name: &'static str,
     arguments: &'static str,
     short: &'static str,
     flags: &'static [Flag],
-    action: A,
-) -> Command<A> {
+    run: Run,
+) -> Command {
+    Command { arguments, flags, action: Action::Run(run), ..group(name, short, Vec::new()) }
+}
+
+/// Makes a group of commands.
+pub fn group(name: &'static str, short: &'static str, commands: Vec<Command>) -> Command {
     Command {
         name,
         abbreviation_min: 0,
-        arguments,
+        arguments: "",
         short,
         long: "",
-        flags,
-        commands: Vec::new(),
-        action,
+        flags: &[],
+        commands,
+        required: &[],
+        action: Action::Group,
     }
-}
-
-/// Makes a group of commands. Its action is the default one, which shows its help.
-pub fn group<A: Default>(
-    name: &'static str,
-    short: &'static str,
-    commands: Vec<Command<A>>,
-) -> Command<A> {
-    Command { commands, ..leaf(name, "", short, &[], A::default()) }
 }
 
 /// A command to run.
 #[derive(Debug)]
-pub struct Invocation<'s, A> {
+pub struct Invocation<'s> {
     /// The commands from the root to this one.
-    pub path: Vec<&'s Command<A>>,
+    pub path: Vec<&'s Command>,
     /// Its flags.
     pub flags: Flags,
     /// The positional arguments.
@@ -87,28 +111,37 @@ pub struct Invocation<'s, A> {
     pub after_dashes: Option<Vec<Vec<u8>>>,
 }
 
+impl Invocation<'_> {
+    /// Returns the only positional argument, or `complaint` as the error if there is not exactly one.
+    pub fn only_argument(&self, complaint: &str) -> Result<&[u8], Failure> {
+        match self.arguments.as_slice() {
+            [only] => Ok(only),
+            _ => Err(Failure::arguments(complaint)),
+        }
+    }
+}
+
 /// Why a command line is invalid.
 #[derive(Debug)]
-pub struct Refusal<'s, A> {
+pub struct Refusal<'s> {
     /// The error in the words of cobra or pflag.
     pub text: String,
     /// If a flag is wrong: the commands from the root to the one that was called. `None` if there is no such command.
-    pub path: Option<Vec<&'s Command<A>>>,
+    pub path: Option<Vec<&'s Command>>,
 }
 
 /// Finds the command, and parses its flags and the `common` ones, which all commands have.
 ///
 /// The words of the command may stand anywhere among the flags, and a prefix of a word is enough if it is unambiguous.
-pub fn parse_command<'s, A>(
-    root: &'s Command<A>,
+pub fn parse_command<'s>(
+    root: &'s Command,
     common: &[Flag],
     arguments: &[OsString],
-    strconv: &Strconv,
-) -> Result<Invocation<'s, A>, Refusal<'s, A>> {
+) -> Result<Invocation<'s>, Refusal<'s>> {
     let arguments: Vec<&[u8]> = arguments.iter().map(|argument| argument.as_bytes()).collect();
     let (path, flags, rest) = locate(root, common, &arguments)
-        .map_err(|word| Refusal { text: unknown_command(root, &word, strconv), path: None })?;
-    match parse(&flags, &rest, strconv) {
+        .map_err(|word| Refusal { text: unknown_command(root, &word), path: None })?;
+    match parse(&flags, &rest) {
         Ok((flags, arguments)) => {
             Ok(Invocation { path, flags, arguments, after_dashes: after_dashes(&rest) })
         }
@@ -117,17 +150,17 @@ pub fn parse_command<'s, A>(
 }
 
 /// The commands from the root to the one that was found, its flags with the common ones, and the arguments without its words.
-type Located<'s, 'a, A> = (Vec<&'s Command<A>>, Vec<Flag>, Vec<&'a [u8]>);
+type Located<'s, 'a> = (Vec<&'s Command>, Vec<Flag>, Vec<&'a [u8]>);
 
 /// Finds the command that the arguments name.
 ///
 /// # Errors
 /// The first word, if it is no command.
-pub(crate) fn locate<'s, 'a, A>(
-    root: &'s Command<A>,
+pub(crate) fn locate<'s, 'a>(
+    root: &'s Command,
     common: &[Flag],
     arguments: &[&'a [u8]],
-) -> Result<Located<'s, 'a, A>, String> {
+) -> Result<Located<'s, 'a>, String> {
     let mut path = vec![root];
     let mut rest = arguments.to_vec();
     let mut flags = [root.flags, common].concat();
@@ -150,10 +183,7 @@ pub(crate) fn locate<'s, 'a, A>(
 ///
 /// # Errors
 /// The message for an unknown command. The program prints it, and then the help of the root.
-pub fn help_topic<'s, A>(
-    root: &'s Command<A>,
-    words: &[Vec<u8>],
-) -> Result<Vec<&'s Command<A>>, String> {
+pub fn help_topic<'s>(root: &'s Command, words: &[Vec<u8>]) -> Result<Vec<&'s Command>, String> {
     let text = |word: &Vec<u8>| String::from_utf8_lossy(word).into_owned();
     let mut path = vec![root];
     for word in words {
@@ -180,9 +210,8 @@ fn first_word(arguments: &[&[u8]], flags: &[Flag]) -> Option<(usize, String)> {
 }
 
 /// The error for an unknown command, with the commands that may have been meant.
-fn unknown_command<A>(root: &Command<A>, word: &str, strconv: &Strconv) -> String {
-    let mut text =
-        format!("unknown command {} for {}", (strconv.quote)(word), (strconv.quote)(root.name));
+fn unknown_command(root: &Command, word: &str) -> String {
+    let mut text = format!("unknown command {} for {:?}", quote(word.as_bytes()), root.name);
     let similar = similar(root, word);
     if !similar.is_empty() {
         text.push_str(&format!("\n\nDid you mean this?\n\t{}\n", similar.join("\n\t")));
@@ -190,7 +219,7 @@ fn unknown_command<A>(root: &Command<A>, word: &str, strconv: &Strconv) -> Strin
     text
 }
 
-fn similar<A>(root: &Command<A>, word: &str) -> Vec<&'static str> {
+fn similar(root: &Command, word: &str) -> Vec<&'static str> {
     let word = word.to_lowercase();
     root.commands
         .iter()

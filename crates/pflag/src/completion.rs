@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use crate::command::locate;
-use crate::{Command, Flag, Kind, flag, group, leaf};
+use crate::{Action, Command, Flag, Kind, flag, group};
 
 /// The hidden command that the scripts call.
 const COMPLETE: &str = "__complete";
@@ -38,8 +38,12 @@ const FLAGS: &[Flag] =
     &[flag("no-descriptions", Kind::Bool, "false", "disable completion descriptions")];
 
 /// Makes the command `completion`, with a subcommand for each shell.
-pub fn completion<A: Default>(action: impl Fn(Shell) -> A) -> Command<A> {
-    let command = |name, short, shell| leaf(name, "", short, FLAGS, action(shell));
+pub fn completion() -> Command {
+    let command = |name, short, shell| Command {
+        flags: FLAGS,
+        action: Action::Completion(shell),
+        ..group(name, short, Vec::new())
+    };
     group(
         "completion",
         "Generates completion scripts for shells",
@@ -65,7 +69,7 @@ pub fn script(shell: Shell, program: &str, has_descriptions: bool) -> String {
 }
 
 /// Answers the call of a script; `None` if the arguments are an ordinary command line. The flags in `common` belong to all commands.
-pub fn answer<A>(root: &Command<A>, common: &[Flag], arguments: &[OsString]) -> Option<String> {
+pub fn answer(root: &Command, common: &[Flag], arguments: &[OsString]) -> Option<String> {
     let (first, words) = arguments.split_first()?;
     let has_descriptions = match first.to_str()? {
         COMPLETE => true,
@@ -101,7 +105,7 @@ struct Proposal {
 }
 
 /// Finds the words that begin with `typed` and may follow those `before`.
-fn propose<A>(root: &Command<A>, common: &[Flag], before: &[&[u8]], typed: &str) -> Proposal {
+fn propose(root: &Command, common: &[Flag], before: &[&[u8]], typed: &str) -> Proposal {
     let any_file = || Proposal { candidates: Vec::new(), may_be_file: true };
     // After an unknown command, there is nothing to propose.
     let Ok((path, flags, rest)) = locate(root, common, before) else { return Proposal::default() };

@@ -6,8 +6,7 @@
 //! - Flags and other arguments may be mixed. After `--`, all arguments are positional.
 //!
 //! Each program has a table of its [`Flag`]s. [`parse()`] reads the arguments with it, and [`Error`] has the texts for mistakes.
-//! [`positional`] finds subcommands, [`usages`] lists the flags for help texts. How values are converted is up to the program
-//! ([`Strconv`]).
+//! [`positional`] finds subcommands, [`usages`] lists the flags for help texts.
 //!
 //! A program with many commands has a tree of [`Command`]s, and [`parse_command`] finds the one to run. Shells complete command lines
 //! from the same tree ([`completion`]). [`Exit`] has the exit codes that etcd's tools share.
@@ -23,11 +22,13 @@ mod help;
 mod parse;
 mod values;
 
-pub use command::{Command, Invocation, Refusal, group, help_topic, leaf, parse_command};
+pub use command::{
+    Action, Command, Invocation, Refusal, Run, group, help_topic, leaf, parse_command,
+};
 pub use exit::{Exit, Failure};
 pub use help::usages;
 pub use parse::{Error, parse, positional};
-pub use values::{Flags, Strconv};
+pub use values::Flags;
 
 /// A flag in a program's table.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +54,7 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     /// Comma-separated, repeatable.
     List,
-    /// `--x` or `--x=false`.
+    /// `--x` or `--x=false`. If the default is empty, as for the proxies, `--x=` is false too.
     Bool,
     /// A 64-bit integer.
     Int,

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::{Flag, Flags, Kind, Strconv};
+use crate::{Flag, Flags, Kind};
 
 /// Why the arguments do not parse, with pflag's texts.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum Error {
         value: String,
         /// All names of the flag.
         flag: String,
-        /// The error of [`Strconv`].
+        /// The error of Go's parser.
         reason: String,
     },
 }
@@ -58,9 +58,8 @@ pub enum Error {
 pub fn parse<A: AsRef<[u8]>>(
     known: &[Flag],
     arguments: &[A],
-    strconv: &Strconv,
 ) -> Result<(Flags, Vec<Vec<u8>>), Error> {
-    let mut parser = Parser { known, strconv, rest: arguments.iter(), flags: Flags::default() };
+    let mut parser = Parser { known, rest: arguments.iter(), flags: Flags::default() };
     let mut positional = Vec::new();
     while let Some(argument) = parser.rest.next() {
         let text = String::from_utf8_lossy(argument.as_ref());
@@ -74,7 +73,7 @@ pub fn parse<A: AsRef<[u8]>>(
             positional.push(argument.as_ref().to_vec());
         }
     }
-    parser.flags.add_defaults(known, strconv);
+    parser.flags.add_defaults(known);
     Ok((parser.flags, positional))
 }
 
@@ -113,7 +112,6 @@ pub fn positional<A: AsRef<[u8]>>(
 
 struct Parser<'a, A> {
     known: &'a [Flag],
-    strconv: &'a Strconv,
     /// The arguments that were not read yet.
     rest: std::slice::Iter<'a, A>,
     flags: Flags,
@@ -176,8 +174,8 @@ impl<A: AsRef<[u8]>> Parser<'_, A> {
     }
 
     fn give(&mut self, flag: &Flag, text: &str) -> Result<(), Error> {
-        let value = self.strconv.parse(flag.kind, text).map_err(|reason| Error::InvalidValue {
-            value: (self.strconv.quote)(text),
+        let value = flag.parse(text).map_err(|reason| Error::InvalidValue {
+            value: gotext::strconv::quote(text.as_bytes()),
             flag: flag.heading().trim_start().to_owned(),
             reason: reason + &flag.suggestion(text),
         })?;

@@ -11,20 +11,9 @@ const KNOWN: &[Flag] = &[
     Flag { short: Some('w'), ..flag("write-out", Kind::Text, "simple", "format") },
 ];
 
-/// Shorter error texts than Go's, and durations in whole seconds.
-const STRCONV: Strconv = Strconv {
-    quote: |text| format!("<{text}>"),
-    parse_bool: |text| text.parse().map_err(|_| "no boolean".to_owned()),
-    parse_int: |kind, text| text.parse().map_err(|_| format!("no {kind:?}")),
-    parse_duration: |text| {
-        let seconds = text.strip_suffix('s').and_then(|seconds| seconds.parse().ok());
-        seconds.map(Duration::from_secs).ok_or_else(|| "no duration".to_owned())
-    },
-};
-
 fn read(line: &str) -> Result<(Flags, String), Error> {
     let arguments: Vec<&str> = line.split_whitespace().collect();
-    let (flags, positional) = parse(KNOWN, &arguments, &STRCONV)?;
+    let (flags, positional) = parse(KNOWN, &arguments)?;
     Ok((flags, String::from_utf8(positional.join(&b' ')).unwrap()))
 }
 
@@ -64,15 +53,35 @@ fn errors_have_the_texts_of_pflag() {
         ("-dxi", "unknown shorthand flag: 'x' in -xi"),
         ("--count", "flag needs an argument: --count"),
         ("-dw", "flag needs an argument: 'w' in -w"),
-        ("--count x --bad", "invalid argument <x> for \"--count\" flag: no Uint32"),
-        ("--wait=x", "invalid argument <x> for \"--wait\" flag: no duration"),
-        ("-d=x", "invalid argument <x> for \"-d, --debug\" flag: no boolean"),
+        (
+            "--count x --bad",
+            "invalid argument \"x\" for \"--count\" flag: strconv.ParseUint: parsing \"x\": invalid syntax",
+        ),
+        ("--wait=x", "invalid argument \"x\" for \"--wait\" flag: time: invalid duration \"x\""),
+        (
+            "-d=x",
+            "invalid argument \"x\" for \"-d, --debug\" flag: strconv.ParseBool: parsing \"x\": invalid syntax",
+        ),
     ] {
         assert_eq!(read(line).unwrap_err().to_string(), text, "{line}");
     }
     for line in ["--help", "-dh", "-h --bad", "--help=x"] {
         assert_eq!(read(line).unwrap_err(), Error::Help, "{line}");
     }
+}
+
+#[test]
+fn switch_takes_an_empty_value_only_if_its_default_is_empty() {
+    let (flags, _) = parse(&[flag("debug", Kind::Bool, "", "")], &["--debug", "--debug="]).unwrap();
+    assert!(!flags.bool("debug"));
+    assert!(read("--debug=").is_err());
+}
+
+#[test]
+fn unsigned_number_must_fit_its_type() {
+    assert_eq!(read("--count=+0xffffffff").unwrap().0.int("count"), i64::from(u32::MAX));
+    assert!(read("--count=0x100000000").unwrap_err().to_string().ends_with("out of range"));
+    assert!(read("--count=-1").unwrap_err().to_string().ends_with("invalid syntax"));
 }
 
 #[test]
@@ -108,13 +117,13 @@ fn variable_has_the_name_of_its_flag() {
 }
 
 /// A program with the command `get`, and the group `lease` with `list`.
-fn program() -> Command<()> {
+fn program() -> Command {
     const GET: &[Flag] = &[
         flag("order", Kind::Choice(&["ascend", "descend"]), "", "direction"),
         flag("prefix", Kind::Bool, "false", "many keys"),
     ];
-    let list = leaf("list", "", "Lists leases", &[], ());
-    let get = leaf("get", " <key>", "Reads a key", GET, ());
+    let list = leaf("list", "", "Lists leases", &[], |_| Ok(()));
+    let get = leaf("get", " <key>", "Reads a key", GET, |_| Ok(()));
     group("program", "", vec![get, group("lease", "Handles leases", vec![list])])
 }
 

@@ -3,35 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use gotext::strconv;
+
 use crate::{Flag, Kind};
 
-/// Functions that convert values like Go's `strconv` and `time` packages. The errors are Go's texts, without the flag's name.
-#[derive(Clone, Copy, Debug)]
-pub struct Strconv {
-    /// Quotes a value for an error text.
-    pub quote: fn(&str) -> String,
-    /// Parses a value of [`Kind::Bool`].
-    pub parse_bool: fn(&str) -> Result<bool, String>,
-    /// Parses a value of [`Kind::Int`], [`Kind::Uint`] or [`Kind::Uint32`].
-    pub parse_int: fn(Kind, &str) -> Result<i64, String>,
-    /// Parses a value of [`Kind::Duration`].
-    pub parse_duration: fn(&str) -> Result<Duration, String>,
-}
-
-impl Strconv {
-    pub(crate) fn parse(&self, kind: Kind, text: &str) -> Result<Value, String> {
-        Ok(match kind {
-            Kind::Text | Kind::Choice(_) => Value::Text(text.to_owned()),
-            Kind::List if text.is_empty() => Value::List(Vec::new()),
-            Kind::List => Value::List(text.split(',').map(str::to_owned).collect()),
-            Kind::Bool => Value::Bool((self.parse_bool)(text)?),
-            Kind::Int | Kind::Uint | Kind::Uint32 => Value::Int((self.parse_int)(kind, text)?),
-            Kind::Duration => Value::Duration((self.parse_duration)(text)?),
-        })
-    }
+fn parse_unsigned(text: &str, max: i64) -> Result<i64, String> {
+    let error = |what| strconv::number_error("ParseUint", text, what);
+    let number = strconv::parse_saturating(text, 0).filter(|number| *number >= 0);
+    let number = i64::try_from(number.ok_or_else(|| error("invalid syntax"))?);
+    number.ok().filter(|number| *number <= max).ok_or_else(|| error("value out of range"))
 }
 
 impl Flag {
+    /// Parses a value. The errors are Go's texts, without the flag's name.
+    pub(crate) fn parse(&self, text: &str) -> Result<Value, String> {
+        Ok(match self.kind {
+            Kind::Text | Kind::Choice(_) => Value::Text(text.to_owned()),
+            Kind::List if text.is_empty() => Value::List(Vec::new()),
+            Kind::List => Value::List(text.split(',').map(str::to_owned).collect()),
+            Kind::Bool if text.is_empty() && self.default.is_empty() => Value::Bool(false),
+            Kind::Bool => Value::Bool(strconv::parse_bool(text)?),
+            Kind::Int => Value::Int(strconv::parse_int(text, 0)?),
+            // 63 bits here, and 64 in etcd.
+            Kind::Uint => Value::Int(parse_unsigned(text, i64::MAX)?),
+            Kind::Uint32 => Value::Int(parse_unsigned(text, u32::MAX.into())?),
+            Kind::Duration => Value::Duration(strconv::parse_duration(text)?),
+        })
+    }
+
     /// Returns the end of the error about an invalid size or duration, such as `; write 24h`; empty if it is unclear what was meant.
     #[must_use]
     pub fn suggestion(&self, text: &str) -> String {
@@ -127,10 +126,10 @@ impl Flags {
     }
 
     /// Sets the defaults of all flags that were not given.
-    pub(crate) fn add_defaults(&mut self, known: &[Flag], strconv: &Strconv) {
+    pub(crate) fn add_defaults(&mut self, known: &[Flag]) {
         for flag in known.iter().filter(|flag| !self.given.contains(flag.name)) {
             // A default that does not parse leaves the zero value.
-            if let Ok(value) = strconv.parse(flag.kind, flag.default) {
+            if let Ok(value) = flag.parse(flag.default) {
                 self.values.insert(flag.name, value);
             }
         }

@@ -154,8 +154,8 @@ impl Party {
 
     fn read_proxy(&mut self, launch: &Launch) -> Result<(), String> {
         self.is_proxy = true;
-        let (values, _) = pflag::parse(proxy::FLAGS, &launch.arguments, &proxy::STRCONV)
-            .map_err(|error| error.to_string())?;
+        let (values, _) =
+            pflag::parse(proxy::FLAGS, &launch.arguments).map_err(|error| error.to_string())?;
         self.client = proxy::upstream_tls(&values)?;
         self.proxy_port = Some(proxy::listen_tls(&values)?)
             .filter(|port| port.has_pair() || port.trusted_ca.is_some());

@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::command_line::Invocation;
 use crate::output::Answer;
 
-pub(super) fn list(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
     no_arguments(invocation, "list")?;
     run(invocation, async |globals| {
         let response = globals.client().await?.alarm(get()).await.map_err(Failure::error)?;
@@ -18,7 +18,7 @@ pub(super) fn list(invocation: &Invocation<'_>) -> Outcome {
 
 /// Clears every alarm with a call of its own, and shows those that were cleared. The answer is put together here and has no
 /// header.
-pub(super) fn disarm(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn disarm(invocation: &Invocation<'_>) -> Outcome {
     no_arguments(invocation, "disarm")?;
     run(invocation, async |globals| {
         let client = globals.client().await?;

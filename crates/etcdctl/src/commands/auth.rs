@@ -8,7 +8,7 @@ use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
 use rpc::errors::Error;
 
-use super::{Outcome, only_argument, run, text};
+use super::{Outcome, run, text};
 use crate::Failure;
 use crate::command_line::Invocation;
 use crate::globals::Globals;
@@ -19,7 +19,7 @@ use crate::terminal;
 /// The range end that stands for "all keys from the first one on".
 const OPEN_END: &[u8] = &[0];
 
-pub(super) fn enable(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn enable(invocation: &Invocation<'_>) -> Outcome {
     no_arguments(invocation, "auth enable command does not accept any arguments")?;
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -47,7 +47,7 @@ async fn grant_root_role(client: &Client) -> Outcome {
     client.user_grant_role(grant).await.map(drop).map_err(Failure::error)
 }
 
-pub(super) fn disable(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn disable(invocation: &Invocation<'_>) -> Outcome {
     no_arguments(invocation, "auth disable command does not accept any arguments")?;
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -57,7 +57,7 @@ pub(super) fn disable(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn status(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn status(invocation: &Invocation<'_>) -> Outcome {
     no_arguments(invocation, "auth status command does not accept any arguments")?;
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -66,9 +66,9 @@ pub(super) fn status(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn user_add(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn user_add(invocation: &Invocation<'_>) -> Outcome {
     let argument =
-        text(only_argument(invocation, "user add command requires user name as its argument")?);
+        text(invocation.only_argument("user add command requires user name as its argument")?);
     let given = invocation.flags.text("new-user-password").to_owned();
     let no_password = invocation.flags.bool("no-password");
     let (name, password) = if no_password {
@@ -92,17 +92,17 @@ pub(super) fn user_add(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn user_delete(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn user_delete(invocation: &Invocation<'_>) -> Outcome {
     let name =
-        text(only_argument(invocation, "user delete command requires user name as its argument")?);
+        text(invocation.only_argument("user delete command requires user name as its argument")?);
     change(invocation, format!("User {name} deleted"), async move |client| {
         client.user_delete(pb::AuthUserDeleteRequest { name }).await.map(|response| response.header)
     })
 }
 
-pub(super) fn user_get(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn user_get(invocation: &Invocation<'_>) -> Outcome {
     let name =
-        text(only_argument(invocation, "user get command requires user name as its argument")?);
+        text(invocation.only_argument("user get command requires user name as its argument")?);
     let in_detail = invocation.flags.bool("detail");
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -120,7 +120,7 @@ pub(super) fn user_get(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn user_list(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn user_list(invocation: &Invocation<'_>) -> Outcome {
     no_arguments(invocation, "user list command requires no arguments")?;
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -129,9 +129,9 @@ pub(super) fn user_list(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn user_passwd(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn user_passwd(invocation: &Invocation<'_>) -> Outcome {
     let name =
-        text(only_argument(invocation, "user passwd command requires user name as its argument")?);
+        text(invocation.only_argument("user passwd command requires user name as its argument")?);
     let password = new_password(invocation, &name)?;
     change(invocation, "Password updated".to_owned(), async move |client| {
         let hashed_password = String::new();
@@ -140,7 +140,7 @@ pub(super) fn user_passwd(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn user_grant_role(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn user_grant_role(invocation: &Invocation<'_>) -> Outcome {
     let [user, role] = two_arguments(
         invocation,
         "user grant command requires user name and role name as its argument",
@@ -151,7 +151,7 @@ pub(super) fn user_grant_role(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn user_revoke_role(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn user_revoke_role(invocation: &Invocation<'_>) -> Outcome {
     let [name, role] = two_arguments(
         invocation,
         "user revoke-role requires user name and role name as its argument",
@@ -162,25 +162,25 @@ pub(super) fn user_revoke_role(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn role_add(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn role_add(invocation: &Invocation<'_>) -> Outcome {
     let name =
-        text(only_argument(invocation, "role add command requires role name as its argument")?);
+        text(invocation.only_argument("role add command requires role name as its argument")?);
     change(invocation, format!("Role {name} created"), async move |client| {
         client.role_add(pb::AuthRoleAddRequest { name }).await.map(|response| response.header)
     })
 }
 
-pub(super) fn role_delete(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn role_delete(invocation: &Invocation<'_>) -> Outcome {
     let role =
-        text(only_argument(invocation, "role delete command requires role name as its argument")?);
+        text(invocation.only_argument("role delete command requires role name as its argument")?);
     change(invocation, format!("Role {role} deleted"), async move |client| {
         client.role_delete(pb::AuthRoleDeleteRequest { role }).await.map(|response| response.header)
     })
 }
 
-pub(super) fn role_get(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn role_get(invocation: &Invocation<'_>) -> Outcome {
     let name =
-        text(only_argument(invocation, "role get command requires role name as its argument")?);
+        text(invocation.only_argument("role get command requires role name as its argument")?);
     run(invocation, async |globals| show_role(&globals.client().await?, &name, globals.style).await)
 }
 
@@ -189,7 +189,7 @@ async fn show_role(client: &Client, name: &str, style: Style) -> Outcome {
     show(Answer::RoleGet { name, response: &response.map_err(Failure::error)? }, style)
 }
 
-pub(super) fn role_list(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn role_list(invocation: &Invocation<'_>) -> Outcome {
     no_arguments(invocation, "role list command requires no arguments")?;
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -198,7 +198,7 @@ pub(super) fn role_list(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn role_grant_permission(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn role_grant_permission(invocation: &Invocation<'_>) -> Outcome {
     let [role, kind, range @ ..] = invocation.arguments.as_slice() else {
         return Err(Failure::arguments(GRANT_ARGUMENTS));
     };
@@ -227,7 +227,7 @@ pub(super) fn role_grant_permission(invocation: &Invocation<'_>) -> Outcome {
 const GRANT_ARGUMENTS: &str =
     "role grant command requires role name, permission type, and key [endkey] as its argument";
 
-pub(super) fn role_revoke_permission(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn role_revoke_permission(invocation: &Invocation<'_>) -> Outcome {
     let complaint =
         "role revoke-permission command requires role name and key [endkey] as its argument";
     let [role, range @ ..] = invocation.arguments.as_slice() else {

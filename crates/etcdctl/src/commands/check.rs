@@ -74,7 +74,7 @@ fn chosen<T>(loads: [T; 4], flags: &Flags) -> Result<T, Failure> {
     }
 }
 
-pub(super) fn perf(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn perf(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
     let PerfLoad { writes_per_second, clients } = chosen(PERF_LOADS, flags)?;
     let prefix = flags.text("prefix");
@@ -134,7 +134,7 @@ fn error_lines(measured: &Measured) -> Vec<String> {
     ["FAIL: too many errors".to_owned()].into_iter().chain(lines).collect()
 }
 
-pub(super) fn datascale(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn datascale(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
     let DatascaleLoad { keys, clients } = chosen(DATASCALE_LOADS, flags)?;
     let prefix = flags.text("prefix");

@@ -25,7 +25,7 @@ use crate::{Exit, Failure};
 /// Time to live of a session in seconds, for an election and for a lock whose `--ttl` is not positive.
 const SESSION_TTL: i64 = 60;
 
-pub(super) fn lock(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn lock(invocation: &Invocation<'_>) -> Outcome {
     let [name, command @ ..] = invocation.arguments.as_slice() else {
         return Err(Failure::arguments(
             "lock takes a lock name argument and an optional command to execute",
@@ -51,7 +51,7 @@ pub(super) fn lock(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn elect(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn elect(invocation: &Invocation<'_>) -> Outcome {
     let listens = invocation.flags.bool("listen");
     let (name, proposal) = match (invocation.arguments.as_slice(), listens) {
         ([name], true) => (name, None),

@@ -15,7 +15,7 @@ struct OfEndpoint {
     settings: Settings,
 }
 
-pub(super) fn show(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn show(invocation: &Invocation<'_>) -> Outcome {
     let names: Vec<String> = invocation.arguments.iter().map(|name| text(name)).collect();
     for_each_member(invocation, false, |endpoint, settings| {
         let all = &mut settings.settings;
@@ -40,7 +40,7 @@ pub(super) fn show(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn reload(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn reload(invocation: &Invocation<'_>) -> Outcome {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("config reload takes no arguments"));
     }

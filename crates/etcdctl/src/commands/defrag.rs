@@ -13,7 +13,7 @@ use crate::{Exit, Failure};
 const DATA_DIR_NOTICE: &str =
     "Use `etcdutl defrag` instead. The --data-dir is going to be decomissioned in v3.6.\n";
 
-pub(super) fn defrag(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn defrag(invocation: &Invocation<'_>) -> Outcome {
     let data = invocation.flags.text("data-dir");
     if !data.is_empty() {
         terminal::error_line(DATA_DIR_NOTICE);

@@ -23,7 +23,7 @@ struct Report<'a> {
     members: &'a [Member],
 }
 
-pub(super) fn doctor(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn doctor(invocation: &Invocation<'_>) -> Outcome {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("doctor takes no arguments"));
     }

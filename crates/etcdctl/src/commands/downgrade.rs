@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::command_line::Invocation;
 use crate::output::Answer;
 
-pub(super) fn downgrade(invocation: &Invocation<'_>, action: DowngradeAction) -> Outcome {
+pub(crate) fn downgrade(invocation: &Invocation<'_>, action: DowngradeAction) -> Outcome {
     let version = match (action, invocation.arguments.as_slice()) {
         (DowngradeAction::Cancel, _) => String::new(),
         (_, []) => return Err(Failure::arguments("TARGET_VERSION not provided")),

@@ -15,7 +15,7 @@ use crate::terminal;
 use crate::{Exit, Failure};
 
 /// Asks all endpoints at once and lists them in the order of their answers.
-pub(super) fn health(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn health(invocation: &Invocation<'_>) -> Outcome {
     run(invocation, async |globals| {
         let mut checks = JoinSet::new();
         for endpoint in endpoints_of(invocation, &globals).await? {
@@ -79,7 +79,7 @@ async fn check_health(globals: Globals, endpoint: String) -> Health {
     health
 }
 
-pub(super) fn status(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn status(invocation: &Invocation<'_>) -> Outcome {
     run(invocation, async |globals| {
         let client = globals.client().await?;
         let endpoints = endpoints_of(invocation, &globals).await?;
@@ -102,7 +102,7 @@ pub(super) fn status(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn hash_kv(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn hash_kv(invocation: &Invocation<'_>) -> Outcome {
     let revision = invocation.flags.int("rev");
     run(invocation, async |globals| {
         let client = globals.client().await?;

@@ -7,7 +7,7 @@ use pflag::Flags;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 
-use super::{Outcome, only_argument, run, show, text};
+use super::{Outcome, run, show, text};
 use crate::command_line::Invocation;
 use crate::output::{Answer, Format};
 use crate::terminal;
@@ -16,7 +16,7 @@ use crate::{Exit, Failure};
 /// A NUL byte: the lowest key, and as a range end, "no end".
 const NUL: Bytes = Bytes::from_static(&[0]);
 
-pub(super) fn get(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn get(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
     let request = range_request(flags, &invocation.arguments)?;
     let (count_only, value_only) = (flags.bool("count-only"), flags.bool("print-value-only"));
@@ -39,7 +39,7 @@ pub(super) fn get(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn put(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn put(invocation: &Invocation<'_>) -> Outcome {
     let request = put_request(&invocation.flags, &invocation.arguments, terminal::read_rest)?;
     run(invocation, async |globals| {
         let response = globals.client().await?.put_with(request).await.map_err(Failure::error)?;
@@ -47,7 +47,7 @@ pub(super) fn put(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn del(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn del(invocation: &Invocation<'_>) -> Outcome {
     let request = delete_request(&invocation.flags, &invocation.arguments)?;
     run(invocation, async |globals| {
         let response =
@@ -56,8 +56,8 @@ pub(super) fn del(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn compaction(invocation: &Invocation<'_>) -> Outcome {
-    let argument = only_argument(invocation, "compaction command needs 1 argument")?;
+pub(crate) fn compaction(invocation: &Invocation<'_>) -> Outcome {
+    let argument = invocation.only_argument("compaction command needs 1 argument")?;
     let revision = strconv::parse_int(&text(argument), 10).map_err(Failure::error)?;
     let request = CompactionRequest { revision, physical: invocation.flags.bool("physical") };
     run(invocation, async |globals| {

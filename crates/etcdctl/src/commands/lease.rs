@@ -2,14 +2,14 @@
 
 use gotext::strconv;
 
-use super::{Outcome, only_argument, run, show, text};
+use super::{Outcome, run, show, text};
 use crate::command_line::Invocation;
 use crate::output::{Answer, Format};
 use crate::terminal;
 use crate::{Exit, Failure};
 
-pub(super) fn grant(invocation: &Invocation<'_>) -> Outcome {
-    let argument = only_argument(invocation, "lease grant command needs TTL argument")?;
+pub(crate) fn grant(invocation: &Invocation<'_>) -> Outcome {
+    let argument = invocation.only_argument("lease grant command needs TTL argument")?;
     let ttl = strconv::parse_int(&text(argument), 10).map_err(|error| {
         let meant = pflag::flag("ttl", pflag::Kind::Int, "", "").suggestion(&text(argument));
         Failure::arguments(format!("bad TTL ({error}){meant}"))
@@ -22,8 +22,8 @@ pub(super) fn grant(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn revoke(invocation: &Invocation<'_>) -> Outcome {
-    let id = lease_id(only_argument(invocation, "lease revoke command needs 1 argument")?)?;
+pub(crate) fn revoke(invocation: &Invocation<'_>) -> Outcome {
+    let id = lease_id(invocation.only_argument("lease revoke command needs 1 argument")?)?;
     run(invocation, async |globals| {
         let response = globals.client().await?.lease_revoke(id).await;
         let response = response
@@ -32,9 +32,9 @@ pub(super) fn revoke(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn time_to_live(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn time_to_live(invocation: &Invocation<'_>) -> Outcome {
     let argument =
-        only_argument(invocation, "lease timetolive command needs lease ID as argument")?;
+        invocation.only_argument("lease timetolive command needs lease ID as argument")?;
     let keys = invocation.flags.bool("keys");
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -44,18 +44,16 @@ pub(super) fn time_to_live(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn list(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
     run(invocation, async |globals| {
         let response = globals.client().await?.lease_leases().await.map_err(bad_connection)?;
         show(Answer::LeaseList(&response), globals.style)
     })
 }
 
-pub(super) fn keep_alive(invocation: &Invocation<'_>) -> Outcome {
-    let id = lease_id(only_argument(
-        invocation,
-        "lease keep-alive command needs lease ID as argument",
-    )?)?;
+pub(crate) fn keep_alive(invocation: &Invocation<'_>) -> Outcome {
+    let id =
+        lease_id(invocation.only_argument("lease keep-alive command needs lease ID as argument")?)?;
     let once = invocation.flags.bool("once");
     run(invocation, async |globals| {
         if once {

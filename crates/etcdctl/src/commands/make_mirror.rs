@@ -33,7 +33,7 @@ use tokio::time::{Instant, timeout_at};
 use self::history::History;
 use self::writer::{Change, TXN_BYTES_MAX, Writer};
 use super::errors::may_pass;
-use super::{Outcome, only_argument, run, text, watch};
+use super::{Outcome, run, text, watch};
 use crate::Failure;
 use crate::command_line::Invocation;
 use crate::log::Line;
@@ -57,9 +57,9 @@ const LATE_PUT_INTERVAL: Duration = Duration::from_secs(2);
 const FIRST_PAGE_KEYS: i64 = 16;
 const PAGE_KEYS_MAX: i64 = 1000;
 
-pub(super) fn make_mirror(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn make_mirror(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
-    let endpoint = only_argument(invocation, "make-mirror takes one destination argument")?;
+    let endpoint = invocation.only_argument("make-mirror takes one destination argument")?;
     let prefixes = Prefixes::new(flags)?;
     run(invocation, async |globals| {
         let destination = globals.of_destination(&text(endpoint), flags)?;

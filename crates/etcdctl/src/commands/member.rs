@@ -4,18 +4,18 @@ mod cluster;
 mod reconfigure;
 mod report;
 
-pub(super) use reconfigure::{replace, shrink};
+pub(crate) use reconfigure::{replace, shrink};
 
 use gotext::strconv;
 use proto::etcdserverpb::{MemberAddRequest, MemberAddResponse, MemberUpdateRequest};
 
-use super::{Outcome, kv, only_argument, run, show, text};
+use super::{Outcome, kv, run, show, text};
 use crate::Failure;
 use crate::command_line::Invocation;
 use crate::output::{Answer, Format};
 use crate::terminal;
 
-pub(super) fn list(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
     let linearizable = !kv::is_serializable(&invocation.flags)?;
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -24,7 +24,7 @@ pub(super) fn list(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn add(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn add(invocation: &Invocation<'_>) -> Outcome {
     let name = match invocation.arguments.as_slice() {
         [] => return Err(Failure::arguments("member name not provided")),
         [name] => text(name),
@@ -86,7 +86,7 @@ fn environment_text(variables: &[(&str, String)]) -> String {
     variables.iter().map(line).collect()
 }
 
-pub(super) fn remove(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn remove(invocation: &Invocation<'_>) -> Outcome {
     let id = member_id(invocation)?;
     run(invocation, async |globals| {
         let response = globals.client().await?.member_remove(id).await.map_err(Failure::error)?;
@@ -94,7 +94,7 @@ pub(super) fn remove(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn update(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn update(invocation: &Invocation<'_>) -> Outcome {
     let id = member_id(invocation)?;
     let urls = peer_urls(invocation)?;
     run(invocation, async |globals| {
@@ -105,7 +105,7 @@ pub(super) fn update(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(super) fn promote(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn promote(invocation: &Invocation<'_>) -> Outcome {
     let id = member_id(invocation)?;
     run(invocation, async |globals| {
         let response = globals.client().await?.member_promote(id).await.map_err(Failure::error)?;
@@ -114,7 +114,7 @@ pub(super) fn promote(invocation: &Invocation<'_>) -> Outcome {
 }
 
 fn member_id(invocation: &Invocation<'_>) -> Result<u64, Failure> {
-    parse_id(only_argument(invocation, "member ID is not provided")?)
+    parse_id(invocation.only_argument("member ID is not provided")?)
 }
 
 fn parse_id(argument: &[u8]) -> Result<u64, Failure> {

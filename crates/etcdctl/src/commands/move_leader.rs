@@ -3,14 +3,14 @@
 use gotext::strconv;
 use tokio::task::JoinSet;
 
-use super::{Outcome, member_at, only_argument, run, show, text};
+use super::{Outcome, member_at, run, show, text};
 use crate::Failure;
 use crate::command_line::Invocation;
 use crate::output::Answer;
 
 /// Finds the leader among the endpoints, since only it can hand leadership over.
-pub(super) fn move_leader(invocation: &Invocation<'_>) -> Outcome {
-    let argument = only_argument(invocation, "move-leader command needs 1 argument")?;
+pub(crate) fn move_leader(invocation: &Invocation<'_>) -> Outcome {
+    let argument = invocation.only_argument("move-leader command needs 1 argument")?;
     let target = strconv::parse_uint(&text(argument), 16).map_err(Failure::arguments)?;
     run(invocation, async |globals| {
         let client = globals.client().await?;

@@ -41,7 +41,7 @@ use crate::globals::Globals;
 use crate::output::Format;
 use crate::{Exit, Failure};
 
-pub(super) fn revert(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn revert(invocation: &Invocation<'_>) -> Outcome {
     let mut settings = Settings::read(invocation)?;
     run(invocation, async |globals| execute(invocation, &mut settings, &globals).await)
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use client::Client;
 
-use super::{Outcome, io_error_text, only_argument, run, text};
+use super::{Outcome, run, text};
 use crate::command_line::Invocation;
 use crate::globals::Globals;
 use crate::log::Line;
@@ -32,8 +32,8 @@ const OPENING_HEAD_START: Duration = Duration::from_millis(5);
 /// Time for the response of each further endpoint, once one is chosen.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
-    let path = text(only_argument(invocation, "snapshot save expects one argument")?);
+pub(crate) fn save(invocation: &Invocation<'_>) -> Outcome {
+    let path = text(invocation.only_argument("snapshot save expects one argument")?);
     run(invocation, async |mut globals| {
         // etcd refuses these too. But a flag cannot override the variable, which all other commands need.
         if globals.endpoints.len() > 1 && !invocation.flags.is_given("endpoints") {
@@ -55,7 +55,7 @@ pub(super) fn save(invocation: &Invocation<'_>) -> Outcome {
         }
         let partial = format!("{path}.part");
         let file = create(&partial)?;
-        let created = file.metadata().map_err(|error| interrupted(io_error_text(&error)))?;
+        let created = file.metadata().map_err(|error| interrupted(gotext::system_error(&error)))?;
         let outcome = fetch(&globals, &client, endpoint, file, &partial, &path).await;
         if outcome.is_err() && check_not_replaced(&created, &partial).is_ok() {
             // Best effort: the reason for the failure is what the user needs.
@@ -125,12 +125,12 @@ async fn current_endpoint(globals: &Globals) -> Result<String, Failure> {
     })
 }
 
-pub(super) fn status(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn status(invocation: &Invocation<'_>) -> Outcome {
     terminal::error_line("Deprecated: Use `etcdutl snapshot status` instead.\n");
     etcdutl::status(invocation)
 }
 
-pub(super) fn restore(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn restore(invocation: &Invocation<'_>) -> Outcome {
     terminal::error_line("Deprecated: Use `etcdutl snapshot restore` instead.\n");
     etcdutl::restore(invocation)
 }
@@ -159,7 +159,7 @@ async fn fetch(
     if size_bytes % PAGE_BYTES_MIN != SHA256_BYTES {
         return Err(interrupted(format!("sha256 checksum not found [bytes: {size_bytes}]")));
     }
-    file.sync_all().map_err(|error| interrupted(io_error_text(&error)))?;
+    file.sync_all().map_err(|error| interrupted(gotext::system_error(&error)))?;
     let mut line = log("fetched snapshot")
         .text("endpoint", endpoint)
         .text("size", &gotext::format_bytes(size_bytes))
@@ -169,7 +169,10 @@ async fn fetch(
     }
     line.print();
     finish(file, partial, path).map_err(|error| {
-        interrupted(format!("could not rename {partial} to {path} ({})", io_error_text(&error)))
+        interrupted(format!(
+            "could not rename {partial} to {path} ({})",
+            gotext::system_error(&error)
+        ))
     })?;
     log("saved").text("path", path).print();
     Ok(version)
@@ -197,7 +200,7 @@ fn create(partial: &str) -> Result<File, Failure> {
         created => created,
     };
     created.map_err(|error| {
-        let reason = format!("open {partial}: {}", io_error_text(&error));
+        let reason = format!("open {partial}: {}", gotext::system_error(&error));
         interrupted(format!("could not open {partial} ({reason})"))
     })
 }
@@ -233,7 +236,7 @@ async fn stream_into(
     log("fetching snapshot").text("endpoint", endpoint).print();
     let mut received = Received { size_bytes: 0, version: String::new() };
     while let Some(chunk) = stream.message().await.map_err(interrupted)? {
-        file.write_all(&chunk.blob).map_err(|error| interrupted(io_error_text(&error)))?;
+        file.write_all(&chunk.blob).map_err(|error| interrupted(gotext::system_error(&error)))?;
         received.size_bytes += chunk.blob.len() as u64;
         if received.version.is_empty() {
             received.version = chunk.version;

@@ -7,7 +7,7 @@ use super::{Outcome, run};
 use crate::command_line::Invocation;
 use crate::{Exit, Failure, terminal};
 
-pub(super) fn create(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn create(invocation: &Invocation<'_>) -> Outcome {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments(
             "snapshot create takes no arguments; 'snapshot save' writes a file",

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Allows for a later request that travels longer than the one that started the scan.
 const SCAN_AGE_MARGIN: Duration = Duration::from_millis(50);
 
-pub(super) fn top(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn top(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
     let prefix = match invocation.arguments.as_slice() {
         [] => Vec::new(),

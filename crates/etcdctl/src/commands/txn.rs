@@ -31,7 +31,7 @@ use crate::spec;
 use crate::terminal;
 use crate::{Exit, Failure};
 
-pub(super) fn txn(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn txn(invocation: &Invocation<'_>) -> Outcome {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("txn command does not accept argument"));
     }

@@ -26,7 +26,7 @@ const NO_COMMANDS: &str = "bad number of arguments (found separator --, but no c
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
 const RANGE_AND_PREFIX: &str = "`range_end` and `--prefix` are mutually exclusive";
 
-pub(super) fn watch(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn watch(invocation: &Invocation<'_>) -> Outcome {
     let environment = Environment::read()?;
     if invocation.flags.bool("interactive") {
         return run(invocation, async |globals| {
@@ -327,7 +327,7 @@ pub(super) fn spawn_error(program: &str, error: &std::io::Error) -> String {
             strconv::quote(program.as_bytes())
         );
     }
-    format!("fork/exec {program}: {}", super::io_error_text(error))
+    format!("fork/exec {program}: {}", gotext::system_error(error))
 }
 
 #[cfg(test)]

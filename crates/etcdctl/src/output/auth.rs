@@ -7,9 +7,9 @@ use prost::Message as _;
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
-use serde::Serialize;
 
-use super::{Format, Style, fields, json};
+use super::json_writer::Json as _;
+use super::{Format, Style, fields};
 use crate::{Exit, Failure};
 
 /// An answer to print, by command.
@@ -144,71 +144,15 @@ fn protobuf(answer: Answer<'_>) -> Vec<u8> {
     }
 }
 
-/// The fields of all these answers in Go's order; empty ones are left out.
-#[derive(Default, Serialize)]
-struct Body<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<json::Header>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    enabled: bool,
-    #[serde(rename = "authRevision", skip_serializing_if = "json::is_zero")]
-    auth_revision: u64,
-    #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    roles: &'a [String],
-    #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    users: &'a [String],
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    perm: Vec<PermissionView<'a>>,
-}
-
-#[derive(Serialize)]
-struct PermissionView<'a> {
-    #[serde(rename = "permType", skip_serializing_if = "json::is_zero")]
-    perm_type: i32,
-    #[serde(skip_serializing_if = "json::is_zero", serialize_with = "json::base64_bytes")]
-    key: &'a [u8],
-    #[serde(skip_serializing_if = "json::is_zero", serialize_with = "json::base64_bytes")]
-    range_end: &'a [u8],
-}
-
 fn in_json(answer: Answer<'_>) -> String {
-    let header = |of: Option<&pb::ResponseHeader>| of.map(json::Header::from);
-    let body = match answer {
-        Answer::Done { header: of, .. } => Body { header: header(of), ..Body::default() },
-        Answer::Status(response) => Body {
-            header: header(response.header.as_ref()),
-            enabled: response.enabled,
-            auth_revision: response.auth_revision,
-            ..Body::default()
-        },
-        Answer::UserGet { response, .. } => Body {
-            header: header(response.header.as_ref()),
-            roles: &response.roles,
-            ..Body::default()
-        },
-        Answer::UserList(response) => Body {
-            header: header(response.header.as_ref()),
-            users: &response.users,
-            ..Body::default()
-        },
-        Answer::RoleGet { response, .. } => Body {
-            header: header(response.header.as_ref()),
-            perm: response
-                .perm
-                .iter()
-                .map(|permission| PermissionView {
-                    perm_type: permission.perm_type,
-                    key: &permission.key,
-                    range_end: &permission.range_end,
-                })
-                .collect(),
-            ..Body::default()
-        },
-        Answer::RoleList(response) => Body {
-            header: header(response.header.as_ref()),
-            roles: &response.roles,
-            ..Body::default()
-        },
-    };
-    json::line(&body)
+    match answer {
+        Answer::Done { header, .. } => {
+            pb::AuthUserAddResponse { header: header.copied() }.json_line()
+        }
+        Answer::Status(response) => response.json_line(),
+        Answer::UserGet { response, .. } => response.json_line(),
+        Answer::UserList(response) => response.json_line(),
+        Answer::RoleGet { response, .. } => response.json_line(),
+        Answer::RoleList(response) => response.json_line(),
+    }
 }

@@ -2,7 +2,8 @@
 
 use pflag::{Flag, Kind, flag};
 
-use super::{Action, Command, PEER_URLS, leaf, switch};
+use super::{Command, PEER_URLS, leaf, switch};
+use crate::commands;
 
 const DRY_RUN: Flag = switch("dry-run", "list the changes without making them");
 
@@ -42,7 +43,7 @@ pub(super) fn replace() -> Command {
             " <oldMemberID> <newMemberName> --peer-urls <urls> [options]",
             "Replaces a member with a new one",
             REPLACE,
-            Action::MemberReplace,
+            commands::member::replace,
         )
     }
 }
@@ -57,7 +58,7 @@ pub(super) fn shrink() -> Command {
             " --keep <members> [options]",
             "Removes all members except the given ones",
             SHRINK,
-            Action::MemberShrink,
+            commands::member::shrink,
         )
     }
 }

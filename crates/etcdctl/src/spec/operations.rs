@@ -2,7 +2,8 @@
 
 use pflag::{Flag, Kind, flag};
 
-use super::{Action, CLUSTER, Command, group, leaf, switch};
+use super::{CLUSTER, Command, group, leaf, switch};
+use crate::commands;
 
 const TOP: &[Flag] = &[
     switch("cluster", "add up the requests to all members of the cluster"),
@@ -25,7 +26,7 @@ pub(super) fn doctor() -> Command {
                It needs no quorum. It works against etcd too, and lists what it could not check.\n\n\
                Exit codes: 0 no problem, 1 warnings, 2 a critical problem, 3 the result is unknown,\n\
                4 no problem was found, but some checks could not run.",
-        ..leaf("doctor", "", "Checks the cluster for problems", &[], Action::Doctor)
+        ..leaf("doctor", "", "Checks the cluster for problems", &[], commands::doctor::doctor)
     }
 }
 
@@ -40,7 +41,7 @@ pub(super) fn top() -> Command {
             " [options] [prefix]",
             "Shows which keys and clients use the cluster",
             TOP,
-            Action::Top,
+            commands::top::top,
         )
     }
 }
@@ -51,14 +52,14 @@ pub(super) fn config() -> Command {
         " [options] [flag...]",
         "Shows the settings in force and their sources",
         CLUSTER,
-        Action::ConfigShow,
+        commands::config::show,
     );
     let reload = leaf(
         "reload",
         " [options]",
         "Makes members read their --runtime-config-file again",
         CLUSTER,
-        Action::ConfigReload,
+        commands::config::reload,
     );
     Command {
         abbreviation_min: 3,

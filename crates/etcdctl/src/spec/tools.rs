@@ -3,7 +3,8 @@
 use etcdutl::STORE_FLAGS;
 use pflag::{Flag, Kind, flag};
 
-use super::{Action, Command, group, leaf, switch};
+use super::{Command, group, leaf, switch};
+use crate::commands;
 
 const MAKE_MIRROR: &[Flag] = &[
     flag("dest-cacert", Kind::Text, "", "like --cacert, for the destination"),
@@ -74,7 +75,7 @@ pub(super) fn make_mirror() -> Command {
         " [options] <destination>",
         "Copies keys to another cluster, and then their changes",
         MAKE_MIRROR,
-        Action::MakeMirror,
+        commands::make_mirror::make_mirror,
     )
 }
 
@@ -92,7 +93,7 @@ pub(super) fn revert() -> Command {
             " --prefix <prefix> --to-revision <revision> [options]",
             "Undoes changes and deletions of keys, from history or from a backup",
             REVERT,
-            Action::Revert,
+            commands::revert::revert,
         )
     }
 }
@@ -107,7 +108,7 @@ pub(super) fn check() -> Command {
                 " [options]",
                 "Checks the cluster's write throughput and latency",
                 PERF,
-                Action::CheckPerf,
+                commands::check::perf,
             ),
             Command {
                 long: "Writes many keys and compares the memory of the first endpoint's member before and after.",
@@ -116,7 +117,7 @@ pub(super) fn check() -> Command {
                     " [options]",
                     "Checks a server's memory usage for a number of keys",
                     DATASCALE,
-                    Action::CheckDatascale,
+                    commands::check::datascale,
                 )
             },
         ],

@@ -5,7 +5,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::cluster::{Call, CallError, Cluster, Member, Reply};
-use super::spec::AdminCommand;
 use super::syntax::Invocation;
 use super::url::clean_path;
 use super::{Failure, Outcome};
@@ -13,30 +12,6 @@ use crate::commands::check_urls;
 use crate::terminal;
 
 const JSON: &str = "application/json";
-
-pub(super) async fn run(invocation: &Invocation, command: AdminCommand) -> Outcome {
-    match command {
-        AdminCommand::MemberList => member_list(invocation).await,
-        AdminCommand::MemberAdd => member_add(invocation).await,
-        AdminCommand::MemberRemove => member_remove(invocation).await,
-        AdminCommand::MemberUpdate => member_update(invocation).await,
-        AdminCommand::UserList => list(invocation, "users", "user").await,
-        AdminCommand::RoleList => list(invocation, "roles", "role").await,
-        AdminCommand::UserAdd => user_add(invocation).await,
-        AdminCommand::UserGet => user_get(invocation).await,
-        AdminCommand::UserRemove => remove(invocation, "users", "User").await,
-        AdminCommand::UserPassword => user_password(invocation).await,
-        AdminCommand::UserGrant => user_change(invocation, "grant").await,
-        AdminCommand::UserRevoke => user_change(invocation, "revoke").await,
-        AdminCommand::RoleAdd => role_add(invocation).await,
-        AdminCommand::RoleGet => role_get(invocation).await,
-        AdminCommand::RoleRemove => remove(invocation, "roles", "Role").await,
-        AdminCommand::RoleGrant => role_change(invocation, "grant").await,
-        AdminCommand::RoleRevoke => role_change(invocation, "revoke").await,
-        AdminCommand::AuthEnable => authentication(invocation, "PUT", "Enabled").await,
-        AdminCommand::AuthDisable => authentication(invocation, "DELETE", "Disabled").await,
-    }
-}
 
 /// A client with the limit of the command that begins now.
 struct Session {
@@ -121,7 +96,7 @@ fn role_name(invocation: &Invocation) -> Result<String, Failure> {
     only_argument(invocation, "Please provide a role name")
 }
 
-async fn member_list(invocation: &Invocation) -> Outcome {
+pub(super) async fn member_list(invocation: &Invocation) -> Outcome {
     no_arguments(invocation)?;
     let mut session = Session::open(invocation).await?;
     let members = session.cluster.members(session.deadline).await.map_err(Failure::plain)?;
@@ -153,7 +128,7 @@ fn peer_urls(urls: &str) -> Result<Value, Failure> {
     Ok(json!({ "peerURLs": urls }))
 }
 
-async fn member_add(invocation: &Invocation) -> Outcome {
+pub(super) async fn member_add(invocation: &Invocation) -> Outcome {
     let [name, url] = invocation.arguments.as_slice() else {
         return Err(Failure::plain("Provide a name and a single member peerURL"));
     };
@@ -182,7 +157,7 @@ async fn member_add(invocation: &Invocation) -> Outcome {
     Ok(())
 }
 
-async fn member_remove(invocation: &Invocation) -> Outcome {
+pub(super) async fn member_remove(invocation: &Invocation) -> Outcome {
     let id = only_argument(invocation, "Provide a single member ID")?;
     let mut session = Session::open(invocation).await?;
     let members = session.cluster.members(session.deadline).await.map_err(|error| {
@@ -208,7 +183,7 @@ async fn member_remove(invocation: &Invocation) -> Outcome {
     Ok(())
 }
 
-async fn member_update(invocation: &Invocation) -> Outcome {
+pub(super) async fn member_update(invocation: &Invocation) -> Outcome {
     let [id, urls] = invocation.arguments.as_slice() else {
         return Err(Failure::plain(
             "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)",
@@ -227,7 +202,11 @@ async fn member_update(invocation: &Invocation) -> Outcome {
     Ok(())
 }
 
-async fn authentication(invocation: &Invocation, method: &'static str, done: &str) -> Outcome {
+pub(super) async fn authentication(
+    invocation: &Invocation,
+    method: &'static str,
+    done: &str,
+) -> Outcome {
     no_arguments(invocation)?;
     Session::open_for_auth(invocation).await?.change(method, "/v2/auth/enable", None).await?;
     terminal::out_line(&format!("Authentication {done}"));
@@ -235,7 +214,7 @@ async fn authentication(invocation: &Invocation, method: &'static str, done: &st
 }
 
 /// `user list` and `role list`.
-async fn list(invocation: &Invocation, kind: &str, name: &str) -> Outcome {
+pub(super) async fn list(invocation: &Invocation, kind: &str, name: &str) -> Outcome {
     no_arguments(invocation)?;
     let mut session = Session::open_for_auth(invocation).await?;
     let reply = session.ask("GET", &format!("/v2/auth/{kind}"), None).await;
@@ -255,7 +234,7 @@ async fn list(invocation: &Invocation, kind: &str, name: &str) -> Outcome {
 }
 
 /// `user remove` and `role remove`.
-async fn remove(invocation: &Invocation, kind: &str, title: &str) -> Outcome {
+pub(super) async fn remove(invocation: &Invocation, kind: &str, title: &str) -> Outcome {
     let name = if kind == "users" { user_name(invocation) } else { role_name(invocation) }?;
     let mut session = Session::open_for_auth(invocation).await?;
     session.change("DELETE", &format!("/v2/auth/{kind}/{name}"), None).await?;
@@ -263,7 +242,7 @@ async fn remove(invocation: &Invocation, kind: &str, title: &str) -> Outcome {
     Ok(())
 }
 
-async fn user_add(invocation: &Invocation) -> Outcome {
+pub(super) async fn user_add(invocation: &Invocation) -> Outcome {
     let argument = user_name(invocation)?;
     let mut session = Session::open_for_auth(invocation).await?;
     let (name, password) = match argument.split_once(':') {
@@ -281,7 +260,7 @@ fn ask_password() -> Result<String, Failure> {
         .map_err(|error| Failure::plain(format!("Error reading password: {error}")))
 }
 
-async fn user_password(invocation: &Invocation) -> Outcome {
+pub(super) async fn user_password(invocation: &Invocation) -> Outcome {
     let name = user_name(invocation)?;
     let mut session = Session::open_for_auth(invocation).await?;
     let user = json!({ "user": name, "password": ask_password()?, "roles": null });
@@ -290,7 +269,7 @@ async fn user_password(invocation: &Invocation) -> Outcome {
     Ok(())
 }
 
-async fn user_get(invocation: &Invocation) -> Outcome {
+pub(super) async fn user_get(invocation: &Invocation) -> Outcome {
     let name = user_name(invocation)?;
     let mut session = Session::open_for_auth(invocation).await?;
     let reply = session.change("GET", &format!("/v2/auth/users/{name}"), None).await?;
@@ -310,7 +289,7 @@ fn role_names(roles: &[Value]) -> Vec<&str> {
 }
 
 /// `user grant` and `user revoke`.
-async fn user_change(invocation: &Invocation, change: &str) -> Outcome {
+pub(super) async fn user_change(invocation: &Invocation, change: &str) -> Outcome {
     let roles: Vec<String> = invocation.flags.all("roles").map(text).collect();
     if roles.is_empty() {
         return Err(Failure::plain("No roles specified; please use `--roles`"));
@@ -323,7 +302,7 @@ async fn user_change(invocation: &Invocation, change: &str) -> Outcome {
     Ok(())
 }
 
-async fn role_add(invocation: &Invocation) -> Outcome {
+pub(super) async fn role_add(invocation: &Invocation) -> Outcome {
     let name = role_name(invocation)?;
     let mut session = Session::open_for_auth(invocation).await?;
     let path = format!("/v2/auth/roles/{name}");
@@ -340,7 +319,7 @@ fn no_permissions() -> Value {
     json!({ "kv": { "read": null, "write": null } })
 }
 
-async fn role_get(invocation: &Invocation) -> Outcome {
+pub(super) async fn role_get(invocation: &Invocation) -> Outcome {
     let name = role_name(invocation)?;
     let mut session = Session::open_for_auth(invocation).await?;
     let reply = session.change("GET", &format!("/v2/auth/roles/{name}"), None).await?;
@@ -358,7 +337,7 @@ async fn role_get(invocation: &Invocation) -> Outcome {
 }
 
 /// `role grant` and `role revoke`.
-async fn role_change(invocation: &Invocation, change: &str) -> Outcome {
+pub(super) async fn role_change(invocation: &Invocation, change: &str) -> Outcome {
     let flags = &invocation.flags;
     let path = flags.text("path");
     if path.is_empty() {

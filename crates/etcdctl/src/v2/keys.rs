@@ -9,7 +9,8 @@ use super::spec::KeyCommand;
 use super::syntax::{Invocation, Values};
 use super::url::encode_form;
 use super::{Failure, Outcome};
-use crate::{output, terminal};
+use crate::output::json_writer::{Json as _, Serialized};
+use crate::terminal;
 
 pub(super) const EMPTY_BODY: &str = "client: response body is empty";
 const INVALID_JSON: &str =
@@ -79,7 +80,7 @@ impl Response {
         match format {
             "simple" => terminal::out_line(&self.simple()),
             "extended" => terminal::out_line(&self.extended()),
-            "json" => terminal::out(output::json::line(self).as_bytes()),
+            "json" => terminal::out(Serialized(self).json_line().as_bytes()),
             other => terminal::error_line(&format!("Unsupported output format: {other}")),
         }
     }
@@ -123,7 +124,11 @@ pub(super) fn path(key: &[u8]) -> Vec<u8> {
     [b"/v2/keys", slash, key].concat()
 }
 
-pub(super) async fn run(invocation: &Invocation, command: KeyCommand) -> Outcome {
+pub(super) fn run(invocation: &Invocation, command: KeyCommand) -> Outcome {
+    super::block_on(request(invocation, command))
+}
+
+async fn request(invocation: &Invocation, command: KeyCommand) -> Outcome {
     let mut cluster = Cluster::open(&invocation.globals).await?;
     let flags = &invocation.flags;
     let call = match command {

@@ -27,12 +27,12 @@ mod watch;
 use std::ffi::OsString;
 use std::fmt::Display;
 use std::os::unix::ffi::OsStringExt as _;
+use std::pin::Pin;
 
 use crate::terminal;
 use cluster::{CallError, numbered};
 use etcdutl::BackupPaths;
-use spec::Action;
-use syntax::{Answer, Invocation, Values};
+use syntax::{Answer, Values};
 
 type Outcome = Result<(), Failure>;
 
@@ -82,7 +82,7 @@ pub(crate) fn run(arguments: Vec<OsString>) -> i32 {
             return exit;
         }
     };
-    match dispatch(&invocation) {
+    match (invocation.command.run)(&invocation) {
         Ok(()) => 0,
         Err(Failure { exit, text }) => {
             terminal::err(text.as_bytes());
@@ -91,24 +91,14 @@ pub(crate) fn run(arguments: Vec<OsString>) -> i32 {
     }
 }
 
-fn dispatch(invocation: &Invocation) -> Outcome {
-    if invocation.action == Action::Backup {
-        return backup(&invocation.flags);
-    }
+/// Runs a command's calls. The future's type is erased, so that the runtime's code is compiled once.
+fn block_on(calls: impl Future<Output = Outcome>) -> Outcome {
+    let calls: Pin<Box<dyn Future<Output = Outcome>>> = Box::pin(calls);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::plain(format!("start the runtime: {error}")))?;
-    runtime.block_on(async {
-        match invocation.action {
-            Action::Group | Action::Backup => Ok(()),
-            Action::ClusterHealth => health::check(invocation).await,
-            Action::Watch => watch::watch(invocation).await,
-            Action::ExecWatch => watch::exec_watch(invocation).await,
-            Action::Key(command) => keys::run(invocation, command).await,
-            Action::Admin(command) => admin::run(invocation, command).await,
-        }
-    })
+    runtime.block_on(calls)
 }
 
 /// `backup`, which etcdutl has too. Here it copies the database only with `--with-v3`.

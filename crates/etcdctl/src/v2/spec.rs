@@ -2,20 +2,11 @@
 //!
 //! Upstream: `etcdctl/ctlv2` (3.5.16). The texts of the help are etcd's, since scripts and documents quote them.
 
-use super::syntax::{Command, Flag, Kind};
+use super::syntax::{Command, Flag, Invocation, Kind};
+use super::{Outcome, admin, block_on, health, keys, watch};
 
-/// Selects the function that runs a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    /// A group of commands.
-    Group,
-    Backup,
-    ClusterHealth,
-    Key(KeyCommand),
-    Watch,
-    ExecWatch,
-    Admin(AdminCommand),
-}
+/// The function that runs a command.
+pub(super) type Run = fn(&Invocation) -> Outcome;
 
 /// A command that makes one request about a key or a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,30 +23,6 @@ pub(super) enum KeyCommand {
     UpdateDir,
 }
 
-/// A command about members, users, roles or authentication.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AdminCommand {
-    MemberList,
-    MemberAdd,
-    MemberRemove,
-    MemberUpdate,
-    UserAdd,
-    UserGet,
-    UserList,
-    UserRemove,
-    UserGrant,
-    UserRevoke,
-    UserPassword,
-    RoleAdd,
-    RoleGet,
-    RoleList,
-    RoleRemove,
-    RoleGrant,
-    RoleRevoke,
-    AuthEnable,
-    AuthDisable,
-}
-
 const fn flag(names: &'static [&'static str], kind: Kind, usage: &'static str) -> Flag {
     let default = if matches!(kind, Kind::Int) { "0" } else { "" };
     Flag { names, kind, default, placeholder: "value", usage }
@@ -66,7 +33,7 @@ const fn command(
     arguments: &'static str,
     usage: &'static str,
     flags: &'static [Flag],
-    action: Action,
+    run: Run,
 ) -> Command {
     Command {
         name,
@@ -76,7 +43,7 @@ const fn command(
         description: "",
         flags,
         subcommands: &[],
-        action,
+        run,
     }
 }
 
@@ -85,20 +52,17 @@ const fn group(
     usage: &'static str,
     subcommands: &'static [Command],
 ) -> Command {
-    Command { subcommands, ..command(name, "", usage, &[], Action::Group) }
+    Command { subcommands, ..command(name, "", usage, &[], |_| Ok(())) }
 }
 
 pub(super) static HELP: Flag = flag(&["help", "h"], Kind::Bool, "show help");
 pub(super) static VERSION: Flag = flag(&["version", "v"], Kind::Bool, "print the version");
 
 /// `help`, which the program and each group have. Parsing handles it without its action.
-pub(super) static HELP_COMMAND: Command = command(
-    "help",
-    "[command]",
-    "Shows a list of commands or help for one command",
-    &[],
-    Action::Group,
-);
+pub(super) static HELP_COMMAND: Command =
+    command("help", "[command]", "Shows a list of commands or help for one command", &[], |_| {
+        Ok(())
+    });
 
 /// The flags before the command.
 pub(super) static GLOBAL: &[Flag] = &[
@@ -191,7 +155,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 flag(&["backup-wal-dir"], Kind::Text, "Path to the backup wal dir"),
                 flag(&["with-v3"], Kind::Bool, "Backup v3 backend data"),
             ],
-            Action::Backup,
+            |call| super::backup(&call.flags),
         )
     },
     command(
@@ -203,16 +167,18 @@ pub(super) static COMMANDS: &[Command] = &[
             Kind::Bool,
             "forever check the health every 10 second until CTRL+C",
         )],
-        Action::ClusterHealth,
+        |call| block_on(health::check(call)),
     ),
     command(
         "mk",
         "<key> <value>",
         "make a new key with a given value",
         &[flag(&["in-order"], Kind::Bool, "create in-order key under directory <key>"), TTL],
-        Action::Key(KeyCommand::Make),
+        |call| keys::run(call, KeyCommand::Make),
     ),
-    command("mkdir", "<key>", "make a new directory", &[TTL], Action::Key(KeyCommand::MakeDir)),
+    command("mkdir", "<key>", "make a new directory", &[TTL], |call| {
+        keys::run(call, KeyCommand::MakeDir)
+    }),
     command(
         "rm",
         "<key>",
@@ -231,22 +197,18 @@ pub(super) static COMMANDS: &[Command] = &[
             flag(&["with-value"], Kind::Text, "previous value"),
             flag(&["with-index"], Kind::Int, "previous index"),
         ],
-        Action::Key(KeyCommand::Remove),
+        |call| keys::run(call, KeyCommand::Remove),
     ),
     command(
         "rmdir",
         "<key>",
         "removes the key if it is an empty directory or a key-value pair",
         &[],
-        Action::Key(KeyCommand::RemoveDir),
+        |call| keys::run(call, KeyCommand::RemoveDir),
     ),
-    command(
-        "get",
-        "<key>",
-        "retrieve the value of a key",
-        &[SORT, QUORUM],
-        Action::Key(KeyCommand::Get),
-    ),
+    command("get", "<key>", "retrieve the value of a key", &[SORT, QUORUM], |call| {
+        keys::run(call, KeyCommand::Get)
+    }),
     command(
         "ls",
         "[key]",
@@ -261,7 +223,7 @@ pub(super) static COMMANDS: &[Command] = &[
             flag(&["p"], Kind::Bool, "append slash (/) to directories"),
             QUORUM,
         ],
-        Action::Key(KeyCommand::List),
+        |call| keys::run(call, KeyCommand::List),
     ),
     Command {
         description: SET_DESCRIPTION,
@@ -274,7 +236,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 flag(&["swap-with-value"], Kind::Text, "previous value"),
                 flag(&["swap-with-index"], Kind::Int, "previous index"),
             ],
-            Action::Key(KeyCommand::Set),
+            |call| keys::run(call, KeyCommand::Set),
         )
     },
     command(
@@ -282,22 +244,18 @@ pub(super) static COMMANDS: &[Command] = &[
         "<key>",
         "create a new directory or update an existing directory TTL",
         &[TTL],
-        Action::Key(KeyCommand::SetDir),
+        |call| keys::run(call, KeyCommand::SetDir),
     ),
     command(
         "update",
         "<key> <value>",
         "update an existing key with a given value",
         &[TTL],
-        Action::Key(KeyCommand::Update),
+        |call| keys::run(call, KeyCommand::Update),
     ),
-    command(
-        "updatedir",
-        "<key> <value>",
-        "update an existing directory",
-        &[TTL],
-        Action::Key(KeyCommand::UpdateDir),
-    ),
+    command("updatedir", "<key> <value>", "update an existing directory", &[TTL], |call| {
+        keys::run(call, KeyCommand::UpdateDir)
+    }),
     command(
         "watch",
         "<key>",
@@ -307,7 +265,7 @@ pub(super) static COMMANDS: &[Command] = &[
             AFTER_INDEX,
             flag(&["recursive", "r"], Kind::Bool, "returns all values for key and child keys"),
         ],
-        Action::Watch,
+        |call| block_on(watch::watch(call)),
     ),
     command(
         "exec-watch",
@@ -317,39 +275,35 @@ pub(super) static COMMANDS: &[Command] = &[
             AFTER_INDEX,
             flag(&["recursive", "r"], Kind::Bool, "watch all values for key and child keys"),
         ],
-        Action::ExecWatch,
+        |call| block_on(watch::exec_watch(call)),
     ),
     group(
         "member",
         "member add, remove and list subcommands",
         &[
-            command(
-                "list",
-                " ",
-                "enumerate existing cluster members",
-                &[],
-                Action::Admin(AdminCommand::MemberList),
-            ),
+            command("list", " ", "enumerate existing cluster members", &[], |call| {
+                block_on(admin::member_list(call))
+            }),
             command(
                 "add",
                 "<name> <peerURL>",
                 "add a new member to the etcd cluster",
                 &[],
-                Action::Admin(AdminCommand::MemberAdd),
+                |call| block_on(admin::member_add(call)),
             ),
             command(
                 "remove",
                 "<memberID>",
                 "remove an existing member from the etcd cluster",
                 &[],
-                Action::Admin(AdminCommand::MemberRemove),
+                |call| block_on(admin::member_remove(call)),
             ),
             command(
                 "update",
                 "<memberID> <peerURLs>",
                 "update an existing member in the etcd cluster",
                 &[],
-                Action::Admin(AdminCommand::MemberUpdate),
+                |call| block_on(admin::member_update(call)),
             ),
         ],
     ),
@@ -357,83 +311,45 @@ pub(super) static COMMANDS: &[Command] = &[
         "user",
         "user add, grant and revoke subcommands",
         &[
-            command(
-                "add",
-                "<user>",
-                "add a new user for the etcd cluster",
-                &[],
-                Action::Admin(AdminCommand::UserAdd),
-            ),
-            command(
-                "get",
-                "<user>",
-                "get details for a user",
-                &[],
-                Action::Admin(AdminCommand::UserGet),
-            ),
-            command(
-                "list",
-                "<user>",
-                "list all current users",
-                &[],
-                Action::Admin(AdminCommand::UserList),
-            ),
-            command(
-                "remove",
-                "<user>",
-                "remove a user for the etcd cluster",
-                &[],
-                Action::Admin(AdminCommand::UserRemove),
-            ),
-            command(
-                "grant",
-                "<user>",
-                "grant roles to an etcd user",
-                &[ROLES],
-                Action::Admin(AdminCommand::UserGrant),
-            ),
-            command(
-                "revoke",
-                "<user>",
-                "revoke roles for an etcd user",
-                &[ROLES],
-                Action::Admin(AdminCommand::UserRevoke),
-            ),
-            command(
-                "passwd",
-                "<user>",
-                "change password for a user",
-                &[],
-                Action::Admin(AdminCommand::UserPassword),
-            ),
+            command("add", "<user>", "add a new user for the etcd cluster", &[], |call| {
+                block_on(admin::user_add(call))
+            }),
+            command("get", "<user>", "get details for a user", &[], |call| {
+                block_on(admin::user_get(call))
+            }),
+            command("list", "<user>", "list all current users", &[], |call| {
+                block_on(admin::list(call, "users", "user"))
+            }),
+            command("remove", "<user>", "remove a user for the etcd cluster", &[], |call| {
+                block_on(admin::remove(call, "users", "User"))
+            }),
+            command("grant", "<user>", "grant roles to an etcd user", &[ROLES], |call| {
+                block_on(admin::user_change(call, "grant"))
+            }),
+            command("revoke", "<user>", "revoke roles for an etcd user", &[ROLES], |call| {
+                block_on(admin::user_change(call, "revoke"))
+            }),
+            command("passwd", "<user>", "change password for a user", &[], |call| {
+                block_on(admin::user_password(call))
+            }),
         ],
     ),
     group(
         "role",
         "role add, grant and revoke subcommands",
         &[
-            command(
-                "add",
-                "<role> ",
-                "add a new role for the etcd cluster",
-                &[],
-                Action::Admin(AdminCommand::RoleAdd),
-            ),
-            command(
-                "get",
-                "<role>",
-                "get details for a role",
-                &[],
-                Action::Admin(AdminCommand::RoleGet),
-            ),
-            command("list", " ", "list all roles", &[], Action::Admin(AdminCommand::RoleList)),
-            command(
-                "remove",
-                "<role>",
-                "remove a role from the etcd cluster",
-                &[],
-                Action::Admin(AdminCommand::RoleRemove),
-            ),
+            command("add", "<role> ", "add a new role for the etcd cluster", &[], |call| {
+                block_on(admin::role_add(call))
+            }),
+            command("get", "<role>", "get details for a role", &[], |call| {
+                block_on(admin::role_get(call))
+            }),
+            command("list", " ", "list all roles", &[], |call| {
+                block_on(admin::list(call, "roles", "role"))
+            }),
+            command("remove", "<role>", "remove a role from the etcd cluster", &[], |call| {
+                block_on(admin::remove(call, "roles", "Role"))
+            }),
             command(
                 "grant",
                 "<role>",
@@ -444,7 +360,7 @@ pub(super) static COMMANDS: &[Command] = &[
                     flag(&["write"], Kind::Bool, "Grant write-only access"),
                     flag(&["readwrite", "rw"], Kind::Bool, "Grant read-write access"),
                 ],
-                Action::Admin(AdminCommand::RoleGrant),
+                |call| block_on(admin::role_change(call, "grant")),
             ),
             command(
                 "revoke",
@@ -456,7 +372,7 @@ pub(super) static COMMANDS: &[Command] = &[
                     flag(&["write"], Kind::Bool, "Revoke write access"),
                     flag(&["readwrite", "rw"], Kind::Bool, "Revoke read-write access"),
                 ],
-                Action::Admin(AdminCommand::RoleRevoke),
+                |call| block_on(admin::role_change(call, "revoke")),
             ),
         ],
     ),
@@ -464,20 +380,12 @@ pub(super) static COMMANDS: &[Command] = &[
         "auth",
         "overall auth controls",
         &[
-            command(
-                "enable",
-                " ",
-                "enable auth access controls",
-                &[],
-                Action::Admin(AdminCommand::AuthEnable),
-            ),
-            command(
-                "disable",
-                " ",
-                "disable auth access controls",
-                &[],
-                Action::Admin(AdminCommand::AuthDisable),
-            ),
+            command("enable", " ", "enable auth access controls", &[], |call| {
+                block_on(admin::authentication(call, "PUT", "Enabled"))
+            }),
+            command("disable", " ", "disable auth access controls", &[], |call| {
+                block_on(admin::authentication(call, "DELETE", "Disabled"))
+            }),
         ],
     ),
 ];

@@ -12,7 +12,7 @@
 use gotext::strconv;
 
 use super::help;
-use super::spec::{self, Action};
+use super::spec::{self, Run};
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(super) struct Command {
     pub(super) description: &'static str,
     pub(super) flags: &'static [Flag],
     pub(super) subcommands: &'static [Command],
-    pub(super) action: Action,
+    pub(super) run: Run,
 }
 
 /// The flags that were given.
@@ -67,7 +67,7 @@ struct Given {
 /// A command to run.
 #[derive(Debug)]
 pub(super) struct Invocation {
-    pub(super) action: Action,
+    pub(super) command: &'static Command,
     pub(super) globals: Values,
     pub(super) flags: Values,
     pub(super) arguments: Vec<Vec<u8>>,
@@ -180,7 +180,7 @@ fn parse_leaf(
     rest: &[Vec<u8>],
 ) -> Result<Invocation, Answer> {
     let flags: Vec<&Flag> = command.flags.iter().chain([&spec::HELP]).collect();
-    let words = flags_first(&flags, rest, command.action == Action::ExecWatch);
+    let words = flags_first(&flags, rest, command.name == "exec-watch");
     let (values, arguments, parsed) = parse_flags(&flags, words);
     parsed.and_then(|()| values.check_forms(&flags)).map_err(|error| {
         refusal(format!("Incorrect Usage: {error}\n\n{}", help::command(path, command)), error)
@@ -188,7 +188,7 @@ fn parse_leaf(
     if values.bool("help") {
         return Err(text(help::command(path, command)));
     }
-    Ok(Invocation { action: command.action, globals, flags: values, arguments })
+    Ok(Invocation { command, globals, flags: values, arguments })
 }
 
 fn find(commands: &'static [Command], name: &[u8]) -> Option<&'static Command> {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, join, store_failure};
 use crate::output::Format;
-use crate::{Invocation, Outcome, only_argument, print};
+use crate::{Invocation, Outcome, print};
 
 const DRY_RUN: Flag =
     flag("dry-run", Kind::Bool, "false", "list the backups without deleting them");
@@ -52,7 +52,7 @@ fn open(url: &[u8], flags: &Flags) -> Result<Archive, Failure> {
 
 /// Applies a retention to the current timeline, or to that of `--chain`.
 pub(crate) fn prune(invocation: &Invocation<'_>) -> Outcome {
-    let url = only_argument(invocation, "snapshot prune requires exactly one argument")?;
+    let url = invocation.only_argument("snapshot prune requires exactly one argument")?;
     let count = |name| usize::try_from(invocation.flags.int(name)).unwrap_or(usize::MAX);
     let retention = Retention {
         keep: count("keep"),
@@ -79,7 +79,7 @@ pub(crate) fn prune(invocation: &Invocation<'_>) -> Outcome {
 /// Deletes `--chain`, or its whole timeline.
 pub(crate) fn delete(invocation: &Invocation<'_>) -> Outcome {
     let (url, flags) = (
-        only_argument(invocation, "snapshot delete requires exactly one argument")?,
+        invocation.only_argument("snapshot delete requires exactly one argument")?,
         &invocation.flags,
     );
     let mut archive = open(url, flags)?;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::read::ReadError;
 use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, join, temporary};
 use crate::output::Format;
-use crate::{Invocation, Outcome, only_argument, print};
+use crate::{Invocation, Outcome, print};
 
 const VERIFY: Flag = flag(
     "verify",
@@ -33,7 +33,7 @@ struct Listing<'a> {
 }
 
 pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
-    let url = only_argument(invocation, "snapshot list requires exactly one argument")?;
+    let url = invocation.only_argument("snapshot list requires exactly one argument")?;
     let format = Format::of(invocation)?;
     if format == Format::Fields {
         return Err(Failure::new(Exit::BadFeature, "fields not supported as output format"));

@@ -33,7 +33,7 @@ use pflag::{Failure, Flag, Flags, Kind, flag};
 
 use crate::files::failure;
 use crate::log::{self, text};
-use crate::{Invocation, Outcome, only_argument, print};
+use crate::{Invocation, Outcome, print};
 
 pub use database::{Database, database_at};
 pub(crate) use delete::{DELETE_FLAGS, PRUNE_FLAGS, delete, prune};
@@ -209,7 +209,7 @@ PlanError::Broken { last: Some(last), chain: Some(chain), .. } => {
 
 /// `check store DIRECTORY`. The Helm chart runs it before the members get a backup volume.
 pub(crate) fn check_store(invocation: &Invocation<'_>) -> Outcome {
-    let path = only_argument(invocation, "check store requires exactly one argument")?;
+    let path = invocation.only_argument("check store requires exactly one argument")?;
     let folder = Path::new(OsStr::from_bytes(path));
     archive_store::check_folder(folder)
         .map_err(|error| folder_failure("write to", folder, error))?;

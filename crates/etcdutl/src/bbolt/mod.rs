@@ -20,7 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use gotext::strconv;
-use pflag::{Exit, Failure, Flag, Kind, flag, group, leaf as command};
+use pflag::{Exit, Failure, Flag, Kind, flag, group, leaf};
 use vfs::Dir;
 use vfs::real::RealDir;
 
@@ -28,59 +28,6 @@ use crate::files::{failure, owner_of, parent_of};
 use crate::input::{Input, Located};
 use crate::spec;
 use crate::{Invocation, Outcome};
-
-/// Selects the function that runs a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
-    Buckets,
-    Check,
-    Compact,
-    Dump,
-    Get,
-    Info,
-    Inspect,
-    Keys,
-    Page,
-    PageItem,
-    Pages,
-    Stats,
-    ClearPage,
-    ClearPageElements,
-    CopyPage,
-    FreelistAbandon,
-    FreelistRebuild,
-    MetaUpdate,
-    MetaValidate,
-    RevertMetaPage,
-}
-
-impl Action {
-    /// Flags without which the command does not run.
-    pub(crate) fn required_flags(self) -> &'static [&'static str] {
-        match self {
-            Self::Compact
-            | Self::FreelistAbandon
-            | Self::FreelistRebuild
-            | Self::MetaUpdate
-            | Self::RevertMetaPage => &["output"],
-            Self::ClearPage => &["output", "pageId"],
-            Self::ClearPageElements => &["from-index", "output", "pageId", "to-index"],
-            Self::CopyPage => &["from-page", "output", "to-page"],
-            Self::Buckets
-            | Self::Check
-            | Self::Dump
-            | Self::Get
-            | Self::Info
-            | Self::Inspect
-            | Self::Keys
-            | Self::Page
-            | Self::PageItem
-            | Self::Pages
-            | Self::Stats
-            | Self::MetaValidate => &[],
-        }
-    }
-}
 
 const FORMAT_HELP: &str = "output format: auto, ascii-encoded, hex, bytes or redacted";
 
@@ -142,117 +89,106 @@ const META_UPDATE: &[Flag] = &[
 
 /// The table of commands. They are sorted by name.
 pub(crate) fn commands() -> spec::Command {
-    let make = |name, arguments, short, flags, action| {
-        command(name, arguments, short, flags, spec::Action::Bbolt(action))
-    };
     let file = " <bbolt-file>";
     let freelist = vec![
-        make(
-            "abandon",
-            file,
-            "Removes the free list from both meta pages",
-            &[OUTPUT],
-            Action::FreelistAbandon,
-        ),
-        make(
-            "rebuild",
-            file,
-            "Stores the free list in a file that has none",
-            &[OUTPUT],
-            Action::FreelistRebuild,
-        ),
+        leaf("abandon", file, "Removes the free list from both meta pages", &[OUTPUT], |call| {
+            run(call, surgery::freelist_abandon)
+        })
+        .requiring(&["output"]),
+        leaf("rebuild", file, "Stores the free list in a file that has none", &[OUTPUT], |call| {
+            run(call, surgery::freelist_rebuild)
+        })
+        .requiring(&["output"]),
     ];
     let meta = vec![
-        make("update", file, "Changes fields of a meta page", META_UPDATE, Action::MetaUpdate),
-        make("validate", file, "Checks both meta pages", &[], Action::MetaValidate),
+        leaf("update", file, "Changes fields of a meta page", META_UPDATE, |call| {
+            run(call, surgery::meta_update)
+        })
+        .requiring(&["output"]),
+        leaf("validate", file, "Checks both meta pages", &[], |call| {
+            run(call, surgery::meta_validate)
+        }),
     ];
     let surgery = vec![
-        make(
-            "clear-page",
-            file,
-            "Removes all elements of a page",
-            &[OUTPUT, PAGE_ID],
-            Action::ClearPage,
-        ),
-        make(
+        leaf("clear-page", file, "Removes all elements of a page", &[OUTPUT, PAGE_ID], |call| {
+            run(call, surgery::clear_page)
+        })
+        .requiring(&["output", "pageId"]),
+        leaf(
             "clear-page-elements",
             file,
             "Removes some elements of a page",
             CLEAR_PAGE_ELEMENTS,
-            Action::ClearPageElements,
-        ),
-        make("copy-page", file, "Copies a page over another one", COPY_PAGE, Action::CopyPage),
+            |call| run(call, surgery::clear_page_elements),
+        )
+        .requiring(&["from-index", "output", "pageId", "to-index"]),
+        leaf("copy-page", file, "Copies a page over another one", COPY_PAGE, |call| {
+            run(call, surgery::copy_page)
+        })
+        .requiring(&["from-page", "output", "to-page"]),
         group("freelist", "Changes the stored free list", freelist),
         group("meta", "Examines and changes the meta pages", meta),
-        make(
+        leaf(
             "revert-meta-page",
             file,
             "Reverts the meta page to the state before the last transaction",
             &[OUTPUT],
-            Action::RevertMetaPage,
-        ),
+            |call| run(call, surgery::revert_meta_page),
+        )
+        .requiring(&["output"]),
     ];
     let commands = vec![
-        make("buckets", file, "Lists the buckets of a database", &[], Action::Buckets),
-        make("check", file, "Checks all pages of a database", CHECK, Action::Check),
-        make(
+        leaf("buckets", file, "Lists the buckets of a database", &[], |call| {
+            run(call, read::buckets)
+        }),
+        leaf("check", file, "Checks all pages of a database", CHECK, |call| run(call, read::check)),
+        leaf(
             "compact",
             " -o <new-file> <bbolt-file>",
             "Compacts a database into a copy without free pages",
             COMPACT,
-            Action::Compact,
-        ),
-        make(
-            "dump",
-            " <bbolt-file> pageid [pageid...]",
-            "Shows the bytes of pages",
-            &[],
-            Action::Dump,
-        ),
-        make("get", " <bbolt-file> [bucket..] key", "Shows the value of a key", GET, Action::Get),
-        make("info", file, "Shows the page size", &[], Action::Info),
-        make("inspect", file, "Shows the tree of buckets as JSON", &[], Action::Inspect),
-        make("keys", " <bbolt-file> <buckets>", "Lists the keys of a bucket", KEYS, Action::Keys),
-        make("page", " <bbolt-file> [pageid...]", "Shows the content of pages", PAGE, Action::Page),
-        make(
+            |call| run(call, read::compact),
+        )
+        .requiring(&["output"]),
+        leaf("dump", " <bbolt-file> pageid [pageid...]", "Shows the bytes of pages", &[], |call| {
+            run(call, pages::dump)
+        }),
+        leaf("get", " <bbolt-file> [bucket..] key", "Shows the value of a key", GET, |call| {
+            run(call, read::get)
+        }),
+        leaf("info", file, "Shows the page size", &[], |call| run(call, read::info)),
+        leaf("inspect", file, "Shows the tree of buckets as JSON", &[], |call| {
+            run(call, read::inspect)
+        }),
+        leaf("keys", " <bbolt-file> <buckets>", "Lists the keys of a bucket", KEYS, |call| {
+            run(call, read::keys)
+        }),
+        leaf("page", " <bbolt-file> [pageid...]", "Shows the content of pages", PAGE, |call| {
+            run(call, pages::page)
+        }),
+        leaf(
             "page-item",
             " <bbolt-file> pageid itemid",
             "Shows an element of a leaf page",
             PAGE_ITEM,
-            Action::PageItem,
+            |call| run(call, pages::page_item),
         ),
-        make("pages", file, "Lists all pages", &[], Action::Pages),
-        make("stats", " <bbolt-file> [prefix]", "Shows how buckets use space", &[], Action::Stats),
+        leaf("pages", file, "Lists all pages", &[], |call| run(call, read::pages)),
+        leaf("stats", " <bbolt-file> [prefix]", "Shows how buckets use space", &[], |call| {
+            run(call, read::stats)
+        }),
         group("surgery", "Changes pages in a copy of a database", surgery),
     ];
     group("bbolt", "Examines and repairs database files", commands)
 }
 
-pub(crate) fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
-    let run = match action {
-        Action::Buckets => read::buckets,
-        Action::Check => read::check,
-        Action::Compact => read::compact,
-        Action::Dump => pages::dump,
-        Action::Get => read::get,
-        Action::Info => read::info,
-        Action::Inspect => read::inspect,
-        Action::Keys => read::keys,
-        Action::Page => pages::page,
-        Action::PageItem => pages::page_item,
-        Action::Pages => read::pages,
-        Action::Stats => read::stats,
-        Action::ClearPage => surgery::clear_page,
-        Action::ClearPageElements => surgery::clear_page_elements,
-        Action::CopyPage => surgery::copy_page,
-        Action::FreelistAbandon => surgery::freelist_abandon,
-        Action::FreelistRebuild => surgery::freelist_rebuild,
-        Action::MetaUpdate => surgery::meta_update,
-        Action::MetaValidate => surgery::meta_validate,
-        Action::RevertMetaPage => surgery::revert_meta_page,
-    };
+/// Runs a command with buffered output.
+fn run(
+    invocation: &Invocation<'_>,
+    command: fn(&Invocation<'_>, &mut Output) -> Outcome,
+) -> Outcome {
     let mut out = Output(BufWriter::new(io::stdout().lock()));
-    run(invocation, &mut out)?;
+    command(invocation, &mut out)?;
     out.0.flush().map_err(reader_gone)
 }
 

@@ -28,7 +28,7 @@ use crate::{Exit, Failure};
 /// Pause between two rounds while the command waits. With a password, each round costs the server a bcrypt check.
 const PAUSE: Duration = Duration::from_secs(1);
 
-pub(in crate::commands) fn shrink(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn shrink(invocation: &Invocation<'_>) -> Outcome {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("member shrink takes no arguments: use --keep"));
     }
@@ -48,7 +48,7 @@ pub(in crate::commands) fn shrink(invocation: &Invocation<'_>) -> Outcome {
     reconfigure(invocation, Goal::shrink(keep, previous))
 }
 
-pub(in crate::commands) fn replace(invocation: &Invocation<'_>) -> Outcome {
+pub(crate) fn replace(invocation: &Invocation<'_>) -> Outcome {
     let [old, name] = invocation.arguments.as_slice() else {
         return Err(Failure::arguments(
             "member replace needs the ID of the old member and the name of the new one",

@@ -1,49 +1,43 @@
 use super::*;
-use crate::v2::spec::{AdminCommand, KeyCommand};
 
 fn run(line: &str) -> Result<Invocation, Answer> {
     let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
     parse(if line.is_empty() { &[] } else { &words }, "3.5.16")
 }
 
-/// Returns the action, the arguments and some flags of a command line.
-fn parsed(line: &str) -> (Action, String, String) {
-    let Invocation { action, flags, arguments, globals } = run(line).unwrap();
+/// Returns the command, the arguments and some flags of a command line.
+fn parsed(line: &str) -> (&'static str, String, String) {
+    let Invocation { command, flags, arguments, globals } = run(line).unwrap();
     let arguments: Vec<_> = arguments.iter().map(|word| String::from_utf8_lossy(word)).collect();
     let given = globals.0.iter().chain(&flags.0).map(|given| {
         let name = given.flag.names.first().unwrap();
         format!("{name}={}", String::from_utf8_lossy(&given.value))
     });
-    (action, arguments.join(" "), given.collect::<Vec<_>>().join(" "))
+    (command.name, arguments.join(" "), given.collect::<Vec<_>>().join(" "))
 }
 
 #[test]
 fn etcdctl_v2_flags_may_follow_the_arguments() {
-    let case = |line: &str, action, arguments: &str, flags: &str| {
-        assert_eq!(parsed(line), (action, arguments.to_owned(), flags.to_owned()), "{line}");
+    let case = |line: &str, command, arguments: &str, flags: &str| {
+        assert_eq!(parsed(line), (command, arguments.to_owned(), flags.to_owned()), "{line}");
     };
-    case("set k v --ttl 5", Action::Key(KeyCommand::Set), "k v", "ttl=5");
-    case("set --ttl=5 k v", Action::Key(KeyCommand::Set), "k v", "ttl=5");
+    case("set k v --ttl 5", "set", "k v", "ttl=5");
+    case("set --ttl=5 k v", "set", "k v", "ttl=5");
     case(
         "-o json --no-sync ls -r -p /x",
-        Action::Key(KeyCommand::List),
+        "ls",
         "/x",
         "output=json no-sync=true recursive=true p=true",
     );
-    case("set -- k -5", Action::Key(KeyCommand::Set), "k -5", "");
-    case("set k -5", Action::Key(KeyCommand::Set), "k -5", "");
-    case("get -sort=false k", Action::Key(KeyCommand::Get), "k", "sort=false");
-    case(
-        "user grant u --roles a --roles b",
-        Action::Admin(AdminCommand::UserGrant),
-        "u",
-        "roles=a roles=b",
-    );
-    case("exec-watch -r / -- sh -c x", Action::ExecWatch, "/ -- sh -c x", "recursive=true");
-    case("exec-watch / -- sh -c x", Action::ExecWatch, "/ -- sh -c x", "");
-    case("set k -- -v", Action::Key(KeyCommand::Set), "k -v", "");
-    case("rm k --with-value -x", Action::Key(KeyCommand::Remove), "k", "with-value=-x");
-    case("-- ls", Action::Key(KeyCommand::List), "", "");
+    case("set -- k -5", "set", "k -5", "");
+    case("set k -5", "set", "k -5", "");
+    case("get -sort=false k", "get", "k", "sort=false");
+    case("user grant u --roles a --roles b", "grant", "u", "roles=a roles=b");
+    case("exec-watch -r / -- sh -c x", "exec-watch", "/ -- sh -c x", "recursive=true");
+    case("exec-watch / -- sh -c x", "exec-watch", "/ -- sh -c x", "");
+    case("set k -- -v", "set", "k -v", "");
+    case("rm k --with-value -x", "rm", "k", "with-value=-x");
+    case("-- ls", "ls", "", "");
 }
 
 #[test]
