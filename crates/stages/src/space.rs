@@ -300,6 +300,10 @@ impl Growth {
         }
     }
 
+    pub(crate) fn has_taken_reserve(&self) -> bool {
+        self.fitting_bytes.is_some()
+    }
+
     /// Returns whether the member's own writes take the reserve. After the file has grown, that lasts until the data is as small as before.
     /// Call it with consecutive measurements of one shortage.
     pub(crate) fn takes_reserve(
@@ -318,7 +322,7 @@ impl Growth {
             self.taken_bytes += now.db_bytes - before.db_bytes;
         }
         self.fitting_bytes.take_if(|bytes| now.live_bytes <= *bytes);
-        self.fitting_bytes.is_some() || (lacks_room && pending_bytes > 0) || now.is_wal_ending()
+        self.has_taken_reserve() || (lacks_room && pending_bytes > 0) || now.is_wal_ending()
     }
 }
 

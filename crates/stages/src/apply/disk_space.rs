@@ -163,16 +163,18 @@ impl<W> ApplyStage<W> {
             (disk.space, disk.replan_at) = (disk.volumes.space(), env.now() + LONG_RETRY);
         }
         env.space_measured(&disk.space);
-        let is_short = is_short(&disk.space);
+        // A defragmentation gives its space back, however it ends.
+        let (is_short, takes_reserve) = if self.defrag.holds_space() {
+            (was_short || disk.space.waits(), disk.growth.has_taken_reserve())
+        } else {
+            (
+                is_short(&disk.space),
+                disk.growth.takes_reserve(&before, &disk.space, uncommitted_bytes),
+            )
+        };
         if !is_short {
             disk.growth = Growth::default();
         }
-        // A defragmentation gives its space back, however it ends.
-        let takes_reserve = if self.defrag.holds_space() {
-            disk.status.needs_alarm()
-        } else {
-            disk.growth.takes_reserve(&before, &disk.space, uncommitted_bytes)
-        };
         disk.report_shortage(is_short, is_short && !takes_reserve && !disk.space.waits(), env);
         disk.unmeasured_bytes = 0;
         disk.measure_at = now + if disk.status.is_short { RETRY } else { CHECK_INTERVAL };
