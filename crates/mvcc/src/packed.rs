@@ -12,7 +12,7 @@
 //! A key takes its own bytes, 4 for its end, its value, and about 3 for its share of leaf and branch.
 //! Each run also has a [`Tally`] of its values, so that a range is counted without visiting its keys: see [`count`].
 //!
-//! Measured with `examples/measure.rs` (a million keys of 24 bytes in random order): in a standard `BTreeMap` from boxed
+//! Measured with a million keys of 24 bytes in random order: in a standard `BTreeMap` from boxed
 //! keys to such leaves, searching the separators alone took twice as long as a whole lookup here.
 
 mod count;

@@ -94,12 +94,6 @@ impl<S: Storage> Core<S> {
         self.log.term_or_zero(self.log.committed) == self.term
     }
 
-    /// Returns whether a heartbeat showed that this member's log lost entries. The member then refuses all messages
-    /// and does not campaign.
-    pub fn has_lost_log(&self) -> bool {
-        self.lost_log.is_some()
-    }
-
     /// Returns the payload bytes that this member has appended as leader, and that are not applied yet.
     pub fn proposed_bytes(&self) -> u64 {
         self.uncommitted_bytes
