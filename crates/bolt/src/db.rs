@@ -165,24 +165,13 @@ impl Db {
         bucket: &[u8],
         visit: Visit<'_>,
     ) -> Result<(Self, bool), Error> {
-        let path = dir.path().join(name).display().to_string();
-        let mode = if options.read_only { OpenMode::Read } else { OpenMode::Create };
-        let file = dir.open(name, mode).map_err(|source| Error::Io {
-            file: path.clone(),
-            step: "open",
-            source,
-        })?;
-        let file = Arc::new(NamedFile::new(path, file));
-        let lock = if options.read_only { Lock::Shared } else { Lock::Exclusive };
-        if !file.io("lock", file.file.try_lock(lock))? {
-            return Err(Error::Locked { file: file.path() });
-        }
-        let mut created = false;
+        let file = open_locked(dir, name, options)?;
         let mut metas = read_metas(&file)?;
-        if metas == [None, None] && !options.read_only && is_interrupted_creation(&file, options)? {
+        let created =
+            metas == [None, None] && !options.read_only && is_interrupted_creation(&file, options)?;
+        if created {
             create_file(&file, options)?;
             file.io("sync directory of", dir.sync())?;
-            created = true;
             metas = read_metas(&file)?;
         }
         let Some((place, meta)) = newest(metas) else {
@@ -224,9 +213,7 @@ impl Db {
         if !options.read_only {
             snapshot.meta.digest = meta.digest.filter(|_| !options.accepts_damage);
             let mut findings = match scanned {
-                Some(scanned) => {
-                    scanned.into_findings(&snapshot).map_err(|d| snapshot.corrupt(d))?
-                }
+                Some(scan) => scan.into_findings(&snapshot).map_err(|d| snapshot.corrupt(d))?,
                 None => Scanner::new(&Arc::new(snapshot.clone()), bucket).finish(visit),
             };
             is_complete = findings.problems.len() == usize::from(findings.mismatch.is_some());
@@ -539,6 +526,23 @@ const RESERVE_BYTES_MAX: u64 = 1 << 40;
 fn map_len_bytes(needed: u64) -> u64 {
     let doubled = needed.min(RESERVE_BYTES_MAX).next_power_of_two().max(32 << 10);
     needed.max(1).next_multiple_of(doubled)
+}
+
+/// Opens the file and takes its lock: shared for reading, else exclusive.
+fn open_locked(dir: &Arc<dyn Dir>, name: &str, options: &Options) -> Result<Arc<NamedFile>, Error> {
+    let path = dir.path().join(name).display().to_string();
+    let mode = if options.read_only { OpenMode::Read } else { OpenMode::Create };
+    let file = dir.open(name, mode).map_err(|source| Error::Io {
+        file: path.clone(),
+        step: "open",
+        source,
+    })?;
+    let file = Arc::new(NamedFile::new(path, file));
+    let lock = if options.read_only { Lock::Shared } else { Lock::Exclusive };
+    if !file.io("lock", file.file.try_lock(lock))? {
+        return Err(Error::Locked { file: file.path() });
+    }
+    Ok(file)
 }
 
 /// Reads both meta pages. The position of the second depends on the page size: if the first meta is invalid, all
