@@ -416,7 +416,7 @@ impl Solo {
     pub fn settle(&mut self) -> Result<(), Failure> {
         self.node.begin_turn(false);
         for input in std::mem::take(&mut self.inputs) {
-            self.node.take(input, &mut self.around);
+            self.node.take(input);
         }
         let mut effects = Vec::new();
         while self.node.step(&mut self.around, &mut effects)? {

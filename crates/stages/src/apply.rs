@@ -290,7 +290,7 @@ impl<W> ApplyStage<W> {
         match order {
             Order::Apply(batch) => self.apply(batch.entries, Some(batch.done), env, output)?,
             Order::Install(snapshot) => self.install(&snapshot, env, output)?,
-            Order::Leadership(term) => self.set_leadership(term, env),
+            Order::Leadership(term) => self.set_leadership(term),
             Order::Request(request) => self.take_request(request, env, output)?,
             Order::Stop => self.is_stopping = true,
         }
@@ -420,7 +420,7 @@ impl<W> ApplyStage<W> {
                     Effect::RaiseAlarm(request) => alarm = Some(request),
                     Effect::EmptyEntry => self.count_leases(entry.term, env),
                     Effect::Compact(compaction) => {
-                        env.compaction_begins(compaction.revision());
+                        tracing::info!(revision = compaction.revision(), "compact tree index");
                         self.compactions.push(compaction);
                         // etcd commits at once, so that a crash goes on with the compaction.
                         self.is_commit_wanted = true;
@@ -476,12 +476,12 @@ impl<W> ApplyStage<W> {
         }
     }
 
-    fn set_leadership(&mut self, term: Option<Term>, env: &mut impl Environment) {
+    fn set_leadership(&mut self, term: Option<Term>) {
         self.leader_term = term;
         if term.is_none() {
             lock(&self.machine.lessor()).demote();
         }
-        env.leadership_changed(term.is_some());
+        tracing::debug!(is_leader = term.is_some(), "leadership changed");
     }
 
     /// Returns the state machine.

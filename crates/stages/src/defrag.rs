@@ -108,7 +108,8 @@ impl<W> Step<W> {
             Work::Release(file) => {
                 let is_done = file.shrink(self.bytes).unwrap_or_else(|error| {
                     // Closing the file releases the rest.
-                    env.truncation_failed(&error.into());
+                    let error = backend::Error::from(error);
+                    tracing::warn!(%error, "failed to truncate an unused database file; closing it");
                     true
                 });
                 (None, (!is_done).then_some(file))
@@ -216,9 +217,11 @@ impl<W> Scheduler<W> {
             && !self.has_step
     }
 
-    /// Returns whether a copy or a replaced file takes disk space.
+    /// Returns whether a copy or a replaced file takes disk space that is soon free again.
     pub(crate) fn holds_space(&self) -> bool {
-        self.suspends_compaction() || self.has_step || !self.retired.is_empty()
+        self.suspends_compaction()
+            || self.has_step
+            || self.retired.iter().any(|file| !file.is_in_use())
     }
 
     pub(crate) fn has_step(&self) -> bool {

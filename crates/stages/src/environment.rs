@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine::{Machine, Version};
+use machine::Machine;
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
 
 use crate::defrag::Cancellation;
@@ -13,7 +13,7 @@ use crate::stall::Stage;
 ///
 /// Stages only use time from [`Environment::now`]. The methods with a default implementation tell the observer what happens,
 /// at the moment when it happens. The server writes log lines and metrics there and updates the state that services read.
-/// The simulator checks invariants.
+/// The simulator checks invariants. A stage writes a log line itself if neither has anything to add.
 pub trait Environment {
     /// Returns the time since a fixed moment, on the member's monotonic clock. All stages and the lessor use the same moment.
     fn now(&self) -> Duration;
@@ -41,9 +41,6 @@ pub trait Environment {
     /// Raft refused a message of another member.
     fn message_refused(&mut self, _error: &StepError) {}
 
-    /// A proposal that another member forwarded was dropped: too many bytes wait already.
-    fn forwarded_dropped(&mut self, _from: NodeId, _bytes: usize) {}
-
     // The log and the snapshot files.
 
     /// These writes to the log are durable.
@@ -57,12 +54,6 @@ pub trait Environment {
 
     /// The file of a raft snapshot is durable.
     fn snapshot_file_saved(&mut self, _encoding: Duration, _writing: Duration) {}
-
-    /// A snapshot of the leader has taken the place of the log so far.
-    fn received_snapshot_saved(&mut self, _index: u64, _term: u64) {}
-
-    /// An unneeded file was removed.
-    fn purged(&mut self, _file: &str) {}
 
     /// These segments were removed. Another thread than the log writer's should free their space.
     fn segments_purged(&mut self, _segments: Vec<wal::PurgedSegment>) {}
@@ -111,23 +102,11 @@ pub trait Environment {
     /// A raft snapshot of this size is due, but does not fit.
     fn snapshot_skipped(&mut self, _bytes: u64) {}
 
-    /// The NOSPACE alarm was not active within the request timeout.
-    fn alarm_not_raised(&mut self) {}
-
-    /// This member became the leader or stopped being the leader.
-    fn leadership_changed(&mut self, _is_leader: bool) {}
-
-    /// A compaction begins to remove rows.
-    fn compaction_begins(&mut self, _revision: i64) {}
-
     /// A step of a compaction removed rows.
     fn compaction_stepped(&mut self, _rows: usize, _took: Duration) {}
 
     /// A compaction has removed all its rows.
     fn compaction_finished(&mut self, _done: &CompactionDone, _machine: &Machine) {}
-
-    /// The storage version is updated to this version.
-    fn storage_migrated(&mut self, _version: Version, _machine: &Machine) {}
 
     /// Reports the number of bytes that are applied but not committed to the database.
     fn uncommitted(&mut self, _bytes: u64) {}
@@ -169,9 +148,6 @@ pub trait Environment {
 
     /// A defragmentation that had begun was canceled, and its copy removed.
     fn defragmentation_canceled(&mut self, _cause: Cancellation) {}
-
-    /// A file that is no longer needed could not be truncated in steps. Its space is released at once.
-    fn truncation_failed(&mut self, _error: &backend::Error) {}
 
     /// A defragmentation has finished or failed.
     fn defragmented(

@@ -155,7 +155,11 @@ impl LogWriter {
                 // The leader's snapshot takes the place of the log so far. Its file and its database lie ready.
                 let raftpb::SnapshotMetadata { conf_state, index, term } =
                     raft::codec::snapshot_to_proto(snapshot).metadata;
-                env.received_snapshot_saved(index, term);
+                tracing::info!(
+                    snapshot_index = index,
+                    snapshot_term = term,
+                    "saved received snapshot"
+                );
                 let conf_state = Some(conf_state);
                 self.wal.save_snapshot(&walpb::Snapshot { index, term, conf_state })?;
                 received = Some(index);

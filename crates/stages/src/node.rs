@@ -28,7 +28,7 @@
 //!
 //! ```text
 //! node.begin_turn(is_backlogged);
-//! for input in gathered { node.take(input, env) }
+//! for input in gathered { node.take(input) }
 //! while node.step(env, &mut effects)? { carry out the effects }
 //! ```
 
@@ -225,7 +225,7 @@ impl<W> NodeLoop<W> {
     }
 
     /// Takes an input. What follows comes out of [`NodeLoop::step`].
-    pub fn take(&mut self, input: Input<W>, env: &mut impl Environment) {
+    pub fn take(&mut self, input: Input<W>) {
         if let Input::Replica(replica::Input::Received(Message {
             body: raft::Body::Snapshot(snapshot),
             ..
@@ -239,7 +239,7 @@ impl<W> NodeLoop<W> {
                 self.replica.handle(input, &mut self.wanted);
             }
             Input::Replica(input) => match proposal_bytes(&input) {
-                Some(bytes) if self.must_wait(&input, bytes) => self.hold_back(input, bytes, env),
+                Some(bytes) if self.must_wait(&input, bytes) => self.hold_back(input, bytes),
                 Some(_) | None => self.replica.handle(input, &mut self.wanted),
             },
             Input::Stalled(stalled) => {
@@ -430,7 +430,7 @@ impl<W> NodeLoop<W> {
     }
 
     /// Lets a proposal wait, or drops it if too many wait already.
-    fn hold_back(&mut self, proposal: replica::Input, bytes: usize, env: &mut impl Environment) {
+    fn hold_back(&mut self, proposal: replica::Input, bytes: usize) {
         let has_room = self.admission.bytes() < self.limits.proposed_bytes || {
             let state = self.replica.conf_state();
             let members = (state.voters.len() + state.learners.len()) as u64;
@@ -442,7 +442,11 @@ impl<W> NodeLoop<W> {
             self.effects.push(Effect::Dropped { request_id: proposal.request_id });
         } else if let replica::Input::Received(message) = proposal {
             // Its client gets a timeout, as after a message that the network lost.
-            env.forwarded_dropped(message.from, bytes);
+            tracing::warn!(
+                from = format!("{:x}", message.from.0),
+                bytes,
+                "dropped a forwarded proposal; too many proposals are waiting for the disk"
+            );
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use backup::Tap;
-use machine::{Effect, Machine, Membership, Version};
+use machine::{Effect, Machine, Membership};
 use prost::Message as _;
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
 use stages::defrag::Cancellation;
@@ -217,14 +217,6 @@ impl Environment for MemberEnvironment {
         tracing::warn!(error = %error, "rejected a message from another member");
     }
 
-    fn forwarded_dropped(&mut self, from: NodeId, bytes: usize) {
-        tracing::warn!(
-            from = format!("{:x}", from.0),
-            bytes,
-            "dropped a forwarded proposal; too many proposals are waiting for the disk"
-        );
-    }
-
     fn log_written(&mut self, _appends: &[Append], write: &LogWrite) {
         let metrics = &self.metrics.log;
         metrics.write.observe(write.encoding);
@@ -257,14 +249,6 @@ impl Environment for MemberEnvironment {
         metrics.snap_marshal.observe(encoding);
         metrics.snap_fsync.observe(writing);
         metrics.snap_save.observe(encoding + writing);
-    }
-
-    fn received_snapshot_saved(&mut self, index: u64, term: u64) {
-        tracing::info!(snapshot_index = index, snapshot_term = term, "saved received snapshot");
-    }
-
-    fn purged(&mut self, file: &str) {
-        tracing::info!(path = file, "purged");
     }
 
     fn batch_begins(&mut self, entries: &[replica::Committed]) {
@@ -368,18 +352,6 @@ impl Environment for MemberEnvironment {
         );
     }
 
-    fn alarm_not_raised(&mut self) {
-        tracing::warn!("failed to raise the NOSPACE alarm in time: no leader took the proposal");
-    }
-
-    fn leadership_changed(&mut self, is_leader: bool) {
-        tracing::debug!(is_leader, "leadership changed");
-    }
-
-    fn compaction_begins(&mut self, revision: i64) {
-        tracing::info!(revision, "compact tree index");
-    }
-
     fn compaction_stepped(&mut self, rows: usize, took: Duration) {
         if rows > 0 {
             self.metrics.applying.compacted_rows.add(rows as u64);
@@ -411,18 +383,6 @@ impl Environment for MemberEnvironment {
         }
         self.metrics.applying.compaction_finished(took);
         self.share_compaction(revision);
-    }
-
-    fn storage_migrated(&mut self, version: Version, machine: &Machine) {
-        tracing::info!(new_storage_version = %version, "updated storage version");
-        let downgrade = machine.membership().downgrade();
-        if downgrade.enabled {
-            tracing::info!(
-                target_version = downgrade.target_version,
-                server_version = %machine.version(),
-                "The server is ready to downgrade"
-            );
-        }
     }
 
     fn uncommitted(&mut self, bytes: u64) {
@@ -512,10 +472,6 @@ impl Environment for MemberEnvironment {
             Cancellation::Snapshot => "it starts again after the leader's snapshot is installed",
         };
         tracing::info!(reason, "canceled defragment");
-    }
-
-    fn truncation_failed(&mut self, error: &backend::Error) {
-        tracing::warn!(error = %error, "failed to truncate an unused database file; closing it");
     }
 
     fn defragmented(

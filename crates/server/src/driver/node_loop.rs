@@ -125,7 +125,7 @@ impl NodeDriver {
         self.node.begin_turn(self.env.backlog.is_full());
         for work in self.batch.drain(..) {
             match work {
-                Work::Node(input) => self.node.take(input, &mut self.env),
+                Work::Node(input) => self.node.take(input),
                 // A caller that has gone needs no answer.
                 Work::Followers(reply) => drop(reply.send(self.node.replica().followers())),
                 Work::Abort => return Ok(ControlFlow::Break(())),

@@ -41,11 +41,9 @@ impl Live {
     pub(super) fn run_node(&mut self, is_armed: bool, env: &mut Env) -> Step {
         let now = self.local(env);
         self.node.begin_turn(self.seen.uncommitted > env.swarm.backlog_bytes);
-        let mut around = Surroundings::new(self.life, now, &mut self.seen, env);
         for input in self.node_in.drain(..) {
-            self.node.take(input, &mut around);
+            self.node.take(input);
         }
-        around.end()?;
         let mut effects = Vec::new();
         loop {
             let writes = self.seen.durable_writes;

@@ -29,7 +29,7 @@ impl<W> ApplyStage<W> {
         self.check_space_if_due(env.now(), env);
         self.defrag.advance(self.compactions.revisions());
         if self.is_migration_due && !self.machine.is_suspended() {
-            self.migrate_storage(env).or_else(|error| self.repair.tolerate(error))?;
+            self.migrate_storage().or_else(|error| self.repair.tolerate(error))?;
         }
         self.look_after_alarm(env, output);
         self.start_job(env, output)?;
@@ -54,7 +54,7 @@ impl<W> ApplyStage<W> {
     }
 
     /// Updates the storage version to the cluster version, if that is possible now.
-    fn migrate_storage(&mut self, env: &mut impl Environment) -> Result<(), machine::Fatal> {
+    fn migrate_storage(&mut self) -> Result<(), machine::Fatal> {
         // The entry that lowered the version asked for a snapshot, which is on disk when the committer is idle again.
         let may_lower = !self.is_snapshot_wanted
             && self.disk_space.snapshot_retry_at.is_none()
@@ -65,7 +65,15 @@ impl<W> ApplyStage<W> {
             StorageMigration::Waiting => {}
             StorageMigration::Done(version) => {
                 self.is_migration_due = false;
-                env.storage_migrated(version, &self.machine);
+                tracing::info!(new_storage_version = %version, "updated storage version");
+                let downgrade = self.machine.membership().downgrade();
+                if downgrade.enabled {
+                    tracing::info!(
+                        target_version = downgrade.target_version,
+                        server_version = %self.machine.version(),
+                        "The server is ready to downgrade"
+                    );
+                }
             }
         }
         Ok(())

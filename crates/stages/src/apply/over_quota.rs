@@ -72,7 +72,9 @@ impl<W> ApplyStage<W> {
         if now >= over_quota.since + self.policy.request_timeout {
             output.answers.append(&mut over_quota.answers);
             self.over_quota = None;
-            env.alarm_not_raised();
+            tracing::warn!(
+                "failed to raise the NOSPACE alarm in time: no leader took the proposal"
+            );
         } else if now >= over_quota.proposed + RETRY {
             over_quota.proposed = now;
             output.inputs.push(propose(over_quota.alarm, "", env.next_request_id()));

@@ -98,7 +98,7 @@ impl Purger {
         self.next_check = now + CHECK_INTERVAL.min(self.files.purge_interval);
         let replaced = wal.purge_replaced()?;
         if !replaced.is_empty() {
-            replaced.iter().for_each(|segment| env.purged(&segment.name));
+            replaced.iter().for_each(|segment| tracing::info!(path = segment.name, "purged"));
             env.segments_purged(replaced);
         }
         let mut space = self.files.volumes.space();
@@ -109,7 +109,7 @@ impl Purger {
         let is_short = space.wal_excess() > 0;
         if space.is_short_for_snapshots() {
             // Zero keeps all.
-            self.purge_snapshots(self.files.snapshots_max.min(1), env)?;
+            self.purge_snapshots(self.files.snapshots_max.min(1))?;
         }
         if !self.is_wanted && !space.wants_segment() && !is_short {
             return Ok(());
@@ -119,7 +119,7 @@ impl Purger {
         let is_time = self.is_wanted && now >= self.purged_at + self.files.purge_interval;
         if is_time || count > keep + usize::from(!is_short) {
             let segments = wal::purge(&self.files.parent, &self.files.name, keep)?;
-            segments.iter().for_each(|segment| env.purged(&segment.name));
+            segments.iter().for_each(|segment| tracing::info!(path = segment.name, "purged"));
             count -= segments.len();
             if is_short {
                 // The space is needed now.
@@ -131,7 +131,7 @@ impl Purger {
         self.report_segments(count);
         if is_time || is_short {
             (self.is_wanted, self.purged_at) = (false, now);
-            self.purge_snapshots(self.files.snapshots_max, env)?;
+            self.purge_snapshots(self.files.snapshots_max)?;
         }
         if is_short {
             space = self.files.volumes.space();
@@ -159,14 +159,10 @@ impl Purger {
         wanted.min(indexes.len().saturating_sub(space.wal_excess())).max(1)
     }
 
-    fn purge_snapshots(
-        &mut self,
-        keep: usize,
-        env: &mut impl Environment,
-    ) -> Result<(), wal::Error> {
+    fn purge_snapshots(&mut self, keep: usize) -> Result<(), wal::Error> {
         let Some(index) = self.snapshot.take() else { return Ok(()) };
         let names = wal::snap::purge(&self.files.snap_dir, keep, index)?;
-        names.iter().for_each(|name| env.purged(name));
+        names.iter().for_each(|name| tracing::info!(path = name, "purged"));
         Ok(())
     }
 }
