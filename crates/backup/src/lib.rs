@@ -79,40 +79,66 @@ const PEER_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// outlasts an election.
 const TAKEOVER_GRACE: Duration = Duration::from_secs(5);
 
-/// The progress of a full backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The progress of a full backup or a continuation.
+#[derive(Debug, Clone, Copy)]
 enum Step {
     Idle,
-    /// `uploaded` is the end of the member's chain before the listing.
-    Surveying {
-        uploaded: Option<(ChainId, u64)>,
-    },
-    Capturing {
-        prunes: bool,
-        with_log: bool,
-    },
-    Publishing {
-        chain: ChainId,
-        began: Duration,
-        prunes: bool,
-    },
+    /// Has the end of the member's chain before the listing.
+    Surveying(Option<(ChainId, u64)>),
+    Capturing(Job),
+    /// Has the new chain, and the time of its capture.
+    Publishing(Job, ChainId, Duration),
     /// Waits for the last segments of the previous chain, which would otherwise arrive after its deletion.
-    Verified(ChainId),
+    Verified(Pruning, ChainId),
     Pruning,
 }
 
-/// The work that the last survey has started.
+/// The work that a survey has started, with the findings that it needs.
+#[derive(Debug, Clone, Copy)]
+struct Job {
+    purpose: Purpose,
+    with_log: bool,
+    /// `None` if the job deletes nothing.
+    pruning: Option<Pruning>,
+    /// See [`Writer::log_end`].
+    log_end: Option<u64>,
+    /// See [`Survey::random`].
+    random: u32,
+    /// Number of peers that responded.
+    peer_count: u32,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Attempt {
-    /// A continuation from this entry.
-    Continuation(u64),
-    /// That continuation has failed too often, so the next survey skips it.
-    GivenUp,
+enum Purpose {
+    FullBackup,
     /// A full backup in place of a continuation. It leaves a gap.
     Fallback,
+    /// A continuation from this entry.
+    Continuation(u64),
     /// A continuation from this entry that only closes a gap.
     Gap(u64),
-    Other,
+}
+
+/// The findings of a survey that decide which backups may be deleted.
+#[derive(Debug, Clone, Copy)]
+struct Pruning {
+    retention: Retention,
+    /// The cluster's newest chain, if it supersedes older ones.
+    newest: Option<ChainId>,
+    /// [`Standing::has_mismatch`] of any peer. A peer may scrub a day earlier than this member.
+    peer_has_mismatch: bool,
+}
+
+/// The member's failures to continue the archived log from its WAL.
+#[derive(Debug)]
+struct Continuations {
+    /// Delays the full backups that replace a continuation. If the store cannot keep up, each would be followed by another.
+    retry: Retry,
+    gap_retry: Retry,
+    /// The last entry from which this member could not continue the log.
+    wal_lacks: Option<u64>,
+    /// Whether a continuation has failed too often, so that the next survey skips it.
+    is_given_up: bool,
 }
 
 /// An operator's request for a backup.
@@ -136,27 +162,13 @@ pub struct Backups {
     not_before: Duration,
     survey_retry: Retry,
     backup_retry: Retry,
-    /// Delays the full backups that replace a continuation. If the store cannot keep up, each would be followed by another.
-    continuation_retry: Retry,
-    gap_retry: Retry,
-    /// See [`Writer::log_end`].
-    log_end: Option<u64>,
-    /// The last entry from which this member could not continue the log.
-    wal_lacks: Option<u64>,
-    attempt: Attempt,
-    /// See [`Survey::random`].
-    random: u32,
+    continuations: Continuations,
     /// The retention in force at the last survey.
     rules: RetentionRules,
-    retention: Retention,
-    /// Number of peers that responded to the last survey.
-    peer_count: u32,
     /// The time of the last survey, and for how long the store had lacked entries then. It outlasts restarts, unlike `vacant_since`.
     store_lag: Option<(Duration, Duration)>,
     /// See [`Standing::has_mismatch`].
     has_mismatch: bool,
-    /// The same for any peer, at the last survey. A peer may scrub a day earlier than this member.
-    peer_has_mismatch: bool,
     /// When this member began its last successful backup.
     backed_up_at: Option<Duration>,
     /// Since when this member leaves a due backup to a peer.
@@ -171,8 +183,6 @@ pub struct Backups {
     empty_at: Option<Time>,
     identity: Identity,
     monitor: Monitor,
-    /// The cluster's newest chain at the last survey, if it supersedes older ones.
-    prunable_by: Option<ChainId>,
     request: Option<Request>,
     response: Option<Result<Manifest, String>>,
     is_stopping: bool,
@@ -190,18 +200,15 @@ impl Backups {
             not_before: now,
             survey_retry: Retry::new(SURVEY_DELAY_MAX.min(settings.interval)),
             backup_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
-            continuation_retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
-            gap_retry: Retry::new(SURVEY_INTERVAL_MAX.min(settings.interval / 4)),
-            log_end: None,
-            wal_lacks: None,
-            attempt: Attempt::Other,
-            random: 0,
+            continuations: Continuations {
+                retry: Retry::new(BACKUP_DELAY_MAX.min(settings.interval)),
+                gap_retry: Retry::new(SURVEY_INTERVAL_MAX.min(settings.interval / 4)),
+                wal_lacks: None,
+                is_given_up: false,
+            },
             rules: settings.policy().retention,
-            retention: settings.policy().retention.retention(),
-            peer_count: 0,
             store_lag: None,
             has_mismatch: false,
-            peer_has_mismatch: false,
             backed_up_at: None,
             deferred_since: None,
             ask_peers_at: Some(now),
@@ -210,7 +217,6 @@ impl Backups {
             empty_at: None,
             identity: Identity::new(&settings),
             monitor: Monitor::default(),
-            prunable_by: None,
             request: None,
             response: None,
             is_stopping: false,
@@ -281,7 +287,7 @@ impl Backups {
         let was_archiving = self.chains.live().is_some();
         if standing.is_damaged {
             self.chains.interrupt("this member's data is damaged");
-            if let Step::Verified(_) = self.step {
+            if let Step::Verified(..) = self.step {
                 self.step = Step::Idle;
             }
         }
@@ -354,14 +360,14 @@ impl Backups {
                 capture.empty_at = self.empty_at;
                 capture.history_ids = self.identity.history_ids.clone();
                 capture.origin = self.identity.begin_backup(capture.chain, capture.point.time);
-                let Step::Capturing { prunes, with_log } = self.step else { return None };
+                let Step::Capturing(job) = self.step else { return None };
                 capture.writer = Writer {
                     retention: self.rules,
-                    archives_log: with_log,
-                    log_end: self.log_end,
+                    archives_log: job.with_log,
+                    log_end: job.log_end,
                     ..capture.writer
                 };
-                self.step = Step::Publishing { chain: capture.chain, began: now, prunes };
+                self.step = Step::Publishing(job, capture.chain, now);
                 self.chains.begin(capture.chain, capture.point, capture.term, now);
                 return Some(Action::Publish(capture, self.identity.marker));
             }
@@ -403,15 +409,17 @@ impl Backups {
                 let at = due.max(self.not_before) + self.settings.turn_duration() * turn;
                 (standing.is_current && (at <= now || self.request.is_some())).then(|| {
                     self.request.iter_mut().for_each(|request| request.has_begun = true);
-                    self.step = Step::Surveying { uploaded: self.chains.live() };
+                    self.step = Step::Surveying(self.chains.live());
                     Action::Survey
                 })
             }
-            Step::Verified(chain) if !self.chains.is_finishing() => self.prune(chain, true),
-            Step::Verified(_)
-            | Step::Surveying { .. }
-            | Step::Capturing { .. }
-            | Step::Publishing { .. }
+            Step::Verified(pruning, chain) if !self.chains.is_finishing() => {
+                self.prune(pruning, chain, true)
+            }
+            Step::Verified(..)
+            | Step::Surveying(_)
+            | Step::Capturing(_)
+            | Step::Publishing(..)
             | Step::Pruning => None,
         }
     }
@@ -450,29 +458,30 @@ impl Backups {
 
     /// The store may be full, so the backups beyond the retention are deleted without waiting for a new one.
     fn backup_failed(&mut self, error: String, now: Duration) -> Option<Action> {
-        let prunes = matches!(self.step, Step::Publishing { prunes: true, .. });
+        let (Step::Capturing(job) | Step::Publishing(job, ..)) = self.step else { return None };
+        let pruning = job.pruning.filter(|_| matches!(self.step, Step::Publishing(..)));
         self.step = Step::Idle;
         self.chains.abandon_unpublished();
-        if let Attempt::Gap(_) = self.attempt {
-            self.survey_at =
-                self.gap_retry.failed("failed to close a gap in the archived log", &error, now);
+        if let Purpose::Gap(_) = job.purpose {
+            let message = "failed to close a gap in the archived log";
+            self.survey_at = self.continuations.gap_retry.failed(message, &error, now);
             return None;
         }
         self.status.backup_failures += 1;
         self.monitor.set(Problem::Backup, Some(error.clone()));
-        if let Attempt::Continuation(_) = self.attempt
+        if let Purpose::Continuation(_) = job.purpose
             && (self.request.is_some() || self.backup_retry.failures() >= CONTINUATION_ATTEMPTS)
         {
-            self.attempt = Attempt::GivenUp;
+            self.continuations.is_given_up = true;
         } else {
             self.not_before = self.backup_retry.failed("failed to take a backup", &error, now);
             self.respond(Err(error));
         }
-        self.prunable_by.filter(|_| prunes).and_then(|newest| self.prune(newest, false))
+        pruning.and_then(|pruning| self.prune(pruning, pruning.newest?, false))
     }
 
-    fn prune(&mut self, newest: ChainId, is_verified: bool) -> Option<Action> {
-        if self.has_mismatch || self.peer_has_mismatch {
+    fn prune(&mut self, pruning: Pruning, newest: ChainId, is_verified: bool) -> Option<Action> {
+        if self.has_mismatch || pruning.peer_has_mismatch {
             tracing::warn!(
                 "kept the old backups, because the members have different data and the new ones may be wrong"
             );
@@ -480,30 +489,31 @@ impl Backups {
             return None;
         }
         self.step = Step::Pruning;
-        Some(Action::Prune { retention: self.retention, newest, is_verified })
+        Some(Action::Prune { retention: pruning.retention, newest, is_verified })
     }
 
     fn cannot_continue(&mut self, error: &ContinueError, now: Duration) {
-        let (Attempt::Continuation(index) | Attempt::Gap(index)) = self.attempt else { return };
+        let (Step::Capturing(job) | Step::Publishing(job, ..)) = self.step else { return };
+        let (Purpose::Continuation(index) | Purpose::Gap(index)) = job.purpose else { return };
         self.step = Step::Idle;
         self.chains.abandon_unpublished();
         let ContinueError::Wal(error) = error else {
             tracing::warn!(%error, "the store has a log of another history; starting a new timeline");
-            self.identity.state.origin.lineage.branch_off(self.random);
+            self.identity.state.origin.lineage.branch_off(job.random);
             return self.chains.interrupt("this member has started a new timeline");
         };
-        self.wal_lacks = Some(index);
+        self.continuations.wal_lacks = Some(index);
         let message = "cannot continue the archived log; unless another member can, a gap remains";
-        if self.attempt == Attempt::Gap(index) {
+        if job.purpose == Purpose::Gap(index) {
             return tracing::info!(
                 %error,
                 "this member's WAL cannot close a gap in the archived log"
             );
         }
         // The peers get their turns, because their WALs may reach further back.
-        let turns = self.settings.turn_duration() * 2 * self.peer_count;
+        let turns = self.settings.turn_duration() * 2 * job.peer_count;
         self.not_before =
-            self.continuation_retry.failed(message, &error.to_string(), now).max(now + turns);
+            self.continuations.retry.failed(message, &error.to_string(), now).max(now + turns);
     }
 
     fn respond(&mut self, result: Result<Manifest, String>) {
@@ -513,12 +523,12 @@ impl Backups {
     }
 
     fn published(&mut self, manifest: &Manifest, now: Duration) {
-        let Step::Publishing { chain, began, prunes } = self.step else { return };
-        self.step =
-            if prunes && manifest.base.is_none() { Step::Verified(chain) } else { Step::Idle };
+        let Step::Publishing(job, chain, began) = self.step else { return };
+        let pruning = job.pruning.filter(|_| manifest.base.is_none());
+        self.step = pruning.map_or(Step::Idle, |pruning| Step::Verified(pruning, chain));
         self.backup_retry = Retry::new(BACKUP_DELAY_MAX.min(self.settings.interval));
         if manifest.base.is_some() || self.chains.live().is_some() {
-            self.continuation_retry.succeeded("the archived log continues");
+            self.continuations.retry.succeeded("the archived log continues");
         }
         self.chains.published(chain, now);
         self.identity.published(manifest);
@@ -531,7 +541,7 @@ impl Backups {
             }
         }
         if let Some(base) = manifest.base {
-            self.gap_retry.succeeded("the archived log continues");
+            self.continuations.gap_retry.succeeded("the archived log continues");
             let entries = manifest.point.index - base.point.index;
             return tracing::info!(%chain, after = %base.chain, entries, "continued the archived log from the WAL");
         }
@@ -547,7 +557,7 @@ impl Backups {
         );
         self.backed_up_at = Some(began);
         // A gap needs a survey before the next backup is due.
-        if self.attempt != Attempt::Fallback && !self.gap_retry.is_failing() {
+        if job.purpose != Purpose::Fallback && !self.continuations.gap_retry.is_failing() {
             self.survey_at = began + self.settings.interval.min(SURVEY_INTERVAL_MAX);
         }
         self.status.backups += 1;
@@ -573,7 +583,7 @@ impl Backups {
         }
         let waiting_since = self.chains.waiting_since();
         let lag_max = self.settings.log_interval.unwrap_or_default() * 3 + TAKEOVER_GRACE;
-        self.status.is_backing_up = !matches!(self.step, Step::Idle | Step::Surveying { .. });
+        self.status.is_backing_up = !matches!(self.step, Step::Idle | Step::Surveying(_));
         self.status.is_archiving = self.chains.live().is_some()
             && now - self.current_at <= TAKEOVER_GRACE
             && waiting_since.is_none_or(|since| now - since <= lag_max);

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use archive::{Chain, Gap, LOG_UPLOAD_GRACE};
+use archive::{Base, Catalog, Chain, Gap, LOG_UPLOAD_GRACE};
 
 use super::schedule::{self, Decision, Situation};
-use super::{Action, Attempt, Backups, Problem, SURVEY_INTERVAL_MAX, Step, Survey, continuation};
+use super::{
+    Action, Backups, Job, Problem, Pruning, Purpose, SURVEY_INTERVAL_MAX, Step, Survey,
+    continuation,
+};
 
 impl Backups {
     pub(super) fn surveyed(&mut self, mut survey: Survey, now: Duration) -> Option<Action> {
@@ -24,7 +27,7 @@ impl Backups {
             tracing::warn!(%chain, "the store has a backup of a copy of this cluster, or of a state that it has lost; starting a new timeline");
             self.chains.interrupt("this member has started a new timeline");
         }
-        if let Step::Surveying { uploaded: Some((id, index)) } = self.step {
+        if let Step::Surveying(Some((id, index))) = self.step {
             let mut chains = survey.catalog.chains.iter();
             if !chains.any(|chain| chain.manifest.chain == id && chain.end().index >= index) {
                 self.chains.interrupt("a part of the chain is missing in the store");
@@ -33,7 +36,7 @@ impl Backups {
         self.step = Step::Idle;
         self.note_archiver(&survey.peers, now);
         let own = self.identity.own_chains(&survey.catalog);
-        self.note_content(survey, &own, now);
+        let pruning = self.note_content(survey, &own, now);
         if let Err(error) = self.settings.check_encryption(
             survey.catalog.has_encrypted(),
             &survey.peers,
@@ -43,33 +46,49 @@ impl Backups {
             self.survey_failed(Problem::Backup, &error, now);
             return None;
         }
-        let log_end = continuation::bases(survey, &own).pop();
-        self.log_end = log_end.map(|base| base.point.index);
+        self.start_due_job(survey, &own, pruning, now)
+    }
+
+    /// Starts the job that is due, or sets the time of the next survey. `own` are the cluster's chains in order of time.
+    fn start_due_job(
+        &mut self,
+        survey: &Survey,
+        own: &[&Chain],
+        pruning: Pruning,
+        now: Duration,
+    ) -> Option<Action> {
+        let log_end = continuation::bases(survey, own).pop();
         let gaps =
-            self.settings.log_interval.map_or(Vec::new(), |_| continuation::gaps(survey, &own));
+            self.settings.log_interval.map_or(Vec::new(), |_| continuation::gaps(survey, own));
         let (pending, lasting): (Vec<&Gap>, Vec<&Gap>) =
             gaps.iter().map(|(gap, _)| gap).partition(|gap| survey.catalog.is_pending(gap));
         let evidence = lasting
             .last()
             .map(|gap| format!("nothing can be restored between {} and {}", gap.after, gap.before));
         self.monitor.report(Problem::Gap, evidence);
+        let is_given_up = std::mem::take(&mut self.continuations.is_given_up);
+        let may_be_in_wal = |base: &Base| Some(base.point.index) > self.continuations.wal_lacks;
+        let is_requested = self.request.is_some_and(|request| request.has_begun);
         let situation = Situation {
             live: self.chains.live().map(|(id, _)| id),
-            log_end: log_end
-                .filter(|_| self.log_end > self.wal_lacks && self.attempt != Attempt::GivenUp),
-            gap: gaps
-                .iter()
-                .map(|(_, base)| *base)
-                .find(|base| Some(base.point.index) > self.wal_lacks),
+            log_end: log_end.filter(|base| may_be_in_wal(base) && !is_given_up),
+            gap: gaps.iter().map(|(_, base)| *base).find(may_be_in_wal),
             own_backup_age: self.backed_up_at.map(|at| now - at),
             deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
-            is_forced: request.is_some() || self.chains.is_ahead_of(survey.current.time),
+            is_forced: is_requested || self.chains.is_ahead_of(survey.current.time),
         };
-        let decision = schedule::decide(&self.settings, situation, survey, &own);
+        let decision = schedule::decide(&self.settings, situation, survey, own);
         self.deferred_since =
             (decision == Decision::Defer).then(|| self.deferred_since.unwrap_or(now));
-        self.attempt = Attempt::Other;
-        let mut action = None;
+        let job = |purpose, with_log, prunes: bool| Job {
+            purpose,
+            with_log,
+            pruning: prunes.then_some(pruning),
+            log_end: log_end.map(|base| base.point.index),
+            random: survey.random,
+            peer_count: u32::try_from(survey.peers.len()).unwrap_or(0),
+        };
+        let mut work = None;
         match decision {
             Decision::Refuse { stored_revision } => {
                 self.empty_at = Some(survey.current.time);
@@ -89,51 +108,41 @@ impl Backups {
             Decision::Continue(_) | Decision::CloseGap(_) | Decision::BackUp { .. }
                 if self.is_stopping => {}
             Decision::CloseGap(base) => {
-                self.attempt = Attempt::Gap(base.point.index);
                 self.monitor.set(Problem::Backup, None);
-                (self.step, action) = (
-                    Step::Capturing { prunes: false, with_log: false },
-                    Some(Action::Capture(Some(base))),
-                )
+                work = Some((job(Purpose::Gap(base.point.index), false, false), Some(base)));
             }
             Decision::Continue(base) => {
                 self.status.log_backup = continuation::full_backup(&survey.catalog, base.chain);
-                self.attempt = Attempt::Continuation(base.point.index);
-                (self.step, action) = (
-                    Step::Capturing { prunes: true, with_log: true },
-                    Some(Action::Capture(Some(base))),
-                )
+                work = Some((job(Purpose::Continuation(base.point.index), true, true), Some(base)));
             }
             Decision::BackUp { with_log, prunes } => {
-                if log_end.is_some() && self.vacant_since.is_some() {
-                    self.attempt = Attempt::Fallback;
-                }
-                (self.step, action) =
-                    (Step::Capturing { prunes, with_log }, Some(Action::Capture(None)))
+                let leaves_gap = log_end.is_some() && self.vacant_since.is_some();
+                let purpose = if leaves_gap { Purpose::Fallback } else { Purpose::FullBackup };
+                work = Some((job(purpose, with_log, prunes), None));
             }
-        }
-        if let Step::Capturing { with_log, .. } = self.step {
-            if with_log {
-                self.chains.prepare(survey.current, now);
-            }
-            // A backup that fails stays due, and one may be due after a continuation.
-            self.survey_at = now;
         }
         self.survey_retry.succeeded("the backup store is usable again");
-        action
+        let (job, base) = work?;
+        self.step = Step::Capturing(job);
+        if job.with_log {
+            self.chains.prepare(survey.current, now);
+        }
+        // A backup that fails stays due, and one may be due after a continuation.
+        self.survey_at = now;
+        Some(Action::Capture(base))
     }
 
     pub(super) fn survey_failed(&mut self, problem: Problem, error: &str, now: Duration) {
         self.monitor.set(problem, Some(error.to_owned()));
         self.respond(Err(error.to_owned()));
         self.step = Step::Idle;
-        self.attempt = Attempt::Other;
+        self.continuations.is_given_up = false;
         self.status.backup_failures += 1;
         self.not_before = self.survey_retry.failed("cannot take backups", error, now);
     }
 
     /// Notes the newest backup, and the problems of the store.
-    fn note_content(&mut self, survey: &Survey, own: &[&Chain], now: Duration) {
+    fn note_content(&mut self, survey: &Survey, own: &[&Chain], now: Duration) -> Pruning {
         let Survey { catalog, current, peers, .. } = survey;
         let last = own
             .iter()
@@ -143,27 +152,27 @@ impl Backups {
         let end = own.iter().map(|chain| chain.end()).max();
         let unarchived = end.filter(|end| self.vacant_since.is_some() && end.index < current.index);
         self.store_lag = unarchived.map(|end| (now, current.time.since(end.time)));
-        self.peer_count = u32::try_from(peers.len()).unwrap_or(0);
-        self.peer_has_mismatch = peers.iter().any(|peer| peer.has_mismatch);
-        self.random = survey.random;
         let (rules, retention) = self.settings.retention_in_force(survey);
         if rules != self.rules && rules != self.settings.policy().retention {
             tracing::warn!(retention = rules.keep, keep_daily = rules.daily, keep_weekly = rules.weekly, interval = ?Duration::from_millis(rules.interval_ms),
                 "a longer retention than this member's is in force; to shorten it, set it explicitly on all members");
         }
-        (self.rules, self.retention) = (rules, retention);
-        self.prunable_by = last
-            .map(|last| last.id())
-            .filter(|last| !catalog.expired(&retention, *last).is_empty());
-        if self.prunable_by.is_none() {
+        self.rules = rules;
+        let newest =
+            last.map(|last| last.id()).filter(|id| !catalog.expired(&retention, *id).is_empty());
+        if newest.is_none() {
             self.monitor.set(Problem::Prune, None);
         }
         let is_restored = self.state().origin.lineage.parent.is_some();
         self.monitor.check_content(catalog, own, is_restored, (now, current.time));
         // A chain that is being written or deleted looks damaged.
-        if peers.iter().any(|peer| peer.is_backing_up) {
-            return;
+        if !peers.iter().any(|peer| peer.is_backing_up) {
+            self.note_damage(catalog);
         }
+        Pruning { retention, newest, peer_has_mismatch: peers.iter().any(|peer| peer.has_mismatch) }
+    }
+
+    fn note_damage(&mut self, catalog: &Catalog) {
         if catalog.problems.len() > self.status.damaged_chains
             && let Some(problem) = catalog.problems.last()
         {
