@@ -21,7 +21,7 @@ use wal::{Batch, Wal};
 use crate::saved::{FileReader, copy_database};
 use crate::standalone::committed;
 use crate::target::{Building, RestoreTarget, create_member};
-use crate::{Dirs, RestoreError, log_metadata};
+use crate::{Dirs, RestoreError, log_metadata, wal_record};
 
 /// Name and peer URL of the placeholder.
 pub(crate) const PLACEHOLDER: (&str, &str) =
@@ -75,19 +75,16 @@ fn copy(
 
     let mut start = walpb::Snapshot::default();
     let mut old_conf_state = raftpb::ConfState::default();
-    let valid = wal::valid_snapshots(&source.wal_parent, &source.wal_name)?;
-    if let Some(loaded) = wal::snap::find_newest(&source.snap, &valid)?.loaded {
-        let mut snapshot = loaded.snapshot;
+    let (snapshot, log) = source.read_log()?;
+    if let Some(mut snapshot) = snapshot {
         let members = Membership::of([placeholder.clone()]);
         let data = snapshot.data.take().unwrap_or_default();
         snapshot.data = Some(document::replace_members(&data, &members)?.into());
         old_conf_state = std::mem::replace(&mut snapshot.metadata.conf_state, conf_state.clone());
         wal::snap::save(&dirs.snap, &snapshot)?;
-        let raftpb::SnapshotMetadata { index, term, .. } = snapshot.metadata;
-        start = walpb::Snapshot { index, term, conf_state: Some(conf_state.clone()) };
+        start = wal_record(&snapshot);
     }
 
-    let log = wal::read_only(&source.wal_parent, &source.wal_name, &start)?;
     let mut entries = log.entries;
     // The copy has the placeholder as its member, so its start could not tell that the only voter wrote an entry.
     let own = log_metadata(&log.metadata, source)?.node_id;

@@ -46,6 +46,7 @@ pub mod quorum_loss;
 mod recovery;
 mod repair;
 mod replay;
+mod restart;
 mod restore;
 mod same_cluster;
 mod saved;
@@ -58,6 +59,7 @@ mod v2_keys;
 mod version;
 mod wal_damage;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,12 +69,12 @@ use machine::{Committed, Machine, Version};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
 use proto::{raftpb, walpb};
-use raft::{EntryId, LogIndex, NodeId, Peer, SharedTrace, Term};
+use raft::{LogIndex, NodeId, Peer, SharedTrace};
 use replica::{Replica, Setup};
 use vfs::Dir;
-use wal::{AppliedEntries, Batch, Wal};
+use wal::Wal;
 
-use self::prepared::{Changes, Repairs};
+use self::prepared::Changes;
 
 pub use backup::{BackupOptions, backup};
 pub use error::Error;
@@ -98,6 +100,30 @@ pub struct Dirs {
     pub wal_parent: Arc<dyn Dir>,
     /// Name of the log's directory.
     pub wal_name: String,
+}
+
+impl Dirs {
+    fn wal_path(&self) -> PathBuf {
+        self.wal_parent.path().join(&self.wal_name)
+    }
+
+    fn db_path(&self) -> PathBuf {
+        self.snap.path().join(backend::DB_FILE)
+    }
+
+    /// Reads the newest raft snapshot that has a file, and the log after it. Locks and changes nothing.
+    fn read_log(&self) -> Result<(Option<raftpb::Snapshot>, wal::Recovered), wal::Error> {
+        let valid = wal::valid_snapshots(&self.wal_parent, &self.wal_name)?;
+        let snapshot = wal::snap::find_newest(&self.snap, &valid)?.loaded.map(|file| file.snapshot);
+        let start = snapshot.as_ref().map(wal_record).unwrap_or_default();
+        Ok((snapshot, wal::read_only(&self.wal_parent, &self.wal_name, &start)?))
+    }
+}
+
+/// Returns the WAL's record of a raft snapshot.
+fn wal_record(snapshot: &raftpb::Snapshot) -> walpb::Snapshot {
+    let raftpb::SnapshotMetadata { conf_state, index, term } = snapshot.metadata.clone();
+    walpb::Snapshot { index, term, conf_state: (index > 0).then_some(conf_state) }
 }
 
 /// Options for [`open`].
@@ -188,7 +214,7 @@ pub enum Origin {
 }
 
 /// Details of a restart, for the caller's log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Restart {
     /// Commit index in the log.
     pub commit_index: u64,
@@ -233,7 +259,7 @@ fn prepare_with(dirs: Dirs, options: &Options, rows: mvcc::Loader) -> Result<Pre
         false => None,
     };
     if wal::exists(&dirs.wal_parent, &dirs.wal_name)? {
-        restart(dirs, options, database, false)
+        restart::prepare(dirs, options, database)
     } else {
         create(dirs, options, database)
     }
@@ -290,11 +316,7 @@ fn create(dirs: Dirs, options: &Options, database: Option<Database>) -> Result<P
     };
     let applied = writer.consistent().index;
     if applied > 0 && needs_log(options, metadata.node_id, &writer.view())? {
-        return Err(Error::LogMissing {
-            path: dirs.wal_parent.path().join(&dirs.wal_name),
-            database: dirs.snap.path().join(backend::DB_FILE),
-            applied,
-        });
+        return Err(Error::LogMissing { path: dirs.wal_path(), database: dirs.db_path(), applied });
     }
     let changes = Changes::Create(options.wal.clone());
     let setup = Setup { bootstrap, ..setup(options, metadata.node_id) };
@@ -314,218 +336,6 @@ fn needs_log(options: &Options, member_id: u64, view: &backend::View) -> Result<
     })
 }
 
-/// Opens a member that has run before, as retcd or as etcd.
-fn restart(
-    dirs: Dirs,
-    options: &Options,
-    mut database: Option<Database>,
-    is_placeholder: bool,
-) -> Result<Prepared, Error> {
-    let needs_no_file = !is_placeholder
-        && database.as_ref().is_some_and(|(writer, _)| {
-            let stored = version::read_versions(writer, &raftpb::Snapshot::default(), &[]);
-            let version = stored.and_then(|stored| {
-                version::choose(stored, options.asked_version, options.machine.version)
-            });
-            // `assemble` reports the error.
-            version.is_ok_and(Version::starts_without_snap_files)
-        });
-    // Only the whole log tells which snapshots are valid. Without snapshots, it is read once, below.
-    let (valid, ignored_damage) = match wal::snap::names(&dirs.snap)?.is_empty() && !needs_no_file {
-        true => Default::default(),
-        false => wal::scan_snapshots(&dirs.wal_parent, &dirs.wal_name)?,
-    };
-    let newest = wal::snap::find_newest(&dirs.snap, &valid)?;
-    let mut snapshot = newest.loaded.map(|loaded| loaded.snapshot).unwrap_or_default();
-    if needs_no_file
-        && let Some(walpb::Snapshot { index, term, conf_state: Some(conf_state) }) =
-            valid.into_iter().max_by_key(|record| record.index)
-        && index > snapshot.metadata.index
-    {
-        // Without a document, the state machine reads the members from the database.
-        let metadata = raftpb::SnapshotMetadata { conf_state, index, term };
-        snapshot = raftpb::Snapshot { data: None, metadata };
-    }
-    let index = snapshot.metadata.index;
-    let database_missing = || Error::DatabaseMissing { path: dirs.snap.path().to_owned() };
-    // A copy from an old `etcdctl backup` has a raft snapshot, but no database. Its entries are checked below.
-    let lacks_database = options.force_new_cluster
-        && index > 0
-        && database.as_ref().is_none_or(|(writer, _)| writer.consistent().index == 0)
-        && {
-            let metadata = log_metadata(&wal::metadata(&dirs.wal_parent, &dirs.wal_name)?, &dirs)?;
-            !recovery::is_named(metadata.node_id, &snapshot, &[])?
-        };
-    let install = match &mut database {
-        _ if lacks_database || is_placeholder => None,
-        Some((writer, rows)) => {
-            let mut received = mvcc::Loader::default();
-            writer.resume_install(index, &mut received)?.inspect(|_| *rows = received)
-        }
-        None if index > 0 => return Err(database_missing()),
-        None => None,
-    };
-
-    let start = walpb::Snapshot {
-        index,
-        term: snapshot.metadata.term,
-        conf_state: (index > 0).then(|| snapshot.metadata.conf_state.clone()),
-    };
-    let applied = database.as_ref().map_or(0, |(writer, _)| writer.consistent().index);
-    let applied_entries = AppliedEntries {
-        // The server has to see the last one again: it may have removed this member from the cluster.
-        last: applied.saturating_sub(1),
-        tail_bytes: options.catchup_bytes,
-        needs_data,
-    };
-    let (mut wal, mut recovered) = Wal::read_locked(
-        &dirs.wal_parent,
-        &dirs.wal_name,
-        &start,
-        &options.wal,
-        Some(&applied_entries),
-    )?;
-    let wal_path = || dirs.wal_parent.path().join(&dirs.wal_name);
-    let metadata = log_metadata(&recovered.metadata, &dirs)?;
-    let is_backup = options.force_new_cluster
-        && !recovery::is_named(metadata.node_id, &snapshot, &recovered.entries)?;
-    if lacks_database && !is_backup {
-        return Err(database_missing());
-    }
-    let mut database = match database {
-        Some(database) => database,
-        None => open_database(&dirs, options, mvcc::Loader::default())?,
-    };
-    let writer = &mut database.0;
-    let mut commits_database =
-        is_backup && recovery::fit_backup(&snapshot, &recovered.entries, writer);
-    commits_database |= is_backup && recovery::adopt_copied_database(&snapshot, writer)?;
-    let mut had_old_members = false;
-    if !is_placeholder && recovery::is_just_restored(&snapshot, writer) {
-        had_old_members = recovery::finish_restore(&snapshot, writer)?;
-        version::lower_restored(writer, options.asked_version)?;
-    }
-    let backend::Consistent { index: applied, term: applied_term } = writer.consistent();
-    let has_current_term = recovery::has_current_term(writer)?;
-    let repair = |wal| {
-        let broken_snapshots = newest.broken;
-        Changes::Repair(Box::new(Repairs { wal, broken_snapshots, install, commits_database }))
-    };
-    // The log has lost entries. New entries would reuse their indexes, and the database would skip them as applied. Only a
-    // database received from another member may be ahead: the additional entries are committed, and the leader sends them again.
-    let last = recovered.entries.last().map_or(index, |entry| entry.index);
-    let conf_state = &snapshot.metadata.conf_state;
-    let difference =
-        same_cluster::compare(&database.0.view(), applied, conf_state, &recovered.entries)?;
-    if let Some(same_cluster::Difference { stored, logged }) = difference {
-        let (database, log) = (dirs.snap.path().join(backend::DB_FILE), wal_path());
-        return Err(Error::OtherCluster { database, log, stored, logged });
-    }
-    wal_damage::check_not_outdated(&dirs, last, options)?;
-    let hole = wal_damage::check_hole(
-        &mut wal,
-        metadata.node_id,
-        &recovered,
-        &snapshot.metadata,
-        applied,
-        options,
-    )?;
-    if applied > last && !recovered.snapshot_from_leader {
-        return Err(Error::LogBehindDatabase { path: wal_path(), last, applied });
-    }
-    // Without the leader, these entries are missing for good. The entries that remove the other members would get their
-    // indexes, and the database would skip them.
-    if applied > last && options.force_new_cluster {
-        return Err(Error::ForcedWithoutEntries { path: wal_path(), last, applied });
-    }
-    let log_term = if applied == index {
-        Some(snapshot.metadata.term)
-    } else {
-        recovered.entries.iter().find(|entry| entry.index == applied).map(|entry| entry.term)
-    };
-    // The database would skip a different entry at this index as applied.
-    if let Some(log_term) = log_term
-        && has_current_term
-        && log_term != applied_term
-    {
-        let (database, log) = (dirs.snap.path().join(backend::DB_FILE), wal_path());
-        return Err(Error::EntryReplaced { database, log, index: applied, applied_term, log_term });
-    }
-    if index == 0
-        && recovered.hard_state == raftpb::HardState::default()
-        && let Some(bootstrap) = interrupted_bootstrap(options, &metadata)
-    {
-        // Entries in a log without a hard state are a part of the bootstrap entries, and are overwritten.
-        let setup = Setup { bootstrap, ..setup(options, metadata.node_id) };
-        let start = Start { snapshot, replayed: Vec::new(), setup };
-        return assemble(dirs, options, metadata, database, repair(wal), start, Origin::New);
-    }
-    let mut forced = None;
-    if options.force_new_cluster {
-        let (own, entries) = (metadata.node_id, &recovered.entries);
-        let commit = recovered.hard_state.commit.max(applied);
-        if recovery::is_removed(own, &snapshot)?
-            || standalone::committed(own, conf_state, entries, commit)?.0.was_removed(own)
-        {
-            let database = dirs.snap.path().join(backend::DB_FILE);
-            return Err(Error::ForcedRemoved { member_id: own, database });
-        }
-        forced = Some(standalone::rewrite_log(
-            &mut wal,
-            metadata.node_id,
-            &snapshot.metadata,
-            &mut recovered.entries,
-            &mut recovered.hard_state,
-            applied,
-        )?);
-    }
-    let (members, _) =
-        standalone::committed(metadata.node_id, conf_state, &recovered.entries, u64::MAX)?;
-    let entries = recovered.entries.split_off(recovered.stripped);
-    let replayed = recovered.entries;
-    let entries = entries
-        .into_iter()
-        .map(raft::codec::entry_from_proto)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| Error::Entry { path: wal_path(), why: error.to_string() })?;
-    let commit_index = recovered.hard_state.commit;
-    if log_term.is_some() && applied > commit_index {
-        recovered.hard_state.commit = applied;
-        // Update the log too, because it ignores snapshots above its commit index. The next write includes this record.
-        wal.stage(&Batch { entries: &[], hard_state: Some(recovered.hard_state) });
-    }
-    let hard_state = raft::codec::hard_state_from_proto(&recovered.hard_state);
-    let origin = Origin::Restart(Restart {
-        commit_index,
-        repair: None,
-        hole,
-        ignored_damage,
-        broken_snapshots: Vec::new(),
-        forced,
-        had_old_members,
-        lacked_database: lacks_database,
-        is_only_voter: members.is_only_voter(metadata.node_id),
-    });
-    let mut raft_snapshot = raft::codec::snapshot_from_proto(snapshot.clone());
-    if let Some(last) = replayed.last() {
-        raft_snapshot.metadata.index = LogIndex(last.index);
-        raft_snapshot.metadata.term = Term(last.term);
-    }
-    let id = |term, index| EntryId { term: Term(term), index: LogIndex(index) };
-    let of_terms = replayed.chunk_by(|a, b| a.term == b.term).filter_map(<[_]>::last);
-    let evicted = of_terms.map(|last| id(last.term, last.index));
-    let setup = Setup {
-        evicted: [id(snapshot.metadata.term, index)].into_iter().chain(evicted).collect(),
-        applied: raft_snapshot.metadata.index,
-        snapshot: raft_snapshot,
-        hard_state,
-        entries,
-        ..setup(options, metadata.node_id)
-    };
-    let start = Start { snapshot, replayed, setup };
-    assemble(dirs, options, metadata, database, repair(wal), start, origin)
-}
-
 /// Whether an entry must be applied again although the database has its effects.
 fn needs_data(entry: &raftpb::Entry) -> bool {
     entry.r#type != i32::from(raftpb::EntryType::EntryNormal)
@@ -534,18 +344,8 @@ fn needs_data(entry: &raftpb::Entry) -> bool {
 
 /// Decodes the ids of member and cluster from a log.
 fn log_metadata(encoded: &Bytes, dirs: &Dirs) -> Result<Metadata, Error> {
-    Metadata::decode(encoded.clone()).map_err(|error| Error::Metadata {
-        path: dirs.wal_parent.path().join(&dirs.wal_name),
-        why: error.to_string(),
-    })
-}
-
-/// Returns the bootstrap entries of a member that stopped between creating its log and the first write to it. The options
-/// must describe the same member and cluster. A member that joins a cluster has none, and continues like a restarted one.
-fn interrupted_bootstrap(options: &Options, metadata: &Metadata) -> Option<Vec<Peer>> {
-    let new_member = NewMember::new(options).ok()?;
-    (new_member.metadata == *metadata && !new_member.bootstrap.is_empty())
-        .then_some(new_member.bootstrap)
+    Metadata::decode(encoded.clone())
+        .map_err(|error| Error::Metadata { path: dirs.wal_path(), why: error.to_string() })
 }
 
 /// The state from which the state machine and raft start.

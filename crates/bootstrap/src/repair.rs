@@ -49,7 +49,7 @@ fn without_database(dirs: &Dirs, options: &Options, error: Error) -> Result<Prep
         error.to_string()
     };
     let placeholder = backend::open_placeholder(&dirs.snap, &options.backend, &evidence)?;
-    match restart(dirs.clone(), options, Some((placeholder, mvcc::Loader::default())), true) {
+    match restart::with_placeholder(dirs.clone(), options, placeholder) {
         Ok(mut prepared) if matches!(&prepared.origin, Origin::Restart(restart) if !restart.is_only_voter) =>
         {
             prepared.machine.suspend()?;

@@ -13,22 +13,16 @@ use backend::schema::members;
 use prost::Message as _;
 use proto::raftpb::{self, ConfChange, ConfState, EntryType};
 
-/// Members of the two clusters.
-pub(crate) struct Difference {
-    /// Ids in the database.
-    pub(crate) stored: Vec<u64>,
-    /// Ids in the log.
-    pub(crate) logged: Vec<u64>,
-}
+use crate::{Dirs, Error};
 
 /// Compares the members in the database with those of the raft snapshot, and of the log up to the last entry that was `applied`.
-/// Returns them if the clusters differ.
-pub(crate) fn compare(
+pub(crate) fn check(
+    dirs: &Dirs,
     view: &View,
     applied: u64,
     conf_state: &ConfState,
     entries: &[raftpb::Entry],
-) -> Result<Option<Difference>, backend::Error> {
+) -> Result<(), Error> {
     let stored: Vec<u64> = members::all(view)?.into_iter().map(|member| member.id).collect();
     let known: BTreeSet<u64> = stored.iter().copied().chain(members::removed(view)?).collect();
     let mut logged: BTreeSet<u64> =
@@ -39,6 +33,9 @@ pub(crate) fn compare(
     // The state machine reports a conf change that cannot be decoded.
     let changes = changes.filter_map(|entry| ConfChange::decode(entry.data.clone()?).ok());
     logged.extend(changes.map(|change| change.node_id));
-    let differ = !known.is_empty() && !logged.is_empty() && known.is_disjoint(&logged);
-    Ok(differ.then(|| Difference { stored, logged: logged.into_iter().collect() }))
+    if !known.is_empty() && !logged.is_empty() && known.is_disjoint(&logged) {
+        let (database, log) = (dirs.db_path(), dirs.wal_path());
+        return Err(Error::OtherCluster { database, log, stored, logged: Vec::from_iter(logged) });
+    }
+    Ok(())
 }

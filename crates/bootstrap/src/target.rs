@@ -111,10 +111,8 @@ fn is_lost_and_found(entry: &Entry) -> bool {
 /// [`Error::UnfinishedRestore`], or the directory cannot be read.
 pub fn check_restore_finished(data: &Arc<dyn Dir>) -> Result<(), Error> {
     let open = |parent: &Arc<dyn Dir>, name: &str| {
-        find(parent, name).map_err(|source| {
-            let file = parent.path().join(name).display().to_string();
-            Error::Log(wal::Error::Io { file, action: "open directory", source })
-        })
+        let path = parent.path().join(name).display().to_string();
+        find(parent, name).map_err(wal::Error::io(path, "open directory"))
     };
     // Any other error means that the name exists, for example as a directory of root.
     if data.subdir(UNFINISHED).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {

@@ -225,7 +225,8 @@ fn answer_to_follower(member: &mut Member, index: u64) -> Body {
                     } else if let Body::Append { prev, .. } = body
                         && prev.index.0 > index
                     {
-                        let rejection = Rejection { hint: LogIndex(index), hint_term: Term(3) };
+                        let rejection =
+                            Rejection { hint: LogIndex(index), hint_term: raft::Term(3) };
                         Body::AppendResponse { index: prev.index, rejection: Some(rejection) }
                     } else if matches!(body, Body::Append { .. } | Body::Snapshot(_)) {
                         return body;

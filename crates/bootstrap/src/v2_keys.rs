@@ -25,7 +25,6 @@ use mvcc::Rules;
 use proto::etcdserverpb::RangeRequest;
 use proto::leasepb::Lease;
 use proto::raftpb::{self, ConfChangeType};
-use proto::walpb;
 use sha256::Sha256;
 use v2store::{AUTH, Expiry, KEYS, Store};
 use vfs::{Dir, OpenMode, overlay};
@@ -123,20 +122,13 @@ impl From<backend::Error> for V2KeysError {
 /// See [`V2KeysError`].
 pub fn read_v2_keys(dirs: &Dirs, now: Duration) -> Result<V2Keys, V2KeysError> {
     let applied = meta::consistent_index(&backend::open_view(&dirs.snap, backend::DB_FILE)?)?;
-    let valid = wal::valid_snapshots(&dirs.wal_parent, &dirs.wal_name)?;
-    let mut start = walpb::Snapshot::default();
-    let mut store = Store::default();
-    if let Some(loaded) = wal::snap::find_newest(&dirs.snap, &valid)?.loaded {
-        let raftpb::SnapshotMetadata { index, term, conf_state } = loaded.snapshot.metadata;
-        start = walpb::Snapshot { index, term, conf_state: Some(conf_state) };
-        store = Store::load(&loaded.snapshot.data.unwrap_or_default())?;
-    }
+    let (snapshot, log) = dirs.read_log()?;
+    let store = snapshot.map(|snapshot| Store::load(&snapshot.data.unwrap_or_default()));
+    let mut store = store.transpose()?.unwrap_or_default();
     let mut missing = 0;
-    for entry in wal::read_only(&dirs.wal_parent, &dirs.wal_name, &start)?.entries {
-        let invalid = |error: machine::Fatal| Error::Entry {
-            path: dirs.wal_parent.path().join(&dirs.wal_name),
-            why: error.to_string(),
-        };
+    for entry in log.entries {
+        let invalid =
+            |error: machine::Fatal| Error::Entry { path: dirs.wal_path(), why: error.to_string() };
         let index = entry.index;
         let entry = Committed::from_entry(entry).map_err(invalid)?;
         if let machine::Payload::ConfChange(change) = &entry.payload {

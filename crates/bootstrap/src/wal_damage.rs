@@ -26,7 +26,7 @@ impl Error {
 pub(crate) fn check_not_outdated(dirs: &Dirs, last: u64, options: &Options) -> Result<(), Error> {
     let acknowledged = wal::lost::index(&dirs.wal_parent, &dirs.wal_name)?;
     if last < acknowledged && !options.force_new_cluster {
-        let path = dirs.wal_parent.path().join(&dirs.wal_name);
+        let path = dirs.wal_path();
         return Err(Error::LogOutdated { path, last, acknowledged });
     }
     Ok(())

@@ -140,7 +140,7 @@ impl EntryReader {
     fn open(&self, position: Position) -> Result<(Segment, SegmentReader), Error> {
         let segment = recover::open_segment(&self.dir, position.segment, OpenMode::Read)?;
         let reader = SegmentReader::from_offset(Arc::clone(&segment.file), position.offset)
-            .map_err(Error::io(&segment.path, "read length"))?;
+            .map_err(Error::read(&segment.path, "read length"))?;
         Ok((segment, reader))
     }
 

@@ -10,8 +10,10 @@ pub enum Error {
     Io {
         /// The file or directory.
         file: String,
-        /// The failed operation. That of a read begins with "read".
+        /// The failed operation.
         action: &'static str,
+        /// Whether it was a read.
+        is_read: bool,
         /// The system's error.
         source: io::Error,
     },
@@ -70,6 +72,19 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the file or directory.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        match self {
+            Self::Io { file, .. }
+            | Self::Corrupt { file, .. }
+            | Self::Locked { file }
+            | Self::SnapshotMismatch { file, .. }
+            | Self::Failed { file } => file,
+            Self::NotFound { dir, .. } | Self::Exists { dir } => dir,
+        }
+    }
+
     /// Whether the volume had no space for the operation.
     #[must_use]
     pub fn is_volume_full(&self) -> bool {
@@ -81,15 +96,18 @@ impl Error {
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Corrupt { .. } | Self::NotFound { .. } | Self::SnapshotMismatch { .. } => true,
-            Self::Io { action, source, .. } => {
-                action.starts_with("read") && vfs::is_unreadable(source)
-            }
+            Self::Io { is_read, source, .. } => *is_read && vfs::is_unreadable(source),
             Self::Locked { .. } | Self::Exists { .. } | Self::Failed { .. } => false,
         }
     }
 
     /// Attaches the file and the step to an error of the operating system.
-    pub(crate) fn io(file: impl ToString, action: &'static str) -> impl FnOnce(io::Error) -> Error {
-        move |source| Error::Io { file: file.to_string(), action, source }
+    pub fn io(file: impl ToString, action: &'static str) -> impl FnOnce(io::Error) -> Error {
+        move |source| Error::Io { file: file.to_string(), action, is_read: false, source }
+    }
+
+    /// Like [`Error::io`], for a read.
+    pub fn read(file: impl ToString, action: &'static str) -> impl FnOnce(io::Error) -> Error {
+        move |source| Error::Io { file: file.to_string(), action, is_read: true, source }
     }
 }

@@ -55,7 +55,7 @@ fn read_nonce(segment: &Segment, word: u64, offset: u64) -> Result<Option<u64>, 
         return Ok(None);
     };
     let read = segment.file.read_at(body, offset + WORD_BYTES as u64);
-    read.map_err(Error::io(&segment.path, "read segment"))?;
+    read.map_err(Error::read(&segment.path, "read segment"))?;
     let record = walpb::Record::decode(&*body).ok();
     Ok(record.and_then(|record| decode(record.r#type, &record.data?, offset)))
 }

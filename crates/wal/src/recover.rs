@@ -55,7 +55,7 @@ impl LogReader {
                 Some(reader) => reader,
                 None => {
                     let reader = SegmentReader::new(segment.file.clone(), is_last)
-                        .map_err(Error::io(&segment.path, "read length"))?;
+                        .map_err(Error::read(&segment.path, "read length"))?;
                     (self.nonce, self.has_head) = (None, false);
                     self.reader.insert(reader)
                 }

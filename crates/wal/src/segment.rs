@@ -89,8 +89,9 @@ pub(crate) fn visit_data<T>(
     for Range { start, end } in file.data_ranges(offset).map_err(Error::io(path, "find data"))? {
         for at in (start..end).step_by(VISIT_BYTES) {
             let wanted = usize::try_from(end - at).unwrap_or(VISIT_BYTES).min(VISIT_BYTES);
-            let count =
-                file.read_at(&mut buffer[..wanted], at).map_err(Error::io(path, "read segment"))?;
+            let count = file
+                .read_at(&mut buffer[..wanted], at)
+                .map_err(Error::read(path, "read segment"))?;
             if buffer[..count] != zeros[..count]
                 && let ControlFlow::Break(result) = visit(at, &buffer[..count])
             {
@@ -128,7 +129,7 @@ impl Damage {
             Self::Torn(what) | Self::Corrupt(what) => {
                 Error::Corrupt { file: segment.path.clone(), offset, what }
             }
-            Self::Io(source) => Error::io(&segment.path, "read record")(source),
+            Self::Io(source) => Error::read(&segment.path, "read record")(source),
         }
     }
 }

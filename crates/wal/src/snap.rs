@@ -128,12 +128,12 @@ pub fn decode(bytes: Bytes) -> Result<raftpb::Snapshot, String> {
 pub fn load(dir: &Arc<dyn Dir>, name: &str) -> Result<raftpb::Snapshot, Error> {
     let path = path_of(dir, name);
     let file = dir.open(name, OpenMode::Read).map_err(Error::io(&path, "open snapshot"))?;
-    let len_bytes = file.len_bytes().map_err(Error::io(&path, "read length"))?;
+    let len_bytes = file.len_bytes().map_err(Error::read(&path, "read length"))?;
     let corrupt = |what| Error::Corrupt { file: path.clone(), offset: 0, what };
     if len_bytes > UNCHECKED_BYTES_MAX {
         // Two tags and two varints.
         let mut head = [0; 22];
-        file.read_at(&mut head, 0).map_err(Error::io(&path, "read snapshot"))?;
+        file.read_at(&mut head, 0).map_err(Error::read(&path, "read snapshot"))?;
         if announced_bytes(&head) != Some(len_bytes) {
             return Err(corrupt(format!("no snappb.Snapshot of {len_bytes} bytes begins here")));
         }
@@ -142,9 +142,9 @@ pub fn load(dir: &Arc<dyn Dir>, name: &str) -> Result<raftpb::Snapshot, Error> {
     let mut bytes = Vec::new();
     // Lack of memory is no damage: the file must not be renamed for it.
     let reserved = bytes.try_reserve_exact(len_bytes).map_err(io::Error::from);
-    reserved.map_err(Error::io(&path, "read snapshot"))?;
+    reserved.map_err(Error::read(&path, "read snapshot"))?;
     bytes.resize(len_bytes, 0);
-    let count = file.read_at(&mut bytes, 0).map_err(Error::io(&path, "read snapshot"))?;
+    let count = file.read_at(&mut bytes, 0).map_err(Error::read(&path, "read snapshot"))?;
     bytes.truncate(count);
     decode(Bytes::from(bytes)).map_err(corrupt)
 }

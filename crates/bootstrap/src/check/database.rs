@@ -27,10 +27,8 @@ fn examine(
     options: &CheckOptions,
     report: &mut Report,
 ) -> Result<(), Error> {
-    let failed = |step| {
-        let file = dir.path().join(name).display().to_string();
-        move |source| Error::Log(wal::Error::Io { file, action: step, source })
-    };
+    let path = dir.path().join(name);
+    let failed = |step| wal::Error::read(path.display(), step);
     let view = backend::open_view(dir, name);
     if view.as_ref().is_err_and(backend::Error::is_locked) {
         view?;
@@ -40,7 +38,7 @@ fn examine(
         report.add(Kind::Database, true, error.to_string());
         return Ok(());
     }
-    let file = dir.open(name, OpenMode::Read).map_err(failed("open"))?;
+    let file = dir.open(name, OpenMode::Read).map_err(wal::Error::io(path.display(), "open"))?;
     let file_bytes = file.len_bytes().map_err(failed("read length"))?;
     let after_pages = file_bytes % PAGE_BYTES_MIN;
     let has_hash = after_pages == HASH_BYTES as u64;
@@ -55,7 +53,7 @@ fn examine(
     };
     match hash {
         Ok(()) => {}
-        Err(RestoreError::Source(error)) => return Err(failed("read")(error)),
+        Err(RestoreError::Source(error)) => return Err(failed("read")(error).into()),
         Err(error) if has_hash => {
             report.add(Kind::Database, true, format!("the hash at the end is wrong: {error}"));
         }
@@ -72,7 +70,9 @@ fn examine(
         snap.rename(name, backend::DB_FILE).map_err(failed("rename"))?;
     }
     if has_hash {
-        let copy = snap.open(backend::DB_FILE, OpenMode::ReadWrite).map_err(failed("open"))?;
+        let copy = snap
+            .open(backend::DB_FILE, OpenMode::ReadWrite)
+            .map_err(wal::Error::io(path.display(), "open"))?;
         copy.set_len(file_bytes - after_pages).map_err(failed("cut off the hash of"))?;
     }
     let start = options.start();

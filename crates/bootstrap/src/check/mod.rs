@@ -100,7 +100,7 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
             format!(
                 "{} has no database, and {} has no WAL: a member would start here as a new, empty member",
                 dirs.snap.path().display(),
-                dirs.wal_parent.path().join(&dirs.wal_name).display()
+                dirs.wal_path().display()
             ),
         );
         return Ok(());
@@ -236,7 +236,7 @@ fn check_open_member(
             false,
             format!(
                 "{} has no WAL: a member would start here as a new, empty member",
-                member.dirs.wal_parent.path().join(&member.dirs.wal_name).display()
+                member.dirs.wal_path().display()
             ),
         ),
         Origin::New => {}

@@ -119,8 +119,7 @@ impl WalScan {
             Ok(segments) => segments,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(source) => {
-                let file = path.display().to_string();
-                scan.add_damage(&wal::Error::Io { file, action: "list", source })?;
+                scan.add_error(&wal::Error::io(path.display(), "list")(source))?;
                 Vec::new()
             }
         };
@@ -138,9 +137,8 @@ impl WalScan {
             let read = scan.read_pass(&source.dirs, &mut pass);
             scan.runs.extend(pass.run);
             let Err(error) = read else { break };
-            scan.add_damage(&error)?;
-            let text = error.to_string();
-            let damaged = segments.iter().position(|(name, _)| text.contains(&format!("{name}:")));
+            scan.add_error(&error)?;
+            let damaged = segments.iter().position(|(name, _)| error.path().ends_with(name));
             next = damaged.unwrap_or(next).max(next) + 1;
         }
         if scan.problems.is_empty() && scan.metadata.is_none() {
@@ -154,7 +152,7 @@ impl WalScan {
                     ));
                 }
                 Ok(_) => {}
-                Err(error) => scan.add_damage(&error)?,
+                Err(error) => scan.add_error(&error)?,
             }
         }
         // The `.snap` files are only needed for these two facts, so damaged ones are skipped.
@@ -193,13 +191,14 @@ impl WalScan {
         ));
     }
 
-    fn add_damage(&mut self, error: &wal::Error) -> Result<(), RecoverError> {
+    fn add_error(&mut self, error: &wal::Error) -> Result<(), RecoverError> {
         if let wal::Error::Io { file, source, .. } = error
             && source.kind() == io::ErrorKind::PermissionDenied
         {
             return Err(RecoverError::Denied { path: file.into() });
         }
-        let problem = format!("the WAL is damaged: {error}");
+        let state = if error.is_damage() { "is damaged" } else { "cannot be read" };
+        let problem = format!("the WAL {state}: {error}");
         if !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
@@ -335,4 +334,22 @@ fn list_segments(dirs: &Dirs) -> io::Result<Vec<(String, u64)>> {
         Some((entry.name, index))
     });
     Ok(segments.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_error_is_reported_as_damage_only_if_data_is_lost() {
+        const EIO: i32 = 5;
+        for (source, start) in [
+            (io::Error::from_raw_os_error(EIO), "the WAL is damaged: "),
+            (io::ErrorKind::TimedOut.into(), "the WAL cannot be read: "),
+        ] {
+            let mut scan = WalScan::default();
+            scan.add_error(&wal::Error::read("0.wal", "read record")(source)).unwrap();
+            assert!(scan.problems[0].starts_with(start), "{:?}", scan.problems);
+        }
+    }
 }

@@ -100,7 +100,7 @@ fn copy_segment(dir: &Arc<dyn Dir>, from: &Segment, tail: u64) -> Result<String,
 
 fn write_copy(dir: &Arc<dyn Dir>, from: &Segment, name: &str, start: u64) -> Result<(), Error> {
     let path = dir.path().join(name).display().to_string();
-    let len_bytes = from.file.len_bytes().map_err(Error::io(&from.path, "read length"))?;
+    let len_bytes = from.file.len_bytes().map_err(Error::read(&from.path, "read length"))?;
     let copy = dir.open(name, OpenMode::Truncate).map_err(Error::io(&path, "create the copy"))?;
     let failure = visit_data(from, start, |at, chunk| match copy.write_at(chunk, at - start) {
         Ok(()) => ControlFlow::Continue(()),
@@ -116,7 +116,7 @@ fn write_copy(dir: &Arc<dyn Dir>, from: &Segment, name: &str, start: u64) -> Res
 /// Zeroes everything after the last record, which may be part of a batch, so that it cannot be mistaken for records later. Reserves
 /// the old length again, or `wanted_bytes` if that is more. Returns the reserved length.
 fn clear_tail(segment: &Segment, end: u64, wanted_bytes: u64) -> Result<u64, Error> {
-    let len_bytes = segment.file.len_bytes().map_err(Error::io(&segment.path, "read length"))?;
+    let len_bytes = segment.file.len_bytes().map_err(Error::read(&segment.path, "read length"))?;
     if len_bytes > end {
         segment
             .file
