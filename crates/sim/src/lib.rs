@@ -7,14 +7,12 @@
 //!
 //! [`cluster`] runs whole raft groups (level L1). [`server`] runs clusters of whole members with their clients
 //! and operators (level L2). [`operations`] runs the automatic features through faults and mistakes (level L3).
-//! The test module `backup` runs scheduled backups and log archiving against a simulated store.
+//! The integration tests in `backup` run scheduled backups and log archiving against a simulated store.
 //!
 //! Invariants
 //! - the same seed gives the same journal, byte for byte;
 //! - the server does not use this crate, and this crate does not use the server.
 
-#[cfg(test)]
-mod backup;
 pub mod cluster;
 pub mod crash;
 pub mod fuzz;
@@ -31,4 +29,5 @@ mod violation;
 pub mod workload;
 
 pub use model::{Model, ModelEvent, Told};
+pub use rng::Stream;
 pub use solo::{Failure, PlantedBug, Settings, Solo};

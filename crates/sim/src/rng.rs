@@ -4,10 +4,12 @@ use raft::SplitMix64;
 
 /// A stream of random numbers, determined by a seed and a label.
 #[derive(Debug, Clone)]
-pub(crate) struct Stream(SplitMix64);
+pub struct Stream(SplitMix64);
 
 impl Stream {
-    pub(crate) fn new(seed: u64, label: &str) -> Self {
+    /// Starts the stream of the concern `label`.
+    #[must_use]
+    pub fn new(seed: u64, label: &str) -> Self {
         // FNV-1a of the label; the first draw mixes it with the seed.
         let hash = label.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -18,12 +20,12 @@ impl Stream {
     }
 
     /// Returns 64 random bits.
-    pub(crate) fn bits(&mut self) -> u64 {
+    pub fn bits(&mut self) -> u64 {
         self.0.next_u64()
     }
 
     /// Returns a number in `0..bound`, or 0 if `bound` is 0.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
+    pub fn below(&mut self, bound: u64) -> u64 {
         // The bias is below 2^-30 for the bounds used here, minutes in microseconds at most.
         self.bits().checked_rem(bound).unwrap_or(0)
     }
@@ -39,7 +41,7 @@ impl Stream {
     }
 
     /// Returns true with this probability.
-    pub(crate) fn percent(&mut self, percent: u64) -> bool {
+    pub fn percent(&mut self, percent: u64) -> bool {
         self.chance_ppm(percent * 10_000)
     }
 

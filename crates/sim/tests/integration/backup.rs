@@ -31,10 +31,9 @@ use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
 };
+use sim::{Model, Solo, Stream};
 use vfs::sim::{FaultKind, Seeded, SimDisk};
 
-use crate::rng::Stream;
-use crate::{Model, Solo};
 use store::Store;
 
 const TICK: Duration = Duration::from_millis(50);
@@ -150,8 +149,8 @@ impl Member {
 }
 
 /// Keeps the whole WAL. Each member's `wal_start` limits its view of it.
-fn solo_settings() -> crate::Settings {
-    crate::Settings { segment_bytes: 1 << 20, ..crate::Settings::default() }
+fn solo_settings() -> sim::Settings {
+    sim::Settings { segment_bytes: 1 << 20, ..sim::Settings::default() }
 }
 
 struct World {
@@ -478,9 +477,7 @@ impl World {
                     }
                     Some(_) if self.now.0 < self.wal_unreadable_until => {
                         let (file, source) = ("wal".to_owned(), std::io::Error::other("injected"));
-                        Event::CannotContinue(
-                            wal::Error::Io { file, action: "read", source }.into(),
-                        )
+                        Event::CannotContinue(wal::Error::read(file, "read")(source).into())
                     }
                     Some(_) | None => match capture.with_log(base, self.solo.entry_reader()) {
                         Ok(capture) => Event::Captured(Ok(Box::new(capture))),

@@ -14,8 +14,7 @@ use proto::etcdserverpb::RangeRequest;
 use vfs::OpenMode;
 use vfs::sim::SimDisk;
 
-use crate::Model;
-use crate::solo::lock;
+use sim::Model;
 
 #[derive(Debug, Default)]
 pub(super) struct Store {
@@ -171,7 +170,8 @@ fn compare(machine: &Machine, state: &Model) {
     let request = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
     let pairs = reader.range(&request).unwrap().into_response().unwrap().kvs;
     assert!(pairs.iter().eq(state.pairs()), "pairs at index {index}");
-    let mut leases: Vec<i64> = lock(&machine.lessor()).leases().iter().map(|id| id.0).collect();
+    let mut leases: Vec<i64> =
+        machine.lessor().lock().unwrap().leases().iter().map(|id| id.0).collect();
     leases.sort_unstable();
     assert!(leases.iter().eq(state.leases().keys()), "leases at index {index}");
     // The hash covers the history. At a compact revision it is the stored one from before that compaction.
